@@ -41,6 +41,9 @@ pub trait Disk {
     /// Gives a file another name, which no file has. A power cut does not undo it after this has returned; before, it
     /// leaves one of the names.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+
+    /// Deletes a file. A power cut does not undo it after this has returned.
+    fn remove(&self, name: &str) -> io::Result<()>;
 }
 
 /// A file whose length never changes.
@@ -66,8 +69,9 @@ pub trait DiskFile {
 /// The name of a file that is being created. One that a crash left is replaced or deleted.
 const UNFINISHED: &str = "unfinished";
 
-/// New files are filled in steps of this: large enough for a disk's full speed, small enough to stay in its cache.
-const FILL_BYTES: usize = 1 << 20;
+/// New files are filled in steps of this. The kernel caches a file in pieces as large as they were written, and every
+/// later flush of a page goes through its whole piece.
+const FILL_BYTES: usize = 32 << 10;
 
 /// Much longer than a process takes to end, and short enough for an operator to wait for the error.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -190,6 +194,11 @@ impl Disk for Folder {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         fs::rename(self.path(from), self.path(to))?;
+        self.handle.sync_all()
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.path(name))?;
         self.handle.sync_all()
     }
 }

@@ -148,6 +148,13 @@ impl<D: Disk> Journal<D> {
         (0..lacking).try_for_each(|_| self.segments.grow())
     }
 
+    /// Deletes one unused segment, if so many bytes are free without it. Returns whether it did.
+    pub fn shrink(&mut self, free_bytes: u64) -> Result<bool, JournalError> {
+        self.check()?;
+        let shrunk = self.segments.shrink(self.end.saturating_add(free_bytes).saturating_add(HEAD_BYTES));
+        shrunk.map_err(|error| self.stop(JournalError::unsure("delete an unused segment")(error)))
+    }
+
     /// Appends records, all or none, and returns the position behind them. They are durable after the next
     /// [`Journal::flush`], and must not be acknowledged before.
     pub fn append<R: AsRef<[u8]>>(&mut self, records: &[R]) -> Result<Position, JournalError> {

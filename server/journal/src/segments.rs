@@ -102,6 +102,17 @@ impl<D: Disk> Segments<D> {
         Ok(())
     }
 
+    /// Deletes the last file if none of its positions is before `end`. Returns whether it did.
+    pub(super) fn shrink(&mut self, end: u64) -> Result<bool, FileError> {
+        if self.end() - self.content_bytes < end {
+            return Ok(false);
+        }
+        self.files.pop_back();
+        let name = name(self.next());
+        self.disk.remove(&name).map_err(|source| FileError { path: self.disk.path(&name), source })?;
+        Ok(true)
+    }
+
     /// Moves files whose positions all are before `start` behind the others. One after the other, so that a crash leaves
     /// no gap between the files that are needed.
     pub(super) fn recycle(&mut self, start: u64) -> Result<(), FileError> {

@@ -154,6 +154,14 @@ impl Disk for SimulatedDisk {
         }
         if is_last { Err(power_is_out()) } else { Ok(()) }
     }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        let (mut state, is_last) = self.begin()?;
+        if !is_last || state.random.below(2) == 0 {
+            state.names.remove(name).ok_or(io::ErrorKind::NotFound)?;
+        }
+        if is_last { Err(power_is_out()) } else { Ok(()) }
+    }
 }
 
 impl DiskFile for SimulatedFile {

@@ -27,6 +27,7 @@ struct Tally {
     full: u64,
     failed_flushes: u64,
     recycled: u64,
+    shrunk: u64,
 }
 
 /// What the owner of the journal knows.
@@ -49,15 +50,19 @@ struct Owner {
 fn what_was_flushed_survives_power_cuts_and_nothing_else_appears() {
     let mut sum = Tally::default();
     for seed in 0..SCHEDULES {
-        let Tally { lost, kept, full, failed_flushes, recycled } = Owner::new(seed).run();
+        let Tally { lost, kept, full, failed_flushes, recycled, shrunk } = Owner::new(seed).run();
         sum.lost += lost;
         sum.kept += kept;
         sum.full += full;
         sum.failed_flushes += failed_flushes;
         sum.recycled += recycled;
+        sum.shrunk += shrunk;
     }
-    let Tally { lost, kept, full, failed_flushes, recycled } = sum;
-    assert!([lost, kept, full, failed_flushes, recycled].iter().all(|times| *times > SCHEDULES / 10), "{sum:?}");
+    let Tally { lost, kept, full, failed_flushes, recycled, shrunk } = sum;
+    assert!(
+        [lost, kept, full, failed_flushes, recycled, shrunk].iter().all(|times| *times > SCHEDULES / 10),
+        "{sum:?}"
+    );
 }
 
 impl Owner {
@@ -97,7 +102,8 @@ impl Owner {
     /// Does something. After an error the journal must be opened again.
     fn act(&mut self, journal: &mut Journal<SimulatedDisk>) -> Result<(), JournalError> {
         match self.random.below(100) {
-            0..60 => self.append(journal),
+            0..56 => self.append(journal),
+            56..60 => journal.shrink(0).map(|is_shrunk| self.tally.shrunk += u64::from(is_shrunk)),
             60..80 => self.flush(journal),
             80..90 => {
                 let count = self.random.below(self.flushed as u64 + 1) as usize;
