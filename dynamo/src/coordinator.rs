@@ -280,6 +280,12 @@ impl Coordinator {
         self.deadlines.next()
     }
 
+    /// Moves [`Coordinator::next_deadline`] on to that of an operation that still runs. For a driver to which waking up
+    /// costs something: under load, the deadline of an ended operation comes every millisecond.
+    pub fn skip_ended_deadlines(&mut self) {
+        self.deadlines.skip_dead(|calls| find(&self.operations, calls).is_some());
+    }
+
     /// Operations in progress, including those that have replied and wait for late answers.
     pub fn in_flight(&self) -> usize {
         self.operations.len()
@@ -509,13 +515,17 @@ impl Coordinator {
 
     fn wake_at(&mut self, due: Tick, calls: Calls) {
         let operations = &self.operations;
-        let is_alive = |calls: Calls| operations.get(calls.slot()).is_some_and(|pending| pending.state.calls == calls);
+        let is_alive = |calls: Calls| find(operations, calls).is_some();
         self.deadlines.push(due, calls, 2 * operations.len() + 2, is_alive);
     }
 
     fn find(&self, calls: Calls) -> Option<&PendingOperation> {
-        self.operations.get(calls.slot()).filter(|pending| pending.state.calls == calls)
+        find(&self.operations, calls)
     }
+}
+
+fn find(operations: &Slab<PendingOperation>, calls: Calls) -> Option<&PendingOperation> {
+    operations.get(calls.slot()).filter(|pending| pending.state.calls == calls)
 }
 
 #[cfg(test)]

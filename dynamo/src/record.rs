@@ -1,10 +1,22 @@
-//! Records: an object with its bucket and key, encoded as bytes. The format is the same on disk and between nodes.
+//! Records: an object with its bucket and key, encoded as bytes. The format is the same in memory and between nodes; a
+//! store keeps short records in a denser form ([`pack`]).
 //!
 //! A record is canonical: equal objects of one key have equal bytes, so the checksum serves as the object's digest. It
 //! is verified on every read. A record that fails is *unreadable*: not absent, not empty, and never merged. The caller
 //! decides what to do then ([`crate::replica`]).
 //!
-//! Format, integers little-endian, offsets from the start of the record:
+//! Format, integers little-endian, in this order:
+//!
+//! ```text
+//! head        format u8 = 1 | flags u8 | checksum u128, over the rest and seeded by the store key
+//! counts      entries u32 | versions u32 | overwritten operations u8 | bytes of the bucket u8 | bytes of the key u16
+//! context     for each entry: actor u64 | seq u64
+//! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
+//! versions    for each: index of its actor u32 | seq u64 | operation id 2 × u64 | clock u64 | kind u8
+//!             | expiry u64, if it has one | length u32, hash u128 and value, unless it is a tombstone
+//! names       bucket | key
+//! acceptor    only in a register: promised ballot 2 × u64 | is accepted u8 | checksum u64
+//! ```
 
 use alloc::borrow::Cow;
 
@@ -18,10 +30,12 @@ use crate::{
 
 mod decode;
 mod encode;
+mod packed;
 
 pub(crate) use decode::read;
 pub use decode::{bucket, claimed_key, decode, newest_clock, outline, summary, verify};
 pub use encode::encode;
+pub use packed::{pack, unpack};
 
 pub const FORMAT: u8 = 1;
 

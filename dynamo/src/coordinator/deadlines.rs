@@ -32,6 +32,13 @@ impl Deadlines {
         self.heap.peek().map(|Reverse((due, _))| *due)
     }
 
+    /// Removes the earliest entries as long as their operations have ended.
+    pub(super) fn skip_dead(&mut self, alive: impl Fn(Calls) -> bool) {
+        while self.heap.peek().is_some_and(|Reverse((_, calls))| !alive(*calls)) {
+            self.heap.pop();
+        }
+    }
+
     /// Removes one entry that is due.
     pub(super) fn pop_due(&mut self, now: Tick) -> Option<Calls> {
         if self.next()? > now {
@@ -66,6 +73,8 @@ mod tests {
             deadlines.push(Tick(5_000 + serial), Calls::new(serial, 0), 2, |calls| calls == Calls::new(3, 0));
         }
         assert!(deadlines.heap.len() <= 2 * 2 + DEAD_MIN + 1);
+        deadlines.push(Tick(1), Calls::new(1, 0), 2, |_| true);
+        deadlines.skip_dead(|calls| calls == Calls::new(3, 0));
         assert_eq!(deadlines.pop_due(Tick(u64::MAX)), Some(Calls::new(3, 0)), "the living entry is kept");
     }
 }

@@ -111,20 +111,20 @@ fn split_acceptor(bytes: &[u8]) -> (&[u8], &[u8]) {
     bytes.split_at(bytes.len() - own)
 }
 
-struct Parts<'r> {
-    entries: &'r [[u8; ENTRY_BYTES]],
-    spent: &'r [[u8; SPENT_BYTES]],
-    version_count: usize,
-    versions: &'r [u8],
-    bucket: &'r [u8],
-    key: &'r [u8],
+pub(super) struct Parts<'r> {
+    pub(super) entries: &'r [[u8; ENTRY_BYTES]],
+    pub(super) spent: &'r [[u8; SPENT_BYTES]],
+    pub(super) version_count: usize,
+    pub(super) versions: &'r [u8],
+    pub(super) bucket: &'r [u8],
+    pub(super) key: &'r [u8],
     /// Of a register; else empty.
     acceptor: &'r [u8],
 }
 
 impl<'r> Parts<'r> {
     /// Splits a record that is at least as long as its header; `None` if its counts exceed its length.
-    fn of(bytes: &'r [u8]) -> Option<Self> {
+    pub(super) fn of(bytes: &'r [u8]) -> Option<Self> {
         let (common, acceptor) = split_acceptor(bytes);
         let (head, body) = common.split_at(BODY_AT);
         let count = |at: usize| u32::from_le_bytes(chunk(&head[at..at + 4])) as usize;
@@ -142,13 +142,13 @@ impl<'r> Parts<'r> {
     }
 }
 
-struct RawVersion<'r> {
-    actor: usize,
-    seq: u64,
-    op_id: OpId,
-    clock: u64,
-    expires: u64,
-    value: Option<(&'r [u8], u128)>,
+pub(super) struct RawVersion<'r> {
+    pub(super) actor: usize,
+    pub(super) seq: u64,
+    pub(super) op_id: OpId,
+    pub(super) clock: u64,
+    pub(super) expires: u64,
+    pub(super) value: Option<(&'r [u8], u128)>,
 }
 
 fn read_object(parts: &Parts<'_>, record: &Bytes) -> Option<Object> {
@@ -191,19 +191,27 @@ fn read_register(parts: &Parts<'_>) -> Option<Register> {
     Some(Register { applied, promised: Ballot { counter, proposer }, is_accepted })
 }
 
+/// `None` unless they descend and no hash occurs twice.
 fn read_spent(chunks: &[[u8; SPENT_BYTES]]) -> Option<Vec<OverwrittenOperation>> {
-    let mut spent: Vec<OverwrittenOperation> = Vec::with_capacity(chunks.len());
-    for (clock, hash) in chunks.iter().map(pair) {
-        let entry = OverwrittenOperation { clock, hash };
-        if spent.last().is_some_and(|last| *last <= entry) || spent.iter().any(|known| known.hash == hash) {
+    if chunks.is_empty() {
+        return Some(Vec::new());
+    }
+    // With space for the one that a write adds.
+    let mut spent = Vec::with_capacity(chunks.len() + 1);
+    spent.extend(chunks.iter().map(pair).map(|(clock, hash)| OverwrittenOperation { clock, hash }));
+    // A bit for the last twelve bits of each hash, so that nearly none is compared with all before it.
+    let mut seen = [0_u64; 64];
+    for (at, entry) in spent.iter().enumerate() {
+        let (word, bit) = (&mut seen[(entry.hash / 64 % 64) as usize], 1 << (entry.hash % 64));
+        if *word & bit != 0 && spent[..at].iter().any(|known| known.hash == entry.hash) {
             return None;
         }
-        spent.push(entry);
+        *word |= bit;
     }
-    Some(spent)
+    spent.is_sorted_by(|left, right| left > right).then_some(spent)
 }
 
-fn take_version<'r>(rest: &mut &'r [u8]) -> Option<RawVersion<'r>> {
+pub(super) fn take_version<'r>(rest: &mut &'r [u8]) -> Option<RawVersion<'r>> {
     let head: &[u8; VERSION_BYTES] = take(rest)?;
     let word = |at: usize| u64::from_le_bytes(chunk(&head[at..at + 8]));
     let kind = head[36];
@@ -249,7 +257,7 @@ fn chunk<const SIZE: usize>(bytes: &[u8]) -> [u8; SIZE] {
     chunk
 }
 
-fn pair(bytes: &[u8; 16]) -> (u64, u64) {
+pub(super) fn pair(bytes: &[u8; 16]) -> (u64, u64) {
     let both = u128::from_le_bytes(*bytes);
     (both as u64, (both >> 64) as u64)
 }

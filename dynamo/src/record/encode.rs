@@ -3,8 +3,8 @@
 use alloc::vec::Vec;
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_REGISTER, FORMAT, KIND_EXPIRES, KIND_VALUE, VERSION_BYTES,
-    acceptor_checksum, checksum, room,
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_REGISTER, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
+    VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
     operation::Address,
@@ -24,8 +24,10 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     for (actor, seq) in object.context.iter() {
         bytes.extend_from_slice(&pair(actor.0, seq));
     }
-    for spent in &object.spent {
-        bytes.extend_from_slice(&pair(spent.clock, spent.hash));
+    let spent_at = bytes.len();
+    bytes.resize(spent_at + SPENT_BYTES * object.spent.len(), 0);
+    for (chunk, spent) in bytes[spent_at..].as_chunks_mut().0.iter_mut().zip(&object.spent) {
+        *chunk = pair(spent.clock, spent.hash);
     }
     for applied in object.register.iter().flat_map(|register| &register.applied) {
         bytes.extend_from_slice(&pair(applied.client, applied.sequence));

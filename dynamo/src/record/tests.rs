@@ -7,7 +7,8 @@ use bytes::Bytes;
 use proptest::{collection::vec as many, prelude::*};
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, FORMAT, RecordError, checksum, decode, decode_of, encode, summary, verify,
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, FORMAT, RecordError, checksum, decode, decode_of, encode, pack, summary, unpack,
+    verify,
 };
 use crate::{
     ident::{OpId, StoreKey},
@@ -57,6 +58,35 @@ fn resealed(store_key: &StoreKey, mut bytes: Vec<u8>) -> Bytes {
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(1_000) })]
+
+    #[test]
+    fn what_was_packed_is_unpacked_and_no_damage_of_it_passes(
+        mut object in any_object(), sequence: u64, shift in 0..64u32, has_hash in prop::bool::weighted(0.9),
+    ) {
+        object.versions.truncate(if shift % 8 == 0 { 2 } else { 1 });
+        for version in &mut object.versions {
+            version.op_id.sequence = sequence >> shift;
+            if let (Content::Value { bytes, hash }, true) = (&mut version.content, has_hash) {
+                *hash = xxhash_rust::xxh3::xxh3_128(bytes);
+            }
+        }
+        let is_usual = matches!(&object.versions[..], [only] if object.context.seen(only.dot.actor) == only.dot.seq);
+        let (key, record) = (address().store_key, encode(&address(), &object));
+        let (mut packed, mut buffer) = (Vec::new(), Vec::new());
+        prop_assert_eq!(unpack(&record, &mut buffer), None);
+        if pack(&record, &mut packed).is_none() {
+            prop_assert!(!is_usual || !has_hash);
+            return Ok(());
+        }
+        prop_assert!(packed.len() + 24 < record.len());
+        prop_assert_eq!(unpack(&packed, &mut buffer), Some(&record[..]));
+        let mut passes = |stored: &[u8]| verify(&key, unpack(stored, &mut buffer).unwrap_or(stored)).is_ok();
+        for bit in 0..8 * packed.len() {
+            packed[bit / 8] ^= 1 << (bit % 8);
+            prop_assert!(!passes(&packed) && !passes(&packed[..bit / 8]), "bit {}", bit);
+            packed[bit / 8] ^= 1 << (bit % 8);
+        }
+    }
 
     #[test]
     fn what_was_encoded_is_decoded(object in any_object()) {

@@ -38,12 +38,13 @@ impl Actors {
 
     /// Mints the next dot of a partition. It is never minted again, even if the transaction is aborted.
     pub(crate) fn mint(&mut self, partition: PartitionId) -> Dot {
-        let next = match self.current.get(&partition) {
-            Some(last) => Dot { actor: last.actor, seq: last.seq + 1 },
-            None => Dot { actor: self.fresh(partition), seq: 1 },
-        };
-        self.current.insert(partition, next);
-        next
+        if let Some(last) = self.current.get_mut(&partition) {
+            last.seq += 1;
+            return *last;
+        }
+        let first = Dot { actor: self.fresh(partition), seq: 1 };
+        self.current.insert(partition, first);
+        first
     }
 
     /// Retires a partition's actor; the next dot there has a new one.

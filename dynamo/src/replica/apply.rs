@@ -5,7 +5,7 @@
 //! retires the partition's actor; any sign that dots of the current actor were lost retires it before it mints again;
 //! only then is anything written, and record and row change together.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 
@@ -122,12 +122,10 @@ impl Replica {
         rows: &mut R,
         partition: PartitionId,
     ) -> Result<Option<&mut PartitionRow>, R::Error> {
-        if !self.partitions.contains_key(&partition)
-            && let Some(row) = rows.partition(partition.1, partition.0)?
-        {
-            self.partitions.insert(partition, row);
-        }
-        Ok(self.partitions.get_mut(&partition))
+        Ok(match self.partitions.entry(partition) {
+            Entry::Occupied(known) => Some(known.into_mut()),
+            Entry::Vacant(unknown) => rows.partition(partition.1, partition.0)?.map(|row| unknown.insert(row)),
+        })
     }
 }
 

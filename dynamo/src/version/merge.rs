@@ -98,16 +98,30 @@ impl Object {
 
     /// Adds overwritten operations, with the latest clock for each, in order. The caller cuts them to their limit.
     pub(super) fn recall(&mut self, spent: &[OverwrittenOperation]) {
-        if spent.is_empty() {
-            return;
-        }
+        // Two replicas remember nearly the same, in the same order: what both have is passed over in one walk.
+        let mut at = 0;
         for entry in spent {
-            match self.spent.iter_mut().find(|known| known.hash == entry.hash) {
-                Some(known) => known.clock = known.clock.max(entry.clock),
-                None => self.spent.push(*entry),
+            while self.spent.get(at).is_some_and(|known| known > entry) {
+                at += 1;
+            }
+            if self.spent.get(at) == Some(entry) {
+                at += 1;
+            } else {
+                self.remember(*entry);
             }
         }
-        self.spent.sort_unstable_by(|left, right| right.cmp(left));
+    }
+
+    /// Adds one overwritten operation, unless it is remembered with a later clock.
+    pub(super) fn remember(&mut self, entry: OverwrittenOperation) {
+        if let Some(at) = self.spent.iter().position(|known| known.hash == entry.hash) {
+            if self.spent[at] >= entry {
+                return;
+            }
+            self.spent.remove(at);
+        }
+        let at = self.spent.partition_point(|known| *known > entry);
+        self.spent.insert(at, entry);
     }
 
     /// Cuts the overwritten operations to their limit: the latest [`SPENT_MAX`], and those within [`SPENT_RECENT_MS`]
@@ -116,9 +130,8 @@ impl Object {
     pub(super) fn forget_spent(&mut self) {
         let Some(latest) = self.spent.first() else { return };
         let since = hlc::wall_ms_of(latest.clock).saturating_sub(SPENT_RECENT_MS);
-        let recent = self.spent.iter().take(SPENT_RECENT_MAX).take_while(|spent| hlc::wall_ms_of(spent.clock) >= since);
-        let kept = recent.count().max(SPENT_MAX);
-        self.spent.truncate(kept);
+        let recent = self.spent.partition_point(|spent| hlc::wall_ms_of(spent.clock) >= since);
+        self.spent.truncate(recent.clamp(SPENT_MAX, SPENT_RECENT_MAX));
     }
 }
 

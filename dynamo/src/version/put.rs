@@ -101,8 +101,6 @@ impl Object {
         }
         let latest = self.spent.first().map_or(0, |spent| spent.clock);
         let clock = clock.max(latest.saturating_add(1));
-        let spent: Vec<OverwrittenOperation> =
-            fingerprints.iter().map(|&hash| OverwrittenOperation { clock, hash }).collect();
-        self.recall(&spent);
+        fingerprints.iter().for_each(|&hash| self.remember(OverwrittenOperation { clock, hash }));
     }
 }

@@ -1,0 +1,135 @@
+//! The form in which a store keeps a short record with one version, as most are: small numbers take few bytes, and what
+//! follows from the rest is left out. It is never sent to another node.
+//!
+//! ```text
+//! PACKED + kind u8 | checksum u128 | entries, overwritten operations, bytes of the bucket and of the key, as varints
+//! for each entry: actor u64, seq varint | overwritten operations as they are
+//! index of the version's actor, varint | client u64 | sequence varint | clock u64 | expiry u64, if any | value, bucket, key
+//! ```
+//!
+//! Unpacking gives the very bytes that were packed, with their checksum. So it verifies nothing itself: damage shows in
+//! the record that it returns.
+
+use alloc::vec::Vec;
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use super::{
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, EXPIRES_BYTES, FLAGS, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
+    decode::{Parts, pair, take_version},
+};
+
+/// In the first byte, where a record has its format.
+const PACKED: u8 = 0x80;
+
+/// A longer record would lose less than a tenth, and hashing its value at every read would cost more.
+const RECORD_BYTES_MAX: usize = 512;
+
+/// Replaces the content of `packed` by the dense form of a record; `None` if it has none and is stored as it is.
+pub fn pack<'p>(record: &[u8], packed: &'p mut Vec<u8>) -> Option<&'p [u8]> {
+    if !(BODY_AT..=RECORD_BYTES_MAX).contains(&record.len()) || record[..CHECKSUM_AT] != [FORMAT, FLAGS] {
+        return None;
+    }
+    let mut parts = Parts::of(record).filter(|parts| parts.version_count == 1)?;
+    let version = take_version(&mut parts.versions)?;
+    let is_derivable = pair(parts.entries.get(version.actor)?).1 == version.seq
+        && version.value.is_none_or(|(value, hash)| xxh3_128(value) == hash);
+    if !is_derivable || !parts.versions.is_empty() {
+        return None;
+    }
+    let expires = if version.expires == 0 { 0 } else { KIND_EXPIRES };
+    packed.clear();
+    packed.push(PACKED | expires | version.value.map_or(0, |_| KIND_VALUE));
+    packed.extend_from_slice(&record[CHECKSUM_AT..COUNTS_AT]);
+    for count in [parts.entries.len(), parts.spent.len(), parts.bucket.len(), parts.key.len()] {
+        put_varint(packed, count as u64);
+    }
+    for (actor, seq) in parts.entries.iter().map(pair) {
+        packed.extend_from_slice(&actor.to_le_bytes());
+        put_varint(packed, seq);
+    }
+    packed.extend_from_slice(parts.spent.as_flattened());
+    put_varint(packed, version.actor as u64);
+    packed.extend_from_slice(&version.op_id.client.to_le_bytes());
+    put_varint(packed, version.op_id.sequence);
+    packed.extend_from_slice(&version.clock.to_le_bytes());
+    if version.expires != 0 {
+        packed.extend_from_slice(&version.expires.to_le_bytes());
+    }
+    for part in [version.value.map_or(&[][..], |(value, _)| value), parts.bucket, parts.key] {
+        packed.extend_from_slice(part);
+    }
+    Some(packed)
+}
+
+/// Replaces the content of `record` by the record that was packed. `None` if `stored` is to be read as it is: it was never
+/// packed, or is so damaged that it fails as a record, too.
+pub fn unpack<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
+    /// What packing saves of a record with one or two actors.
+    const SAVED_BYTES: usize = 64;
+    let (first, mut rest) = stored.split_first()?;
+    let kind = first ^ PACKED;
+    if kind & !(KIND_VALUE | KIND_EXPIRES) != 0 || stored.len() > RECORD_BYTES_MAX {
+        return None;
+    }
+    record.clear();
+    record.reserve(stored.len() + SAVED_BYTES);
+    record.extend_from_slice(&[FORMAT, FLAGS]);
+    record.extend_from_slice(rest.split_off(..COUNTS_AT - CHECKSUM_AT)?);
+    let (entries, spent): (u32, u8) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+    let (bucket_bytes, key_bytes): (u8, u16) = (take_varint(&mut rest)?, take_varint(&mut rest)?);
+    record.extend_from_slice(&entries.to_le_bytes());
+    record.extend_from_slice(&1_u32.to_le_bytes());
+    record.extend_from_slice(&[spent, bucket_bytes]);
+    record.extend_from_slice(&key_bytes.to_le_bytes());
+    for _ in 0..entries {
+        unpack_pair(&mut rest, record)?;
+    }
+    let spent = rest.split_off(..usize::from(spent) * SPENT_BYTES)?;
+    let actor: u32 = take_varint(&mut rest)?;
+    let (_, seq) = pair(record[BODY_AT..].as_chunks().0.get(actor as usize)?);
+    record.extend_from_slice(spent);
+    record.extend_from_slice(&actor.to_le_bytes());
+    record.extend_from_slice(&seq.to_le_bytes());
+    unpack_pair(&mut rest, record)?;
+    record.extend_from_slice(rest.split_off(..size_of::<u64>())?);
+    record.push(kind);
+    if kind & KIND_EXPIRES != 0 {
+        record.extend_from_slice(rest.split_off(..EXPIRES_BYTES)?);
+    }
+    if kind & KIND_VALUE != 0 {
+        let value = &rest[..rest.len().checked_sub(usize::from(bucket_bytes) + usize::from(key_bytes))?];
+        record.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        record.extend_from_slice(&xxh3_128(value).to_le_bytes());
+    }
+    record.extend_from_slice(rest);
+    Some(record)
+}
+
+/// A random number and a counter: an entry of the context, or an operation id.
+fn unpack_pair(rest: &mut &[u8], record: &mut Vec<u8>) -> Option<()> {
+    record.extend_from_slice(rest.split_off(..size_of::<u64>())?);
+    record.extend_from_slice(&take_varint::<u64>(rest)?.to_le_bytes());
+    Some(())
+}
+
+/// LEB128: seven bits in each byte, the lowest first.
+fn put_varint(bytes: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        bytes.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    bytes.push(number as u8);
+}
+
+fn take_varint<T: TryFrom<u128>>(rest: &mut &[u8]) -> Option<T> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *rest.split_off_first()?;
+        number |= u128::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return T::try_from(number).ok();
+        }
+    }
+    None
+}
