@@ -33,14 +33,15 @@ struct Released {
     count: usize,
     endpoints: String,
     processes: Vec<Child>,
-    /// Rings remember addresses, so two of the same directories can't run at the same time.
+    /// Rings remember addresses, so two clusters that were made alike can't run at the same time.
     _alone: UnixListener,
 }
 
 impl Released {
     /// Unpacks the directories of so many nodes.
     fn unpack(archive: &str, count: usize) -> Self {
-        let name = SocketAddr::from_abstract_name(format!("quorate-tests-{archive}")).expect("a name");
+        let addresses = if archive.ends_with("-dev") { "dev" } else { "made" };
+        let name = SocketAddr::from_abstract_name(format!("quorate-tests-directories-{addresses}")).expect("a name");
         let alone = wait_for("another run has ended", || UnixListener::bind_addr(&name).ok());
         let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
         let path = repository::root().join(format!("tests/directories/{archive}.tar.gz"));
@@ -158,6 +159,16 @@ fn nodes_that_kept_hints_deliver_them() {
     let count = |name: &str| released.status().iter().filter_map(|node| node["counters"][name].as_u64()).sum::<u64>();
     assert!(count("hints_delivered") > 0 && count("hints_lost") == 0, "{}", released.logs());
     check(&released);
+}
+
+/// Its nodes were killed with writes that only their journals had.
+#[test]
+fn nodes_with_journals_and_unpacked_records_serve_on() {
+    let released = Released::unpack("format-3", 4).serve();
+    released.status();
+    check(&released);
+    let format = fs::read_to_string(released.folder.path().join("n1/data/FORMAT")).expect("a directory has a format");
+    assert_eq!(format, "quorate data directory, format 4\n");
 }
 
 /// What a release stored of its partitions and layouts is read anew by a change of the ring: all data of a node moves.

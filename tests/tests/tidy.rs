@@ -76,6 +76,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "quick_cache",
             "quorate-dynamo",
             "quorate-journal",
+            "rustc-hash",
             "rustix",
             "smallvec",
             "thiserror",

@@ -26,6 +26,8 @@ bugs! {
     ForgetPosition,
     /// A checkpoint of several transactions stores that position with the first.
     PositionWithFirstPart,
+    /// The journal has a value as its difference from one that a running checkpoint takes out of the journal.
+    DeltaOfFrozen,
     /// The frozen overlay is removed before its checkpoint is committed.
     RemoveFrozenEarly,
     /// A reader begins its transaction before it takes the overlays.

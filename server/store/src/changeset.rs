@@ -1,37 +1,34 @@
 //! Changes to the tables of an environment, in the order of their keys: what one group of writes changes, and what many
-//! of them have changed together. This is also what a record of the journal holds:
-//!
-//! ```text
-//! format u8 = 1
-//! for each table      length of its name u8 | name | number of entries u32
-//!   for each entry    length of the key u16 | length of the value u32 | key | value
-//! ```
-//!
-//! Numbers are little-endian. The length of a removed entry's value is the highest number, and no value follows. The
-//! journal has checksums of its own.
+//! of them have changed together. [`codec`] makes a record of the journal of them.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    borrow::Borrow,
+    collections::BTreeMap,
+    ops::{Bound, Deref},
+};
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-const FORMAT: u8 = 1;
+mod codec;
 
-/// Stands for the length of a value where an entry is removed: no value is that long.
-const REMOVED: u32 = u32::MAX;
-
-/// What an entry takes in a record besides its key and value.
-const ENTRY_HEAD_BYTES: usize = 6;
-
-/// A key, beside its neighbours in memory: searches compare many of them. Only those of hints are longer.
-pub(super) type Key = SmallVec<[u8; 32]>;
+/// A key, beside its neighbours in memory: searches compare many of them. It is ordered as its bytes are.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Key {
+    /// The first eight bytes, filled up with zeros: they decide nearly every comparison.
+    head: u64,
+    /// Only those of hints are too long to stand here.
+    bytes: SmallVec<[u8; 32]>,
+}
 
 /// An entry after a change; `None` if it was removed.
 pub(super) type Changed = Option<Bytes>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Changeset {
-    tables: BTreeMap<&'static str, BTreeMap<Key, Changed>>,
+    /// In the order of their names.
+    tables: Vec<(&'static str, BTreeMap<Key, Changed>)>,
+    bytes: usize,
 }
 
 impl Changeset {
@@ -41,98 +38,83 @@ impl Changeset {
 
     /// The number of changed entries.
     pub(super) fn len(&self) -> usize {
-        self.tables.values().map(BTreeMap::len).sum()
+        self.tables.iter().map(|(_, entries)| entries.len()).sum()
+    }
+
+    /// The length of their keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// What has become of an entry; `None` if it is unchanged.
     pub(super) fn get(&self, table: &str, key: &[u8]) -> Option<&Changed> {
-        self.tables.get(table)?.get(key)
+        self.find(table)?.get(&Key::from(key))
     }
 
     pub(super) fn put(&mut self, table: &'static str, key: Key, changed: Changed) {
-        self.tables.entry(table).or_default().insert(key, changed);
+        self.put_all(table, [(key, changed)]);
     }
 
     /// The changes of one table in the order of their keys.
     pub(super) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &Changed)> {
-        self.tables.get(table).into_iter().flatten()
+        self.find(table).into_iter().flatten()
     }
 
     /// The first changed entry from a key on.
     pub(super) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
-        self.tables.get(table)?.range::<[u8], _>((from, Bound::Unbounded)).next()
+        self.find(table)?.range((from.map(Key::from), Bound::Unbounded)).next()
     }
 
     /// Adds changes that were made after these.
     pub(super) fn extend(&mut self, later: Self) {
         for (table, entries) in later.tables {
-            self.tables.entry(table).or_default().extend(entries);
+            self.put_all(table, entries);
         }
-    }
-
-    /// The changes of each table in the order of their keys.
-    pub(super) fn tables(&self) -> impl Iterator<Item = (&'static str, &BTreeMap<Key, Changed>)> {
-        self.tables.iter().map(|(table, entries)| (*table, entries))
     }
 
     /// The changes of all tables, one table after the other, in the order of their keys.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &Changed)> {
-        self.tables().flat_map(|(table, entries)| entries.iter().map(move |(key, changed)| (table, key, changed)))
+        self.tables.iter().flat_map(|(table, entries)| entries.iter().map(move |(key, changed)| (*table, key, changed)))
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let entry_bytes = |(key, changed): (&Key, &Changed)| {
-            ENTRY_HEAD_BYTES + key.len() + changed.as_ref().map_or(0, |value| value.len())
-        };
-        let content_bytes: usize = self.tables.values().flatten().map(entry_bytes).sum();
-        let heads_bytes: usize = self.tables.keys().map(|table| 5 + table.len()).sum();
-        let mut bytes = Vec::with_capacity(1 + heads_bytes + content_bytes);
-        bytes.push(FORMAT);
-        for (table, entries) in &self.tables {
-            bytes.push(table.len() as u8);
-            bytes.extend_from_slice(table.as_bytes());
-            bytes.extend_from_slice(&(entries.len() as u32).to_le_bytes());
-            for (key, changed) in entries {
-                let value_bytes = changed.as_ref().map_or(REMOVED, |value| value.len() as u32);
-                bytes.extend_from_slice(&(key.len() as u16).to_le_bytes());
-                bytes.extend_from_slice(&value_bytes.to_le_bytes());
-                bytes.extend_from_slice(key);
-                bytes.extend_from_slice(changed.as_deref().unwrap_or_default());
-            }
-        }
-        bytes
+    fn find(&self, table: &str) -> Option<&BTreeMap<Key, Changed>> {
+        self.tables.iter().find(|(name, _)| *name == table).map(|(_, entries)| entries)
     }
 
-    /// Reads a record for an environment with these tables. `None` if it is malformed or of another format, which no
-    /// crash explains.
-    pub(super) fn decode(record: &[u8], known: &[&'static str]) -> Option<Self> {
-        let record = Bytes::copy_from_slice(record);
-        let (format, mut rest) = record.split_first()?;
-        if *format != FORMAT {
-            return None;
+    fn put_all(&mut self, table: &'static str, entries: impl IntoIterator<Item = (Key, Changed)>) {
+        let at = self.tables.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
+            let at = self.tables.partition_point(|(name, _)| *name < table);
+            self.tables.insert(at, (table, BTreeMap::new()));
+            at
+        });
+        for (key, changed) in entries {
+            let key_bytes = key.len();
+            let bytes = |changed: &Changed| key_bytes + changed.as_ref().map_or(0, Bytes::len);
+            self.bytes += bytes(&changed);
+            self.bytes -= self.tables[at].1.insert(key, changed).as_ref().map_or(0, bytes);
         }
-        let mut changes = Self::default();
-        while let Some((name_bytes, after)) = rest.split_first() {
-            let (name, after) = after.split_at_checked(usize::from(*name_bytes))?;
-            let table = *known.iter().find(|table| table.as_bytes() == name)?;
-            let (count, after) = after.split_first_chunk()?;
-            rest = after;
-            for _ in 0..u32::from_le_bytes(*count) {
-                let (key_bytes, after) = rest.split_first_chunk()?;
-                let (value_bytes, after) = after.split_first_chunk()?;
-                let (key, after) = after.split_at_checked(usize::from(u16::from_le_bytes(*key_bytes)))?;
-                let (changed, after) = match u32::from_le_bytes(*value_bytes) {
-                    REMOVED => (None, after),
-                    value_bytes => {
-                        let (value, after) = after.split_at_checked(value_bytes as usize)?;
-                        (Some(record.slice_ref(value)), after)
-                    }
-                };
-                changes.put(table, key.into(), changed);
-                rest = after;
-            }
-        }
-        Some(changes)
+    }
+}
+
+impl From<&[u8]> for Key {
+    fn from(bytes: &[u8]) -> Self {
+        let short = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+        let head = u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(short));
+        Self { head, bytes: bytes.try_into().map_or_else(|_| SmallVec::from_slice(bytes), SmallVec::from_buf) }
+    }
+}
+
+impl Deref for Key {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        self
     }
 }
 
@@ -141,8 +123,12 @@ mod tests {
     use std::ops::Bound;
 
     use bytes::Bytes;
+    use proptest::{
+        collection::vec,
+        prelude::{any, proptest},
+    };
 
-    use super::Changeset;
+    use super::{Changeset, Key};
 
     const TABLES: [&str; 2] = ["one", "two"];
 
@@ -155,15 +141,45 @@ mod tests {
         changes
     }
 
+    fn replayed(before: &Changeset, record: &[u8], known: &[&'static str]) -> Option<Changeset> {
+        let mut changes = before.clone();
+        changes.replay(record, known).map(|()| changes)
+    }
+
     #[test]
     fn changes_survive_their_encoding_and_nothing_cut_is_read() {
-        let changes = filled();
-        let record = changes.encode();
-        assert_eq!(Changeset::decode(&record, &TABLES), Some(changes));
-        assert_eq!(Changeset::decode(&record, &TABLES[..1]), None, "a table that does not exist");
+        let (changes, none) = (filled(), Changeset::default());
+        let record = changes.encode(&none);
+        assert_eq!(replayed(&none, &record, &TABLES), Some(changes));
+        assert_eq!(replayed(&none, &record, &TABLES[..1]), None, "a table that does not exist");
         // The record of the first table alone is one, too: the journal's checksums tell it from a whole one.
-        let read = (0..record.len()).filter(|length| Changeset::decode(&record[..*length], &TABLES).is_some());
+        let read = (0..record.len()).filter(|length| replayed(&none, &record[..*length], &TABLES).is_some());
         assert_eq!(read.count(), 2, "nothing at all, and the first table");
+    }
+
+    proptest! {
+        #[test]
+        fn what_a_value_keeps_of_the_one_before_is_not_written_again(
+            kept in vec(any::<u8>(), 400..2_000), head in vec(any::<u8>(), 0..80), added in 0..4_usize,
+            tails in [vec(any::<u8>(), 0..200), vec(any::<u8>(), 0..200)],
+        ) {
+            let of = |parts: &[&[u8]]| {
+                let mut changes = Changeset::default();
+                changes.put("one", [1][..].into(), Some(parts.concat().into()));
+                changes
+            };
+            let before = of(&[&head, &kept, &tails[0]]);
+            let after = of(&[&vec![7; head.len() + 16 * added], &kept, &tails[1]]);
+            let record = after.encode(&before);
+            assert!(record.len() + kept.len() < after.bytes() + 64);
+            assert_eq!(replayed(&before, &record, &TABLES), Some(after));
+            assert_eq!(replayed(&Changeset::default(), &record, &TABLES), None, "without the value before");
+        }
+
+        #[test]
+        fn keys_are_ordered_as_their_bytes(left in vec(0..2_u8, 0..12), right in vec(0..2_u8, 0..12)) {
+            assert_eq!(Key::from(&left[..]).cmp(&Key::from(&right[..])), left.cmp(&right));
+        }
     }
 
     #[test]

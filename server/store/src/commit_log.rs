@@ -26,6 +26,7 @@ use super::{
     error::OpenError,
     filesystem,
     overlay::Overlay,
+    packing,
     readable::Readable,
     space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
     tables::{STAMPS, encode_stamp, stamp},
@@ -42,11 +43,22 @@ const STAMP_JOURNAL: &str = "journal";
 const SEGMENT_BYTES: u64 = 2 << 20;
 
 /// Space for two overlays, and for the largest record besides.
-const SEGMENTS_MAX: usize = 128;
+const SEGMENTS_MAX: usize = 2 * (JOURNAL_BYTES_MAX / SEGMENT_BYTES) as usize + 72;
 
-/// A checkpoint begins when the active overlay has as much: about 100,000 small records. The more a transaction has, the
-/// fewer pages it writes for each; but the tables need space for a copy of every page that it changes.
-const OVERLAY_BYTES: u64 = 32 << 20;
+/// What an idle journal keeps of the segments that heavy writes have needed: enough for a few thousand writes a second.
+const IDLE_JOURNAL_BYTES: u64 = 8 << 20;
+
+/// A checkpoint begins when the keys and values of the active overlay take an eighth of what the cache may, with which it
+/// shares its records, but within these limits. The more it has, the fewer pages it writes for each write.
+const OVERLAYS_IN_CACHE: u64 = 8;
+const OVERLAY_BYTES_MIN: u64 = 32 << 20;
+const OVERLAY_BYTES_MAX: u64 = 256 << 20;
+
+/// Where few keys are written again and again, it begins when the journal has so many times what it would write.
+const JOURNAL_TIMES: u64 = 4;
+
+/// At the latest it begins when the journal has as much of the active overlay: a start replays twice that in some seconds.
+const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
 /// On a small disk an overlay has at most one of so many parts of it, because the journal holds up to three overlays.
 const OVERLAYS_ON_DISK: u64 = 64;
@@ -57,10 +69,10 @@ const DISK_BYTES_PER_ENTRY: u64 = 128 << 10;
 
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
 /// transaction, and the next ones use the pages that it has freed.
-const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 32_768 };
+const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
 
 /// The same while clients wait for single writes, whose flushes should not wait long.
-const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 256 };
+const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
 
 /// More than replaying a full journal can take.
 const REPLAY_BYTES: u64 = 4 << 30;
@@ -68,6 +80,9 @@ const REPLAY_BYTES: u64 = 4 << 30;
 /// When a checkpoint begins at the latest after a write, so that a start has little to replay, and how long to wait
 /// after one that found no space.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// How often a writer that is ahead of a checkpoint looks how far that has come.
+const PROGRESS_LOOK: Duration = Duration::from_millis(1);
 
 /// What a write stores besides its key and value: a record's head, its key in the table, and parts of the hash trees.
 const AROUND_BYTES: u64 = 512;
@@ -92,6 +107,8 @@ pub(super) struct CommitLog<T, D: Disk = Folder> {
     retry: Option<Retry>,
     /// Whether the next commit goes to the tables at once.
     is_direct: bool,
+    /// When the last checkpoint began.
+    checkpoint_at: Instant,
 }
 
 /// When to begin a checkpoint again after one that found no space: after a while, or as soon as the disk has more.
@@ -106,14 +123,17 @@ struct Retry {
 struct OverlayMax {
     entries: u64,
     bytes: u64,
+    journal_bytes: u64,
 }
 
 /// What an overlay holds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Pending {
     entries: u64,
-    /// Bytes in the journal.
+    /// The length of their keys and values.
     bytes: u64,
+    /// What the journal has for them, where an entry stands as often as it was changed.
+    journal_bytes: u64,
     since: Option<Instant>,
 }
 
@@ -180,15 +200,16 @@ fn open_with<T: Journalled, D: Disk>(
     let from = Position(u64::from_le_bytes(from));
     drop(transaction);
     let mut missing = Some(Changeset::default());
-    let visit = &mut |_, record: &[u8]| match (&mut missing, Changeset::decode(record, T::TABLES)) {
-        (Some(missing), Some(changes)) => missing.extend(changes),
-        (missing, _) => *missing = None,
+    let visit = &mut |_, record: &[u8]| {
+        if missing.as_mut().and_then(|missing| missing.replay(record, T::TABLES)).is_none() {
+            missing = None;
+        }
     };
     let mut journal = open_journal(from, visit).map_err(OpenError::journal)?;
     let missing = missing.ok_or_else(|| damaged("a record can't be understood, though its checksum is right"))?;
     if !missing.is_empty() {
         tracing::info!(path = %path.display(), entries = missing.len(), "replaying the journal");
-        store(tables, &missing, journal.end()).map_err(|error| replay_error(&path, tables, error))?;
+        store_replayed(tables, &missing, journal.end()).map_err(|error| replay_error(&path, tables, error))?;
         journal.release(journal.end()).map_err(OpenError::journal)?;
     }
     Ok(journal)
@@ -198,7 +219,7 @@ fn open_with<T: Journalled, D: Disk>(
 /// system copies what is overwritten and was filled by others.
 fn replay_error<T: Journalled>(path: &Path, tables: &T, error: heed::Error) -> OpenError {
     match error {
-        heed::Error::Io(_) if filesystem::available_bytes(tables.file()) < OVERLAY_BYTES => {
+        heed::Error::Io(_) if filesystem::available_bytes(tables.file()) < OVERLAY_BYTES_MIN => {
             let source = io::ErrorKind::StorageFull.into();
             OpenError::Io { path: path.to_owned(), action: "could not replay the journal", source }
         }
@@ -213,6 +234,15 @@ fn settings(identity: [u8; 16]) -> Settings {
 /// Brings changes into the tables, which contain the journal up to `end` then.
 fn store<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed::Result<()> {
     store_part(tables, changes.entries(), Some(end))
+}
+
+/// The same before there are readers, in several transactions: one alone would leave as many free pages as it changes.
+fn store_replayed<T: Journalled>(tables: &T, changes: &Changeset, end: Position) -> heed::Result<()> {
+    let mut entries = changes.entries();
+    for _ in 1..changes.len().div_ceil(PART_ENTRIES) {
+        store_part(tables, entries.by_ref().take(PART_ENTRIES), None)?;
+    }
+    store_part(tables, entries, Some(end))
 }
 
 /// The same in several transactions, which a crash may divide: the journal has everything until the last one. In between
@@ -230,6 +260,7 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
             let has_position = if bug::is_on(Bug::PositionWithFirstPart) { number == 0 } else { left == 0 };
             store_part(&**tables, entries.by_ref().take(length), has_position.then_some(end))?;
             *is_partial = left > 0;
+            tables.entries_left.store(left as u64, Ordering::Relaxed);
             if left == 0 {
                 break;
             }
@@ -244,12 +275,14 @@ fn store_part<'c, T: Journalled>(
     end: Option<Position>,
 ) -> heed::Result<()> {
     let mut transaction = tables.env().write_txn()?;
+    let mut packed = Vec::new();
     for (name, key, changed) in entries {
         let table = tables.table(name);
         let Some(value) = changed else {
             table.delete(&mut transaction, key)?;
             continue;
         };
+        let value = packing::pack(name, value, &mut packed);
         // LMDB merges empty pages when it deletes, but not when it replaces: without this, a full store would stay full
         // however much is deleted from it.
         if table.get(&transaction, key)?.is_some_and(|old| old.len() > value.len() + SHRINK_BYTES) {
@@ -275,9 +308,10 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             frozen: Pending::default(),
             running: None,
             checkpointer,
-            overlay_max: OverlayMax::of(u64::MAX),
+            overlay_max: OverlayMax::of(u64::MAX, 0),
             retry: None,
             is_direct: false,
+            checkpoint_at: Instant::now(),
         })
     }
 
@@ -297,7 +331,7 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
         need: &SpaceNeeded,
     ) -> Result<(), AbortReason> {
         self.is_direct = false;
-        self.overlay_max = OverlayMax::of(usage.capacity_bytes);
+        self.overlay_max = OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max());
         let group = SpaceNeeded { bytes: need.bytes + need.writes * AROUND_BYTES, ..*need };
         let pending = SpaceNeeded {
             writes: group.writes + self.active.entries + self.frozen.entries,
@@ -305,7 +339,7 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             ..group
         };
         let is_waiting = self.is_waiting();
-        let is_overfull = is_waiting && self.overlay_max.is_reached(self.active, 2);
+        let is_overfull = is_waiting && self.overlay_max.share(self.active) >= 2.0;
         if !is_overfull && space.is_certain(usage, &pending) {
             return Ok(());
         }
@@ -329,13 +363,13 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             return Ok(());
         }
         if !self.is_direct {
-            let record = changes.encode();
+            let record = self.tables.overlays.encode(&changes);
             match self.append(&record, &changes) {
                 Ok(_) => {
-                    self.active.entries += changes.len() as u64;
-                    self.active.bytes += record.len() as u64;
+                    self.active.journal_bytes += record.len() as u64;
                     self.active.since.get_or_insert_with(Instant::now);
                     self.tables.overlays.add(changes);
+                    self.measure_active();
                     return Ok(());
                 }
                 // Nothing of it was stored, and the tables have space.
@@ -363,13 +397,15 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
         self.journal.append_durably(&[record])
     }
 
-    /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. While two
-    /// overlays are full, it waits.
+    /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. It waits while
+    /// writes are ahead of the running one.
     pub(super) fn turn(&mut self, space: &Space) -> Result<(), AbortReason> {
-        if self.running.is_some() {
-            let is_full = self.overlay_max.is_reached(self.active, 1);
-            match self.end_checkpoint(if is_full { Duration::MAX } else { Duration::ZERO }) {
+        while self.running.is_some() {
+            let left = self.tables.entries_left.load(Ordering::Relaxed) as f64 / self.frozen.entries as f64;
+            let is_ahead = is_ahead(self.overlay_max.share(self.active), left);
+            match self.end_checkpoint(if is_ahead { PROGRESS_LOOK } else { Duration::ZERO }) {
                 Ok(true) => {}
+                Ok(false) if is_ahead => {}
                 Ok(false) => return Ok(()),
                 Err(error) => match self.aborted(error, space) {
                     // It is tried again.
@@ -380,10 +416,18 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
         }
         let is_old = self.active.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
         let is_waiting = self.is_waiting();
-        if !is_waiting && (is_old || self.overlay_max.is_reached(self.active, 1)) {
+        if !is_waiting && (is_old || self.overlay_max.share(self.active) >= 1.0) {
             self.begin_checkpoint();
         }
         Ok(())
+    }
+
+    /// Gives a segment of the journal back to the disk if nothing was written for so long. Returns whether there was one.
+    pub(super) fn shrink(&mut self, idle: Duration) -> Result<bool, AbortReason> {
+        if self.running.is_some() || self.active.entries > 0 || self.checkpoint_at.elapsed() < idle {
+            return Ok(false);
+        }
+        self.journal.shrink(IDLE_JOURNAL_BYTES).map_err(|error| AbortReason::Commit(error.to_string()))
     }
 
     /// Brings everything into the tables, and waits for it.
@@ -400,6 +444,8 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
     }
 
     fn empty_overlays(&mut self) -> Result<(), CommitError> {
+        // All writes wait for it, so small steps would help none.
+        self.tables.is_shared.store(false, Ordering::Relaxed);
         self.end_checkpoint(Duration::MAX)?;
         self.begin_checkpoint();
         self.end_checkpoint(Duration::MAX).map(drop)
@@ -409,8 +455,9 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
     fn begin_checkpoint(&mut self) {
         if self.active.entries > 0 {
             self.frozen = std::mem::take(&mut self.active);
+            self.tables.entries_left.store(self.frozen.entries, Ordering::Relaxed);
             let end = self.journal.end();
-            self.running = Some(end);
+            (self.running, self.checkpoint_at) = (Some(end), Instant::now());
             if bug::is_on(Bug::ReleaseBeforeCheckpoint) {
                 let _ = self.journal.release(end);
             }
@@ -432,12 +479,18 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             Err(mpsc::RecvTimeoutError::Timeout) => return Ok(false),
             Err(mpsc::RecvTimeoutError::Disconnected) => CommitError::Ended,
         };
-        let entries = self.tables.overlays.thaw() as u64;
+        self.tables.overlays.thaw();
         let frozen = std::mem::take(&mut self.frozen);
-        self.active = Pending { entries, bytes: frozen.bytes + self.active.bytes, since: frozen.since };
+        self.active = Pending { journal_bytes: frozen.journal_bytes + self.active.journal_bytes, ..frozen };
+        self.measure_active();
         let available_bytes = filesystem::available_bytes(self.tables.file());
         (self.running, self.retry) = (None, Some(Retry { at: Instant::now() + CHECKPOINT_INTERVAL, available_bytes }));
         Err(error)
+    }
+
+    fn measure_active(&mut self) {
+        (self.active.entries, self.active.bytes) =
+            self.tables.overlays.active(|changes| (changes.len() as u64, changes.bytes() as u64));
     }
 
     /// Whether another checkpoint would find no space either.
@@ -449,17 +502,27 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
 }
 
 impl OverlayMax {
-    fn of(capacity_bytes: u64) -> Self {
+    fn of(capacity_bytes: u64, cache_bytes: u64) -> Self {
+        let on_disk = capacity_bytes / OVERLAYS_ON_DISK;
         Self {
             entries: capacity_bytes / DISK_BYTES_PER_ENTRY,
-            bytes: OVERLAY_BYTES.min(capacity_bytes / OVERLAYS_ON_DISK),
+            bytes: (cache_bytes / OVERLAYS_IN_CACHE).clamp(OVERLAY_BYTES_MIN, OVERLAY_BYTES_MAX).min(on_disk),
+            journal_bytes: JOURNAL_BYTES_MAX.min(on_disk),
         }
     }
 
-    /// Whether an overlay holds so many times as much.
-    fn is_reached(self, held: Pending, times: u64) -> bool {
-        held.entries >= times * self.entries || held.bytes >= times * self.bytes
+    /// How full an overlay is; a checkpoint is due at 1.
+    fn share(self, held: Pending) -> f64 {
+        let journal_bytes = (JOURNAL_TIMES * held.bytes).max(OVERLAY_BYTES_MIN).min(self.journal_bytes);
+        let parts = [(held.entries, self.entries), (held.bytes, self.bytes), (held.journal_bytes, journal_bytes)];
+        parts.into_iter().map(|(held, most)| held as f64 / most.max(1) as f64).fold(0.0, f64::max)
     }
+}
+
+/// Whether writes must wait for a checkpoint of which this share is left. They may fill half of the next overlay at once,
+/// and the rest in step with it: so they wait for one of its parts now and then, and never for the whole.
+fn is_ahead(filled: f64, left: f64) -> bool {
+    filled >= 1.0 - left / 2.0
 }
 
 impl Checkpointer {

@@ -59,12 +59,12 @@ impl CompletionQueue {
 
     /// Moves the results to the end of `into`, oldest first.
     pub fn drain(&self, into: &mut Vec<Completion>) {
-        into.append(&mut self.lock());
+        append(into, &mut self.lock());
     }
 
     /// Adds results and wakes the worker once.
-    pub(super) fn deliver(&self, completions: impl Iterator<Item = Completion>) {
-        self.lock().extend(completions);
+    pub(super) fn deliver(&self, mut completions: Vec<Completion>) {
+        append(&mut self.lock(), &mut completions);
         self.wake.notify_one();
     }
 
@@ -72,4 +72,9 @@ impl CompletionQueue {
         // A panic while the lock was held leaves the list usable.
         self.arrived.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Moves results to the end of a list. As a rule that is empty, and none of them is copied.
+fn append(list: &mut Vec<Completion>, more: &mut Vec<Completion>) {
+    if list.is_empty() { std::mem::swap(list, more) } else { list.append(more) }
 }

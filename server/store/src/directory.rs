@@ -17,6 +17,9 @@
 //! Format 2 had no journals. A directory of that format gets them when it is opened, and the number of its format changes
 //! last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a version
 //! that knows only format 2.
+//!
+//! Whatever format 3 has stored is valid in format 4, and records are packed when they are written next. Its number changes
+//! first, because replaying a journal writes some.
 
 use std::{
     fs, io,
@@ -41,7 +44,10 @@ use super::{
 };
 
 /// The format of the directory as a whole: names, tables, stamps.
-const FORMAT_LINE: &str = "quorate data directory, format 3";
+const FORMAT_LINE: &str = "quorate data directory, format 4";
+
+/// The format without packed records and without deltas in journals.
+const FORMAT_LINE_3: &str = "quorate data directory, format 3";
 
 /// The format without journals.
 const FORMAT_LINE_2: &str = "quorate data directory, format 2";
@@ -119,7 +125,11 @@ impl Directory {
         let identity = read_identity(&path, &node)?;
         check_owner(&root, config, &identity)?;
         let ballast = Arc::new(Ballast::take(root.join(BALLAST_FILE)));
-        Ok(Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock })
+        let directory = Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock };
+        if format == Format::Unpacked {
+            directory.write_format()?;
+        }
+        Ok(directory)
     }
 
     /// Whether a store was ever created in a directory, even if it is damaged by now.
@@ -164,10 +174,15 @@ impl Directory {
     /// To be called when all journals are open, before anything is written to them.
     pub(super) fn raise_format(&self) -> Result<(), OpenError> {
         if self.format == Format::WithoutJournals {
-            filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE}\n"))?;
-            let path = self.root.display();
-            tracing::info!(%path, "the data directory has journals now, and older versions can't open it any more");
+            self.write_format()?;
         }
+        Ok(())
+    }
+
+    fn write_format(&self) -> Result<(), OpenError> {
+        filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE}\n"))?;
+        let path = self.root.display();
+        tracing::info!(%path, "the data directory has a new format now, and older versions can't open it any more");
         Ok(())
     }
 
@@ -368,6 +383,7 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Current,
+    Unpacked,
     WithoutJournals,
 }
 
@@ -382,6 +398,7 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
     };
     match text.lines().next().unwrap_or_default() {
         FORMAT_LINE => Ok(Format::Current),
+        FORMAT_LINE_3 => Ok(Format::Unpacked),
         FORMAT_LINE_2 => Ok(Format::WithoutJournals),
         found => Err(OpenError::OtherFormat {
             path: path.to_owned(),

@@ -1,13 +1,14 @@
 //! The hash trees of a shard in memory, one per partition, and the work left on them: nodes to store, ranges to count.
 //! Only the shard's writer changes them, after each commit and before it reports the commit.
 
-use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use dynamo::{
     ident::StoreKey,
     merkle::{Change, KeyCountMismatch, MerkleTree, TreeEvent},
     peer::{TreeAnswer, TreePath, TreeQuery, TreeSum},
 };
+use rustc_hash::FxHashMap;
 
 pub(super) const FIRST_POSITION: u64 = 1;
 
@@ -22,7 +23,7 @@ pub(super) struct Forest {
     position: u64,
     /// The numbers of bits that partitions have here: one, unless the number of partitions is being doubled.
     bits: BTreeSet<u8>,
-    trees: HashMap<PartitionId, MerkleTree>,
+    trees: FxHashMap<PartitionId, MerkleTree>,
     /// Nodes that differ from their stored copies, the longest outdated first, each with the first change that its copy
     /// lacks.
     stale: VecDeque<(u64, TreeRange)>,

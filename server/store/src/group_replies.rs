@@ -26,8 +26,9 @@ struct PendingReply {
 impl GroupReplies {
     /// Splits batches into numbered operations and the results owed for them.
     pub(super) fn new<O>(batches: Vec<Batch<O>>) -> (Self, Vec<(usize, O)>) {
-        let mut answers = Self { owed: Vec::new(), queues: Vec::new() };
-        let mut operations = Vec::new();
+        let writes = batches.iter().map(|batch| batch.submissions.len()).sum();
+        let mut answers = Self { owed: Vec::with_capacity(writes), queues: Vec::new() };
+        let mut operations = Vec::with_capacity(writes);
         for Batch { completions, submissions, .. } in batches {
             let known = answers.queues.iter().position(|queue| Arc::ptr_eq(queue, &completions));
             let queue = known.unwrap_or_else(|| {
@@ -85,14 +86,17 @@ impl GroupReplies {
     /// Sends what `progress` returns to the workers, and wakes each at most once.
     fn deliver(&mut self, mut progress: impl FnMut(&mut PendingReply) -> Option<Progress>) {
         let mut lists: Vec<Vec<Completion>> = self.queues.iter().map(|_| Vec::new()).collect();
+        let writes = self.owed.len();
         for owed in &mut self.owed {
             if let (Some(progress), Some(token)) = (progress(owed), owed.token) {
-                lists[owed.queue].push(Completion { token, progress });
+                let list = &mut lists[owed.queue];
+                list.reserve(writes - list.len());
+                list.push(Completion { token, progress });
             }
         }
         for (queue, list) in self.queues.iter().zip(lists) {
             if !list.is_empty() {
-                queue.deliver(list.into_iter());
+                queue.deliver(list);
             }
         }
     }

@@ -54,7 +54,7 @@ mod idle_work;
 mod listing;
 mod lock;
 mod overlay;
-mod pacing;
+mod packing;
 mod pages;
 mod partitions;
 mod queue;

@@ -57,6 +57,10 @@ impl Overlays {
         self.cache.as_ref().and_then(|cache| cache.get(key))
     }
 
+    pub(super) fn cache_bytes_max(&self) -> u64 {
+        self.cache.as_ref().map_or(0, RecordCache::bytes_max)
+    }
+
     pub(super) fn cached_bytes(&self) -> u64 {
         self.cache.as_ref().map_or(0, RecordCache::bytes)
     }
@@ -96,6 +100,18 @@ impl Overlays {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    /// Looks at what was changed since the last checkpoint began.
+    pub(super) fn active<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
+        self.layers().active.read(read)
+    }
+
+    /// The journal's record of the next group. It refers only to the active overlay: a replay may begin behind the frozen one.
+    pub(super) fn encode(&self, changes: &Changeset) -> Vec<u8> {
+        let Layers { active, frozen } = self.layers();
+        let before = frozen.filter(|_| bug::is_on(Bug::DeltaOfFrozen)).unwrap_or(active);
+        before.read(|before| changes.encode(before))
+    }
+
     /// Shows readers a group of changes, all at once. They must be durable.
     pub(super) fn add(&self, changes: Changeset) {
         self.layers().active.write(|active| {
@@ -124,19 +140,16 @@ impl Overlays {
         drop(removed);
     }
 
-    /// Makes one overlay of both, because the frozen one could not be brought into the tables. Returns the number of its
-    /// entries. For the writer alone.
-    pub(super) fn thaw(&self) -> usize {
+    /// Makes one overlay of both, because the frozen one could not be brought into the tables. For the writer alone.
+    pub(super) fn thaw(&self) {
         let Layers { active, frozen } = self.layers();
         let [mut all, mut newer] = [frozen.unwrap_or_default(), active].map(|overlay| overlay.read(Changeset::clone));
         if bug::is_on(Bug::ThawOverNewer) {
             std::mem::swap(&mut all, &mut newer);
         }
         all.extend(newer);
-        let count = all.len();
         let thawed = Layers { active: Arc::new(Overlay(RwLock::new(all))), frozen: None };
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = thawed;
-        count
     }
 }
 

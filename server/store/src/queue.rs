@@ -15,7 +15,7 @@ use dynamo::{
     replica::{Adoption, Write, WriteOperation},
 };
 
-use super::{CompletionQueue, Rejected, Submission, error, pacing::Pacing};
+use super::{CompletionQueue, Rejected, Submission, error};
 
 /// Writes in the queue of one shard: at the 20,000 per second that a shard does when it commits to its tables directly
 /// (10 M keys, measured), the last of them waits 0.8 s, which is less than a client's usual deadline.
@@ -75,7 +75,6 @@ pub(super) struct Batch<O> {
     pub(super) completions: Arc<CompletionQueue>,
     pub(super) submissions: Vec<Submission<O>>,
     pub(super) bytes: usize,
-    at: Instant,
 }
 
 pub(super) struct Queue<O> {
@@ -114,10 +113,11 @@ struct State<O> {
     /// When the last batch of each kind came.
     short_at: Option<Instant>,
     long_at: Option<Instant>,
+    /// When the last short batch of a client came. Those of other nodes may be parts of long ones.
+    single_at: Option<Instant>,
     /// The last group had only short batches, so the next one begins with long ones. So they end however many short ones there
     /// are.
     long_is_due: bool,
-    pacing: Pacing,
     writes: usize,
     bytes: usize,
     is_closed: bool,
@@ -132,18 +132,11 @@ pub(super) struct Group<O> {
     pub(super) bytes: usize,
     /// Clients wait for single writes beside others that write a lot.
     pub(super) is_shared: bool,
-    /// When the first short batch came that it has.
-    pub(super) short_at: Option<Instant>,
 }
 
 impl<O> State<O> {
     fn is_empty(&self) -> bool {
         self.short.is_empty() && self.long.is_empty()
-    }
-
-    /// How long the next long batch has to wait.
-    fn pause(&self) -> Duration {
-        self.long.front().map_or(Duration::ZERO, |next| self.pacing.left(next.at))
     }
 }
 
@@ -170,7 +163,7 @@ impl<O: Payload> Batch<O> {
         let submissions = self.submissions.split_off(writes);
         let bytes = bytes_of(&submissions);
         self.bytes -= bytes;
-        Some(Self { completions: Arc::clone(&self.completions), submissions, bytes, at: self.at })
+        Some(Self { completions: Arc::clone(&self.completions), submissions, bytes })
     }
 }
 
@@ -202,7 +195,6 @@ impl<O: Payload> State<O> {
                         self.short.push_front(Job::Writes(batch));
                         break;
                     }
-                    group.short_at = group.short_at.or(Some(batch.at));
                     group.add(batch);
                 }
             }
@@ -225,8 +217,8 @@ impl<O> Default for Queue<O> {
             is_alone: false,
             short_at,
             long_at,
+            single_at: None,
             long_is_due: false,
-            pacing: Pacing::default(),
             writes: 0,
             bytes: 0,
             is_closed: false,
@@ -236,8 +228,8 @@ impl<O> Default for Queue<O> {
 }
 
 impl<O: Payload> Queue<O> {
-    /// Adds a batch of a caller that has `in_flight` operations, or returns it if the queue is full. An empty queue takes a
-    /// single batch of any size: otherwise that batch could never be written.
+    /// Adds a batch of a caller that has `in_flight` operations (0 if it is no client), or returns it if the queue is full.
+    /// An empty queue takes a single batch of any size: otherwise that batch could never be written.
     pub(super) fn submit(
         &self,
         completions: &Arc<CompletionQueue>,
@@ -257,10 +249,13 @@ impl<O: Payload> Queue<O> {
         state.writes += submissions.len();
         state.bytes += bytes;
         let now = Instant::now();
-        let batch = Batch { completions: Arc::clone(completions), submissions, bytes, at: now };
+        let batch = Batch { completions: Arc::clone(completions), submissions, bytes };
         if in_flight.max(batch.submissions.len()) <= SHORT_WRITES {
             state.is_alone = !completions.takes_minted();
             state.short_at = Some(now);
+            if in_flight > 0 {
+                state.single_at = Some(now);
+            }
             state.short.push_back(Job::Writes(batch));
         } else {
             state.long_at = Some(now);
@@ -310,42 +305,22 @@ impl<O: Payload> Queue<O> {
         if state.is_empty() && state.is_closed {
             return None;
         }
-        let pause = state.pause();
-        if !pause.is_zero() {
-            let waited =
-                self.changed.wait_timeout_while(state, pause, |state| state.short.is_empty() && !state.is_closed);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        }
         let now = Instant::now();
-        let is_paused = !state.pause().is_zero() && !state.short.is_empty();
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.saturating_duration_since(at) < SHARED_FOR);
-        // The client of a long batch sends nothing while it waits for a pause to end.
         let has_both = is_recent(state.short_at) && (is_recent(state.long_at) || !state.long.is_empty());
-        let is_shared = has_both && state.is_alone;
-        let (batches, adoptions, checkpoints, short_at) = Default::default();
-        let mut group = Group { batches, adoptions, checkpoints, writes: 0, bytes: 0, is_shared, short_at };
+        let is_shared = has_both && is_recent(state.single_at);
+        let (batches, adoptions, checkpoints) = Default::default();
+        let mut group = Group { batches, adoptions, checkpoints, writes: 0, bytes: 0, is_shared };
         let share = if has_both { limits.shared(state.is_alone) } else { limits };
-        let mut has_long =
-            !is_paused && (state.long_is_due || state.short.is_empty()) && state.take_long(&mut group, share);
-        let long_writes = group.writes;
+        let mut has_long = (state.long_is_due || state.short.is_empty()) && state.take_long(&mut group, share);
         state.take_short(&mut group, limits);
-        if !has_long && !is_paused && !state.is_alone {
+        if !has_long && !state.is_alone {
             has_long = state.take_long(&mut group, share);
-        }
-        if has_long && is_shared {
-            state.pacing.note_long(now, long_writes);
         }
         state.long_is_due = !has_long && !state.long.is_empty();
         state.writes -= group.writes;
         state.bytes -= group.bytes;
         Some(group)
-    }
-
-    /// A group was written. `flush` is how long a flush usually takes.
-    pub(super) fn note_written(&self, short_at: Option<Instant>, flush: Duration) {
-        if let Some(at) = short_at {
-            self.lock().pacing.note_short(at.elapsed(), flush);
-        }
     }
 
     /// Refuses new work. What is in the queue is still taken.
@@ -449,17 +424,13 @@ mod tests {
     }
 
     #[test]
-    fn groups_stay_small_after_a_pause_in_which_no_long_batch_came() {
+    fn groups_stay_small_while_the_rest_of_a_long_batch_waits() {
         let (queue, completions) = (Queue::default(), alone());
         submit(&queue, &completions, 0..1_000);
         submit(&queue, &completions, 5_000..5_001);
-        (0..30).for_each(|_| queue.note_written(Some(Instant::now() - Duration::from_secs(1)), Duration::ZERO));
         assert_eq!(take(&queue, LIMITS), [5_000]);
-        let began = Instant::now();
-        assert_eq!(take(&queue, LIMITS).len(), 64);
         queue.lock().long_at = None;
         assert_eq!(take(&queue, LIMITS).len(), 64);
-        assert!(began.elapsed() > Duration::from_millis(1), "there is a pause between them");
         queue.close();
         assert_eq!(take(&queue, LIMITS).len(), 64, "what is in the queue is still taken");
     }

@@ -8,7 +8,10 @@ use std::{
     fmt::Display,
     io,
     ops::Deref,
-    sync::{OnceLock, PoisonError, RwLock, atomic::AtomicBool},
+    sync::{
+        OnceLock, PoisonError, RwLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use heed::{Env, MdbError, WithoutTls};
@@ -34,6 +37,8 @@ pub(super) struct Readable<T> {
     is_partial: RwLock<bool>,
     /// Clients wait for single writes beside others that write a lot. A checkpoint takes small steps then.
     pub(super) is_shared: AtomicBool,
+    /// How many entries the running checkpoint has not stored yet.
+    pub(super) entries_left: AtomicU64,
     /// After so many transactions the next checkpoint fails.
     #[cfg(test)]
     pub(super) parts_until_failure: std::sync::atomic::AtomicUsize,
@@ -51,6 +56,7 @@ impl<T: Reopen> Readable<T> {
             overlays,
             is_partial: RwLock::new(false),
             is_shared: AtomicBool::new(false),
+            entries_left: AtomicU64::new(0),
             #[cfg(test)]
             parts_until_failure: std::sync::atomic::AtomicUsize::new(usize::MAX),
         }

@@ -6,7 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use dynamo::ident::StoreKey;
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::{
+    Weighter,
+    sync::{Cache, DefaultLifecycle},
+};
+use rustc_hash::FxBuildHasher;
 
 use super::{changeset::Changeset, tables::RECORDS};
 
@@ -21,7 +25,7 @@ const PARTS_MIN: u64 = 64;
 
 #[derive(Debug)]
 pub(super) struct RecordCache {
-    records: Cache<StoreKey, Bytes, Weight>,
+    records: Cache<StoreKey, Bytes, Weight, FxBuildHasher>,
     bytes_max: u64,
     /// While this is set, nothing is found and nothing is added.
     is_paused: AtomicBool,
@@ -39,7 +43,8 @@ impl Weighter<StoreKey, Bytes> for Weight {
 impl RecordCache {
     pub(super) fn new(bytes_max: u64) -> Self {
         let usual = usize::try_from(bytes_max / (AROUND_BYTES + RECORD_BYTES_USUAL)).unwrap_or(usize::MAX);
-        Self { records: Cache::with_weighter(usual, bytes_max, Weight), bytes_max, is_paused: AtomicBool::new(false) }
+        let records = Cache::with(usual, bytes_max, Weight, FxBuildHasher, DefaultLifecycle::default());
+        Self { records, bytes_max, is_paused: AtomicBool::new(false) }
     }
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<Bytes> {
@@ -78,6 +83,10 @@ impl RecordCache {
 
     pub(super) fn resume(&self) {
         self.is_paused.store(false, Ordering::Release);
+    }
+
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.bytes_max
     }
 
     /// Bytes that its records take.

@@ -1,7 +1,6 @@
 //! A shard: the store keys whose first bits are its number. This is the state that its writer and its readers share.
 
 use std::{
-    collections::HashMap,
     ops::ControlFlow,
     sync::{
         Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
@@ -17,6 +16,7 @@ use dynamo::{
     merkle::{Change, MerkleTree},
     replica::{PartitionRow, WriteOperation, find_row},
 };
+use rustc_hash::FxHashMap;
 
 use super::{
     commit_latency::CommitLatency,
@@ -41,7 +41,7 @@ const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 const PUBLICATION_LOOK: Duration = Duration::from_micros(100);
 
 /// The rows of partitions, by bits and prefix.
-pub(super) type PartitionRows = HashMap<(u8, u32), PartitionRow>;
+pub(super) type PartitionRows = FxHashMap<(u8, u32), PartitionRow>;
 
 pub(super) struct Shard {
     pub(super) number: u8,
@@ -307,7 +307,7 @@ fn read_rows(tables: &Tables) -> Result<(PartitionRows, u64), OpenError> {
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     let pages = Pages::of(&tables.env, &tables.file).map_err(OpenError::engine(path, "begin a transaction"))?;
     let by_page = |error: PageError| damaged(error.to_string());
-    let mut rows = Ok(PartitionRows::new());
+    let mut rows = Ok(PartitionRows::default());
     let partitions = pages.table(PARTITIONS).map_err(by_page)?;
     let visit = &mut |key: &[u8], row: &[u8]| {
         let Some((prefix, bits)) = parse_partition_key(key) else {

@@ -21,14 +21,12 @@ use super::{
     view::{ReadError, View},
 };
 
-/// Memory reserved for each record of a batch: a record with a value of 100 bytes has 226.
-const RECORD_BYTES_USUAL: usize = 256;
-
 /// Committed data, as of the first read in each shard or later.
 pub struct Snapshot<'s> {
     pub(super) store: &'s Store,
     open: Vec<Option<View<'s, Tables>>>,
-    registration: u64,
+    /// Its number among the readers, once it has more than the cache to read.
+    registration: Option<u64>,
     /// How many reads found their record in the cache, and how many did not.
     cached: (u64, u64),
 }
@@ -48,8 +46,7 @@ enum Found {
 
 impl<'s> Snapshot<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        let registration = store.readers.begin(Instant::now());
-        Self { store, open: store.shards().map(|_| None).collect(), registration, cached: (0, 0) }
+        Self { store, open: Vec::new(), registration: None, cached: (0, 0) }
     }
 
     /// Answers one read. For several, [`Snapshot::read_all`] costs less.
@@ -60,10 +57,11 @@ impl<'s> Snapshot<'s> {
     }
 
     /// Answers reads in order, at the end of `results`. It reads the data first and compares views afterwards, so that
-    /// no answer is given under a view that was outdated when the data was read. Records share one buffer. Hints are
+    /// no answer is given under a view that was outdated when the data was read. Without a cache, records share one buffer.
+    /// Hints are
     /// read as of now, not from this snapshot. A merge is not a read and gets an error.
     pub fn read_all(&mut self, operations: &[ReplicaRequest], results: &mut Vec<ReplicaReply>) {
-        let mut buffer = Vec::with_capacity(operations.len() * RECORD_BYTES_USUAL);
+        let mut buffer = Vec::new();
         let found: Vec<Found> = operations.iter().map(|operation| self.find(operation, &mut buffer)).collect();
         let buffer = Bytes::from(buffer);
         let mut views = None;
@@ -143,6 +141,8 @@ impl<'s> Snapshot<'s> {
     /// The snapshot of a shard, taken at its first use.
     fn open(&mut self, number: usize) -> heed::Result<&View<'s, Tables>> {
         let shard: &'s Shard = self.store.shard(number);
+        self.registration.get_or_insert_with(|| self.store.readers.begin(Instant::now()));
+        self.open.resize_with(self.store.shards.len(), || None);
         let slot = &mut self.open[number];
         if slot.is_none() {
             *slot = Some(shard.tables.view()?);
@@ -153,7 +153,7 @@ impl<'s> Snapshot<'s> {
 
 impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
-        self.store.readers.end(self.registration);
+        self.registration.into_iter().for_each(|number| self.store.readers.end(number));
         let (hits, misses) = self.cached;
         self.store.cache_counts.hits.fetch_add(hits, Ordering::Relaxed);
         self.store.cache_counts.misses.fetch_add(misses, Ordering::Relaxed);

@@ -2,7 +2,7 @@
 //!
 //! | environment | table | key | value |
 //! |---|---|---|---|
-//! | shard | `records` | store key, 32 bytes | record ([`dynamo::record`]) |
+//! | shard | `records` | store key, 32 bytes | record ([`dynamo::record`]), packed if it is short ([`super::packing`]) |
 //! | shard | `partitions` | bits u8, prefix u32 big-endian | row ([`dynamo::replica::PartitionRow`]) |
 //! | shard | `changes` | position u64 big-endian | changes of the hash trees up to this position ([`super::change_log`]) |
 //! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a hash tree's node ([`dynamo::merkle`]) |

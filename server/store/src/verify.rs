@@ -7,6 +7,7 @@ use dynamo::{ident::StoreKey, record, replica::PartitionRow};
 
 use super::{
     Store,
+    packing::unpacking,
     pages::{PageError, Pages, Visit},
     readable::Readable,
     shard::{Shard, first_key, last_key},
@@ -117,7 +118,7 @@ fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
     let mut sum = 0_u128;
     let (mut is_malformed, mut misplaced) = (false, 0_u64);
     let walked = pages.table(RECORDS).and_then(|tree| {
-        pages.walk(&tree, Some(&first.0), &mut |key, record| {
+        let visit = &mut |key: &[u8], record: &[u8]| {
             let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
                 is_malformed = true;
                 return ControlFlow::Break(());
@@ -137,7 +138,8 @@ fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
                 }
             }
             ControlFlow::Continue(())
-        })
+        };
+        pages.walk(&tree, Some(&first.0), &mut unpacking(RECORDS, visit))
     });
     let mut note = |what: &dyn std::fmt::Display| report.errors.push(format!("partition {prefix:#x}/{bits}: {what}"));
     if let Err(error) = walked {

@@ -15,6 +15,7 @@ use super::{
     changeset::{Changed, Key},
     error::StorageErrorKind,
     overlay::{Layers, first_of, merge},
+    packing::{unpack, unpacking},
     pages::{PageError, Pages, Visit},
     readable::{Readable, Reopen},
     tables::Table,
@@ -66,9 +67,9 @@ pub(super) struct View<'t, T> {
     bounds: Bounds,
 }
 
-/// A value, in the overlay or in the map of the file.
+/// A value, in memory of its own or in the map of the file.
 pub(super) enum Value<'v> {
-    Overlaid(Bytes),
+    Owned(Bytes),
     Mapped(&'v [u8]),
 }
 
@@ -111,13 +112,17 @@ impl<T: Journalled> Readable<T> {
 impl<T: Journalled> View<'_, T> {
     pub(super) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Value<'_>>, ReadError> {
         if let Some(changed) = self.layers.get(table, key) {
-            return Ok(changed.map(Value::Overlaid));
+            return Ok(changed.map(Value::Owned));
         }
         let Some(value) = self.tables.table(table).get(&self.transaction, key)? else { return Ok(None) };
         if !self.bounds.contains(value) {
             return Err(ReadError::OutOfBounds(table));
         }
-        Ok(Some(Value::Mapped(value)))
+        let mut unpacked = Vec::new();
+        Ok(Some(match unpack(table, value, &mut unpacked) {
+            Some(_) => Value::Owned(unpacked.into()),
+            None => Value::Mapped(value),
+        }))
     }
 
     /// Whether no checkpoint has changed the tables since this view began.
@@ -144,6 +149,7 @@ impl<T: Journalled> View<'_, T> {
 
     fn walk_tables(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<bool, ReadError> {
         let range: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(from), Bound::Unbounded);
+        let mut visit = unpacking(table, visit);
         for entry in self.tables.table(table).range(&self.transaction, &range)? {
             let (key, value) = entry?;
             if !self.bounds.contains(value) {
@@ -176,14 +182,15 @@ impl PagesView<'_> {
         visit: &mut Visit<'_>,
     ) -> Result<bool, PageError> {
         let tree = self.pages.table(table)?;
-        merge(|from| self.layers.next(table, from), from, |visit| self.pages.walk(&tree, from, visit), visit)
+        let walk = |visit: &mut Visit<'_>| self.pages.walk(&tree, from, &mut unpacking(table, visit));
+        merge(|from| self.layers.next(table, from), from, walk, visit)
     }
 }
 
 impl Value<'_> {
     pub(super) fn into_bytes(self) -> Bytes {
         match self {
-            Self::Overlaid(value) => value,
+            Self::Owned(value) => value,
             Self::Mapped(value) => Bytes::copy_from_slice(value),
         }
     }
@@ -194,7 +201,7 @@ impl Deref for Value<'_> {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Overlaid(value) => value,
+            Self::Owned(value) => value,
             Self::Mapped(value) => value,
         }
     }

@@ -101,11 +101,9 @@ impl Writer {
         let limits = |writes, shared_writes| GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes };
         while let Some(group) = shard.queue.take(limits(writes_max.min(self.fitting), shared_writes), timeout) {
             let (began, writes) = (Instant::now(), group.writes);
-            let short_at = group.short_at.filter(|_| group.is_shared);
             let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
             shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
             self.serve(group);
-            shard.queue.note_written(short_at, Duration::from_micros(usual_flush_us));
             let flush_us = shard.gauges.commit_us.load(Ordering::Relaxed) - committing_us;
             if writes > GROUP_WRITES_MIN / 2 {
                 // A single flush may wait for that of a checkpoint.
@@ -162,7 +160,7 @@ impl Writer {
             return;
         }
         // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
-        operations.sort_by_cached_key(|(_, operation)| operation.store_key());
+        operations.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
         match self.commit(&mut answers, &operations, Pressure::Free) {
             Ok(()) => {}
             Err(AbortReason::Full) => self.commit_deletes(&mut answers, operations),
@@ -262,7 +260,7 @@ impl Writer {
         shard.publish(&committed);
         drop(committing);
         shard.gauges.writes.fetch_add(admitted.len() as u64, Ordering::Relaxed);
-        let mut written = Vec::new();
+        let mut written = Vec::with_capacity(admitted.len());
         for ((number, operation), outcome) in admitted.into_iter().zip(staged.committed()) {
             written.extend(shard.recent.written(operation, &outcome));
             answers.end(*number, outcome);

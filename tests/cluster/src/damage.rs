@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::{ident::StoreKey, random::Random};
+use dynamo::{ident::StoreKey, random::Random, record};
 use quorate_tests::cluster::data_files;
 
 /// Records start with a checksum, so that this many bytes identify one.
@@ -37,6 +37,8 @@ pub fn records(
     keys: &[StoreKey],
     random: &mut Random,
 ) -> io::Result<Vec<StoreKey>> {
+    let stored = |record: &Bytes| record::pack(record, &mut Vec::new()).unwrap_or(record).to_vec();
+    let records: BTreeMap<_, _> = keys.iter().filter_map(|key| Some((*key, stored(records.get(key)?)))).collect();
     let wanted: BTreeMap<&[u8], &StoreKey> =
         keys.iter().filter_map(|key| Some((records.get(key)?.get(..HEAD_BYTES)?, key))).collect();
     let mut harmed = Vec::new();
@@ -48,7 +50,7 @@ pub fn records(
             let Some(key) = wanted.get(&file[at..at + HEAD_BYTES]) else { continue };
             let record = &records[*key];
             if file[at..].starts_with(record) {
-                let mut bytes = record.to_vec();
+                let mut bytes = record.clone();
                 harm(&mut bytes, random);
                 out.write_all_at(&bytes, at as u64)?;
                 harmed.push(**key);

@@ -2,14 +2,21 @@
 //! and damage.
 
 use std::{
-    collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration,
+    collections::BTreeMap,
+    fs::File,
+    ops::ControlFlow,
+    os::unix::fs::FileExt,
+    path::Path,
+    sync::{Arc, atomic::Ordering, mpsc},
+    thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use journal::{Journal, Position};
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
-use super::{CommitLog, FOLDER, STAMP_JOURNAL, create, open, settings, store};
+use super::{CommitLog, FOLDER, IDLE_JOURNAL_BYTES, SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store};
 use crate::{
     changeset::Changeset,
     edit::Edit,
@@ -152,8 +159,8 @@ fn a_power_cut_at_any_byte_leaves_whole_groups_and_replaying_twice_changes_nothi
         Journal::open(&directory.path().join(FOLDER), &settings(IDENTITY), Position(0), |_, _| {}).unwrap();
     let (mut models, mut model, mut ends) = (vec![Model::new()], Model::new(), Vec::new());
     for changes in &groups {
-        ends.push(journal.append_durably(&[changes.encode()]).unwrap().0);
-        for (key, changed) in changes.tables().next().unwrap().1 {
+        ends.push(journal.append_durably(&[changes.encode(&Changeset::default())]).unwrap().0);
+        for (key, changed) in changes.table(RECORDS) {
             match changed {
                 Some(value) => drop(model.insert(key.to_vec(), value.to_vec())),
                 None => drop(model.remove(&key[..])),
@@ -242,11 +249,8 @@ fn checkpoints_empty_the_journal_while_groups_go_on_and_a_start_finds_all() {
 #[test]
 fn a_group_that_is_longer_than_a_record_goes_to_the_tables() {
     let directory = tempfile::tempdir().unwrap();
-    let tables = Tables::create(directory.path(), 1 << 30).unwrap();
-    create(&tables, IDENTITY).unwrap();
-    let journal = open(&tables, IDENTITY).unwrap();
-    let tables = Arc::new(Readable::new(tables));
-    let mut log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).unwrap();
+    let (mut log, _) = large(directory.path());
+    let tables = Arc::clone(&log.tables);
     log.commit(group(&[(b"a", Some(b"before"))])).unwrap();
     let long = Bytes::from(vec![1; journal::RECORD_BYTES_MAX / 2]);
     let mut changes = Changeset::default();
@@ -257,4 +261,56 @@ fn a_group_that_is_longer_than_a_record_goes_to_the_tables() {
     let found = stored(&tables);
     assert_eq!(found.len(), 4);
     assert_eq!(found[&b"a"[..]], b"before");
+}
+
+/// A log with space for all that these tests write.
+fn large(directory: &Path) -> (CommitLog<Tables>, Space) {
+    let tables = Tables::create(directory, 1 << 30).unwrap();
+    create(&tables, IDENTITY).unwrap();
+    let (journal, space) = (open(&tables, IDENTITY).unwrap(), Space::new(Arc::clone(&tables.file), None, 1));
+    (CommitLog::new("test".to_owned(), Arc::new(Readable::new(tables)), journal).unwrap(), space)
+}
+
+#[test]
+fn writes_that_are_ahead_of_a_checkpoint_wait_for_its_progress_and_not_for_its_end() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, space) = large(directory.path());
+    let tables = Arc::clone(&log.tables);
+    log.overlay_max.entries = 10;
+    // The checkpoint can't begin a transaction while this one is open.
+    let blocking = tables.env.write_txn().unwrap();
+    let (written_in, written) = mpsc::channel();
+    let writer = thread::spawn(move || {
+        for key in 1..=20 {
+            log.commit(group(&[(&[key], Some(b"v"))])).unwrap();
+            written_in.send(key).unwrap();
+            assert!(log.turn(&space).is_ok());
+        }
+    });
+    let stops_at = |last: u8| {
+        while written.recv_timeout(Duration::from_secs(60)).unwrap() != last {}
+        assert!(written.recv_timeout(Duration::from_millis(100)).is_err(), "more than {last} were written");
+    };
+    stops_at(15);
+    tables.entries_left.store(5, Ordering::Relaxed);
+    stops_at(18);
+    drop(blocking);
+    writer.join().unwrap();
+}
+
+#[test]
+fn an_idle_journal_gives_back_the_segments_of_heavy_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let (mut log, space) = large(directory.path());
+    let segments = || directory.path().join(FOLDER).read_dir().unwrap().count() as u64;
+    (0..20).for_each(|key| log.commit(group(&[(&[key], Some(&vec![key; 1 << 20]))])).unwrap());
+    assert!(log.store_all(&space).is_ok());
+    assert_eq!((log.shrink(Duration::from_secs(3_600)).ok(), segments()), (Some(false), 11));
+    while matches!(log.shrink(Duration::ZERO), Ok(true)) {}
+    assert_eq!(segments(), IDLE_JOURNAL_BYTES / SEGMENT_BYTES + 1);
+    log.commit(group(&[(b"last", Some(b"one"))])).unwrap();
+    let tables = Arc::clone(&log.tables);
+    drop(log);
+    drop(open(&**tables, IDENTITY).unwrap());
+    assert_eq!(stored(&tables).len(), 21);
 }

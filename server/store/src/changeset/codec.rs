@@ -1,0 +1,135 @@
+//! The changes of a group as a record of the journal, which has checksums of its own:
+//!
+//! ```text
+//! format u8 = 1
+//! for each table      length of its name u8 | name | number of entries u32
+//!   for each entry    length of the key u16 | length of the value u32 | key | value
+//! ```
+//!
+//! Numbers are little-endian. Two lengths that no value has stand for something else. After [`REMOVED`] no value follows.
+//! After [`DELTA`] follows `from u32 | kept u32 | head u32 | tail u32`, and then so many bytes of head and tail: the value
+//! is its head, `kept` bytes of the value before it from `from` on, and its tail.
+//!
+//! The record of a key that is written often consists mostly of its overwritten operations, to which a write adds one.
+//! A delta always refers to a value that the same replay has read from the journal, never to the tables: those may have
+//! any part of an interrupted checkpoint.
+
+use bytes::Bytes;
+
+use super::Changeset;
+
+const FORMAT: u8 = 1;
+
+const REMOVED: u32 = u32::MAX;
+const DELTA: u32 = u32::MAX - 1;
+
+/// What an entry takes in a record besides its key and value.
+const ENTRY_HEAD_BYTES: usize = 6;
+
+/// Shorter values are written whole: looking for the one before would cost more than the disk saves.
+const DELTA_BYTES_MIN: usize = 384;
+
+/// Values are compared in blocks as long as an entry of a record's lists, by which the rest of it moves.
+const BLOCK_BYTES: usize = 16;
+
+/// The blocks of the value before that are looked for: behind the head of a record with few actors, and with many.
+const ANCHORS: [usize; 3] = [6, 16, 48];
+
+/// By how many blocks they may have moved: a write adds an overwritten operation or two, and rarely an actor.
+const MOVED_BLOCKS_MAX: usize = 4;
+
+/// A part that a value has in common with the one before it.
+struct Kept {
+    from: usize,
+    to: usize,
+    bytes: usize,
+}
+
+impl Changeset {
+    /// The record of these changes. Every replay that reads it must have read `before`.
+    pub(crate) fn encode(&self, before: &Self) -> Vec<u8> {
+        let heads_bytes: usize = self.tables.iter().map(|(table, _)| 5 + table.len()).sum();
+        let mut record = Vec::with_capacity(1 + heads_bytes + self.len() * ENTRY_HEAD_BYTES + self.bytes);
+        record.push(FORMAT);
+        for (table, entries) in &self.tables {
+            record.push(table.len() as u8);
+            record.extend_from_slice(table.as_bytes());
+            record.extend_from_slice(&(entries.len() as u32).to_le_bytes());
+            let before = before.find(table);
+            for (key, changed) in entries {
+                let value = changed.as_deref().unwrap_or_default();
+                let before = before.filter(|_| value.len() >= DELTA_BYTES_MIN);
+                let kept = before.and_then(|before| Kept::find(before.get(key)?.as_ref()?, value));
+                let length = match (changed, &kept) {
+                    (None, _) => REMOVED,
+                    (Some(_), Some(_)) => DELTA,
+                    (Some(_), None) => value.len() as u32,
+                };
+                record.extend_from_slice(&(key.len() as u16).to_le_bytes());
+                record.extend_from_slice(&length.to_le_bytes());
+                record.extend_from_slice(key);
+                match kept {
+                    Some(kept) => kept.encode(value, &mut record),
+                    None => record.extend_from_slice(value),
+                }
+            }
+        }
+        record
+    }
+
+    /// Adds the changes of the next record, for an environment with these tables. `None` if it is malformed or of another
+    /// format, which no crash explains; a part of it may have been added then.
+    pub(crate) fn replay(&mut self, record: &[u8], known: &[&'static str]) -> Option<()> {
+        let mut rest = record.strip_prefix(&[FORMAT])?;
+        while let Some(name_bytes) = rest.split_off_first() {
+            let name = rest.split_off(..usize::from(*name_bytes))?;
+            let table = *known.iter().find(|table| table.as_bytes() == name)?;
+            for _ in 0..u32::from_le_bytes(take(&mut rest)?) {
+                let (key_bytes, length) = (u16::from_le_bytes(take(&mut rest)?), u32::from_le_bytes(take(&mut rest)?));
+                let key = rest.split_off(..usize::from(key_bytes))?;
+                let changed = match length {
+                    REMOVED => None,
+                    DELTA => Some(take_delta(&mut rest, self.get(table, key)?.as_ref()?)?),
+                    length => Some(Bytes::copy_from_slice(rest.split_off(..length as usize)?)),
+                };
+                self.put(table, key.into(), changed);
+            }
+        }
+        Some(())
+    }
+}
+
+impl Kept {
+    /// The first common part that is longer than what describes it.
+    fn find(before: &[u8], value: &[u8]) -> Option<Self> {
+        let (before, value) = (before.as_chunks::<BLOCK_BYTES>().0, value.as_chunks::<BLOCK_BYTES>().0);
+        ANCHORS.into_iter().find_map(|from| {
+            let anchor = before.get(from)?;
+            let to = (from..=from + MOVED_BLOCKS_MAX).find(|to| value.get(*to) == Some(anchor))?;
+            let is_same = |(left, right): &(_, _)| left == right;
+            let back = before[..from].iter().rev().zip(value[..to].iter().rev()).take_while(is_same).count();
+            let blocks = back + before[from..].iter().zip(&value[to..]).take_while(is_same).count();
+            let [from, to, bytes] = [from - back, to - back, blocks].map(|blocks| blocks * BLOCK_BYTES);
+            (blocks > 1).then_some(Self { from, to, bytes })
+        })
+    }
+
+    fn encode(&self, value: &[u8], record: &mut Vec<u8>) {
+        let (head, tail) = (&value[..self.to], &value[self.to + self.bytes..]);
+        for number in [self.from, self.bytes, head.len(), tail.len()] {
+            record.extend_from_slice(&(number as u32).to_le_bytes());
+        }
+        record.extend_from_slice(head);
+        record.extend_from_slice(tail);
+    }
+}
+
+fn take_delta(rest: &mut &[u8], before: &[u8]) -> Option<Bytes> {
+    let mut number = || Some(u32::from_le_bytes(take(rest)?) as usize);
+    let (from, kept, head, tail) = (number()?, number()?, number()?, number()?);
+    Some([rest.split_off(..head)?, before.get(from..)?.get(..kept)?, rest.split_off(..tail)?].concat().into())
+}
+
+fn take<const BYTES: usize>(rest: &mut &[u8]) -> Option<[u8; BYTES]> {
+    rest.split_off(..BYTES)?.try_into().ok()
+}
