@@ -140,6 +140,7 @@ impl Driver {
 
     /// Takes the contents of the queue and everything that is due into the engine, and performs its effects.
     fn pass(self: &Rc<Self>) {
+        self.gather();
         let now = Instant::now();
         let mut contents = self.contents.take();
         self.shared.queues[self.thread].take(&mut contents);
@@ -201,7 +202,7 @@ impl Driver {
             if effects.is_empty() {
                 break;
             }
-            let mut latest_clock = 0;
+            let (mut latest_clock, mut stored) = (0, 0);
             let mut unflushed: Option<Arc<dyn Completer>> = None;
             for effect in effects.drain(..) {
                 let Effect::Complete { completer, token, result } = effect else {
@@ -211,6 +212,7 @@ impl Driver {
                 };
                 if let Ok(reply) = &result {
                     latest_clock = latest_clock.max(clock(&reply.outcome));
+                    stored += usize::from(matches!(reply.outcome, Outcome::Stored { .. }));
                 }
                 if unflushed.as_ref().is_some_and(|last| !Arc::ptr_eq(last, &completer)) {
                     flush(unflushed.take());
@@ -221,6 +223,7 @@ impl Driver {
             flush(unflushed);
             if latest_clock > 0 {
                 self.shared.saw_clock(latest_clock);
+                self.busy_poll.note_ended(stored);
             }
         }
         self.effects.replace(effects);

@@ -27,6 +27,9 @@ const WATCH_MAX: Duration = Duration::from_micros(150);
 /// With more operations under way than this, answers arrive in batches, and one wake serves many.
 const WATCHED_MAX: usize = 16;
 
+/// The most writes that are waited for. Of more, a node had better flush one part while the next is on its way.
+const GATHERED_MAX: usize = 32;
+
 /// Longer pauses count as this, so that the average recovers within a few operations.
 const PAUSE_MAX: Duration = Duration::from_micros(400);
 
@@ -48,6 +51,8 @@ pub(super) struct BusyPoll {
     answer_micros: Cell<f32>,
     /// Whether the sockets are being polled.
     watching: Cell<bool>,
+    /// When writes ended last and how many, if no operation has arrived since.
+    ended: Cell<Option<(Instant, usize)>>,
 }
 
 impl Default for BusyPoll {
@@ -59,6 +64,7 @@ impl Default for BusyPoll {
             busy_since: Cell::new(None),
             answer_micros: Cell::new(long),
             watching: Cell::new(false),
+            ended: Cell::new(None),
         }
     }
 }
@@ -70,6 +76,11 @@ impl BusyPoll {
             fold(&self.pause_micros, now.saturating_duration_since(since));
             self.busy_since.set(Some(now));
         }
+    }
+
+    /// So many writes have ended together.
+    pub(super) fn note_ended(&self, count: usize) {
+        self.ended.set((count > 1).then(|| (Instant::now(), count.min(GATHERED_MAX))));
     }
 
     /// All operations have ended.
@@ -98,6 +109,23 @@ fn fold(average_micros: &Cell<f32>, measured: Duration) {
 }
 
 impl Driver {
+    /// Writes that ended together are mostly followed by as many, one after the other. Once the first is there, this
+    /// waits a moment for the others, so that they share a call and a flush.
+    pub(super) fn gather(&self) {
+        let queue = &self.shared.queues[self.thread];
+        if queue.looks_empty() {
+            return;
+        }
+        let Some((ended_at, count)) = self.busy_poll.ended.take() else { return };
+        let until = (Instant::now() + 2 * LINGER_MAX).min(ended_at + PAUSE_MAX);
+        queue.stay_awake();
+        while queue.submissions() < count && Instant::now() < until {
+            thread::yield_now();
+        }
+        // The pass that follows takes what has arrived.
+        queue.may_sleep();
+    }
+
     /// Operations are under way: keeps the thread awake for a moment, so that it polls its sockets.
     pub(super) fn poll_sockets(self: &Rc<Self>) {
         if !self.busy_poll.watching_pays()

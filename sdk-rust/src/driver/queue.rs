@@ -106,6 +106,11 @@ impl Queue {
         mem::replace(&mut own, Contents { closed: true, ..Contents::default() })
     }
 
+    /// How many operations wait.
+    pub(crate) fn submissions(&self) -> usize {
+        self.lock().submissions.len()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         let own = self.lock();
         own.submissions.is_empty() && own.jobs.is_empty()
