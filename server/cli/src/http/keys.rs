@@ -49,7 +49,7 @@ pub(super) const METHODS: [&str; 3] = ["get", "put", "delete"];
 
 /// Whether an address is that of a key.
 pub(super) fn is_key(path: &str) -> bool {
-    path.strip_prefix("/v1/buckets/").is_some_and(|rest| rest.contains("/keys/"))
+    KeyPath::split(path).is_some()
 }
 
 /// Answers a request for a key.
@@ -59,8 +59,9 @@ pub(super) async fn serve(connection: &Connection, request: Request<Body>) -> Re
     let user = user_session(&head.headers)?;
     let answer = match head.method {
         Method::GET | Method::HEAD => get(connection, &head, user.as_ref()).await,
-        Method::PUT => put(gateway, origin, &head, body, user.as_ref()).await,
-        Method::DELETE => delete(gateway, origin, &head, user.as_ref()).await,
+        // Boxed, like all that a usual read does not wait for: the state of a request is copied several times, with space for all of it.
+        Method::PUT => Box::pin(put(gateway, origin, &head, body, user.as_ref())).await,
+        Method::DELETE => Box::pin(delete(gateway, origin, &head, user.as_ref())).await,
         method => Err(Problem::new(
             "method_not_allowed",
             format!("{method}: a key has GET, HEAD, PUT and DELETE; nothing was done"),
@@ -86,8 +87,11 @@ async fn get(connection: &Connection, head: &Parts, user: Option<&UserSession>) 
     let found = match read_here(caller, headers, &path, &mut parameters, without_values).await {
         Some(found) => found,
         None => {
-            let get = bucket(&session, &path.bucket, &parameters).get(path.key.clone()).n(parameters.consistency.n);
-            if without_values { get.without_values() } else { get }.lookup().await
+            Box::pin(async {
+                let get = bucket(&session, &path.bucket, &parameters).get(path.key.clone()).n(parameters.consistency.n);
+                if without_values { get.without_values() } else { get }.lookup().await
+            })
+            .await
         }
     };
     let found = found.map_err(|error| Problem::of(&error))?;
@@ -145,8 +149,9 @@ async fn read_here(
     let reply = caller.read(token.as_bytes(), read).await;
     let reply =
         reply.unwrap_or_else(|failure| Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() });
-    let left = timeout.saturating_sub(began.elapsed());
-    if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable) && !left.is_zero() {
+    if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable)
+        && let Some(left) = timeout.checked_sub(began.elapsed()).filter(|left| !left.is_zero())
+    {
         parameters.timeout = Some(left);
         return None;
     }

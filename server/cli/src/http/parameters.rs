@@ -144,14 +144,20 @@ pub(super) struct KeyPath {
 impl KeyPath {
     /// Reads `/v1/buckets/BUCKET/keys/KEY`. A key may have any bytes, percent-encoded, and slashes as they are.
     pub(super) fn of(path: &str) -> Result<Self, Problem> {
-        let parts = path.strip_prefix("/v1/buckets/").and_then(|rest| rest.split_once("/keys/"));
-        let (bucket, key) = parts.ok_or_else(|| Problem::invalid("the path is /v1/buckets/BUCKET/keys/KEY"))?;
+        let (bucket, key) =
+            Self::split(path).ok_or_else(|| Problem::invalid("the path is /v1/buckets/BUCKET/keys/KEY"))?;
         let key = decode(key);
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             let message = format!("a key has 1 to {KEY_BYTES_MAX} bytes, this one {}; nothing was done", key.len());
             return Err(if key.is_empty() { Problem::invalid(message) } else { Problem::new("too_large", message) });
         }
         Ok(Self { bucket: bucket_of(bucket)?, key })
+    }
+
+    /// The bucket and the key as they stand in a path.
+    pub(super) fn split(path: &str) -> Option<(&str, &str)> {
+        let rest = path.strip_prefix("/v1/buckets/")?;
+        rest.match_indices('/').find_map(|(at, _)| Some((&rest[..at], rest[at..].strip_prefix("/keys/")?)))
     }
 }
 
@@ -169,7 +175,7 @@ fn decode(part: &str) -> Bytes {
 }
 
 fn text(part: &str) -> Result<String, Problem> {
-    let text = String::from_utf8(decode(part).to_vec());
+    let text = String::from_utf8(percent_decode_str(part).collect());
     text.map_err(|_| Problem::invalid("the address has a percent-encoded part that is no text; nothing was done"))
 }
 

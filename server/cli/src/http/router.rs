@@ -101,7 +101,7 @@ pub(super) async fn serve(connection: &Connection, request: Request<Incoming>) -
     let (version, (body, rest)) = (head.version, received(&head.headers, body));
     let mut response = answer(connection, Request::from_parts(head, body)).await;
     if let Some(rest) = rest
-        && !rest.take_in().await
+        && !Box::pin(rest.take_in()).await
         && version < Version::HTTP_2
     {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -118,7 +118,7 @@ async fn answer(connection: &Connection, mut request: Request<Body>) -> Response
         Ok(()) if keys::is_key(request.uri().path()) => {
             keys::serve(connection, request).await.unwrap_or_else(IntoResponse::into_response)
         }
-        Ok(()) => route(connection, request).await,
+        Ok(()) => Box::pin(route(connection, request)).await,
     };
     if let Some(span) = &mut span {
         span.note("http.response.status_code", i64::from(response.status().as_u16()));
@@ -196,12 +196,12 @@ fn elsewhere(body: Body, runtime: &Handle) -> Body {
 
 /// The part of a trace that a request for keys is. What it causes becomes part of the trace by the request's own header.
 fn trace(gateway: &Gateway, request: &mut Request<Body>) -> Option<TraceSpan> {
+    let given = request.headers().get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
     let route = match request.uri().path() {
         path if keys::is_key(path) => "/v1/buckets/{bucket}/keys/{key}",
         BATCH => BATCH,
         _ => return None,
     };
-    let given = request.headers().get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
     let span = gateway.node.trace(&format!("{} {route}", request.method()), given)?;
     let context = HeaderValue::try_from(span.context().to_string()).ok()?;
     request.headers_mut().insert(TRACEPARENT, context);

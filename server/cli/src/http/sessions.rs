@@ -164,7 +164,7 @@ impl Gateway {
             })?,
             (None, _) => String::new(),
         };
-        let session = self.sessions.of(token).await?;
+        let session = Box::pin(self.sessions.of(token)).await?;
         // The token of a certificate changes with the cluster's secret.
         if shown.is_some() || origin.user.is_none() || is_open {
             let (shown, session) = (shown.cloned(), Arc::downgrade(&session));
