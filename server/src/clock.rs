@@ -17,7 +17,11 @@ impl Clock {
     }
 
     pub(crate) fn now(self) -> Tick {
-        Tick(u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX))
+        self.tick_of(Instant::now())
+    }
+
+    pub(crate) fn tick_of(self, instant: Instant) -> Tick {
+        Tick(u64::try_from(instant.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX))
     }
 
     pub(crate) fn uptime(self) -> Duration {

@@ -50,6 +50,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// Memory for the latest changes, to which a watch can go back after an interruption; 0 means that nobody can watch.
     pub watch_bytes: u64,
+    /// Whether a busy worker polls for a moment before it sleeps.
+    pub busy_poll: bool,
     /// Longest value in bytes, up to 16 MiB. Keep larger data in a blob store, and its address here. The same on all nodes.
     pub value_bytes_max: u32,
     /// Allows plain TCP without authentication on an address that other hosts can reach.
@@ -295,6 +297,7 @@ impl Default for Config {
             max_bytes: 0,
             cache_bytes: 0,
             watch_bytes: 32 << 20,
+            busy_poll: true,
             value_bytes_max: 1 << 20,
             insecure: false,
             tls: TlsSettings::default(),

@@ -3,12 +3,14 @@
 
 mod admission;
 mod backlog;
+mod busy_poll;
 mod driver;
 mod hot_keys;
 mod intake;
 mod local_caller;
 mod node_parts;
 mod operation_metrics;
+mod pacing;
 mod pending_calls;
 mod replica_requests;
 mod worker_tasks;
@@ -119,6 +121,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
         tokio::task::spawn_local(follow_ring(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).follow_secrets()),
         tokio::task::spawn_local(follow_views(Rc::clone(driver))),
+        tokio::task::spawn_local(Rc::clone(driver).poll_while_busy()),
     ];
     if driver.number == 0 {
         tasks.push(tokio::task::spawn_local(save_known_peers(Rc::clone(driver))));

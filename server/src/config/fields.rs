@@ -108,6 +108,15 @@ pub(super) static FIELDS: &[Field] = &[
         ]
     ),
     field!(
+        "busy_poll",
+        busy_poll,
+        boolean,
+        [
+            "While requests follow each other within 0.3 ms, one worker stays awake between them: answers come sooner, and it takes",
+            "up to a processor that nothing else wants. Switch it off where processor time has a quota or a price.",
+        ]
+    ),
+    field!(
         "value_bytes_max",
         value_bytes_max,
         bytes,

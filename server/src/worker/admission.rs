@@ -20,6 +20,9 @@ use crate::counters::Counters;
 /// How long a refused caller should wait: the time of a few batches, after which there is capacity again.
 const RETRY_AFTER_MS: u32 = 20;
 
+/// With each call a connection's peak falls by one of so many parts: after a thousand at once, thirty single calls make it forgotten.
+const PEAK_DECAY: usize = 8;
+
 /// The limit for clients or for peers on this node; shared by all workers, and updated once per call.
 #[derive(Debug)]
 pub(crate) struct AdmissionLimit {
@@ -36,6 +39,8 @@ pub(crate) struct ConnectionQuota {
     counters: Arc<Counters>,
     operations: std::cell::Cell<usize>,
     bytes: std::cell::Cell<usize>,
+    /// The most operations that it had in flight lately.
+    peak: std::cell::Cell<usize>,
     operations_max: usize,
     bytes_max: usize,
 }
@@ -69,8 +74,8 @@ impl ConnectionQuota {
         operations_max: usize,
         bytes_max: usize,
     ) -> Rc<Self> {
-        let (operations, bytes) = Default::default();
-        Rc::new(Self { limit, counters, operations, bytes, operations_max, bytes_max })
+        let (operations, bytes, peak) = Default::default();
+        Rc::new(Self { limit, counters, operations, bytes, peak, operations_max, bytes_max })
     }
 
     /// The limit that this is a quota of.
@@ -93,15 +98,21 @@ impl ConnectionQuota {
             return Err(overloaded());
         }
         self.operations.set(self.operations.get() + operations);
+        self.peak.set(self.operations.get().max(self.peak.get() - self.peak.get().div_ceil(PEAK_DECAY)));
         self.counters.operations_in_flight.add(operations as u64);
         Ok(Admitted { share: Rc::clone(self), operations, bytes: 0 })
     }
 }
 
 impl Admitted {
-    /// How many operations its connection has in flight.
+    /// How many operations its connection has in flight, or had some calls ago: after a large answer, the next call may be alone.
     pub(crate) fn in_flight(&self) -> usize {
-        self.share.operations.get()
+        self.share.peak.get()
+    }
+
+    /// Whether its caller keeps many operations in flight, instead of waiting for each.
+    pub(crate) fn is_bulk(&self) -> bool {
+        self.in_flight() > store::SHORT_WRITES
     }
 
     /// Counts the bytes of the decoded call.

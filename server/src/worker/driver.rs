@@ -7,6 +7,7 @@
 
 mod counting;
 mod disks;
+mod parts;
 mod peers;
 mod slow;
 mod traced;
@@ -24,7 +25,7 @@ use dynamo::{
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RequestId},
     ident::StoreKey,
     layout::{NodeIndex, View},
-    operation::{Action, Failure, Operation, Outcome, Receipt, Reply},
+    operation::{Failure, Operation, Outcome, Receipt, Reply},
     replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
 };
@@ -39,6 +40,7 @@ use self::{
 use super::{
     NodeParts,
     admission::Admitted,
+    busy_poll::BusyPoll,
     pending_calls::{PendingCallId, PendingCalls, Results, Ticket},
     replica_requests::ReplicaRequests,
 };
@@ -50,13 +52,10 @@ use crate::{
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
     traces::TraceSpan,
 };
-use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, SHORT_WRITES, Submission};
+use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 
 /// Most answered operations that may wait for late replies of replicas: they only serve read repair, and each keeps its record in memory.
 const LINGERING_MAX: usize = 16_384;
-
-/// Writes of a call that begin together. Those of the largest call would hold up the operations of all other clients for milliseconds.
-const WRITES_AT_ONCE: usize = 64;
 
 /// How long a read repair may wait to be sent; a later read finds the difference again.
 const REPAIR_MS: u64 = 2_000;
@@ -105,6 +104,7 @@ pub(crate) struct Driver {
     disk_told_ms: Cell<u32>,
     /// Notified when the coordinator's next deadline is earlier than the one that the timer task waits for.
     earlier: Notify,
+    busy_poll: BusyPoll,
 }
 
 /// The state that changes while effects are carried out.
@@ -163,6 +163,7 @@ impl Driver {
         let driver = Rc::new(Self {
             counters: Arc::clone(&node.counters[number]),
             replica_requests: ReplicaRequests::new(Arc::clone(&node), number),
+            busy_poll: BusyPoll::new(node.config.busy_poll),
             node,
             number,
             writes: CompletionQueue::new(),
@@ -254,6 +255,7 @@ impl Driver {
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
+        let is_bulk = admitted.is_bulk();
         let client = Client {
             kinds: operations.iter().map(asked).collect(),
             began: Instant::now(),
@@ -264,12 +266,7 @@ impl Driver {
             admitted,
         };
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
-        let rest = operations.split_off(first_part(&operations));
-        let first = operations.len();
-        self.start(call, 0, operations, terms);
-        if !rest.is_empty() {
-            tokio::task::spawn_local(Rc::clone(self).start_rest(call, first, rest, terms));
-        }
+        self.start_in_parts(call, operations, terms, is_bulk);
         self.state.borrow_mut().clients.results(call)
     }
 
@@ -298,23 +295,6 @@ impl Driver {
                 }
             }
         });
-    }
-
-    /// Starts the other operations of a long call, a part at a time. Between the parts those of other clients take their turn.
-    async fn start_rest(
-        self: Rc<Self>,
-        call: PendingCallId,
-        mut first: usize,
-        rest: Vec<Result<Operation, Failure>>,
-        terms: Terms,
-    ) {
-        let mut rest = rest.into_iter();
-        while rest.len() > 0 {
-            tokio::task::yield_now().await;
-            let length = first_part(rest.as_slice());
-            self.start(call, first, rest.by_ref().take(length), terms);
-            first += length;
-        }
     }
 
     /// Receives the results of local writes, for ever.
@@ -360,12 +340,18 @@ impl Driver {
                     tokio::select! {
                         () = sleep => self.advance(|now, state, effects| {
                             state.coordinator.step(now, Input::Deadline, effects);
+                            state.coordinator.skip_ended_deadlines();
                         }),
                         () = self.earlier.notified() => {}
                     }
                 }
             }
         }
+    }
+
+    /// Keeps the worker awake while events follow each other closely, for ever.
+    pub(super) async fn poll_while_busy(self: Rc<Self>) {
+        self.busy_poll.run(&self.node.is_polling).await;
     }
 
     /// Pings a node.
@@ -375,7 +361,9 @@ impl Driver {
 
     /// Passes an event to the coordinator and carries out all effects that follow.
     fn advance(self: &Rc<Self>, happen: impl FnOnce(Tick, &mut State, &mut Vec<Effect>)) {
-        let now = self.now();
+        let instant = Instant::now();
+        self.busy_poll.note_event(instant);
+        let now = self.node.clock.tick_of(instant);
         let mut departures = Vec::new();
         {
             let state = &mut *self.state.borrow_mut();
@@ -537,6 +525,9 @@ impl Driver {
             let took = state.ended_at.get_or_insert_with(Instant::now).saturating_duration_since(client.began);
             let (kind, ..) = &client.kinds[ticket.index()];
             self.count(*kind, &reply.outcome, took, client.is_forwarded);
+            if matches!(reply.outcome, Outcome::Stored { .. }) && ticket.index() == 0 && !client.admitted.is_bulk() {
+                self.node.pacing.note_single(client.began + took, took);
+            }
             if !client.is_forwarded {
                 self.note_slow(client, ticket.index(), &reply, took);
             }
@@ -556,18 +547,9 @@ impl Driver {
 fn urgency(state: &mut State, call: CallId) -> Urgency {
     let request = state.coordinator.request(call);
     match request.and_then(|request| state.clients.companion(Ticket(request.0))) {
-        Some(client) if client.admitted.in_flight() <= SHORT_WRITES => Urgency::Single,
+        Some(client) if !client.admitted.is_bulk() => Urgency::Single,
         Some(_) | None => Urgency::Awaited,
     }
-}
-
-/// How many of a call's next operations begin together. Reads are quick, and quicker together.
-fn first_part(operations: &[Result<Operation, Failure>]) -> usize {
-    let is_write = |operation: &Result<Operation, Failure>| {
-        operation.as_ref().is_ok_and(|operation| !matches!(operation.action, Action::Get { .. }))
-    };
-    let mut writes = (0..operations.len()).filter(|at| is_write(&operations[*at]));
-    writes.nth(WRITES_AT_ONCE).unwrap_or(operations.len())
 }
 
 /// Reports refused writes to the coordinator.
@@ -581,29 +563,4 @@ fn report_refused<O>(now: Tick, state: &mut State, refused: Rejected<O>, followi
 /// The reply to an operation that was refused.
 pub(crate) fn refusal(failure: Failure) -> Reply {
     Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use dynamo::operation::{Action, Address, Basis, Consistency, Operation};
-
-    use super::{Failure, WRITES_AT_ONCE, first_part};
-
-    #[test]
-    fn a_long_call_begins_with_some_writes_and_reads_begin_together() {
-        let operation = |action| {
-            let address = Address::new(Bytes::from_static(b"b"), Bytes::from_static(b"k"));
-            Ok::<_, Failure>(Operation { address, consistency: Consistency::default(), action })
-        };
-        let get = || operation(Action::Get { without_values: false });
-        let delete = || operation(Action::Delete { basis: Basis::Local, op_id: Default::default(), seen_clock: 0 });
-        let reads: Vec<_> = (0..1_000).map(|_| get()).collect();
-        assert_eq!(first_part(&reads), 1_000);
-        let writes: Vec<_> = (0..1_000).map(|_| delete()).collect();
-        assert_eq!(first_part(&writes), WRITES_AT_ONCE);
-        assert_eq!(first_part(&writes[..WRITES_AT_ONCE]), WRITES_AT_ONCE);
-        let mixed: Vec<_> = (0..1_000).map(|at| if at % 2 == 0 { get() } else { delete() }).collect();
-        assert_eq!(first_part(&mixed), 2 * WRITES_AT_ONCE + 1);
-    }
 }

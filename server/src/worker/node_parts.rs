@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicUsize, Ordering},
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use schema::convert::RepairStatus;
@@ -10,7 +10,7 @@ use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, operation_metrics::OperationMetrics,
-    worker_tasks::WorkerTasks,
+    pacing::Pacing, worker_tasks::WorkerTasks,
 };
 use crate::{
     access::Access,
@@ -58,6 +58,9 @@ pub(crate) struct NodeParts {
     pub(crate) peer_limit: Arc<AdmissionLimit>,
     /// Large replies that wait to be sent.
     pub(crate) backlog: Arc<Backlog>,
+    pub(super) pacing: Pacing,
+    /// Whether a worker polls instead of sleeping.
+    pub(super) is_polling: AtomicBool,
     /// Connections that are open.
     connections: AtomicUsize,
     /// Asks every worker how many operations it has in flight on a partition.
@@ -86,6 +89,8 @@ impl NodeParts {
             client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
             peer_limit: Arc::new(AdmissionLimit::new(PEER_OPERATIONS_MAX, PEER_BYTES_MAX)),
             backlog: Backlog::new(BACKLOG_BYTES_MAX),
+            pacing: Pacing::default(),
+            is_polling: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             worker_tasks: WorkerTasks::new(workers),
             config: Arc::clone(config),

@@ -1,0 +1,184 @@
+//! Slows clients that write in bulk while others wait for single writes. Where processors or disks are busy, a single write waits at
+//! each step of its way, on this node and on the other owners. So bulk writes are held back where they begin, at their coordinator.
+//!
+//! The pauses are as long as they have to be: they grow with every single write that is late, and shrink with every other, so that
+//! less than one in a hundred is late. With processors and disks to spare there are none.
+
+use std::{
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+/// A single write is late when it takes so many times as long as the quick ones: three times the slowest of a hundred on a quiet
+/// machine.
+const LATE_TIMES_QUICK: f64 = 6.0;
+
+/// Where writes differ much by themselves, it must also take so many times their 99th percentile without bulk writes.
+const LATE_TIMES_TAIL: f64 = 2.25;
+
+/// No single write is late before that: no client would notice.
+const LATE_MIN: Duration = Duration::from_micros(400);
+
+/// The share of single writes that count as quick: some find nothing in their way under any load.
+const QUICK_SHARE: f64 = 0.05;
+
+/// How far an estimate of a percentile moves with one write, at most.
+const STEP: f64 = 0.1;
+
+/// The pause for one bulk write, in seconds. The longest leaves them 1,250 a second at each node.
+const PAUSE_MIN: f64 = 4e-6;
+const PAUSE_MAX: f64 = 800e-6;
+
+/// How much longer pauses get with a late write, and how much shorter with any other.
+const GROWTH: f64 = 1.2;
+const DECAY: f64 = 0.9985;
+
+/// From so many late writes in a row on, pauses grow faster: that is no chance, and each of them takes long to tell it.
+const SWAMPED_FROM: u8 = 3;
+const SWAMPED_GROWTH: f64 = 2.0;
+
+/// They also shrink with time, to half within this: a few single writes a second are not worth most of the throughput.
+const HALF_LIFE: Duration = Duration::from_secs(4);
+
+/// For how long after its last write a kind of client counts as present.
+const PRESENT_FOR: Duration = Duration::from_millis(250);
+
+/// By how much timers may be late. Bulk writes make up for that, so that a short pause does not become a long one.
+const TIMER_SLACK: Duration = Duration::from_millis(1);
+
+/// Shared by the workers of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Pacing(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// How long quick single writes take, and the slowest of a hundred without bulk writes, in seconds.
+    quick: f64,
+    tail: f64,
+    pause: f64,
+    late_in_a_row: u8,
+    /// When the last single write ended.
+    single_at: Option<Instant>,
+    /// When the next bulk write may begin.
+    bulk_at: Option<Instant>,
+}
+
+impl Pacing {
+    /// A single write has taken so long.
+    pub(super) fn note_single(&self, now: Instant, took: Duration) {
+        let (state, took) = (&mut *self.lock(), took.as_secs_f64());
+        let since = state.single_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        let is_alone = !is_present(state.bulk_at, now);
+        // Beside bulk writes it hardly rises: they must not pass for what is usual.
+        let share = if is_alone { QUICK_SHARE } else { QUICK_SHARE / 10.0 };
+        state.quick = if state.quick > 0.0 { follow(state.quick, share, took) } else { took };
+        if is_alone {
+            // Within bounds, so that it neither begins at nothing nor remembers a stall for long.
+            state.tail = follow(state.tail, 0.99, took).clamp(state.quick, 10.0 * state.quick);
+        }
+        let late = (LATE_TIMES_QUICK * state.quick).max(LATE_TIMES_TAIL * state.tail).max(LATE_MIN.as_secs_f64());
+        state.pause *= DECAY * 0.5_f64.powf(since.div_duration_f64(HALF_LIFE));
+        state.late_in_a_row = if took > late && !is_alone { state.late_in_a_row.saturating_add(1) } else { 0 };
+        if state.late_in_a_row > 0 {
+            let growth = if state.late_in_a_row < SWAMPED_FROM { GROWTH } else { SWAMPED_GROWTH };
+            state.pause = (state.pause * growth).clamp(PAUSE_MIN, PAUSE_MAX);
+        }
+    }
+
+    /// Bulk writes are about to begin. Returns whether they have to wait for [`Pacing::turn`].
+    pub(super) fn note_bulk(&self, now: Instant) -> bool {
+        let state = &mut *self.lock();
+        state.bulk_at = state.bulk_at.max(now.checked_sub(TIMER_SLACK));
+        state.pause >= PAUSE_MIN && is_present(state.single_at, now)
+    }
+
+    /// When so many bulk writes may begin, `latest` at the latest.
+    pub(super) fn turn(&self, writes: usize, latest: Instant) -> Instant {
+        let state = &mut *self.lock();
+        let Some(turn) = state.bulk_at.filter(|turn| *turn < latest) else { return latest };
+        state.bulk_at = Some(turn + Duration::from_secs_f64(state.pause * writes as f64));
+        turn
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_present(at: Option<Instant>, now: Instant) -> bool {
+    at.is_some_and(|at| now.saturating_duration_since(at) < PRESENT_FOR)
+}
+
+/// Moves an estimate so that it comes to rest where this share of all samples is below it.
+fn follow(estimate: f64, share: f64, sample: f64) -> f64 {
+    estimate * (1.0 + STEP * if sample > estimate { share } else { share - 1.0 })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::{HALF_LIFE, PAUSE_MAX, PRESENT_FOR, Pacing};
+
+    const QUICK: Duration = Duration::from_micros(300);
+    const SLOW: Duration = Duration::from_micros(2_500);
+
+    /// Single writes of which every tenth takes so long.
+    fn write(pacing: &Pacing, now: Instant, count: usize, tenth: Duration) {
+        (1..=count).for_each(|number| pacing.note_single(now, if number % 10 == 0 { tenth } else { QUICK }));
+    }
+
+    #[test]
+    fn bulk_writes_pause_only_while_single_writes_are_late_and_never_too_long() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        assert!(!pacing.note_bulk(now));
+        write(&pacing, now, 1_000, 2 * QUICK);
+        assert!(!pacing.note_bulk(now));
+        write(&pacing, now, 1_000, SLOW);
+        assert!(pacing.note_bulk(now));
+        let latest = now + Duration::from_millis(60);
+        let turns = [(); 4].map(|()| pacing.turn(50, latest));
+        assert!(turns[0] <= now);
+        assert_eq!((turns[1] - turns[0], turns[2], turns[3]), (Duration::from_millis(40), latest, latest));
+        assert!(!pacing.note_bulk(now + PRESENT_FOR), "the single writes have ended");
+        write(&pacing, now, 10_000, QUICK);
+        assert!(!pacing.note_bulk(now));
+    }
+
+    #[test]
+    fn pauses_grow_quickly_while_all_single_writes_are_late_and_fade_with_time() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        pacing.note_single(now, QUICK);
+        pacing.note_bulk(now);
+        (0..10).for_each(|_| pacing.note_single(now, SLOW));
+        assert_eq!(pacing.lock().pause, PAUSE_MAX);
+        let later = now + 10 * HALF_LIFE;
+        pacing.note_single(later, QUICK);
+        assert!(!pacing.note_bulk(later));
+    }
+
+    #[test]
+    fn what_single_writes_take_by_themselves_is_not_held_against_bulk_writes() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        write(&pacing, now, 1_000, SLOW);
+        assert!(!pacing.note_bulk(now));
+        write(&pacing, now, 1_000, SLOW);
+        assert!(!pacing.note_bulk(now));
+        write(&pacing, now, 1_000, 4 * SLOW);
+        assert!(pacing.note_bulk(now));
+    }
+
+    #[test]
+    fn less_than_one_single_write_in_a_hundred_is_late() {
+        let (pacing, now, mut late) = (Pacing::default(), Instant::now(), 0);
+        pacing.note_bulk(now);
+        for number in 1_u32..100_000 {
+            // As if every microsecond of pause made a late write rarer.
+            let share = number.wrapping_mul(2_654_435_761) >> 16;
+            let is_late = f64::from(share % 1_000) < 200.0 - pacing.lock().pause * 5e6;
+            late += u32::from(is_late);
+            pacing.note_single(now, if is_late { SLOW } else { QUICK });
+        }
+        assert!((300..1_000).contains(&late), "{late} of 100,000");
+    }
+}
