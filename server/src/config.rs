@@ -52,6 +52,8 @@ pub struct Config {
     pub watch_bytes: u64,
     /// Whether a busy worker polls for a moment before it sleeps.
     pub busy_poll: bool,
+    /// Whether bulk writes wait while single writes of other clients are late.
+    pub pace_bulk_writes: bool,
     /// Longest value in bytes, up to 16 MiB. Keep larger data in a blob store, and its address here. The same on all nodes.
     pub value_bytes_max: u32,
     /// Allows plain TCP without authentication on an address that other hosts can reach.
@@ -298,6 +300,7 @@ impl Default for Config {
             cache_bytes: 0,
             watch_bytes: 32 << 20,
             busy_poll: true,
+            pace_bulk_writes: true,
             value_bytes_max: 1 << 20,
             insecure: false,
             tls: TlsSettings::default(),

@@ -227,6 +227,42 @@ fn who_has_used_its_limits_is_told_how_long_to_wait() {
         assert!(code(&root.one(within("carts", get("k"))).await).is_none());
         assert_eq!(code(&root.one(within("carts", get("k"))).await), Some(ErrorCode::Overloaded));
         assert!(code(&root.one(get("k")).await).is_none());
+        // The same with the operations of a bucket, and the bytes of a user.
+        let limits = BucketLimits { rates: Limits { operations: 1, bytes: 0 }, stored_bytes: 0 };
+        users(&root, UsersRequest::Bucket { bucket: "logs".to_owned(), limits }).await.unwrap();
+        assert_eq!(root.execute(&vec![within("logs", get("k")); 300]).await.len(), 300);
+        assert_eq!(code(&root.one(within("logs", get("k"))).await), Some(ErrorCode::Overloaded));
+        let limits = Some(Limits { operations: 0, bytes: 10 });
+        change(&root, UserChange { name: "root".to_owned(), limits, ..UserChange::default() }).await;
+        assert!(is_stored(&root.one(put("k", &[7; 1_000], Basis::Local)).await));
+        assert_eq!(code(&root.one(get("k")).await), Some(ErrorCode::Overloaded));
+    });
+}
+
+#[test]
+fn bulk_writes_wait_for_single_ones_of_others_and_all_are_stored() {
+    let cluster = Cluster::start(3);
+    local(async {
+        cluster.settle(0).await;
+        let (single, bulk, is_over) = (cluster.client(0).await, cluster.client(0).await, Cell::new(false));
+        let write_some = async || {
+            for number in 0..20 {
+                assert!(is_stored(&single.one(put(&format!("one {number}"), b"v", Basis::Local)).await));
+            }
+            single.counter("writes_paced").await
+        };
+        assert_eq!(write_some().await, 0);
+        let write_much = async |name: &str| {
+            let batch: Vec<_> = (0..1_000).map(|at| put(&format!("{name} {at}"), &[7; 500], Basis::Local)).collect();
+            while !is_over.get() {
+                assert_eq!(bulk.execute(&batch).await.iter().filter(|reply| is_stored(reply)).count(), batch.len());
+            }
+        };
+        let write_beside = async {
+            until(async || write_some().await > 0).await;
+            is_over.set(true);
+        };
+        tokio::join!(write_much("many"), write_much("more"), write_beside);
     });
 }
 

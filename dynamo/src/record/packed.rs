@@ -59,7 +59,7 @@ pub fn pack<'p>(record: &[u8], packed: &'p mut Vec<u8>) -> Option<&'p [u8]> {
     for part in [version.value.map_or(&[][..], |(value, _)| value), parts.bucket, parts.key] {
         packed.extend_from_slice(part);
     }
-    Some(packed)
+    (packed.len() < record.len()).then_some(packed)
 }
 
 /// Replaces the content of `record` by the record that was packed. `None` if `stored` is to be read as it is: it was never

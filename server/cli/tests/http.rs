@@ -120,6 +120,9 @@ fn keys_are_written_read_merged_and_deleted_with_curl() {
     let read = curl(&key, &[]).expect(200);
     assert_eq!((&read.body[..], read.header("content-type")), (&b"milk"[..], Some("application/octet-stream")));
     assert!(read.header("quorate-receipt").unwrap().starts_with("answered=(\"n0\"), need=1"));
+    assert!(read.header("content-security-policy").unwrap().contains("sandbox"), "a value is never a page");
+    let console = curl(&nodes.url("/"), &[]).expect(200);
+    assert!(console.header("content-security-policy").unwrap().starts_with("default-src 'none'; script-src 'self';"));
     let (context, tag) = (read.header("quorate-context").unwrap(), read.header("etag").unwrap());
     assert_eq!(tag, format!("\"{context}\""));
     assert!(curl(&key, &["--header", &format!("If-None-Match: {tag}")]).expect(304).body.is_empty());

@@ -26,22 +26,42 @@ quorate() { ip netns exec m1 "$binary" "$@"; }
 serve() { ip netns exec m$1 "$binary" "${@:2}" --set workers=1 --set shards=1 --until-stdin-closes < "$folder/stdin" 2>"$folder/$1.log" & }
 mkfifo "$folder/stdin"; exec 9<>"$folder/stdin"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; tail -n 5 "$folder"/?.log >&2' EXIT
+fails() { if "$@" 2>refused; then echo "not refused: $*"; exit 1; fi; }
 until_so() { for _ in $(seq 600); do if eval "$1"; then return; fi; sleep 0.1; done; echo "never so: $1"; exit 1; }
 "#;
 
 /// What the page promises, tried afterwards.
 const PROMISES: &str = r#"
 test "$(quorate kv get ann --bucket carts --level quorum --endpoints 10.0.0.3:7601)" = bread
-! quorate kv get ann --bucket carts --token-file /dev/null 2>refused; grep -q "serves only its users" refused
-! quorate kv put k v --token-file /etc/quorate/shop.token 2>refused; grep -q "auth grant shop --write default" refused
-! env -u QUORATE_TLS_CA ip netns exec m1 "$binary" status --endpoints 10.0.0.1:7601 2>refused; grep -q "only encrypted" refused
-! quorate status --endpoints quorates://10.0.0.1:7601 --tls-ca /etc/quorate/certs/n1.crt 2>refused
+fails quorate kv get ann --bucket carts --token-file /dev/null; grep -q "serves only its users" refused
+fails quorate kv put k v --token-file /etc/quorate/shop.token; grep -q "auth grant shop --write default" refused
+fails env -u QUORATE_TLS_CA ip netns exec m1 "$binary" status --endpoints 10.0.0.1:7601; grep -q "only encrypted" refused
+fails quorate status --endpoints quorates://10.0.0.1:7601 --tls-ca /etc/quorate/certs/n1.crt
 grep -q "not from an authority" refused
 quorate certs create-client visitor --dir /etc/quorate/certs >/dev/null
 quorate auth add visitor --read carts --no-token >/dev/null
 visit() { env -u QUORATE_TOKEN_FILE ip netns exec m1 "$binary" kv get ann --bucket carts --tls-certificate /etc/quorate/certs/visitor.crt --tls-key /etc/quorate/certs/visitor.key; }
 until_so 'visit >/dev/null 2>&1'
 quorate clients | grep -q "root .*yes"
+quorate bucket create orders >/dev/null
+until_so 'quorate ring history | grep root >/dev/null'
+until_so 'grep -h audit ?.log | grep visitor | grep "root.*10\.0\.0\.1:" >/dev/null'
+until_so 'grep -h audit ?.log | grep refused | grep "shop.*10\.0\.0\.1:" >/dev/null'
+if [ -n "$python" ]; then
+  ip netns exec m2 "$python" -c "import quorate
+with quorate.connect('$QUORATE_ENDPOINTS', tls_ca='$QUORATE_TLS_CA', token_file='/etc/quorate/shop.token') as db:
+    db.bucket('carts', level='all').put('python', 'tea')"
+  test "$(quorate kv get python --bucket carts)" = tea
+fi
+if [ -n "$package" ]; then
+  ip netns exec m3 node --input-type=module -e "const { Client } = await import('$package/dist/index.js');
+    const db = await Client.connect('$QUORATE_ENDPOINTS', { tlsCa: '$QUORATE_TLS_CA', tokenFile: '/etc/quorate/shop.token' });
+    await db.bucket('carts', { level: 'all' }).put('node', 'milk');
+    await db.close();"
+  test "$(quorate kv get node --bucket carts)" = milk
+fi
+quorate certs create-node n2 10.0.0.2 --dir /etc/quorate/certs --renew --valid 10d >/dev/null
+until_so 'quorate status 2>&1 | grep "certificate expires in 9 day" >/dev/null'
 "#;
 
 /// The commands and the file of the page's first part, as a script.
@@ -96,6 +116,13 @@ fn the_page_on_security_makes_a_cluster_with_tls_and_users() {
         .args(["-rmn", "bash", "-c", &script])
         .env("binary", env!("CARGO_BIN_EXE_quorate"))
         .env("folder", folder.path());
+    for (name, variable) in [("python", "QUORATE_PYTHON"), ("package", "QUORATE_NODE_PACKAGE")] {
+        let client = std::env::var_os(variable).unwrap_or_default();
+        if client.is_empty() {
+            not_run(&format!("a client in the cluster of the page on security: {variable} is not set"));
+        }
+        command.env(name, client);
+    }
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
         command.env_remove(name);
     }

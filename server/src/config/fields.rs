@@ -117,6 +117,15 @@ pub(super) static FIELDS: &[Field] = &[
         ]
     ),
     field!(
+        "pace_bulk_writes",
+        pace_bulk_writes,
+        boolean,
+        [
+            "Slow clients with many writes in flight for as long as single writes of others are late. Switch it off where the speed",
+            "of bulk loads matters more.",
+        ]
+    ),
+    field!(
         "value_bytes_max",
         value_bytes_max,
         bytes,

@@ -20,6 +20,9 @@ use crate::counters::Counters;
 /// How long a refused caller should wait: the time of a few batches, after which there is capacity again.
 const RETRY_AFTER_MS: u32 = 20;
 
+/// More than this takes longer to copy, hash and send than to flush.
+const SINGLE_BYTES_MAX: usize = 32 << 10;
+
 /// With each call a connection's peak falls by one of so many parts: after a thousand at once, thirty single calls make it forgotten.
 const PEAK_DECAY: usize = 8;
 
@@ -39,7 +42,8 @@ pub(crate) struct ConnectionQuota {
     counters: Arc<Counters>,
     operations: std::cell::Cell<usize>,
     bytes: std::cell::Cell<usize>,
-    /// The most operations that it had in flight lately.
+    /// How many of its operations are writes, and the most that there were lately.
+    writes: std::cell::Cell<usize>,
     peak: std::cell::Cell<usize>,
     operations_max: usize,
     bytes_max: usize,
@@ -50,6 +54,7 @@ pub(crate) struct ConnectionQuota {
 pub(crate) struct Admitted {
     share: Rc<ConnectionQuota>,
     operations: usize,
+    writes: usize,
     bytes: usize,
 }
 
@@ -74,8 +79,8 @@ impl ConnectionQuota {
         operations_max: usize,
         bytes_max: usize,
     ) -> Rc<Self> {
-        let (operations, bytes, peak) = Default::default();
-        Rc::new(Self { limit, counters, operations, bytes, peak, operations_max, bytes_max })
+        let (operations, bytes, writes, peak) = Default::default();
+        Rc::new(Self { limit, counters, operations, bytes, writes, peak, operations_max, bytes_max })
     }
 
     /// The limit that this is a quota of.
@@ -98,21 +103,33 @@ impl ConnectionQuota {
             return Err(overloaded());
         }
         self.operations.set(self.operations.get() + operations);
-        self.peak.set(self.operations.get().max(self.peak.get() - self.peak.get().div_ceil(PEAK_DECAY)));
         self.counters.operations_in_flight.add(operations as u64);
-        Ok(Admitted { share: Rc::clone(self), operations, bytes: 0 })
+        Ok(Admitted { share: Rc::clone(self), operations, writes: 0, bytes: 0 })
     }
 }
 
 impl Admitted {
-    /// How many operations its connection has in flight, or had some calls ago: after a large answer, the next call may be alone.
+    /// Counts so many operations of the decoded call as writes.
+    pub(crate) fn note_writes(&mut self, count: usize) {
+        let ConnectionQuota { writes, peak, .. } = &*self.share;
+        self.writes += count;
+        writes.set(writes.get() + count);
+        peak.set(writes.get().max(peak.get() - peak.get().div_ceil(PEAK_DECAY)));
+    }
+
+    /// How many writes its connection has in flight, or had some calls ago: after a large answer, the next call may be alone.
     pub(crate) fn in_flight(&self) -> usize {
         self.share.peak.get()
     }
 
-    /// Whether its caller keeps many operations in flight, instead of waiting for each.
+    /// Whether it has writes, of a caller that keeps many in flight instead of waiting for each.
     pub(crate) fn is_bulk(&self) -> bool {
-        self.in_flight() > store::SHORT_WRITES
+        self.writes > 0 && self.in_flight() > store::SHORT_WRITES
+    }
+
+    /// Whether it is quick unless others hold it up.
+    pub(crate) fn is_single(&self) -> bool {
+        !self.is_bulk() && self.bytes <= SINGLE_BYTES_MAX
     }
 
     /// Counts the bytes of the decoded call.
@@ -126,8 +143,9 @@ impl Admitted {
 
 impl Drop for Admitted {
     fn drop(&mut self) {
-        let ConnectionQuota { limit, counters, operations, bytes, .. } = &*self.share;
+        let ConnectionQuota { limit, counters, operations, writes, bytes, .. } = &*self.share;
         operations.set(operations.get() - self.operations);
+        writes.set(writes.get() - self.writes);
         bytes.set(bytes.get() - self.bytes);
         limit.operations.fetch_sub(self.operations, Ordering::Relaxed);
         limit.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
@@ -164,6 +182,23 @@ mod tests {
         assert_eq!((limit.load(), counters.operations_in_flight.read(), counters.overloads.read()), (255, 100, 52));
         drop((first, second));
         assert_eq!((limit.load(), counters.operations_in_flight.read()), (0, 0));
+    }
+
+    #[test]
+    fn a_connection_writes_in_bulk_until_it_has_made_some_single_writes() {
+        let limit = Arc::new(AdmissionLimit::new(10_000, 1 << 20));
+        let quota = ConnectionQuota::new(limit, Arc::default(), 10_000, 1 << 20);
+        let call = |operations, writes| {
+            let mut admitted = quota.admit(operations).unwrap();
+            admitted.note_writes(writes);
+            admitted
+        };
+        let (_reads, mut write) = (call(1_000, 0), call(1, 1));
+        assert!(write.is_single(), "reads do not count");
+        write.grow(100_000);
+        assert!(!write.is_single() && !write.is_bulk());
+        assert!(call(1_000, 1_000).is_bulk() && !call(1, 0).is_bulk());
+        assert!((20..40).contains(&(0..100).take_while(|_| call(1, 1).is_bulk()).count()));
     }
 
     #[test]

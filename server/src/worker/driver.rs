@@ -124,7 +124,7 @@ struct State {
     hints: Vec<HintSubmission>,
     /// The deadline that the timer task waits for.
     armed: Option<Tick>,
-    /// How many operations the client has in flight whose operations begin in this step.
+    /// How many writes the client has in flight whose operations begin in this step.
     in_flight: usize,
     /// When the operations ended that end in this step.
     ended_at: Option<Instant>,
@@ -242,7 +242,7 @@ impl Driver {
         self: &Rc<Self>,
         mut operations: Vec<Result<Operation, Failure>>,
         terms: Terms,
-        admitted: Admitted,
+        mut admitted: Admitted,
     ) -> Results<Reply> {
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
@@ -255,6 +255,7 @@ impl Driver {
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
+        admitted.note_writes(parts::count_writes(&operations));
         let is_bulk = admitted.is_bulk();
         let client = Client {
             kinds: operations.iter().map(asked).collect(),
@@ -525,7 +526,7 @@ impl Driver {
             let took = state.ended_at.get_or_insert_with(Instant::now).saturating_duration_since(client.began);
             let (kind, ..) = &client.kinds[ticket.index()];
             self.count(*kind, &reply.outcome, took, client.is_forwarded);
-            if matches!(reply.outcome, Outcome::Stored { .. }) && ticket.index() == 0 && !client.admitted.is_bulk() {
+            if matches!(reply.outcome, Outcome::Stored { .. }) && ticket.index() == 0 && client.admitted.is_single() {
                 self.node.pacing.note_single(client.began + took, took);
             }
             if !client.is_forwarded {

@@ -9,12 +9,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// A single write is late when it takes so many times as long as the quick ones: three times the slowest of a hundred on a quiet
-/// machine.
-const LATE_TIMES_QUICK: f64 = 6.0;
+/// A single write is late when it takes so many times as long as the quick ones: between two and three times the slowest of a hundred
+/// on a quiet machine.
+const LATE_TIMES_QUICK: f64 = 4.5;
 
 /// Where writes differ much by themselves, it must also take so many times their 99th percentile without bulk writes.
-const LATE_TIMES_TAIL: f64 = 2.25;
+const LATE_TIMES_TAIL: f64 = 2.0;
 
 /// No single write is late before that: no client would notice.
 const LATE_MIN: Duration = Duration::from_micros(400);
@@ -25,13 +25,13 @@ const QUICK_SHARE: f64 = 0.05;
 /// How far an estimate of a percentile moves with one write, at most.
 const STEP: f64 = 0.1;
 
-/// The pause for one bulk write, in seconds. The longest leaves them 1,250 a second at each node.
+/// The pause for one bulk write, in seconds. A call shortens its pauses so that it ends in time.
 const PAUSE_MIN: f64 = 4e-6;
 const PAUSE_MAX: f64 = 800e-6;
 
 /// How much longer pauses get with a late write, and how much shorter with any other.
 const GROWTH: f64 = 1.2;
-const DECAY: f64 = 0.9985;
+const DECAY: f64 = 0.9988;
 
 /// From so many late writes in a row on, pauses grow faster: that is no chance, and each of them takes long to tell it.
 const SWAMPED_FROM: u8 = 3;
@@ -39,6 +39,11 @@ const SWAMPED_GROWTH: f64 = 2.0;
 
 /// They also shrink with time, to half within this: a few single writes a second are not worth most of the throughput.
 const HALF_LIFE: Duration = Duration::from_secs(4);
+
+/// What the longest pauses do not prevent has another cause, such as a distant replica. So more time is allowed with every write that is
+/// late beside them, until none is and the pauses fade. After some minutes they are tried again.
+const EXCUSED_GROWTH: f64 = 1.03;
+const EXCUSED_FOR: Duration = Duration::from_secs(300);
 
 /// For how long after its last write a kind of client counts as present.
 const PRESENT_FOR: Duration = Duration::from_millis(250);
@@ -55,6 +60,8 @@ struct State {
     /// How long quick single writes take, and the slowest of a hundred without bulk writes, in seconds.
     quick: f64,
     tail: f64,
+    /// How long single writes take even beside the longest pauses, and until when that counts.
+    excused: Option<(f64, Instant)>,
     pause: f64,
     late_in_a_row: u8,
     /// When the last single write ended.
@@ -77,8 +84,13 @@ impl Pacing {
             state.tail = follow(state.tail, 0.99, took).clamp(state.quick, 10.0 * state.quick);
         }
         let late = (LATE_TIMES_QUICK * state.quick).max(LATE_TIMES_TAIL * state.tail).max(LATE_MIN.as_secs_f64());
+        let excused = state.excused.filter(|(_, until)| now < *until).map_or(0.0, |(excused, _)| excused);
+        let (late, is_longest) = (late.max(excused), state.pause >= PAUSE_MAX / GROWTH);
         state.pause *= DECAY * 0.5_f64.powf(since.div_duration_f64(HALF_LIFE));
         state.late_in_a_row = if took > late && !is_alone { state.late_in_a_row.saturating_add(1) } else { 0 };
+        if state.late_in_a_row > 0 && is_longest {
+            state.excused = Some((late * EXCUSED_GROWTH, now + EXCUSED_FOR));
+        }
         if state.late_in_a_row > 0 {
             let growth = if state.late_in_a_row < SWAMPED_FROM { GROWTH } else { SWAMPED_GROWTH };
             state.pause = (state.pause * growth).clamp(PAUSE_MIN, PAUSE_MAX);
@@ -134,7 +146,7 @@ mod tests {
         assert!(!pacing.note_bulk(now));
         write(&pacing, now, 1_000, 2 * QUICK);
         assert!(!pacing.note_bulk(now));
-        write(&pacing, now, 1_000, SLOW);
+        write(&pacing, now, 400, SLOW);
         assert!(pacing.note_bulk(now));
         let latest = now + Duration::from_millis(60);
         let turns = [(); 4].map(|()| pacing.turn(50, latest));
@@ -155,6 +167,17 @@ mod tests {
         let later = now + 10 * HALF_LIFE;
         pacing.note_single(later, QUICK);
         assert!(!pacing.note_bulk(later));
+    }
+
+    #[test]
+    fn pauses_that_do_not_help_end() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        pacing.note_bulk(now);
+        let is_slowed = |_: &usize| {
+            write(&pacing, now, 100, 10 * SLOW);
+            pacing.lock().pause > PAUSE_MAX / 50.0
+        };
+        assert!((1..300).contains(&(0..1_000).filter(is_slowed).count()));
     }
 
     #[test]

@@ -48,6 +48,12 @@ const SEGMENTS_MAX: usize = 2 * (JOURNAL_BYTES_MAX / SEGMENT_BYTES) as usize + 7
 /// What an idle journal keeps of the segments that heavy writes have needed: enough for a few thousand writes a second.
 const IDLE_JOURNAL_BYTES: u64 = 8 << 20;
 
+/// It shrinks after so long without heavy writes. Loads that come in bursts keep its segments, which take time to create.
+const JOURNAL_IDLE: Duration = Duration::from_secs(60);
+
+/// Segments that are deleted between two groups, which takes some milliseconds.
+const SEGMENTS_AT_ONCE: usize = 8;
+
 /// A checkpoint begins when the keys and values of the active overlay take an eighth of what the cache may, with which it
 /// shares its records, but within these limits. The more it has, the fewer pages it writes for each write.
 const OVERLAYS_IN_CACHE: u64 = 8;
@@ -107,8 +113,8 @@ pub(super) struct CommitLog<T, D: Disk = Folder> {
     retry: Option<Retry>,
     /// Whether the next commit goes to the tables at once.
     is_direct: bool,
-    /// When the last checkpoint began.
-    checkpoint_at: Instant,
+    /// When the journal last needed more than it keeps when it is idle.
+    heavy_at: Instant,
 }
 
 /// When to begin a checkpoint again after one that found no space: after a while, or as soon as the disk has more.
@@ -311,7 +317,7 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             overlay_max: OverlayMax::of(u64::MAX, 0),
             retry: None,
             is_direct: false,
-            checkpoint_at: Instant::now(),
+            heavy_at: Instant::now(),
         })
     }
 
@@ -367,6 +373,9 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             match self.append(&record, &changes) {
                 Ok(_) => {
                     self.active.journal_bytes += record.len() as u64;
+                    if self.active.journal_bytes + self.frozen.journal_bytes > IDLE_JOURNAL_BYTES {
+                        self.heavy_at = Instant::now();
+                    }
                     self.active.since.get_or_insert_with(Instant::now);
                     self.tables.overlays.add(changes);
                     self.measure_active();
@@ -405,7 +414,8 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             let is_ahead = is_ahead(self.overlay_max.share(self.active), left);
             match self.end_checkpoint(if is_ahead { PROGRESS_LOOK } else { Duration::ZERO }) {
                 Ok(true) => {}
-                Ok(false) if is_ahead => {}
+                // Single writes wait as well, so small steps would help none.
+                Ok(false) if is_ahead => self.tables.is_shared.store(false, Ordering::Relaxed),
                 Ok(false) => return Ok(()),
                 Err(error) => match self.aborted(error, space) {
                     // It is tried again.
@@ -419,20 +429,23 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
         if !is_waiting && (is_old || self.overlay_max.share(self.active) >= 1.0) {
             self.begin_checkpoint();
         }
-        Ok(())
+        if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
     }
 
-    /// Gives a segment of the journal back to the disk if nothing was written for so long. Returns whether there was one.
-    pub(super) fn shrink(&mut self, idle: Duration) -> Result<bool, AbortReason> {
-        if self.running.is_some() || self.active.entries > 0 || self.checkpoint_at.elapsed() < idle {
-            return Ok(false);
-        }
-        self.journal.shrink(IDLE_JOURNAL_BYTES).map_err(|error| AbortReason::Commit(error.to_string()))
+    /// Gives at most so many unused segments of the journal back to the disk.
+    fn shrink(&mut self, segments: usize) -> Result<(), AbortReason> {
+        let shrunk = (0..segments).try_for_each(|_| self.journal.shrink(IDLE_JOURNAL_BYTES).map(drop));
+        shrunk.map_err(|error| AbortReason::Commit(error.to_string()))
     }
 
     /// Brings everything into the tables, and waits for it.
     pub(super) fn store_all(&mut self, space: &Space) -> Result<(), AbortReason> {
         self.empty_overlays().map_err(|error| self.aborted(error, space))
+    }
+
+    /// The same when no more is written, so that the journal can shrink, too.
+    pub(super) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
+        self.store_all(space).and_then(|()| self.shrink(SEGMENTS_MAX))
     }
 
     /// What a failed commit means.
@@ -457,7 +470,7 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
             self.frozen = std::mem::take(&mut self.active);
             self.tables.entries_left.store(self.frozen.entries, Ordering::Relaxed);
             let end = self.journal.end();
-            (self.running, self.checkpoint_at) = (Some(end), Instant::now());
+            self.running = Some(end);
             if bug::is_on(Bug::ReleaseBeforeCheckpoint) {
                 let _ = self.journal.release(end);
             }
@@ -520,7 +533,7 @@ impl OverlayMax {
 }
 
 /// Whether writes must wait for a checkpoint of which this share is left. They may fill half of the next overlay at once,
-/// and the rest in step with it: so they wait for one of its parts now and then, and never for the whole.
+/// and the rest in step with it: so they wait for one of its parts now and then, instead of for the whole.
 fn is_ahead(filled: f64, left: f64) -> bool {
     filled >= 1.0 - left / 2.0
 }

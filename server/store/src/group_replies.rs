@@ -86,11 +86,11 @@ impl GroupReplies {
     /// Sends what `progress` returns to the workers, and wakes each at most once.
     fn deliver(&mut self, mut progress: impl FnMut(&mut PendingReply) -> Option<Progress>) {
         let mut lists: Vec<Vec<Completion>> = self.queues.iter().map(|_| Vec::new()).collect();
-        let writes = self.owed.len();
+        let usual = self.owed.len() / self.queues.len().max(1);
         for owed in &mut self.owed {
             if let (Some(progress), Some(token)) = (progress(owed), owed.token) {
                 let list = &mut lists[owed.queue];
-                list.reserve(writes - list.len());
+                list.reserve(usual.saturating_sub(list.len()));
                 list.push(Completion { token, progress });
             }
         }

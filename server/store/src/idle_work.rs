@@ -1,6 +1,5 @@
 //! The work of a shard's writer between groups of writes, a little at a time: counting ranges of hash trees again,
-//! correcting rows with inexact sums, counting what buckets take, shrinking the journal, and storing
-//! the trees when the shard is closed.
+//! correcting rows with inexact sums, counting what buckets take, and storing the trees when the shard is closed.
 //!
 //! The writer's thread does this because the shard then takes no writes: what it lists in several short snapshots is
 //! one consistent state.
@@ -29,9 +28,6 @@ use super::{
 
 /// The longest time for one turn: writes wait meanwhile.
 const TURN_MAX: Duration = Duration::from_millis(10);
-
-/// A journal shrinks after so long without writes. Loads that come in bursts keep its segments, which take time to create.
-const JOURNAL_IDLE: Duration = Duration::from_secs(60);
 
 /// Tree nodes that are stored in one transaction when a shard is closed: a megabyte.
 const NODES_AT_ONCE: usize = 256;
@@ -96,7 +92,7 @@ impl Writer {
                 }
                 continue;
             }
-            let Some((partition, forgotten)) = self.next_recount() else { return self.shrink_journal(JOURNAL_IDLE) };
+            let Some((partition, forgotten)) = self.next_recount() else { return false };
             let recount = self.recount.get_or_insert_with(|| Recount::new(partition));
             match recount.step(&self.shard.tables) {
                 Ok(RecountStep::Counting) if self.shard.queue.waiting().0 > 0 => return true,
@@ -121,11 +117,6 @@ impl Writer {
             }
         }
         self.shard.health.is_sound()
-    }
-
-    /// Returns whether the journal may have more segments to give back.
-    fn shrink_journal(&mut self, idle: Duration) -> bool {
-        self.log.shrink(idle).map_err(|aborted| self.outcome_of(aborted)).unwrap_or(false)
     }
 
     /// The partition that is being counted or is the next, and how many of its records were rebuilt since its
@@ -169,14 +160,11 @@ impl Writer {
         while self.shard.health.is_sound() {
             let is_last = self.shard.forest().stale() <= NODES_AT_ONCE;
             let closed = self.commit_closing(is_last).and_then(|()| match is_last {
-                true => self.log.store_all(&self.space),
+                true => self.log.close(&self.space),
                 false => Ok(()),
             });
             match closed {
-                Ok(()) if is_last => {
-                    while self.shrink_journal(Duration::ZERO) {}
-                    return;
-                }
+                Ok(()) if is_last => return,
                 Ok(()) => {}
                 Err(aborted) => {
                     let what = match aborted {

@@ -57,9 +57,8 @@ impl<'s> Snapshot<'s> {
     }
 
     /// Answers reads in order, at the end of `results`. It reads the data first and compares views afterwards, so that
-    /// no answer is given under a view that was outdated when the data was read. Without a cache, records share one buffer.
-    /// Hints are
-    /// read as of now, not from this snapshot. A merge is not a read and gets an error.
+    /// no answer is given under a view that was outdated when the data was read. Without a cache, records share one
+    /// buffer. Hints are read as of now, not from this snapshot. A merge is not a read and gets an error.
     pub fn read_all(&mut self, operations: &[ReplicaRequest], results: &mut Vec<ReplicaReply>) {
         let mut buffer = Vec::new();
         let found: Vec<Found> = operations.iter().map(|operation| self.find(operation, &mut buffer)).collect();

@@ -34,7 +34,7 @@ impl Driver {
         terms: Terms,
         is_bulk: bool,
     ) {
-        let is_paced = is_bulk && operations.iter().any(is_write) && self.node.pacing.note_bulk(Instant::now());
+        let is_paced = is_bulk && self.is_paced(terms, Instant::now());
         let first = first_part(&operations, if is_paced { 0 } else { WRITES_AT_ONCE });
         let rest = operations.split_off(first);
         self.start(call, 0, operations, terms);
@@ -43,19 +43,27 @@ impl Driver {
         }
     }
 
+    /// Whether bulk writes have to wait for their turn. Those that were forwarded have had one.
+    fn is_paced(&self, terms: Terms, now: Instant) -> bool {
+        self.node.config.pace_bulk_writes && terms.hops == 0 && self.node.pacing.note_bulk(now)
+    }
+
     /// Starts the operations of a bulk call from number `first` on.
     async fn start_rest(self: Rc<Self>, call: PendingCallId, mut first: usize, rest: Vec<Decoded>, terms: Terms) {
         let (pacing, mut rest) = (&self.node.pacing, rest.into_iter());
         let latest = Instant::now() + PAUSES_MAX.min(Duration::from_millis(terms.deadline.since(self.now()) / 2));
         while rest.len() > 0 {
             let now = Instant::now();
-            let is_paced = pacing.note_bulk(now);
+            let is_paced = self.is_paced(terms, now);
             let length = first_part(rest.as_slice(), if is_paced { PACED_WRITES_AT_ONCE } else { WRITES_AT_ONCE });
-            let writes = || rest.as_slice()[..length].iter().filter(|operation| is_write(operation)).count();
+            let writes = || count_writes(&rest.as_slice()[..length]);
             // Its share of the time that is left, so that the last parts do not all begin at once.
             let latest = now + latest.saturating_duration_since(now).mul_f64(length as f64 / rest.len() as f64);
             match is_paced.then(|| pacing.turn(writes(), latest)).filter(|turn| *turn > now) {
-                Some(turn) => sleep_until(turn.into()).await,
+                Some(turn) => {
+                    self.counters.writes_paced.add(writes() as u64);
+                    sleep_until(turn.into()).await;
+                }
                 None => yield_now().await,
             }
             self.start(call, first, rest.by_ref().take(length), terms);
@@ -68,6 +76,10 @@ impl Driver {
 fn first_part(operations: &[Decoded], writes_max: usize) -> usize {
     let mut writes = (0..operations.len()).filter(|at| is_write(&operations[*at]));
     writes.nth(writes_max).unwrap_or(operations.len())
+}
+
+pub(super) fn count_writes(operations: &[Decoded]) -> usize {
+    operations.iter().filter(|operation| is_write(operation)).count()
 }
 
 fn is_write(operation: &Decoded) -> bool {

@@ -9,14 +9,16 @@ use std::{
     path::Path,
     sync::{Arc, atomic::Ordering, mpsc},
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use journal::{Journal, Position};
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
-use super::{CommitLog, FOLDER, IDLE_JOURNAL_BYTES, SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store};
+use super::{
+    CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store,
+};
 use crate::{
     changeset::Changeset,
     edit::Edit,
@@ -305,12 +307,16 @@ fn an_idle_journal_gives_back_the_segments_of_heavy_writes() {
     let segments = || directory.path().join(FOLDER).read_dir().unwrap().count() as u64;
     (0..20).for_each(|key| log.commit(group(&[(&[key], Some(&vec![key; 1 << 20]))])).unwrap());
     assert!(log.store_all(&space).is_ok());
-    assert_eq!((log.shrink(Duration::from_secs(3_600)).ok(), segments()), (Some(false), 11));
-    while matches!(log.shrink(Duration::ZERO), Ok(true)) {}
+    log.heavy_at = Instant::now();
+    assert!(log.turn(&space).is_ok());
+    assert_eq!(segments(), 11);
+    log.heavy_at -= JOURNAL_IDLE;
+    log.commit(group(&[(b"light", Some(b"write"))])).unwrap();
+    assert!(log.turn(&space).is_ok());
     assert_eq!(segments(), IDLE_JOURNAL_BYTES / SEGMENT_BYTES + 1);
     log.commit(group(&[(b"last", Some(b"one"))])).unwrap();
     let tables = Arc::clone(&log.tables);
     drop(log);
     drop(open(&**tables, IDENTITY).unwrap());
-    assert_eq!(stored(&tables).len(), 21);
+    assert_eq!(stored(&tables).len(), 22);
 }

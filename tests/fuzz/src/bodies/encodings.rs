@@ -51,6 +51,14 @@ pub fn records(bytes: &[u8]) {
 
 fn try_record(address: &Address, bytes: &[u8]) {
     let _ = record::claimed_key(bytes);
+    let _ = record::unpack(bytes, &mut Vec::new());
+    if let Some(packed) = record::pack(bytes, &mut Vec::new()) {
+        assert_eq!(
+            record::unpack(packed, &mut Vec::new()),
+            Some(bytes),
+            "a store would return other bytes than it was given"
+        );
+    }
     let verified = record::verify(&address.store_key, bytes);
     let shared = Bytes::copy_from_slice(bytes);
     let decoded = record::decode(&address.store_key, &shared);
