@@ -43,8 +43,8 @@ quorate auth add visitor --read carts --no-token >/dev/null
 visit() { env -u QUORATE_TOKEN_FILE ip netns exec m1 "$binary" kv get ann --bucket carts --tls-certificate /etc/quorate/certs/visitor.crt --tls-key /etc/quorate/certs/visitor.key; }
 until_so 'visit >/dev/null 2>&1'
 quorate clients | grep -q "root .*yes"
-quorate bucket create orders >/dev/null
-until_so 'quorate ring history | grep root >/dev/null'
+quorate bucket create orders --level quorum >/dev/null
+until_so 'quorate ring history | grep "committed by root" >/dev/null'
 until_so 'grep -h audit ?.log | grep visitor | grep "root.*10\.0\.0\.1:" >/dev/null'
 until_so 'grep -h audit ?.log | grep refused | grep "shop.*10\.0\.0\.1:" >/dev/null'
 if [ -n "$python" ]; then

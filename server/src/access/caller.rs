@@ -66,7 +66,7 @@ impl Caller {
             token if let Some(user) = access.user_of_delegation(token) => (user, None),
             token => {
                 let user = access.user_of(token).inspect_err(|failure| {
-                    tracing::warn!(target: "audit", from = %origin.address, client, "refused: {}", failure.message);
+                    tracing::warn!(target: "audit", from = %origin.address, client, "audit: refused: {}", failure.message);
                 })?;
                 (user, Some(*blake3::hash(token).as_bytes()))
             }
@@ -236,12 +236,12 @@ impl Caller {
     fn note_refusal(&self, what: &str) {
         let count = self.refusals.replace(self.refusals.get() + 1);
         if count.is_multiple_of(REFUSALS_LOGGED_EACH) {
-            tracing::warn!(target: "audit", user = shown(&self.user), from = %self.origin.address, "refused: {what}");
+            tracing::warn!(target: "audit", user = shown(&self.user), from = %self.origin.address, "audit: refused: {what}");
         }
     }
 }
 
-/// Notes an administrative act in the audit log.
+/// Notes an administrative act in the audit log. Its lines say what they are, because a log in text shows no targets.
 pub(crate) fn audit(caller: &Caller, act: &str) {
-    tracing::info!(target: "audit", user = shown(&caller.user), from = %caller.origin.address, "{act}");
+    tracing::info!(target: "audit", user = shown(&caller.user), from = %caller.origin.address, "audit: {act}");
 }
