@@ -11,6 +11,7 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::{Duration, Instant},
 };
 
 use dynamo::operation::{ErrorCode, Failure};
@@ -22,6 +23,10 @@ const RETRY_AFTER_MS: u32 = 20;
 
 /// More than this takes longer to copy, hash and send than to flush.
 const SINGLE_BYTES_MAX: usize = 32 << 10;
+
+/// For so long after bulk writes, no write of a connection counts as single. Otherwise a client whose writes in flight go up and down
+/// would be slowed for its own sake.
+const BULK_FOR: Duration = Duration::from_secs(2);
 
 /// With each call a connection's peak falls by one of so many parts: after a thousand at once, thirty single calls make it forgotten.
 const PEAK_DECAY: usize = 8;
@@ -45,6 +50,8 @@ pub(crate) struct ConnectionQuota {
     /// How many of its operations are writes, and the most that there were lately.
     writes: std::cell::Cell<usize>,
     peak: std::cell::Cell<usize>,
+    /// When it last wrote in bulk.
+    bulk_at: std::cell::Cell<Option<Instant>>,
     operations_max: usize,
     bytes_max: usize,
 }
@@ -79,8 +86,8 @@ impl ConnectionQuota {
         operations_max: usize,
         bytes_max: usize,
     ) -> Rc<Self> {
-        let (operations, bytes, writes, peak) = Default::default();
-        Rc::new(Self { limit, counters, operations, bytes, writes, peak, operations_max, bytes_max })
+        let (operations, bytes, writes, peak, bulk_at) = Default::default();
+        Rc::new(Self { limit, counters, operations, bytes, writes, peak, bulk_at, operations_max, bytes_max })
     }
 
     /// The limit that this is a quota of.
@@ -110,11 +117,14 @@ impl ConnectionQuota {
 
 impl Admitted {
     /// Counts so many operations of the decoded call as writes.
-    pub(crate) fn note_writes(&mut self, count: usize) {
+    pub(crate) fn note_writes(&mut self, count: usize, now: Instant) {
         let ConnectionQuota { writes, peak, .. } = &*self.share;
         self.writes += count;
         writes.set(writes.get() + count);
         peak.set(writes.get().max(peak.get() - peak.get().div_ceil(PEAK_DECAY)));
+        if self.is_bulk() {
+            self.share.bulk_at.set(Some(now));
+        }
     }
 
     /// How many writes its connection has in flight, or had some calls ago: after a large answer, the next call may be alone.
@@ -128,8 +138,10 @@ impl Admitted {
     }
 
     /// Whether it is quick unless others hold it up.
-    pub(crate) fn is_single(&self) -> bool {
-        !self.is_bulk() && self.bytes <= SINGLE_BYTES_MAX
+    pub(crate) fn is_single(&self, now: Instant) -> bool {
+        !self.is_bulk()
+            && self.share.bulk_at.get().is_none_or(|at| now >= at + BULK_FOR)
+            && self.bytes <= SINGLE_BYTES_MAX
     }
 
     /// Counts the bytes of the decoded call.
@@ -166,9 +178,9 @@ fn overloaded() -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{sync::Arc, time::Instant};
 
-    use super::{AdmissionLimit, ConnectionQuota};
+    use super::{AdmissionLimit, BULK_FOR, ConnectionQuota};
     use crate::counters::Counters;
 
     #[test]
@@ -188,17 +200,20 @@ mod tests {
     fn a_connection_writes_in_bulk_until_it_has_made_some_single_writes() {
         let limit = Arc::new(AdmissionLimit::new(10_000, 1 << 20));
         let quota = ConnectionQuota::new(limit, Arc::default(), 10_000, 1 << 20);
+        let now = Instant::now();
         let call = |operations, writes| {
             let mut admitted = quota.admit(operations).unwrap();
-            admitted.note_writes(writes);
+            admitted.note_writes(writes, now);
             admitted
         };
         let (_reads, mut write) = (call(1_000, 0), call(1, 1));
-        assert!(write.is_single(), "reads do not count");
+        assert!(write.is_single(now), "reads do not count");
         write.grow(100_000);
-        assert!(!write.is_single() && !write.is_bulk());
+        assert!(!write.is_single(now) && !write.is_bulk());
         assert!(call(1_000, 1_000).is_bulk() && !call(1, 0).is_bulk());
         assert!((20..40).contains(&(0..100).take_while(|_| call(1, 1).is_bulk()).count()));
+        assert!(!call(1, 1).is_single(now), "its own bulk writes may still hold it up");
+        assert!(call(1, 1).is_single(now + BULK_FOR));
     }
 
     #[test]

@@ -255,11 +255,12 @@ impl Driver {
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
-        admitted.note_writes(parts::count_writes(&operations));
+        let began = Instant::now();
+        admitted.note_writes(parts::count_writes(&operations), began);
         let is_bulk = admitted.is_bulk();
         let client = Client {
             kinds: operations.iter().map(asked).collect(),
-            began: Instant::now(),
+            began,
             late_answers: Vec::new(),
             is_forwarded: terms.hops > 0,
             span: self.span(&operations, terms),
@@ -526,7 +527,10 @@ impl Driver {
             let took = state.ended_at.get_or_insert_with(Instant::now).saturating_duration_since(client.began);
             let (kind, ..) = &client.kinds[ticket.index()];
             self.count(*kind, &reply.outcome, took, client.is_forwarded);
-            if matches!(reply.outcome, Outcome::Stored { .. }) && ticket.index() == 0 && client.admitted.is_single() {
+            if matches!(reply.outcome, Outcome::Stored { .. })
+                && ticket.index() == 0
+                && client.admitted.is_single(client.began)
+            {
                 self.node.pacing.note_single(client.began + took, took);
             }
             if !client.is_forwarded {
