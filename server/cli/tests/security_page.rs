@@ -55,7 +55,7 @@ with quorate.connect('$QUORATE_ENDPOINTS', tls_ca='$QUORATE_TLS_CA', token_file=
 fi
 if [ -n "$package" ]; then
   ip netns exec m3 node --input-type=module -e "const { Client } = await import('$package/dist/index.js');
-    const db = await Client.connect('$QUORATE_ENDPOINTS', { tlsCa: '$QUORATE_TLS_CA', tokenFile: '/etc/quorate/shop.token' });
+    const db = await Client.connect({ endpoints: '$QUORATE_ENDPOINTS', tlsCa: '$QUORATE_TLS_CA', tokenFile: '/etc/quorate/shop.token' });
     await db.bucket('carts', { level: 'all' }).put('node', 'milk');
     await db.close();"
   test "$(quorate kv get node --bucket carts)" = milk
