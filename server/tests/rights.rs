@@ -139,14 +139,16 @@ fn every_method_refuses_who_may_not_call_it() {
 fn rights_are_checked_for_each_operation_and_at_every_node() {
     let mut cluster = guarded(3);
     local(async {
-        until(async || {
-            let client = Client::introduce(cluster.addresses[2], &hello(TOKENS[1])).await;
-            match client {
-                Ok(client) => code(&client.one(get("k")).await) == Some(ErrorCode::Forbidden),
-                Err(_) => false,
-            }
-        })
-        .await;
+        for address in &cluster.addresses {
+            until(async || {
+                let client = Client::introduce(*address, &hello(TOKENS[1])).await;
+                match client {
+                    Ok(client) => code(&client.one(get("k")).await) == Some(ErrorCode::Forbidden),
+                    Err(_) => false,
+                }
+            })
+            .await;
+        }
         let ann = connect(cluster.addresses[2], TOKENS[1]).await;
         let batch = [
             within("carts", get("k")),
