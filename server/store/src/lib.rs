@@ -279,7 +279,7 @@ impl Store {
         self.submit_for(shard, completions, submissions, 0)
     }
 
-    /// The same for a caller that has `in_flight` operations: the writes of those with few are durable sooner.
+    /// The same for a caller that has `in_flight` writes: those of callers with few are durable sooner.
     pub fn submit_for(
         &self,
         shard: usize,

@@ -25,7 +25,7 @@ pub const QUEUE_WRITES_MAX: usize = 16_384;
 /// values.
 pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// A client that has no more operations in flight waits for each of them. Its batches are short, and overtake the others.
+/// A client that has no more writes in flight waits for each of them. Its batches are short, and overtake the others.
 pub const SHORT_WRITES: usize = 16;
 
 /// For how long groups stay small after a short batch beside long ones: its client's next one should find no large group at
@@ -228,7 +228,7 @@ impl<O> Default for Queue<O> {
 }
 
 impl<O: Payload> Queue<O> {
-    /// Adds a batch of a caller that has `in_flight` operations (0 if it is no client), or returns it if the queue is full.
+    /// Adds a batch of a caller that has `in_flight` writes (0 if it is no client), or returns it if the queue is full.
     /// An empty queue takes a single batch of any size: otherwise that batch could never be written.
     pub(super) fn submit(
         &self,
