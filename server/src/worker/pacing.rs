@@ -22,6 +22,9 @@ const LATE_MIN: Duration = Duration::from_micros(400);
 /// The share of single writes that count as quick: some find nothing in their way under any load.
 const QUICK_SHARE: f64 = 0.05;
 
+/// What quick writes are taken to need where bulk writes came first, and none was seen without them: the flush of a fast disk.
+const QUICK_ASSUMED: Duration = Duration::from_micros(200);
+
 /// How far an estimate of a percentile moves with one write, at most.
 const STEP: f64 = 0.1;
 
@@ -78,7 +81,8 @@ impl Pacing {
         let is_alone = !is_present(state.bulk_at, now);
         // Beside bulk writes it hardly rises: they must not pass for what is usual.
         let share = if is_alone { QUICK_SHARE } else { QUICK_SHARE / 10.0 };
-        state.quick = if state.quick > 0.0 { follow(state.quick, share, took) } else { took };
+        let first = if is_alone { took } else { took.min(QUICK_ASSUMED.as_secs_f64()) };
+        state.quick = if state.quick > 0.0 { follow(state.quick, share, took) } else { first };
         if is_alone {
             // Within bounds, so that it neither begins at nothing nor remembers a stall for long.
             state.tail = follow(state.tail, 0.99, took).clamp(state.quick, 10.0 * state.quick);
@@ -167,6 +171,14 @@ mod tests {
         let later = now + 10 * HALF_LIFE;
         pacing.note_single(later, QUICK);
         assert!(!pacing.note_bulk(later));
+    }
+
+    #[test]
+    fn bulk_writes_that_came_first_pause_too() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        pacing.note_bulk(now);
+        (0..10).for_each(|_| pacing.note_single(now, SLOW));
+        assert!(pacing.note_bulk(now));
     }
 
     #[test]
