@@ -36,12 +36,15 @@ interface Admin @0xb94f1c8e60d7a253 {
   # `inspect` and `reap` for many keys: which of their records this node could remove. Removes them on request.
   users @15 (request :UsersRequest) -> (reply :UsersReply);
   # The users of the cluster with their rights, and the limits of buckets. Changes one of them first, on request. Any node
-  # takes changes, and passes them on to the others.
+  # takes changes, and passes them on to the others. An owner of buckets sees only what concerns these, and may only give
+  # and take the rights to read and write them.
   clients @16 (request :ClientsRequest) -> (reply :ClientsReply);
   # The clients that are connected to this node. Ends connections first, on request.
   hotKeys @17 (request :HotKeysRequest) -> (reply :HotKeysReply);
   # The keys and buckets with most operations of clients through this node. It counts for a minute after each of these
   # requests, and not at all otherwise.
+  setBucket @18 (request :SetBucketRequest) -> (reply :CommitReply);
+  # Has the properties of one bucket decided at once; other staged changes stay staged. For its owners, too.
 }
 
 struct RefusedCall @0x971ce5d0b2a6f843 { reply @0 :Refusal; }
@@ -178,6 +181,11 @@ struct CommitRequest @0x9f5b60d3e82ca714 {
   acceptLoss @3 :Bool;
   # Commit even if partitions lose the majority of their replicas: writes that only the removed replicas had are lost.
   # Without it, such a plan is refused.
+}
+
+struct SetBucketRequest @0xd83f5a1c7e26b940 {
+  header @0 :Common.RequestHeader;
+  bucket @1 :Kv.BucketProperties;
 }
 
 struct CommitReply @0xc4d8f32b7e105a96 {
@@ -467,7 +475,7 @@ struct Right @0xaced96ebc0afec9d {
 enum AccessRole @0x9227da8a25f62494 {
   read @0;       # Read values, and list keys.
   write @1;      # Put and delete.
-  owner @2;      # Both, and what concerns the whole bucket.
+  owner @2;      # Both; also set the bucket's properties, and let other users read and write it.
   operator @3;   # Everything, in all buckets, and the cluster itself. Only for "*".
 }
 
@@ -475,6 +483,8 @@ struct AccessLimits @0x80957bed6f8ac343 {
   # For each node and second; 0 for no limit.
   operations @0 :UInt32;
   bytes @1 :UInt64;
+  storedBytes @2 :UInt64;
+  # Of a user: what the buckets that it owns may store together on each node.
 }
 
 struct Token @0xde5e5da61dd8b4a4 {

@@ -34,7 +34,7 @@ pub enum Role {
     Read,
     /// Put and delete.
     Write,
-    /// Both, and what concerns the whole bucket.
+    /// Both; also set the bucket's properties, and let other users read and write it.
     Owner,
     /// Everything, in all buckets, and the cluster itself.
     Operator,
@@ -57,18 +57,14 @@ pub struct Token {
     pub expires_ms: u64,
 }
 
-/// What a user or a bucket may use of each node, in a second; 0 for no limit.
+/// What a user or a bucket may use of each node; 0 for no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
+    /// In a second.
     pub operations: u32,
+    /// Written and read in a second.
     pub bytes: u64,
-}
-
-/// What a bucket may use of each node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct BucketLimits {
-    pub rates: Limits,
-    /// Bytes that its records may take there; 0 for no limit.
+    /// What the records of a bucket may take, or those of all buckets that a user owns.
     pub stored_bytes: u64,
 }
 
@@ -108,6 +104,8 @@ pub enum AccessError {
     UnknownToken(String),
     /// Without an operator nobody could change anything any more.
     LastOperator,
+    /// A limit of stored bytes would limit nothing.
+    OwnsNothing(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,11 +137,18 @@ struct Account {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessTable {
     accounts: BTreeMap<String, Account>,
-    buckets: BTreeMap<String, Entry<BucketLimits>>,
+    buckets: BTreeMap<String, Entry<Limits>>,
     /// Who committed the layouts of the last epochs, which are written so that their order is that of numbers.
     commits: BTreeMap<String, Entry<String>>,
     /// The users as their accounts say.
     users: BTreeMap<String, User>,
+}
+
+impl Limits {
+    /// Whether they limit what is done in a second.
+    pub fn has_rates(&self) -> bool {
+        self.operations > 0 || self.bytes > 0
+    }
 }
 
 impl Right {
@@ -186,6 +191,21 @@ impl User {
         self.rights.iter().any(|right| right.role == Role::Operator)
     }
 
+    /// Whether a bucket counts for the user's stored bytes. An operator may do everything, but owns only what it was granted.
+    pub fn owns(&self, bucket: &str) -> bool {
+        self.owned().any(|right| right.covers(Role::Owner, bucket))
+    }
+
+    /// What the user owns, named as in [`Right::buckets`], and so that no bucket is named twice.
+    pub fn owned_once(&self) -> impl Iterator<Item = &str> {
+        let is_within = |one: &Right, other: &Right| one != other && other.covers(Role::Owner, &one.buckets);
+        self.owned().filter(move |one| !self.owned().any(|other| is_within(one, other))).map(|right| &*right.buckets)
+    }
+
+    fn owned(&self) -> impl Iterator<Item = &Right> {
+        self.rights.iter().filter(|right| right.role == Role::Owner)
+    }
+
     /// Whether a token with this hash is accepted at a time.
     pub fn accepts(&self, hash: &[u8; 32], now_ms: u64) -> bool {
         // Of hashes, so that the time it takes says nothing about a token.
@@ -213,6 +233,9 @@ impl User {
         self.tokens.retain(|token| !change.remove_tokens.contains(&token.name()));
         self.tokens.extend(change.add_token);
         self.limits = change.limits.unwrap_or(self.limits);
+        if change.limits.is_some_and(|limits| limits.stored_bytes > 0) && self.owned().next().is_none() {
+            return Err(AccessError::OwnsNothing(change.name));
+        }
         if self.rights.len().max(self.tokens.len()) > PER_USER_MAX { Err(AccessError::TooMany) } else { Ok(()) }
     }
 }
@@ -254,6 +277,23 @@ impl Account {
 }
 
 impl UserChange {
+    /// The roles that its author needs, each with its buckets. Owners may let users read and write; who owns a bucket pays for it
+    /// with its limit, so only operators decide that, and all else.
+    pub fn needs<'c>(&'c self, table: &AccessTable) -> Vec<(Role, &'c str)> {
+        let rights = || self.grant.iter().chain(&self.revoke);
+        let is_sharing = !self.is_removal
+            && self.add_token.is_none()
+            && self.remove_tokens.is_empty()
+            && self.limits.is_none()
+            && table.user(&self.name).is_some()
+            && rights().next().is_some()
+            && rights().all(|right| right.role < Role::Owner);
+        match is_sharing {
+            true => rights().map(|right| (Role::Owner, right.buckets.as_str())).collect(),
+            false => alloc::vec![(Role::Operator, "*")],
+        }
+    }
+
     /// What is given and taken away, also if that changes nothing here: another node may know of an earlier change that this
     /// one comes after.
     fn entries(&self, user: Option<&User>) -> Result<BTreeMap<Grant, Option<u64>>, AccessError> {
@@ -287,11 +327,11 @@ impl AccessTable {
         self.users.iter().map(|(name, user)| (name.as_str(), user))
     }
 
-    pub fn bucket_limits(&self, bucket: &str) -> BucketLimits {
+    pub fn bucket_limits(&self, bucket: &str) -> Limits {
         self.buckets.get(bucket).and_then(|entry| entry.value).unwrap_or_default()
     }
 
-    pub fn limited_buckets(&self) -> impl Iterator<Item = (&str, BucketLimits)> {
+    pub fn limited_buckets(&self) -> impl Iterator<Item = (&str, Limits)> {
         self.buckets.iter().filter_map(|(name, entry)| Some((name.as_str(), entry.value?)))
     }
 
@@ -341,7 +381,7 @@ impl AccessTable {
     pub fn limit_bucket(
         &mut self,
         bucket: String,
-        limits: BucketLimits,
+        limits: Limits,
         wall_ms: u64,
         node: NodeId,
     ) -> Result<(), AccessError> {
@@ -351,7 +391,7 @@ impl AccessTable {
         if self.buckets.len() >= ENTRIES_MAX && !self.buckets.contains_key(&bucket) {
             return Err(AccessError::TooMany);
         }
-        let (stamp, value) = (self.next_stamp(wall_ms, node), (limits != BucketLimits::default()).then_some(limits));
+        let (stamp, value) = (self.next_stamp(wall_ms, node), (limits != Limits::default()).then_some(limits));
         self.buckets.insert(bucket, Entry { stamp, value });
         Ok(())
     }
@@ -457,6 +497,10 @@ impl core::fmt::Display for AccessError {
             ),
             Self::Unknown(name) => write!(formatter, "there is no user {name:?}"),
             Self::UnknownToken(name) => write!(formatter, "the user has no token {name:?}"),
+            Self::OwnsNothing(name) => write!(
+                formatter,
+                "what a user stores is what its buckets store, and {name} owns none: first `quorate auth grant {name} --owner BUCKET`"
+            ),
             Self::LastOperator => formatter.write_str(
                 "the cluster would have users and no operator, so that nobody could change them; make an operator first",
             ),

@@ -6,7 +6,7 @@ use std::{rc::Rc, time::Duration};
 use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, StoreKey},
-    layout::NodeIndex,
+    layout::{BucketProperties, NodeIndex},
     operation::Address,
     record,
     staging::Change,
@@ -205,6 +205,14 @@ impl Node {
     /// harmless: it returns the decision.
     pub async fn commit(&self, commit: CommitRequest) -> Result<CommitResult, Error> {
         admin_call!(self, commit_request => CommitResult::decode, |wire| commit.encode(wire))
+    }
+
+    /// Has the properties of one bucket decided, without other changes that are staged. The bucket's owners may do that, too.
+    pub async fn set_bucket(&self, bucket: &str, properties: BucketProperties) -> Result<CommitResult, Error> {
+        let bucket = bucket.to_owned();
+        admin_call!(self, set_bucket_request => CommitResult::decode, |wire| {
+            convert::encode_set_bucket(wire, &bucket, &properties)
+        })
     }
 
     /// The decided layouts that it remembers, the oldest first.

@@ -1,8 +1,9 @@
 //! The types for changing the ring and its users through [`crate::Node`]; applications do not need them.
 
 pub use dynamo::{
-    access::{BucketLimits, Limits, Right, Role, Token, UserChange},
+    access::{Limits, Right, Role, Token, UserChange},
     departures::Departure,
+    layout::BucketProperties,
     planner::QuorumCoverage,
     staging::{Change, Subject},
 };

@@ -14,7 +14,7 @@ use std::sync::{
 };
 
 use dynamo::{
-    access::{ANONYMOUS, AccessError, AccessTable, Limits},
+    access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
 };
@@ -25,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_128;
 pub(crate) use self::{
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
+    full_buckets::Stored,
     spread::spread,
 };
 use self::{clients::Clients, full_buckets::FullBuckets, rates::Rates};
@@ -54,17 +55,19 @@ pub(crate) struct Snapshot {
     version: u64,
     /// Whether there are no users, so that nobody is restricted.
     is_open: bool,
-    has_limits: bool,
-    /// Whether a bucket may store only so much.
+    /// Whether a user or a bucket may do only so much in a second.
+    has_rates: bool,
+    /// Whether one may store only so much.
     limits_storage: bool,
 }
 
 impl Snapshot {
     fn new(table: AccessTable, version: u64) -> Arc<Self> {
-        let has_limits =
-            table.limited_buckets().next().is_some() || table.users().any(|(_, user)| user.limits != Limits::default());
-        let limits_storage = table.limited_buckets().any(|(_, limits)| limits.stored_bytes > 0);
-        Arc::new(Self { is_open: table.is_open(), has_limits, limits_storage, table, version })
+        let of_buckets = || table.limited_buckets().map(|(_, limits)| limits);
+        let limits = || table.users().map(|(_, user)| user.limits).chain(of_buckets());
+        let has_rates = limits().any(|limits| limits.has_rates());
+        let limits_storage = limits().any(|limits| limits.stored_bytes > 0);
+        Arc::new(Self { is_open: table.is_open(), has_rates, limits_storage, table, version })
     }
 }
 
@@ -216,6 +219,19 @@ impl Access {
         self.is_open.store(snapshot.is_open, Ordering::Release);
         self.version.store(snapshot.version, Ordering::Release);
         Ok(true)
+    }
+}
+
+/// Leaves of the table what concerns the buckets of a caller that is no operator: their limits, and who may use them. Of others it
+/// leaves the names, so that they can be given rights.
+pub(crate) fn hide_from(caller: &Caller, table: &mut Users) {
+    if caller.may(Role::Operator, "*") {
+        return;
+    }
+    table.buckets.retain(|(bucket, _)| caller.may(Role::Owner, bucket));
+    for user in table.users.iter_mut().filter(|user| user.name != caller.user()) {
+        user.rights.retain(|right| caller.may(Role::Owner, &right.buckets));
+        (user.tokens, user.limits) = (Vec::new(), Limits::default());
     }
 }
 

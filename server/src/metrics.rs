@@ -11,6 +11,7 @@ use dynamo::{
 use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
 
 use crate::{
+    access::Stored,
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
@@ -54,7 +55,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_operations(node));
     metrics.extend(about_peers(node, &known, &hints));
     metrics.extend(about_store(node, &store));
-    metrics.extend(about_limited_buckets(node));
+    metrics.extend(about_stored_limits(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(COUNTED.iter().map(|(counter, name, help)| {
         let value = counters.iter().find(|(known, ..)| known == counter).map_or(0, |(_, value, _)| *value);
@@ -270,25 +271,26 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
     ]
 }
 
-/// Of buckets that may store only so much. Others are left out: there may be very many.
-fn about_limited_buckets(node: &NodeParts) -> [Metric; 2] {
-    let (mut stored, mut limits) = (Vec::new(), Vec::new());
-    for (bucket, bytes, most) in node.access.stored() {
-        let labels = vec![("bucket", bucket)];
-        stored.extend(bytes.map(|bytes| (labels.clone(), bytes as f64)));
-        limits.push((labels, most as f64));
-    }
+/// Of buckets and users that may store only so much. Others are left out: there may be very many.
+fn about_stored_limits(node: &NodeParts) -> [Metric; 4] {
+    let (buckets, users) = (node.access.stored_by_buckets(), node.access.stored_by_users());
+    let gauge = |name, help, (label, all): (&'static str, &[Stored]), value: fn(&Stored) -> Option<u64>| {
+        let values = all.iter().filter_map(|one| Some((vec![(label, one.name.clone())], value(one)? as f64)));
+        Metric { name, help, values: Values::Gauge(values.collect()) }
+    };
+    let (buckets, users) = (("bucket", &buckets[..]), ("user", &users[..]));
     [
-        Metric {
-            name: "quorate_bucket_stored_bytes",
-            help: "Bytes that a bucket with a limit stores on this node",
-            values: Values::Gauge(stored),
-        },
-        Metric {
-            name: "quorate_bucket_stored_limit_bytes",
-            help: "Bytes that it may store there",
-            values: Values::Gauge(limits),
-        },
+        gauge("quorate_bucket_stored_bytes", "Bytes that a bucket with a limit stores on this node", buckets, |one| {
+            one.bytes
+        }),
+        gauge("quorate_bucket_stored_limit_bytes", "Bytes that it may store there", buckets, |one| Some(one.bytes_max)),
+        gauge(
+            "quorate_user_stored_bytes",
+            "Bytes that the buckets of a user with a limit store on this node",
+            users,
+            |one| one.bytes,
+        ),
+        gauge("quorate_user_stored_limit_bytes", "Bytes that they may store there", users, |one| Some(one.bytes_max)),
     ]
 }
 

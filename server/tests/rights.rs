@@ -11,13 +11,15 @@ use bytes::Bytes;
 use capnp::{any_pointer, capability::FromClientHook, traits::HasTypeId};
 use cluster::{Client, Cluster, Options, code, delete, get, is_stored, local, put, until, values};
 use dynamo::{
-    access::{BucketLimits, Limits, Right, Role, Token, UserChange},
+    access::{Limits, Right, Role, Token, UserChange},
+    layout::{BucketProperties, Level},
     operation::{Address, Basis, ErrorCode, Failure, Operation, Outcome},
 };
 use schema::{
     admin_capnp::{admin, refused_call},
     convert::{
-        ClientsRequest, ConnectedClient, HelloRequest, Users, UsersRequest, decode_optional_failure, decode_scan_page,
+        ClientsRequest, CommitResult, ConnectedClient, HelloRequest, Users, UsersRequest, decode_optional_failure,
+        decode_scan_page, encode_set_bucket,
     },
     kv_capnp::kv,
 };
@@ -52,6 +54,13 @@ async fn users(client: &Client, request: UsersRequest) -> Result<Users, Failure>
 
 async fn change(client: &Client, change: UserChange) {
     users(client, UsersRequest::User(change)).await.unwrap();
+}
+
+async fn set_level(client: &Client, bucket: &str, level: Level) -> Result<CommitResult, Failure> {
+    let mut call = client.admin.set_bucket_request();
+    encode_set_bucket(call.get().init_request(), bucket, &BucketProperties { level, ..BucketProperties::default() });
+    let response = call.send().promise.await.unwrap();
+    CommitResult::decode(response.get().unwrap().get_reply().unwrap())
 }
 
 async fn clients(client: &Client, request: ClientsRequest) -> Vec<ConnectedClient> {
@@ -215,7 +224,7 @@ fn who_has_used_its_limits_is_told_how_long_to_wait() {
     local(async {
         let root = connect(cluster.addresses[0], TOKENS[0]).await;
         let ann = connect(cluster.addresses[0], TOKENS[1]).await;
-        let limits = Limits { operations: 100, bytes: 0 };
+        let limits = Limits { operations: 100, bytes: 0, stored_bytes: 0 };
         change(&root, UserChange { name: "ann".to_owned(), limits: Some(limits), ..UserChange::default() }).await;
         let batch = vec![within("carts", get("k")); 300];
         assert_eq!(ann.execute(&batch).await.len(), 300);
@@ -224,17 +233,17 @@ fn who_has_used_its_limits_is_told_how_long_to_wait() {
         assert!((1_000..=2_000).contains(&failure.retry_after_ms) && failure.retryable, "{failure:?}");
         // Others do not wait, unless the bucket has a limit, too.
         assert!(code(&root.one(within("carts", get("k"))).await).is_none());
-        let limits = BucketLimits { rates: Limits { operations: 0, bytes: 1 }, stored_bytes: 0 };
+        let limits = Limits { operations: 0, bytes: 1, stored_bytes: 0 };
         users(&root, UsersRequest::Bucket { bucket: "carts".to_owned(), limits }).await.unwrap();
         assert!(code(&root.one(within("carts", get("k"))).await).is_none());
         assert_eq!(code(&root.one(within("carts", get("k"))).await), Some(ErrorCode::Overloaded));
         assert!(code(&root.one(get("k")).await).is_none());
         // The same with the operations of a bucket, and the bytes of a user.
-        let limits = BucketLimits { rates: Limits { operations: 1, bytes: 0 }, stored_bytes: 0 };
+        let limits = Limits { operations: 1, bytes: 0, stored_bytes: 0 };
         users(&root, UsersRequest::Bucket { bucket: "logs".to_owned(), limits }).await.unwrap();
         assert_eq!(root.execute(&vec![within("logs", get("k")); 300]).await.len(), 300);
         assert_eq!(code(&root.one(within("logs", get("k"))).await), Some(ErrorCode::Overloaded));
-        let limits = Some(Limits { operations: 0, bytes: 10 });
+        let limits = Some(Limits { operations: 0, bytes: 10, stored_bytes: 0 });
         change(&root, UserChange { name: "root".to_owned(), limits, ..UserChange::default() }).await;
         assert!(is_stored(&root.one(put("k", &[7; 1_000], Basis::Local)).await));
         assert_eq!(code(&root.one(get("k")).await), Some(ErrorCode::Overloaded));
@@ -274,7 +283,7 @@ fn a_bucket_that_stores_as_much_as_it_may_takes_deletes_only() {
     local(async {
         let root = connect(cluster.addresses[0], TOKENS[0]).await;
         let limit = async |stored_bytes: u64| {
-            let limits = BucketLimits { stored_bytes, ..BucketLimits::default() };
+            let limits = Limits { stored_bytes, ..Limits::default() };
             users(&root, UsersRequest::Bucket { bucket: "carts".to_owned(), limits }).await.unwrap();
         };
         limit(20_000).await;
@@ -292,5 +301,111 @@ fn a_bucket_that_stores_as_much_as_it_may_takes_deletes_only() {
         assert!(is_stored(&root.one(within("logs", put("k", &[7; 1_000], Basis::Local))).await));
         limit(1 << 20).await;
         until(async || is_stored(&more().await)).await;
+    });
+}
+
+const OWNER: &str = "shop.owns";
+
+/// Makes a user who owns the buckets that begin with `log-`, and connects as that user to each node.
+async fn owner(cluster: &Cluster, root: &Client) -> Vec<Client> {
+    change(root, user(OWNER, &[(Role::Owner, "log-*"), (Role::Owner, "log-eu")])).await;
+    let mut connected = Vec::new();
+    for address in &cluster.addresses {
+        let is_known = async || match Client::introduce(*address, &hello(OWNER)).await {
+            Ok(client) => code(&client.one(get("k")).await) == Some(ErrorCode::Forbidden),
+            Err(_) => false,
+        };
+        until(is_known).await;
+        connected.push(connect(*address, OWNER).await);
+    }
+    connected
+}
+
+#[test]
+fn owners_set_the_properties_of_their_buckets_at_the_same_time_and_at_any_node() {
+    let cluster = guarded(3);
+    local(async {
+        let shop = owner(&cluster, &connect(cluster.addresses[0], TOKENS[0]).await).await;
+        let set = async |at: usize| {
+            let bucket = format!("log-{at}");
+            // Proposers that outbid each other may both give up.
+            until(async || match set_level(&shop[at], &bucket, Level::All).await {
+                Ok(decided) => !decided.is_conflict,
+                Err(failure) if failure.retryable => false,
+                Err(failure) => panic!("{failure:?}"),
+            })
+            .await;
+        };
+        tokio::join!(set(0), set(1), set(2));
+        for at in 0..3 {
+            let again = set_level(&shop[0], &format!("log-{at}"), Level::All).await.unwrap();
+            assert_eq!((again.epoch, again.changes), (4, Vec::new()), "each was decided once, and none undid another");
+        }
+        let refused = set_level(&shop[1], "carts", Level::One).await.unwrap_err();
+        assert!(refused.code == ErrorCode::Forbidden && refused.message.contains("--owner carts"), "{refused:?}");
+    });
+}
+
+#[test]
+fn an_owner_shares_its_buckets_and_can_neither_see_nor_change_anything_else() {
+    let cluster = guarded(1);
+    local(async {
+        let (root, ann) =
+            (connect(cluster.addresses[0], TOKENS[0]).await, connect(cluster.addresses[0], TOKENS[1]).await);
+        let shop = &owner(&cluster, &root).await[0];
+        let limits = Limits { operations: 1_000, ..Limits::default() };
+        let limit = |bucket: &str| UsersRequest::Bucket { bucket: bucket.to_owned(), limits };
+        users(&root, limit("log-eu")).await.unwrap();
+        users(&root, limit("carts")).await.unwrap();
+        let of_ann = |role, buckets| UserChange { add_token: None, ..user(TOKENS[1], &[(role, buckets)]) };
+        let sharing = of_ann(Role::Read, "log-eu");
+        let seen = users(shop, UsersRequest::User(sharing.clone())).await.unwrap();
+        assert_eq!(code(&ann.one(within("log-eu", get("k"))).await), None);
+        assert_eq!(seen.buckets, [("log-eu".to_owned(), limits)]);
+        let shown: Vec<_> = seen.users.iter().map(|user| (&*user.name, user.rights.len(), user.tokens.len())).collect();
+        assert_eq!(shown, [("ann", 1, 0), ("root", 0, 0), ("shop", 2, 1)]);
+        change(shop, UserChange { revoke: sharing.grant.clone(), grant: Vec::new(), ..sharing }).await;
+        assert_eq!(code(&ann.one(within("log-eu", get("k"))).await), Some(ErrorCode::Forbidden));
+
+        let changes =
+            [of_ann(Role::Write, "carts"), of_ann(Role::Owner, "log-eu"), user("root.mine", &[(Role::Read, "log-eu")])];
+        for request in changes.map(UsersRequest::User).into_iter().chain([limit("log-eu")]) {
+            assert_eq!(users(shop, request).await.unwrap_err().code, ErrorCode::Forbidden);
+        }
+        let admin = capnp::capability::Client::new(shop.admin.clone().into_client_hook());
+        let (of_users, of_buckets) = (15, 18);
+        for method in
+            (0..methods(include_str!("../../schema/admin.capnp"))).filter(|at| ![of_users, of_buckets].contains(at))
+        {
+            assert_eq!(call(&admin, admin::Client::TYPE_ID, method).await.unwrap_err().code, ErrorCode::Forbidden);
+        }
+    });
+}
+
+#[test]
+fn the_buckets_of_an_owner_share_its_limit_whoever_writes_them() {
+    let cluster = guarded(1);
+    local(async {
+        let (root, ann) =
+            (connect(cluster.addresses[0], TOKENS[0]).await, connect(cluster.addresses[0], TOKENS[1]).await);
+        let shop = &owner(&cluster, &root).await[0];
+        let limit = async |stored_bytes| {
+            let limits = Some(Limits { stored_bytes, ..Limits::default() });
+            change(&root, UserChange { name: "shop".to_owned(), limits, ..UserChange::default() }).await;
+        };
+        let large = |bucket| within(bucket, put("k", &[7; 10_000], Basis::Local));
+        for bucket in ["log-eu", "log-us", "logs"] {
+            assert!(is_stored(&ann.one(large(bucket)).await));
+        }
+        // Not if `log-eu` counted twice, or `logs` at all.
+        limit(25_000).await;
+        assert!(is_stored(&shop.one(large("log-asia")).await));
+        let small = || within("log-new", put("k", b"v", Basis::Local));
+        until(async || code(&shop.one(small()).await) == Some(ErrorCode::StorageFull)).await;
+        let Outcome::Failed(failure) = ann.one(small()).await.outcome else { panic!("it is full") };
+        assert!(failure.message.contains("the buckets of shop, who owns log-new, store 25000 bytes"), "{failure:?}");
+        assert!(is_stored(&ann.one(large("logs")).await));
+        assert!(is_stored(&shop.one(within("log-us", delete("k", Basis::Local))).await));
+        until(async || is_stored(&shop.one(small()).await)).await;
     });
 }

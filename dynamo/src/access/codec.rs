@@ -1,29 +1,31 @@
 //! The bytes of a table, as it is stored and sent between nodes.
 //!
 //! ```text
-//! version u8 = 2
+//! version u8 = 3
 //! users     count u32, { name text, since stamp, stamp, present u8, then limits; grants }, ascending by name
 //! grants    count u32, { kind u8, then a right or the hash of a token, 32 bytes; stamp, present u8, then expires u64 }, ascending
 //! right     role u8, buckets text
-//! buckets   count u32, { name text, stamp, present u8, then limits, stored u64 }, ascending by name
+//! buckets   count u32, { name text, stamp, present u8, then limits }, ascending by name
 //! commits   count u32, { epoch text, stamp, present u8, then user text }, ascending by epoch
 //! stamp     clock u64, node u128
-//! limits    operations u32, bytes u64
+//! limits    operations u32, bytes u64, stored u64
 //! ```
 //!
-//! In version 1 a user had one stamp for everything ([`first`]).
+//! In version 2 the limits of users end before `stored`. It is written as long as no user has such a limit, so that nodes which know
+//! no later version go on exchanging tables during an upgrade. In version 1 a user had one stamp for everything ([`first`]).
 
 mod first;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use super::{AccessTable, Account, BucketLimits, ENTRIES_MAX, Entry, Grant, Limits, Right, Role};
+use super::{AccessTable, Account, ENTRIES_MAX, Entry, Grant, Limits, Right, Role};
 use crate::{
     layout::codec::{DecodeError, Reader, Writer},
     staging::Stamp,
 };
 
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
+const FORMAT_OF_RATES: u8 = 2;
 
 const KIND_RIGHT: u8 = 0;
 const KIND_TOKEN: u8 = 1;
@@ -36,22 +38,21 @@ const STAMP_BYTES: usize = 8 + 16;
 impl AccessTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer(Vec::new());
-        writer.u8(FORMAT);
+        let mut limits = self.accounts.values().filter_map(|account| account.limits.value);
+        let has_stored = limits.any(|limits| limits.stored_bytes > 0);
+        writer.u8(if has_stored { FORMAT } else { FORMAT_OF_RATES });
         writer.count(self.accounts.len());
         for (name, account) in &self.accounts {
             writer.text(name);
             write_stamp(&mut writer, &account.since);
-            write_entry(&mut writer, &account.limits, write_limits);
+            write_entry(&mut writer, &account.limits, if has_stored { write_limits } else { write_rates });
             writer.count(account.grants.len());
             for (grant, entry) in &account.grants {
                 write_grant(&mut writer, grant);
                 write_entry(&mut writer, entry, |writer, expires_ms| writer.bytes(&expires_ms.to_be_bytes()));
             }
         }
-        write_entries(&mut writer, &self.buckets, |writer, limits| {
-            write_limits(writer, &limits.rates);
-            writer.bytes(&limits.stored_bytes.to_be_bytes());
-        });
+        write_entries(&mut writer, &self.buckets, write_limits);
         write_entries(&mut writer, &self.commits, |writer, user| writer.text(user));
         writer.0
     }
@@ -61,11 +62,9 @@ impl AccessTable {
         let mut reader = Reader(bytes);
         let mut table = match reader.u8()? {
             first::FORMAT => first::read(&mut reader)?,
-            FORMAT => Self {
-                accounts: read_map(&mut reader, ENTRY_BYTES_MIN, read_text, read_account)?,
-                buckets: read_entries(&mut reader, |reader| {
-                    Ok(BucketLimits { rates: read_limits(reader)?, stored_bytes: read_u64(reader)? })
-                })?,
+            format @ (FORMAT | FORMAT_OF_RATES) => Self {
+                accounts: read_map(&mut reader, ENTRY_BYTES_MIN, read_text, |reader| read_account(reader, format))?,
+                buckets: read_entries(&mut reader, read_limits)?,
                 commits: read_entries(&mut reader, read_text)?,
                 users: BTreeMap::new(),
             },
@@ -153,9 +152,9 @@ fn read_stamp(reader: &mut Reader<'_>) -> Result<Stamp, DecodeError> {
     Ok(Stamp { clock: read_u64(reader)?, node: reader.node()? })
 }
 
-fn read_account(reader: &mut Reader<'_>) -> Result<Account, DecodeError> {
+fn read_account(reader: &mut Reader<'_>, format: u8) -> Result<Account, DecodeError> {
     let since = read_stamp(reader)?;
-    let limits = read_entry(reader, read_limits)?;
+    let limits = read_entry(reader, if format == FORMAT { read_limits } else { read_rates })?;
     let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| read_entry(reader, read_u64))?;
     Ok(Account { since, limits, grants })
 }
@@ -179,13 +178,23 @@ fn read_right(reader: &mut Reader<'_>) -> Result<Right, DecodeError> {
     Ok(Right { role, buckets: reader.text()? })
 }
 
-fn write_limits(writer: &mut Writer, limits: &Limits) {
+fn write_rates(writer: &mut Writer, limits: &Limits) {
     writer.bytes(&limits.operations.to_be_bytes());
     writer.bytes(&limits.bytes.to_be_bytes());
 }
 
+fn write_limits(writer: &mut Writer, limits: &Limits) {
+    write_rates(writer, limits);
+    writer.bytes(&limits.stored_bytes.to_be_bytes());
+}
+
+fn read_rates(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
+    Ok(Limits { operations: u32::from_be_bytes(reader.array()?), bytes: read_u64(reader)?, stored_bytes: 0 })
+}
+
 fn read_limits(reader: &mut Reader<'_>) -> Result<Limits, DecodeError> {
-    Ok(Limits { operations: u32::from_be_bytes(reader.array()?), bytes: read_u64(reader)? })
+    let rates = read_rates(reader)?;
+    Ok(Limits { stored_bytes: read_u64(reader)?, ..rates })
 }
 
 fn read_text(reader: &mut Reader<'_>) -> Result<String, DecodeError> {

@@ -4,9 +4,7 @@ use alloc::{format, string::ToString, vec, vec::Vec};
 
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
-use super::{
-    AccessError, AccessTable, BucketLimits, ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, User, UserChange,
-};
+use super::{AccessError, AccessTable, ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, User, UserChange};
 use crate::ident::NodeId;
 
 fn right(role: Role, buckets: &str) -> Right {
@@ -104,7 +102,7 @@ fn a_removed_token_stays_removed_whatever_another_node_changes_meanwhile() {
     change(&mut here, root).unwrap();
     let mut there = here.clone();
     change(&mut here, UserChange { remove_tokens: vec![token.name()], ..grant("root", &[]) }).unwrap();
-    let limits = Some(Limits { operations: 1, bytes: 0 });
+    let limits = Some(Limits { operations: 1, bytes: 0, stored_bytes: 0 });
     there.change_user(UserChange { limits, ..grant("root", &[]) }, 1 << 40, NodeId(2)).unwrap();
     assert!(there.user("root").unwrap().accepts(&token.hash, 0), "it has not heard of that");
     let told = there.clone();
@@ -223,14 +221,59 @@ fn tables_of_the_first_version_are_read() {
     let byte = |digits: &[u8; 2]| u8::from_str_radix(core::str::from_utf8(digits).unwrap(), 16).unwrap();
     let table = AccessTable::decode(&digits.iter().map(byte).collect::<Vec<u8>>()).unwrap();
     let token = |byte| Token { hash: [byte; 32], expires_ms: 0 };
-    let rates = Limits { operations: 7, bytes: 1 << 40 };
+    let rates = Limits { operations: 7, bytes: 1 << 40, stored_bytes: 0 };
     let root = vec![right(Role::Read, "l*"), right(Role::Operator, "*")];
     let ann = User { rights: vec![right(Role::Write, "carts")], tokens: vec![token(3)], limits: Limits::default() };
     assert_eq!(table.user("root"), Some(&User { rights: root, tokens: vec![token(1)], limits: rates }));
     assert_eq!((table.user("ann"), table.user("bob")), (Some(&ann), None));
-    let logs = BucketLimits { rates: Limits { operations: 5, bytes: 6 }, stored_bytes: 0 };
+    let logs = Limits { operations: 5, bytes: 6, stored_bytes: 0 };
     assert_eq!((table.bucket_limits("logs"), table.author(4)), (logs, Some("root")));
     assert_eq!(AccessTable::decode(&table.encode()), Ok(table));
+}
+
+#[test]
+fn only_what_a_user_owns_counts_as_stored_and_older_nodes_read_tables_without_such_limits() {
+    let mut table = AccessTable::default();
+    change(&mut table, grant("root", &[(Role::Operator, "*")])).unwrap();
+    change(&mut table, grant("ann", &[(Role::Write, "carts")])).unwrap();
+    assert_eq!(table.encode()[0], 2);
+    let limits = Some(Limits { stored_bytes: 9, ..Limits::default() });
+    for name in ["root", "ann"] {
+        let refused = change(&mut table, UserChange { limits, ..grant(name, &[]) });
+        assert_eq!(refused, Err(AccessError::OwnsNothing(name.into())));
+    }
+    let owned = ["lo", "log", "log*", "log-eu", "log-us*"].map(|buckets| (Role::Owner, buckets));
+    change(&mut table, UserChange { limits, ..grant("ann", &owned) }).unwrap();
+    let ann = table.user("ann").unwrap();
+    assert!(ann.owned_once().eq(["lo", "log*"]));
+    assert!(ann.owns("logs") && !ann.owns("carts") && Some(ann.limits) == limits);
+    assert_eq!((table.encode()[0], AccessTable::decode(&table.encode())), (3, Ok(table)));
+}
+
+#[test]
+fn owners_let_users_read_and_write_and_change_nothing_else() {
+    let mut table = AccessTable::default();
+    change(&mut table, grant("root", &[(Role::Operator, "*")])).unwrap();
+    change(&mut table, grant("ann", &[(Role::Owner, "log-*"), (Role::Owner, "carts"), (Role::Write, "*")])).unwrap();
+    let ann = table.user("ann").unwrap();
+    let may = |change: &UserChange| change.needs(&table).into_iter().all(|(role, buckets)| ann.may(role, buckets));
+    let sharing = || grant("root", &[(Role::Read, "log-eu*"), (Role::Write, "carts"), (Role::Read, "log-*")]);
+    assert!(may(&sharing()));
+    for refused in [
+        grant("root", &[]),
+        grant("root", &[(Role::Read, "log*")]),
+        grant("root", &[(Role::Read, "carts"), (Role::Read, "carts*")]),
+        grant("root", &[(Role::Owner, "carts")]),
+        grant("ann", &[(Role::Operator, "*")]),
+        grant("nobody", &[(Role::Read, "carts")]),
+        UserChange { revoke: vec![right(Role::Write, "other")], ..sharing() },
+        UserChange { is_removal: true, ..sharing() },
+        UserChange { add_token: Some(Token { hash: [1; 32], expires_ms: 0 }), ..sharing() },
+        UserChange { remove_tokens: vec!["01010101".into()], ..sharing() },
+        UserChange { limits: Some(Limits::default()), ..sharing() },
+    ] {
+        assert!(!may(&refused), "{refused:?}");
+    }
 }
 
 #[test]
@@ -248,7 +291,7 @@ fn a_table_and_its_users_have_limits() {
     assert_eq!(change(&mut table, add_token(PER_USER_MAX)), Err(AccessError::TooMany));
     assert_eq!(table.user("root").unwrap().tokens.len(), PER_USER_MAX, "a refused change changes nothing");
 
-    let one = BucketLimits { rates: Limits { operations: 1, bytes: 0 }, stored_bytes: 0 };
+    let one = Limits { operations: 1, bytes: 0, stored_bytes: 0 };
     let mut limit = |number: usize| table.limit_bucket(format!("b{number}"), one, 1, NodeId(1));
     for number in 0..ENTRIES_MAX {
         limit(number).unwrap();
@@ -269,8 +312,8 @@ fn tables() -> impl Strategy<Value = Vec<AccessTable>> {
             for (name, role, is_bucket, wall, buckets) in changes {
                 let role = [Role::Read, Role::Write, Role::Owner, Role::Read][usize::from(role)];
                 let user = grant(&format!("user{name}"), &[(Role::Operator, "*"), (role, buckets)]);
-                let rates = Limits { operations: u32::from(name), bytes: wall };
-                let limits = BucketLimits { rates, stored_bytes: wall };
+                let limits = Limits { operations: u32::from(name), bytes: wall, stored_bytes: wall };
+                let user = UserChange { limits: (role == Role::Owner).then_some(limits), ..user };
                 if is_bucket {
                     table.limit_bucket(format!("bucket{name}"), limits, wall, NodeId(node)).unwrap();
                 } else {

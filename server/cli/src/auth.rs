@@ -8,9 +8,7 @@ use serde_json::{Value, json};
 
 use super::{
     arguments::{self, Cluster},
-    client::{
-        self, BucketLimits, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest, wall_ms,
-    },
+    client::{self, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest, wall_ms},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -50,7 +48,7 @@ struct Rights {
     #[arg(long, value_name = "BUCKET", value_delimiter = ',', help_heading = "Rights")]
     write: Vec<String>,
 
-    /// Everything in these buckets.
+    /// Read and write these buckets, set their properties, and let other users read and write them.
     #[arg(long, value_name = "BUCKET", value_delimiter = ',', help_heading = "Rights")]
     owner: Vec<String>,
 
@@ -136,13 +134,16 @@ pub struct RemoveToken {
     cluster: Cluster,
 }
 
-/// Limit what a user may do on each node in a second.
+/// Limit what a user may do on each node in a second, and what the buckets that it owns may store there.
 #[derive(Debug, Args)]
-#[command(after_help = "Beyond its limits a client gets the error `overloaded`, and waits as long as the node says.
+#[command(
+    after_help = "Limits that are left out are removed. Beyond its rates a client gets the error `overloaded`, and waits as long as the node says.
 
 Examples:
   quorate auth limit importer --operations 5000 --bytes 10MB
-  quorate auth limit importer --operations 0 --bytes 0")]
+  quorate auth limit shop --stored 100GB
+  quorate auth limit importer"
+)]
 pub struct Limit {
     /// The name of the user.
     #[arg(value_parser = arguments::bucket)]
@@ -164,6 +165,10 @@ pub struct LimitArguments {
     /// Bytes that clients may write and read per second at each node, also with a unit: 10MB. 0 for no limit.
     #[arg(long, value_name = "SIZE", default_value = "0", value_parser = arguments::size)]
     bytes: u64,
+
+    /// Bytes that may be stored on each node, tombstones included, also with a unit: 100GB. 0 for no limit.
+    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = arguments::size)]
+    stored: u64,
 }
 
 /// Delete a user. Its connections are refused from then on.
@@ -188,7 +193,7 @@ impl Rights {
 
 impl LimitArguments {
     pub fn limits(&self) -> Limits {
-        Limits { operations: self.operations, bytes: self.bytes }
+        Limits { operations: self.operations, bytes: self.bytes, stored_bytes: self.stored }
     }
 }
 
@@ -273,7 +278,8 @@ fn list(cluster: &Cluster) -> Result<Exit, CommandError> {
     let users = ask(cluster, UsersRequest::List)?;
     match cluster.output {
         Output::Json => {
-            let limits = |(bucket, limits): &(String, BucketLimits)| json!({"bucket": bucket, "limits": bucket_limits_as_json(limits)});
+            let limits =
+                |(bucket, limits): &(String, Limits)| json!({"bucket": bucket, "limits": limits_as_json(limits)});
             let buckets: Vec<Value> = users.buckets.iter().map(limits).collect();
             let users: Vec<Value> = users.users.iter().map(user_as_json).collect();
             output::print_json(&json!({"users": users, "buckets": buckets}))?;
@@ -313,24 +319,12 @@ fn print(users: &Users) -> Result<(), CommandError> {
 pub fn limits_text(limits: &Limits) -> String {
     let operations = (limits.operations > 0).then(|| format!("{}/s", output::grouped(limits.operations)));
     let bytes = (limits.bytes > 0).then(|| format!("{}/s", output::bytes(limits.bytes)));
-    operations.into_iter().chain(bytes).collect::<Vec<_>>().join(", ")
+    let stored = (limits.stored_bytes > 0).then(|| format!("{} stored", output::bytes(limits.stored_bytes)));
+    [operations, bytes, stored].into_iter().flatten().collect::<Vec<_>>().join(", ")
 }
 
 pub fn limits_as_json(limits: &Limits) -> Value {
-    json!({"operations_per_second": limits.operations, "bytes_per_second": limits.bytes})
-}
-
-/// The limits of a bucket, for people.
-pub fn bucket_limits_text(limits: &BucketLimits) -> String {
-    let stored = (limits.stored_bytes > 0).then(|| format!("{} stored", output::bytes(limits.stored_bytes)));
-    let rates = Some(limits_text(&limits.rates)).filter(|rates| !rates.is_empty());
-    rates.into_iter().chain(stored).collect::<Vec<_>>().join(", ")
-}
-
-pub fn bucket_limits_as_json(limits: &BucketLimits) -> Value {
-    let mut json = limits_as_json(&limits.rates);
-    json["stored_bytes"] = limits.stored_bytes.into();
-    json
+    json!({"operations_per_second": limits.operations, "bytes_per_second": limits.bytes, "stored_bytes": limits.stored_bytes})
 }
 
 fn user_as_json(user: &UserEntry) -> Value {

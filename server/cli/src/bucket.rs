@@ -17,13 +17,13 @@ use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use self::{
-    create::Create,
+    create::{Create, Set},
     empty::{Drop, Empty},
 };
 use super::{
     arguments::{self, Cluster},
-    auth::{LimitArguments, ask, bucket_limits_as_json, bucket_limits_text},
-    client::{self, BucketLimits, Session, UsersRequest},
+    auth::{LimitArguments, ask, limits_as_json, limits_text},
+    client::{self, Limits, Session, UsersRequest},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -33,6 +33,7 @@ pub enum Bucket {
     List(List),
     Describe(Describe),
     Create(Create),
+    Set(Set),
     Limit(Limit),
     Empty(Empty),
     Drop(Drop),
@@ -47,7 +48,7 @@ pub struct List {
 
 /// Show one bucket: its keys, consistency, conflict rule and limits. Reads all of its keys.
 #[derive(Debug, Args)]
-#[command(after_help = "`quorate ring stage bucket` changes its consistency and conflict rule.")]
+#[command(after_help = "`quorate bucket set` changes its consistency and conflict rule.")]
 pub struct Describe {
     /// The bucket.
     #[arg(value_parser = arguments::bucket)]
@@ -72,26 +73,10 @@ pub struct Limit {
     name: String,
 
     #[command(flatten)]
-    limits: BucketLimitArguments,
+    limits: LimitArguments,
 
     #[command(flatten)]
     cluster: Cluster,
-}
-
-#[derive(Clone, Debug, Args)]
-pub(super) struct BucketLimitArguments {
-    #[command(flatten)]
-    rates: LimitArguments,
-
-    /// Bytes that the bucket may store on each node, tombstones included, also with a unit: 100GB. 0 for no limit.
-    #[arg(long, value_name = "SIZE", default_value = "0", value_parser = arguments::size)]
-    stored: u64,
-}
-
-impl BucketLimitArguments {
-    pub(super) fn limits(&self) -> BucketLimits {
-        BucketLimits { rates: self.rates.limits(), stored_bytes: self.stored }
-    }
 }
 
 /// What a scan has found in a bucket.
@@ -110,15 +95,14 @@ impl Bucket {
                 let limits = limits.limits();
                 ask(&cluster, UsersRequest::Bucket { bucket: name.clone(), limits })?;
                 match cluster.output {
-                    Output::Json => {
-                        output::print_json(&json!({"bucket": name, "limits": bucket_limits_as_json(&limits)}))?
-                    }
-                    Output::Table if limits == BucketLimits::default() => output::say!("{name} has no limits")?,
-                    Output::Table => output::say!("{name}: {} on each node", bucket_limits_text(&limits))?,
+                    Output::Json => output::print_json(&json!({"bucket": name, "limits": limits_as_json(&limits)}))?,
+                    Output::Table if limits == Limits::default() => output::say!("{name} has no limits")?,
+                    Output::Table => output::say!("{name}: {} on each node", limits_text(&limits))?,
                 }
                 Ok(Exit::Done)
             }
             Self::Create(command) => command.run(),
+            Self::Set(command) => command.run(),
             Self::Empty(command) => command.run(),
             Self::Drop(command) => command.run(),
         }
@@ -144,7 +128,7 @@ fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
             output::bytes(content.value_bytes),
             format!("{}{replicas}", level_word(level)),
             rule_word(conflict_rule).to_owned(),
-            bucket_limits_text(&limits),
+            limits_text(&limits),
         ]);
     }
     rows.print()?;
@@ -152,15 +136,14 @@ fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
 }
 
 /// The buckets by name.
-type Buckets = BTreeMap<String, (Content, BucketLimits)>;
+type Buckets = BTreeMap<String, (Content, Limits)>;
 
 /// What is in one bucket, or in all, with its limits.
 async fn look(session: &Session, name: Option<&str>) -> Result<Buckets, CommandError> {
     let contents = count(session, name).await?;
-    // Only operators may see the limits.
+    // Only operators and a bucket's owners may see its limits.
     let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await;
-    let limits: BTreeMap<String, BucketLimits> =
-        users.map(|users| users.buckets).unwrap_or_default().into_iter().collect();
+    let limits: BTreeMap<String, Limits> = users.map(|users| users.buckets).unwrap_or_default().into_iter().collect();
     let layout = session.layout();
     let configured = layout.buckets.keys().chain(limits.keys()).filter(|_| name.is_none()).cloned();
     let names: BTreeSet<String> = configured.chain(name.map(str::to_owned)).chain(contents.keys().cloned()).collect();
@@ -193,11 +176,11 @@ async fn count(session: &Session, name: Option<&str>) -> Result<BTreeMap<String,
     Ok(contents)
 }
 
-fn as_json(name: &str, layout: &Layout, (content, limits): (Content, BucketLimits)) -> Value {
+fn as_json(name: &str, layout: &Layout, (content, limits): (Content, Limits)) -> Value {
     let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
     json!({
         "bucket": name, "keys": content.keys, "value_bytes": content.value_bytes, "level": level_word(level), "r": r, "w": w,
-        "conflict_rule": rule_word(conflict_rule), "limits": bucket_limits_as_json(&limits),
+        "conflict_rule": rule_word(conflict_rule), "limits": limits_as_json(&limits),
     })
 }
 

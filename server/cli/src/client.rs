@@ -25,9 +25,9 @@ pub use quorate::{
     PeerStatus, RepairRun, RepairStatus, RepairTask, Scan, Scanned, Session as UserSession, Status as StatusAnswer,
     Stored, Version, Watch,
     operators::{
-        BucketLimits, Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure,
-        HistoryEntry, HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right,
-        Role, StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users, UsersRequest,
+        Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,
+        HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right, Role,
+        StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users, UsersRequest,
     },
 };
 pub use tokio::time::sleep;

@@ -13,7 +13,7 @@ use dynamo::{
     access::{ANONYMOUS, Role, User},
     operation::{Action, ErrorCode, Failure, Operation},
 };
-use schema::convert::operation_bytes;
+use schema::convert::{UsersRequest, operation_bytes};
 use wire::Certificate;
 
 use super::{
@@ -102,9 +102,34 @@ impl Caller {
     /// Whether the caller has a role in a bucket, or in all if that is `*`.
     pub(crate) fn check(&self, role: Role, bucket: &str) -> Result<(), Failure> {
         self.check_known()?;
+        if self.may(role, bucket) { Ok(()) } else { Err(self.forbidden(role, bucket)) }
+    }
+
+    /// Whether the caller is the owner of any bucket, or an operator.
+    pub(crate) fn check_owner(&self) -> Result<(), Failure> {
         let snapshot = self.current()?;
-        let may = snapshot.is_open || self.entry(&snapshot).is_some_and(|user| user.may(role, bucket));
-        if may { Ok(()) } else { Err(self.forbidden(role, bucket)) }
+        let is_owner = self.entry(&snapshot).is_some_and(|user| user.owned_once().next().is_some());
+        if is_owner { Ok(()) } else { self.check(Role::Operator, "*") }
+    }
+
+    /// Whether the caller may make a request about users. Limits are set by operators alone: an owner would lift its own.
+    pub(crate) fn check_request(&self, request: &UsersRequest) -> Result<(), Failure> {
+        match request {
+            UsersRequest::List => Ok(()),
+            UsersRequest::User(change) => {
+                let needs = change.needs(&self.current()?.table);
+                needs.into_iter().try_for_each(|(role, buckets)| self.check(role, buckets))
+            }
+            UsersRequest::Bucket { .. } => self.check(Role::Operator, "*"),
+        }
+    }
+
+    /// As [`Caller::check`], but that it may not is no refusal.
+    pub(super) fn may(&self, role: Role, bucket: &str) -> bool {
+        let may = |snapshot: Arc<Snapshot>| {
+            snapshot.is_open || self.entry(&snapshot).is_some_and(|user| user.may(role, bucket))
+        };
+        self.current().is_ok_and(may)
     }
 
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
@@ -125,7 +150,7 @@ impl Caller {
         }
         let bytes = operations.iter().flatten().map(|operation| operation_bytes(operation) as u64).sum();
         self.registration.client().count(operations.len() as u64, bytes);
-        if !snapshot.has_limits {
+        if !snapshot.has_rates {
             return Ok(Vec::new());
         }
         self.access.rates.take(&snapshot.table, self.table_name(&snapshot), operations, bytes)?;

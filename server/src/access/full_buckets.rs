@@ -1,23 +1,45 @@
-//! Limits of what buckets may store on this node. They hold for the writes that it coordinates, as an owner of their keys.
+//! Limits of what a bucket may store on this node, and all buckets of one owner. They hold for the writes that it coordinates, as an
+//! owner of their keys, whichever user makes them.
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use dynamo::operation::{Action, ErrorCode, Failure, Operation};
+use dynamo::{
+    access::{AccessTable, ENTRIES_MAX, User},
+    operation::{Action, ErrorCode, Failure, Operation},
+};
 
 use super::Access;
 use crate::membership::RingSnapshot;
 
-/// For how long it counts that a bucket is full, or is not. What is written meanwhile may exceed the limit.
-const KNOWN_FOR: Duration = Duration::from_millis(100);
+/// For how long a result counts. That of a bucket rests on those of its owners, so what is written within twice this may exceed a limit.
+const KNOWN_FOR: Duration = Duration::from_millis(50);
 
-/// Whether limited buckets have reached their limits, by name, and since when that is known.
+/// It counts for at least so many times as long as it took: a user may own very many buckets.
+const KNOWN_TIMES: u32 = 20;
+
 #[derive(Default)]
-pub(super) struct FullBuckets(Mutex<HashMap<Bytes, (Instant, bool)>>);
+pub(super) struct FullBuckets {
+    /// Why buckets take no values, if they don't.
+    refusals: Recent<Option<Failure>>,
+    /// What the buckets of users store.
+    owned_bytes: Recent<Option<u64>>,
+}
+
+/// Results by name, with the time until when they count.
+#[derive(Default)]
+struct Recent<T>(Mutex<HashMap<String, (Instant, T)>>);
+
+/// A limit of stored bytes on this node.
+pub(crate) struct Stored {
+    pub(crate) name: String,
+    /// `None` while that is unknown.
+    pub(crate) bytes: Option<u64>,
+    pub(crate) bytes_max: u64,
+}
 
 impl Access {
     /// Refuses values for buckets that store as much here as they may, if this node is an owner of their keys. Deletes go on,
@@ -30,41 +52,87 @@ impl Access {
         for operation in operations {
             if let Ok(Operation { address, action: Action::Put { .. }, .. }) = operation {
                 let name = String::from_utf8_lossy(&address.bucket);
-                let most = snapshot.table.bucket_limits(&name).stored_bytes;
                 let mut owners = known.layout().owners(known.layout().partition(&address.store_key.id()));
-                if most > 0 && owners.any(|owner| Some(owner) == known.me) && self.is_full(&address.bucket, &name, most)
+                if owners.any(|owner| Some(owner) == known.me)
+                    && let Some(full) = self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name))
                 {
-                    *operation = Err(full(&name, most));
+                    *operation = Err(full);
                 }
             }
         }
     }
 
-    fn is_full(&self, bucket: &Bytes, name: &str, most: u64) -> bool {
-        let known = || self.full_buckets.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = known().get(bucket).copied();
-        if let Some((_, is_full)) = last.filter(|(since, _)| since.elapsed() < KNOWN_FOR) {
-            return is_full;
+    fn refusal(&self, table: &AccessTable, bucket: &str) -> Option<Failure> {
+        let most = table.bucket_limits(bucket).stored_bytes;
+        if most > 0 && self.store.bucket_bytes(bucket).is_some_and(|bytes| bytes >= most) {
+            return Some(full(&format!("bucket {bucket} stores {most} bytes on this node, which is its"), "bucket"));
         }
-        let is_full = self.store.bucket_bytes(name).is_some_and(|bytes| bytes >= most);
-        // A copy: the name is a part of a whole batch.
-        known().insert(Bytes::copy_from_slice(bucket), (Instant::now(), is_full));
-        is_full
+        let mut owners = table.users().filter(|(_, user)| user.limits.stored_bytes > 0 && user.owns(bucket));
+        let (name, owner) =
+            owners.find(|(name, user)| self.owned_bytes(name, user) >= Some(user.limits.stored_bytes))?;
+        let most = owner.limits.stored_bytes;
+        Some(full(
+            &format!("the buckets of {name}, who owns {bucket}, store {most} bytes on this node, which is their"),
+            "auth",
+        ))
     }
 
-    /// Buckets with a limit, what they store here if that is known, and the limit.
-    pub(crate) fn stored(&self) -> Vec<(String, Option<u64>, u64)> {
+    fn owned_bytes(&self, name: &str, user: &User) -> Option<u64> {
+        let stored = |buckets: &str| match buckets.strip_suffix('*') {
+            Some(beginning) => self.store.bucket_bytes_from(beginning),
+            None => self.store.bucket_bytes(buckets),
+        };
+        self.full_buckets.owned_bytes.get(name, || user.owned_once().map(stored).sum())
+    }
+
+    /// The buckets that may store only so much.
+    pub(crate) fn stored_by_buckets(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.limited_buckets().filter(|(_, limits)| limits.stored_bytes > 0);
-        limited.map(|(name, limits)| (name.to_owned(), self.store.bucket_bytes(name), limits.stored_bytes)).collect()
+        let stored =
+            |name: &str, bytes_max| Stored { name: name.to_owned(), bytes: self.store.bucket_bytes(name), bytes_max };
+        limited.map(|(name, limits)| stored(name, limits.stored_bytes)).collect()
+    }
+
+    /// The users whose buckets may store only so much.
+    pub(crate) fn stored_by_users(&self) -> Vec<Stored> {
+        let snapshot = self.snapshot();
+        let limited = snapshot.table.users().filter(|(_, user)| user.limits.stored_bytes > 0);
+        let stored = |(name, user): (&str, &User)| Stored {
+            name: name.to_owned(),
+            bytes: self.owned_bytes(name, user),
+            bytes_max: user.limits.stored_bytes,
+        };
+        limited.map(stored).collect()
     }
 }
 
-fn full(bucket: &str, most: u64) -> Failure {
+impl<T: Clone> Recent<T> {
+    fn get(&self, name: &str, find: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        if let Some((_, known)) = self.lock().get(name).filter(|(until, _)| began < *until) {
+            return known.clone();
+        }
+        let found = find();
+        let mut known = self.lock();
+        // Clients choose the names of buckets.
+        if known.len() >= ENTRIES_MAX {
+            known.clear();
+        }
+        known.insert(name.to_owned(), (began + KNOWN_FOR.max(began.elapsed() * KNOWN_TIMES), found.clone()));
+        found
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, (Instant, T)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn full(whose: &str, command: &str) -> Failure {
     let message = format!(
-        "bucket {bucket} stores {most} bytes on this node, which is its limit; nothing was done. Delete keys and remove their \
-         tombstones (`quorate reap`), or raise the limit (`quorate bucket limit`)"
+        "{whose} limit; nothing was done. Delete keys and remove their tombstones (`quorate reap`), or raise the limit (`quorate \
+         {command} limit`)"
     );
-    // Another owner may have less.
+    // Another owner of the key may have less.
     Failure::with_message(ErrorCode::StorageFull, message)
 }

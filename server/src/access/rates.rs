@@ -56,7 +56,7 @@ impl Rates {
         }
         for (bucket, used) in buckets {
             let name = String::from_utf8_lossy(&bucket).into_owned();
-            let limits = table.bucket_limits(&name).rates;
+            let limits = table.bucket_limits(&name);
             if let Err(failure) = self.charge(Subject::Bucket(name), &limits, used, now) {
                 let is_refused =
                     |one: &&mut Result<Operation, Failure>| matches!(one, Ok(one) if one.address.bucket == bucket);
@@ -83,14 +83,14 @@ impl Rates {
         owe(Subject::User(user.to_owned()), limits, read.iter().map(|(_, bytes)| bytes).sum());
         for (bucket, bytes) in read {
             let name = String::from_utf8_lossy(bucket).into_owned();
-            let limits = table.bucket_limits(&name).rates;
+            let limits = table.bucket_limits(&name);
             owe(Subject::Bucket(name), limits, *bytes);
         }
     }
 
     /// Takes operations and bytes from what is left, or refuses if nothing is.
     fn charge(&self, subject: Subject, limits: &Limits, used: (u64, u64), now: Instant) -> Result<(), Failure> {
-        if *limits == Limits::default() {
+        if !limits.has_rates() {
             return Ok(());
         }
         let mut balances = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -144,7 +144,7 @@ mod tests {
 
     use bytes::Bytes;
     use dynamo::{
-        access::{AccessTable, BucketLimits, Limits},
+        access::{AccessTable, Limits},
         ident::NodeId,
     };
 
@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn a_second_allows_as_much_as_the_limits_and_a_large_batch_is_paid_later() {
-        let (rates, limits, start) = (Rates::default(), Limits { operations: 100, bytes: 0 }, Instant::now());
+        let (rates, limits, start) =
+            (Rates::default(), Limits { operations: 100, bytes: 0, stored_bytes: 0 }, Instant::now());
         let charge = |operations, ms| {
             let (ann, now) = (Subject::User("ann".to_owned()), start + Duration::from_millis(ms));
             rates.charge(ann, &limits, (operations, 1 << 40), now).map_err(|failure| failure.retry_after_ms)
@@ -170,10 +171,10 @@ mod tests {
     #[test]
     fn what_was_read_is_paid_by_the_next_calls() {
         let (rates, mut table) = (Rates::default(), AccessTable::default());
-        let limits = BucketLimits { rates: Limits { operations: 0, bytes: 1_000 }, stored_bytes: 0 };
+        let limits = Limits { operations: 0, bytes: 1_000, stored_bytes: 0 };
         table.limit_bucket("logs".to_owned(), limits, 1, NodeId(1)).unwrap();
         let logs = Bytes::from_static(b"logs");
-        let charge = || rates.charge(Subject::Bucket("logs".to_owned()), &limits.rates, (1, 1), Instant::now());
+        let charge = || rates.charge(Subject::Bucket("logs".to_owned()), &limits, (1, 1), Instant::now());
         assert!(charge().is_ok());
         rates.owe(&table, "ann", &[(logs.clone(), 3_000), (Bytes::from_static(b"other"), 3_000)]);
         let wait_ms = charge().unwrap_err().retry_after_ms;
@@ -186,7 +187,7 @@ mod tests {
     #[test]
     fn nobody_else_pays() {
         let (rates, now) = (Rates::default(), Instant::now());
-        let limits = Limits { operations: 0, bytes: 10 };
+        let limits = Limits { operations: 0, bytes: 10, stored_bytes: 0 };
         let charge = |name: &str| rates.charge(Subject::Bucket(name.to_owned()), &limits, (1_000, 10), now);
         assert!(charge("a").is_ok() && charge("b").is_ok() && charge("a").is_err());
     }
@@ -195,10 +196,10 @@ mod tests {
     fn a_new_limit_does_not_count_what_was_used_before() {
         let (rates, start, bucket) = (Rates::default(), Instant::now(), || Subject::Bucket("logs".to_owned()));
         for second in 0..10 {
-            let limits = Limits { operations: 0, bytes: 1 << 20 };
+            let limits = Limits { operations: 0, bytes: 1 << 20, stored_bytes: 0 };
             assert!(rates.charge(bucket(), &limits, (1 << 40, 1), start + Duration::from_secs(second)).is_ok());
         }
-        let limits = Limits { operations: 100, bytes: 1 << 20 };
+        let limits = Limits { operations: 100, bytes: 1 << 20, stored_bytes: 0 };
         assert!(rates.charge(bucket(), &limits, (1, 1), start + Duration::from_secs(11)).is_ok());
     }
 }

@@ -4,12 +4,13 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::Layout,
+    layout::{BucketProperties, Layout},
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
     rebalance_progress::RebalanceProgress,
     ring::Ring,
+    staging::{Change, StagedChanges, Subject},
 };
 use schema::convert::{CommitRequest, CommitResult};
 use tokio::time::timeout;
@@ -20,9 +21,19 @@ use super::{
     planning::{no_plan, plan_with, planned},
     proposing::propose,
 };
+use crate::clock::wall_ms;
 
 /// How long a node with an older ring waits for the missing layouts before it answers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
+const BUCKET_ATTEMPTS: usize = 16;
+
+pub(crate) enum BucketDecision {
+    /// The newest layout has the properties already.
+    Unchanged(CommitResult),
+    Decided(CommitResult),
+}
 
 pub(crate) async fn commit(
     node: &Arc<Membership>,
@@ -55,12 +66,63 @@ pub(crate) async fn commit(
             plan.summary.below_quorum, plan.summary.orphaned
         )));
     }
-    match propose(node, peers, layout, &plan.layout).await? {
+    decide(node, peers, layout, &plan).await
+}
+
+/// Has the properties of a bucket decided by themselves. What else is staged stays so, and its plan has to be made again.
+pub(crate) async fn set_bucket(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    name: String,
+    properties: BucketProperties,
+) -> Result<BucketDecision, Failure> {
+    let mut alone = StagedChanges::default();
+    let change = Change::Bucket { name: name.clone(), properties: properties.clone() };
+    alone
+        .stage(change, alone.next_stamp(wall_ms(), node.id))
+        .map_err(|error| refused(format!("{error}; nothing was done")))?;
+    for _ in 0..BUCKET_ATTEMPTS {
+        let gathered = MemberReports { staged: alone.clone(), ..collect_reports(node, peers).await? };
+        catch_up(node, gathered.epoch()).await;
+        let ring = node.ring();
+        if ring.newest().bucket(&name) == properties {
+            return Ok(BucketDecision::Unchanged(CommitResult {
+                changes: Vec::new(),
+                ..decision(node, ring.newest(), false)
+            }));
+        }
+        let plan = planned(&ring, &gathered).await.map_err(|error| no_plan(&error))?;
+        if plan.summary.below_quorum > 0 {
+            return Err(refused(
+                "the ring has lost nodes; nothing was done, an operator has to commit a plan first".to_owned(),
+            ));
+        }
+        // Properties that were staged for it before, and perhaps committed long ago, would be part of the next plan.
+        let (taker, undo) = (Arc::clone(node), vec![Change::Undo(Subject::Bucket(name.clone()))]);
+        let undone = tokio::task::spawn_blocking(move || taker.stage_changes(undo)).await;
+        undone.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        let decided = decide(node, peers, Arc::clone(ring.newest()), &plan).await?;
+        if !decided.is_conflict {
+            return Ok(BucketDecision::Decided(decided));
+        }
+    }
+    let message = "other changes of the ring were decided first, again and again; nothing was done, try again";
+    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
+}
+
+/// Proposes a plan as the successor of `layout`.
+async fn decide(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    layout: Arc<Layout>,
+    plan: &Plan,
+) -> Result<CommitResult, Failure> {
+    match propose(node, peers, Arc::clone(&layout), &plan.layout).await? {
         ProposalOutcome::Decided(decided) => conclude(node, peers, &decided, false).await,
         // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become
         // stable.
         ProposalOutcome::Conflict(decided) => {
-            let is_other = plan_hash(ring.newest(), &decided) != commit.plan;
+            let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, &plan.layout);
             conclude(node, peers, &decided, is_other).await
         }
         unknown @ ProposalOutcome::Unknown => Err(Failure {

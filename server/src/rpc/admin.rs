@@ -8,8 +8,9 @@ use std::{rc::Rc, sync::Arc};
 
 use capnp::Error;
 use dynamo::{
+    access::Role,
     ident::NodeId,
-    layout::View,
+    layout::{BucketProperties, View},
     operation::{Address, ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -19,8 +20,8 @@ use schema::{
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
         InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, StagedPlan, Users, UsersRequest,
-        decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, encode_drained, encode_forgotten,
-        encode_history, encode_reapable, encode_reaped,
+        decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, decode_set_bucket, encode_drained,
+        encode_forgotten, encode_history, encode_reapable, encode_reaped,
     },
 };
 use tokio::sync::Mutex;
@@ -28,8 +29,11 @@ use wire::ConnectionHandle;
 
 use super::{Arrival, unreadable};
 use crate::{
-    access::{Caller, audit},
-    membership::{committing, overview, planning},
+    access::{Caller, audit, hide_from},
+    membership::{
+        committing::{self, BucketDecision},
+        overview, planning,
+    },
     worker::Driver,
 };
 
@@ -56,8 +60,33 @@ impl Admin {
         }
     }
 
-    /// Users are of use only in a ring whose nodes know each other by a secret.
+    /// Remembers for the history that the caller has made a decision.
+    async fn note_author(&self, decision: &Result<CommitResult, Failure>) {
+        let author = self.caller.as_ref().map_or("", |caller| caller.user()).to_owned();
+        if let (Ok(CommitResult { epoch, is_conflict: false, .. }), false) = (decision, author.is_empty()) {
+            let (epoch, access) = (*epoch, Arc::clone(&self.driver.node.access));
+            // Its disk must not delay this thread.
+            let _ = tokio::task::spawn_blocking(move || access.note_commit(epoch, &author)).await;
+        }
+    }
+
+    async fn decide_bucket(&self, name: String, properties: BucketProperties) -> Result<CommitResult, Failure> {
+        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &name))?;
+        self.note(Some(format!("set the properties of bucket {name}")));
+        let node = &self.driver.node;
+        match committing::set_bucket(&node.membership, &node.ring_client(), name, properties).await? {
+            BucketDecision::Unchanged(current) => Ok(current),
+            BucketDecision::Decided(decided) => {
+                let decision = Ok(decided);
+                self.note_author(&decision).await;
+                decision
+            }
+        }
+    }
+
+    /// Checks the caller's rights. And users are of use only in a ring whose nodes know each other by a secret.
     fn check_change(&self, request: &UsersRequest) -> Result<(), Failure> {
+        self.caller.as_ref().map_or(Ok(()), |caller| caller.check_request(request))?;
         if !matches!(request, UsersRequest::User(change) if !change.is_removal) {
             return Ok(());
         }
@@ -335,12 +364,23 @@ impl admin::Server for Admin {
             }
             Err(failure) => Err(failure),
         };
-        let author = self.caller.as_ref().map_or("", |caller| caller.user()).to_owned();
-        if let (Ok(CommitResult { epoch, is_conflict: false, .. }), false) = (&decision, author.is_empty()) {
-            let (epoch, access) = (*epoch, Arc::clone(&self.driver.node.access));
-            // Its disk must not delay this thread.
-            let _ = tokio::task::spawn_blocking(move || access.note_commit(epoch, &author)).await;
-        }
+        self.note_author(&decision).await;
+        CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        Ok(())
+    }
+
+    async fn set_bucket(
+        self: Rc<Self>,
+        params: admin::SetBucketParams,
+        mut wire: admin::SetBucketResults,
+    ) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.driver);
+        let wanted = decode_set_bucket(params.get()?.get_request()?);
+        drop(params);
+        let decision = match wanted {
+            Ok((name, properties)) => self.decide_bucket(name, properties).await,
+            Err(failure) => Err(failure),
+        };
         CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
         Ok(())
     }
@@ -402,7 +442,7 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let request = UsersRequest::decode(params.get()?.get_request()?);
         drop(params);
-        let users = match request.and_then(|request| self.check_change(&request).map(|()| request)) {
+        let mut users = match request.and_then(|request| self.check_change(&request).map(|()| request)) {
             Ok(request) => {
                 self.note(match &request {
                     UsersRequest::List => None,
@@ -415,6 +455,9 @@ impl admin::Server for Admin {
             }
             Err(failure) => Err(failure),
         };
+        if let (Some(caller), Ok(users)) = (&self.caller, &mut users) {
+            hide_from(caller, users);
+        }
         Users::encode(&users, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
         Ok(())
     }

@@ -23,6 +23,8 @@ pub(super) enum Rule {
     User,
     /// The handler checks each operation by its bucket.
     Buckets,
+    /// To own a bucket, or be an operator. The handler checks which buckets a request concerns.
+    Owner,
     /// To be an operator.
     Operator,
     /// The same, and the call is noted in the audit log, because it changes something.
@@ -59,9 +61,10 @@ pub(super) const ADMIN: Rules = &[
     ("overview", Rule::Operator),
     ("forget", Rule::Act),
     ("reapMany", Rule::Act),
-    ("users", Rule::Operator),
+    ("users", Rule::Owner),
     ("clients", Rule::Operator),
     ("hotKeys", Rule::Operator),
+    ("setBucket", Rule::Owner),
 ];
 
 /// The gate in front of an interface.
@@ -84,6 +87,7 @@ fn check(caller: &Caller, method: &str, rule: Rule) -> Result<(), Failure> {
     match rule {
         Rule::Buckets => Ok(()),
         Rule::User => caller.check_known(),
+        Rule::Owner => caller.check_owner(),
         Rule::Operator => caller.check(Role::Operator, "*"),
         Rule::Act => caller.check(Role::Operator, "*").map(|()| audit(caller, method)),
     }

@@ -99,6 +99,10 @@ impl StoredSize {
         encode_stamp(name, &[self.bytes.to_le_bytes(), self.position.to_le_bytes()].concat())
     }
 
+    fn known_bytes(name: &str, stamp: &[u8]) -> Option<u64> {
+        Self::decode(name, stamp).filter(|size| size.position != UNKNOWN).map(|size| size.bytes)
+    }
+
     /// `None` if it is damaged.
     fn decode(name: &str, stamp: &[u8]) -> Option<Self> {
         let (bytes, position) = stamp_content(name, stamp)?.split_first_chunk()?;
@@ -117,6 +121,12 @@ impl Store {
         let name = name_of(bucket.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
     }
+
+    /// The same for all buckets whose names begin alike.
+    pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
+        let name = name_of(beginning.as_bytes());
+        self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()
+    }
 }
 
 impl Shard {
@@ -126,7 +136,21 @@ impl Shard {
         }
         let view = self.tables.view().ok()?;
         let Some(stamp) = view.get(STAMPS, name.as_bytes()).ok()? else { return Some(0) };
-        StoredSize::decode(name, &stamp).filter(|size| size.position != UNKNOWN).map(|size| size.bytes)
+        StoredSize::known_bytes(name, &stamp)
+    }
+
+    fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
+        let mut sum = self.has_bucket_sizes.load(Ordering::Acquire).then_some(0);
+        let mut add = |name: &[u8], stamp: &[u8]| {
+            if sum.is_none() || !name.starts_with(beginning.as_bytes()) {
+                return ControlFlow::Break(());
+            }
+            let bytes = StoredSize::known_bytes(&String::from_utf8_lossy(name), stamp);
+            sum = sum.zip(bytes).map(|(sum, bytes)| sum + bytes);
+            ControlFlow::Continue(())
+        };
+        self.tables.view().ok()?.walk(STAMPS, beginning.as_bytes(), &mut add).ok()?;
+        sum
     }
 
     /// The buckets that have a stored sum, and the highest of their positions.

@@ -5,6 +5,7 @@
 //! user      rights  count u32, { role u8, buckets text }
 //!           tokens  count u32, { hash 32 bytes, expires u64 }
 //!           limits
+//! limits    operations u32, bytes u64
 //! buckets   count u32, { name text, stamp, present u8, then limits }, ascending by name
 //! commits   as in later versions
 //! removed   count u32, { hash 32 bytes }: tokens that no user has any more; left out in the earliest tables
@@ -13,8 +14,8 @@
 use alloc::collections::BTreeMap;
 
 use super::{
-    super::{AccessTable, Account, BucketLimits, Entry, Grant, Limits},
-    DecodeError, Reader, read_entries, read_limits, read_right, read_text, read_u64,
+    super::{AccessTable, Account, Entry, Grant, Limits},
+    DecodeError, Reader, read_entries, read_rates, read_right, read_text, read_u64,
 };
 
 pub(super) const FORMAT: u8 = 1;
@@ -31,7 +32,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Result<AccessTable, DecodeError> 
         (name, Account { since: stamp, limits: Entry { stamp, value: limits }, grants: grants.collect() })
     });
     let accounts = accounts.collect();
-    let buckets = read_entries(reader, |reader| Ok(BucketLimits { rates: read_limits(reader)?, stored_bytes: 0 }))?;
+    let buckets = read_entries(reader, read_rates)?;
     let commits = read_entries(reader, read_text)?;
     if !reader.0.is_empty() {
         let removed = reader.count(HASH_BYTES)?;
@@ -48,5 +49,5 @@ fn read_user(reader: &mut Reader<'_>) -> Result<(Limits, BTreeMap<Grant, u64>), 
     for _ in 0..reader.count(TOKEN_BYTES)? {
         granted.insert(Grant::Token(reader.array()?), read_u64(reader)?);
     }
-    Ok((read_limits(reader)?, granted))
+    Ok((read_rates(reader)?, granted))
 }

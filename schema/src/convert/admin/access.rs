@@ -1,7 +1,7 @@
 //! Users with their rights, limits of buckets, and connected clients.
 
 use dynamo::{
-    access::{BucketLimits, ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, UserChange},
+    access::{ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, UserChange},
     operation::Failure,
 };
 
@@ -26,7 +26,7 @@ pub enum UsersRequest {
     /// Replace the limits of a bucket.
     Bucket {
         bucket: String,
-        limits: BucketLimits,
+        limits: Limits,
     },
 }
 
@@ -34,7 +34,7 @@ pub enum UsersRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Users {
     pub users: Vec<UserEntry>,
-    pub buckets: Vec<(String, BucketLimits)>,
+    pub buckets: Vec<(String, Limits)>,
 }
 
 /// A user as others may see it.
@@ -260,25 +260,27 @@ impl ConnectedClient {
     }
 }
 
-fn encode_bucket(bucket: &str, limits: &BucketLimits, mut wire: wire::bucket_limits::Builder<'_>) {
+fn encode_bucket(bucket: &str, limits: &Limits, mut wire: wire::bucket_limits::Builder<'_>) {
     wire.set_bucket(bucket);
     wire.set_stored_bytes(limits.stored_bytes);
-    encode_limits(&limits.rates, wire.init_limits());
+    encode_limits(&Limits { stored_bytes: 0, ..*limits }, wire.init_limits());
 }
 
-fn decode_bucket_limits(wire: wire::bucket_limits::Reader<'_>) -> BucketLimits {
-    BucketLimits { rates: decode_limits(wire.get_limits()), stored_bytes: wire.get_stored_bytes() }
+fn decode_bucket_limits(wire: wire::bucket_limits::Reader<'_>) -> Limits {
+    Limits { stored_bytes: wire.get_stored_bytes(), ..decode_limits(wire.get_limits()) }
 }
 
 fn encode_limits(limits: &Limits, mut wire: wire::access_limits::Builder<'_>) {
     wire.set_operations(limits.operations);
     wire.set_bytes(limits.bytes);
+    wire.set_stored_bytes(limits.stored_bytes);
 }
 
 fn decode_limits(wire: capnp::Result<wire::access_limits::Reader<'_>>) -> Limits {
     let read = |limits: wire::access_limits::Reader<'_>| Limits {
         operations: limits.get_operations(),
         bytes: limits.get_bytes(),
+        stored_bytes: limits.get_stored_bytes(),
     };
     wire.map(read).unwrap_or_default()
 }

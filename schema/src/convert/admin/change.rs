@@ -3,7 +3,7 @@
 use capnp::struct_list;
 use dynamo::{
     ident::{NodeId, is_bucket_name},
-    layout::check::ADDRESSES_MAX,
+    layout::{BucketProperties, check::ADDRESSES_MAX},
     operation::Failure,
     staging::{Change, STAGED_CHANGES_MAX, Subject},
 };
@@ -28,6 +28,14 @@ pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -
         return Err(too_large("changes", STAGED_CHANGES_MAX, list.len() as usize, "changes"));
     }
     list.iter().map(decode_change).collect()
+}
+
+pub fn encode_set_bucket(wire: wire::set_bucket_request::Builder<'_>, name: &str, properties: &BucketProperties) {
+    encode_bucket(wire.init_bucket(), name, properties);
+}
+
+pub fn decode_set_bucket(wire: wire::set_bucket_request::Reader<'_>) -> Result<(String, BucketProperties), Failure> {
+    decode_bucket(wire.get_bucket().map_err(|error| malformed("bucket", error))?)
 }
 
 fn encode_change(mut wire: wire::ring_change::Builder<'_>, change: &Change) {

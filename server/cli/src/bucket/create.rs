@@ -1,15 +1,16 @@
-//! `quorate bucket create`: gives a new bucket its properties. They are a change of the ring, which is staged and committed
-//! alone.
+//! `quorate bucket create` and `set`: give a bucket its properties. They are a change of the ring, which is decided by itself.
 
 use clap::Args;
 use dynamo::layout::{BucketProperties, ConflictRule};
 
-use super::{BucketLimitArguments, count, show};
+use super::{count, show};
 use crate::{
     arguments::{self, Cluster},
-    client::{self, BucketLimits, Change, CommitRequest, Session, UsersRequest},
+    auth::LimitArguments,
+    client::{self, CommitResult, Limits, Session, UsersRequest},
     exit::{CommandError, Exit},
-    ring::{PropertyArguments, decide},
+    output::{self, Output},
+    ring::{PropertyArguments, decided, decision_as_json},
 };
 
 /// Create a bucket with a consistency level, a conflict rule and limits of its own.
@@ -30,7 +31,26 @@ pub struct Create {
     properties: PropertyArguments,
 
     #[command(flatten)]
-    limits: BucketLimitArguments,
+    limits: LimitArguments,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// Change the consistency level or the conflict rule of a bucket.
+#[derive(Debug, Args)]
+#[command(after_help = "What is not given stays as it is. Other changes of the ring that are staged stay staged.
+
+Examples:
+  quorate bucket set carts --level all
+  quorate bucket set logs --level one --conflict-rule last-writer-wins")]
+pub struct Set {
+    /// The bucket.
+    #[arg(value_parser = arguments::bucket)]
+    name: String,
+
+    #[command(flatten)]
+    properties: PropertyArguments,
 
     #[command(flatten)]
     cluster: Cluster,
@@ -39,58 +59,61 @@ pub struct Create {
 impl Create {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let (name, limits) = (&self.name, self.limits.limits());
-        let properties = self.properties.apply(BucketProperties::default());
-        let plain = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
-        if properties.conflict_rule == ConflictRule::Strong && properties != plain {
-            let message =
-                "in a strong bucket a majority decides everything: leave out --level, -r and -w; nothing was changed";
-            return Err(CommandError::usage(message));
-        }
+        let properties = checked(self.properties.apply(BucketProperties::default()))?;
         client::with_session(&self.cluster, async |session| {
             let exists = session.layout().buckets.contains_key(name) || !count(session, Some(name)).await?.is_empty();
             if exists {
                 let message = format!("there is a bucket {name} already; nothing was changed");
-                return Err(
-                    CommandError::new(Exit::Refused, message).next("quorate ring stage bucket changes its properties")
-                );
+                return Err(CommandError::new(Exit::Refused, message).next("quorate bucket set changes its properties"));
             }
-            set_properties(session, name, properties.clone()).await?;
-            set_limits(session, name, limits).await
+            // First, because the owner of a bucket may not.
+            if limits != Limits::default() {
+                set_limits(session, name, limits).await?;
+            }
+            set_properties(session, name, properties.clone()).await.map(drop)
         })?;
         show(&self.cluster, Some(name))
     }
 }
 
-pub(super) async fn set_limits(session: &Session, name: &str, limits: BucketLimits) -> Result<(), CommandError> {
-    let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await;
-    let known = users.map(|users| users.buckets).unwrap_or_default();
-    let before = known.into_iter().find(|(bucket, _)| bucket == name).map(|(_, limits)| limits).unwrap_or_default();
-    if before != limits {
-        let request = UsersRequest::Bucket { bucket: name.to_owned(), limits };
-        session.ask_in_turn(async |node| node.users(request.clone()).await).await?;
+impl Set {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        let name = &self.name;
+        let decision = client::with_session(&self.cluster, async |session| {
+            let before = session.layout().bucket(name);
+            let is_strong = |properties: &BucketProperties| properties.conflict_rule == ConflictRule::Strong;
+            let becomes_strong = is_strong(&self.properties.apply(before.clone())) && !is_strong(&before);
+            let kept = if becomes_strong { BucketProperties::default() } else { before };
+            set_properties(session, name, checked(self.properties.apply(kept))?).await
+        })?;
+        match self.cluster.output {
+            Output::Json => output::print_json(&decision_as_json(&decision))?,
+            Output::Table if decision.changes.is_empty() => output::say!("{name} has these properties already")?,
+            Output::Table => decision.changes.iter().try_for_each(output::print_line)?,
+        }
+        Ok(Exit::Done)
     }
-    Ok(())
 }
 
-/// Has the properties decided, unless a bucket has them already.
+fn checked(properties: BucketProperties) -> Result<BucketProperties, CommandError> {
+    let plain = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+    if properties.conflict_rule == ConflictRule::Strong && properties != plain {
+        let message =
+            "in a strong bucket a majority decides everything: leave out --level, -r and -w; nothing was changed";
+        return Err(CommandError::usage(message));
+    }
+    Ok(properties)
+}
+
+pub(super) async fn set_limits(session: &Session, name: &str, limits: Limits) -> Result<(), CommandError> {
+    let request = UsersRequest::Bucket { bucket: name.to_owned(), limits };
+    Ok(session.ask_in_turn(async |node| node.users(request.clone()).await).await.map(drop)?)
+}
+
 pub(super) async fn set_properties(
     session: &Session,
     name: &str,
     properties: BucketProperties,
-) -> Result<(), CommandError> {
-    if session.layout().bucket(name) == properties {
-        return Ok(());
-    }
-    if !session.staging().await?.staged.is_empty() {
-        let message = "other changes of the ring are staged, and would be committed with this one; nothing was changed";
-        return Err(CommandError::new(Exit::Refused, message).next("quorate ring plan, and commit or clear them"));
-    }
-    let change = Change::Bucket { name: name.to_owned(), properties };
-    let staging = session.ask_in_turn(async |node| node.stage(vec![change.clone()]).await).await?;
-    let Some(plan) = staging.plan.filter(|_| staging.staged == [change]) else {
-        let message = format!("the properties are staged, but not committed: {}", staging.problem);
-        return Err(CommandError::new(Exit::Refused, message).next("quorate ring plan"));
-    };
-    decide(session, CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false }).await?;
-    Ok(())
+) -> Result<CommitResult, CommandError> {
+    decided(session.ask_in_turn(async |node| node.set_bucket(name, properties.clone()).await).await)
 }

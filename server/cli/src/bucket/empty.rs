@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     arguments::{self, Cluster},
-    client::{self, BucketLimits, Key, Session},
+    client::{self, Key, Limits, Session, UsersRequest},
     exit::{CommandError, Exit},
     output::{self, Output},
     progress::{Progress, Unit},
@@ -45,7 +45,7 @@ pub struct Empty {
 /// Delete all keys of a bucket, its properties and its limits. Without --yes, only counts the keys.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Applications that write to it afterwards create it anew, with the defaults of the cluster. A strong bucket stays strong.
+    after_help = "Applications that write to it afterwards create it anew, with the defaults of the cluster. A strong bucket stays strong, and limits stay unless an operator drops it.
 
 Examples:
   quorate bucket drop sessions
@@ -87,7 +87,15 @@ impl Drop {
             };
             let properties = BucketProperties { conflict_rule, ..BucketProperties::default() };
             set_properties(session, &self.deletion.name, properties).await?;
-            set_limits(session, &self.deletion.name, BucketLimits::default()).await
+            let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await?;
+            if users.buckets.iter().all(|(limited, _)| *limited != self.deletion.name) {
+                return Ok(());
+            }
+            match set_limits(session, &self.deletion.name, Limits::default()).await {
+                // Its owner can't get rid of an operator's limits that way.
+                Err(error) if error.code == "forbidden" => Ok(()),
+                removed => removed,
+            }
         })
     }
 }

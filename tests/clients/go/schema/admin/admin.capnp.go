@@ -378,6 +378,26 @@ func (c Admin) HotKeys(ctx context.Context, params func(Admin_hotKeys_Params) er
 
 }
 
+func (c Admin) SetBucket(ctx context.Context, params func(Admin_setBucket_Params) error) (Admin_setBucket_Results_Future, capnp.ReleaseFunc) {
+
+	s := capnp.Send{
+		Method: capnp.Method{
+			InterfaceID:   0xb94f1c8e60d7a253,
+			MethodID:      18,
+			InterfaceName: "admin.capnp:Admin",
+			MethodName:    "setBucket",
+		},
+	}
+	if params != nil {
+		s.ArgsSize = capnp.ObjectSize{DataSize: 0, PointerCount: 1}
+		s.PlaceArgs = func(s capnp.Struct) error { return params(Admin_setBucket_Params(s)) }
+	}
+
+	ans, release := capnp.Client(c).SendCall(ctx, s)
+	return Admin_setBucket_Results_Future{Future: ans.Future()}, release
+
+}
+
 func (c Admin) WaitStreaming() error {
 	return capnp.Client(c).WaitStreaming()
 }
@@ -486,6 +506,8 @@ type Admin_Server interface {
 	Clients(context.Context, Admin_clients) error
 
 	HotKeys(context.Context, Admin_hotKeys) error
+
+	SetBucket(context.Context, Admin_setBucket) error
 }
 
 // Admin_NewServer creates a new Server from an implementation of Admin_Server.
@@ -504,7 +526,7 @@ func Admin_ServerToClient(s Admin_Server) Admin {
 // This can be used to create a more complicated Server.
 func Admin_Methods(methods []server.Method, s Admin_Server) []server.Method {
 	if cap(methods) == 0 {
-		methods = make([]server.Method, 0, 18)
+		methods = make([]server.Method, 0, 19)
 	}
 
 	methods = append(methods, server.Method{
@@ -720,6 +742,18 @@ func Admin_Methods(methods []server.Method, s Admin_Server) []server.Method {
 		},
 		Impl: func(ctx context.Context, call *server.Call) error {
 			return s.HotKeys(ctx, Admin_hotKeys{call})
+		},
+	})
+
+	methods = append(methods, server.Method{
+		Method: capnp.Method{
+			InterfaceID:   0xb94f1c8e60d7a253,
+			MethodID:      18,
+			InterfaceName: "admin.capnp:Admin",
+			MethodName:    "setBucket",
+		},
+		Impl: func(ctx context.Context, call *server.Call) error {
+			return s.SetBucket(ctx, Admin_setBucket{call})
 		},
 	})
 
@@ -1030,6 +1064,23 @@ func (c Admin_hotKeys) Args() Admin_hotKeys_Params {
 func (c Admin_hotKeys) AllocResults() (Admin_hotKeys_Results, error) {
 	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
 	return Admin_hotKeys_Results(r), err
+}
+
+// Admin_setBucket holds the state for a server call to Admin.setBucket.
+// See server.Call for documentation.
+type Admin_setBucket struct {
+	*server.Call
+}
+
+// Args returns the call's arguments.
+func (c Admin_setBucket) Args() Admin_setBucket_Params {
+	return Admin_setBucket_Params(c.Call.Args())
+}
+
+// AllocResults allocates the results struct.
+func (c Admin_setBucket) AllocResults() (Admin_setBucket_Results, error) {
+	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_setBucket_Results(r), err
 }
 
 // Admin_List is a list of Admin.
@@ -4137,6 +4188,178 @@ func (p Admin_hotKeys_Results_Future) Reply() HotKeysReply_Future {
 	return HotKeysReply_Future{Future: p.Future.Field(0, nil)}
 }
 
+type Admin_setBucket_Params capnp.Struct
+
+// Admin_setBucket_Params_TypeID is the unique identifier for the type Admin_setBucket_Params.
+const Admin_setBucket_Params_TypeID = 0xaf71bcfe5e2996ee
+
+func NewAdmin_setBucket_Params(s *capnp.Segment) (Admin_setBucket_Params, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_setBucket_Params(st), err
+}
+
+func NewRootAdmin_setBucket_Params(s *capnp.Segment) (Admin_setBucket_Params, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_setBucket_Params(st), err
+}
+
+func ReadRootAdmin_setBucket_Params(msg *capnp.Message) (Admin_setBucket_Params, error) {
+	root, err := msg.Root()
+	return Admin_setBucket_Params(root.Struct()), err
+}
+
+func (s Admin_setBucket_Params) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Admin_setBucket_Params) DecodeFromPtr(p capnp.Ptr) Admin_setBucket_Params {
+	return Admin_setBucket_Params(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Admin_setBucket_Params) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Admin_setBucket_Params) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Admin_setBucket_Params) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Admin_setBucket_Params) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Admin_setBucket_Params) Request() (SetBucketRequest, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return SetBucketRequest(p.Struct()), err
+}
+
+func (s Admin_setBucket_Params) HasRequest() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Admin_setBucket_Params) SetRequest(v SetBucketRequest) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewRequest sets the request field to a newly
+// allocated SetBucketRequest struct, preferring placement in s's segment.
+func (s Admin_setBucket_Params) NewRequest() (SetBucketRequest, error) {
+	ss, err := NewSetBucketRequest(capnp.Struct(s).Segment())
+	if err != nil {
+		return SetBucketRequest{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Admin_setBucket_Params_List is a list of Admin_setBucket_Params.
+type Admin_setBucket_Params_List = capnp.StructList[Admin_setBucket_Params]
+
+// NewAdmin_setBucket_Params creates a new list of Admin_setBucket_Params.
+func NewAdmin_setBucket_Params_List(s *capnp.Segment, sz int32) (Admin_setBucket_Params_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Admin_setBucket_Params](l), err
+}
+
+// Admin_setBucket_Params_Future is a wrapper for a Admin_setBucket_Params promised by a client call.
+type Admin_setBucket_Params_Future struct{ *capnp.Future }
+
+func (f Admin_setBucket_Params_Future) Struct() (Admin_setBucket_Params, error) {
+	p, err := f.Future.Ptr()
+	return Admin_setBucket_Params(p.Struct()), err
+}
+func (p Admin_setBucket_Params_Future) Request() SetBucketRequest_Future {
+	return SetBucketRequest_Future{Future: p.Future.Field(0, nil)}
+}
+
+type Admin_setBucket_Results capnp.Struct
+
+// Admin_setBucket_Results_TypeID is the unique identifier for the type Admin_setBucket_Results.
+const Admin_setBucket_Results_TypeID = 0xfe8381f6d8fa5a99
+
+func NewAdmin_setBucket_Results(s *capnp.Segment) (Admin_setBucket_Results, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_setBucket_Results(st), err
+}
+
+func NewRootAdmin_setBucket_Results(s *capnp.Segment) (Admin_setBucket_Results, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_setBucket_Results(st), err
+}
+
+func ReadRootAdmin_setBucket_Results(msg *capnp.Message) (Admin_setBucket_Results, error) {
+	root, err := msg.Root()
+	return Admin_setBucket_Results(root.Struct()), err
+}
+
+func (s Admin_setBucket_Results) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Admin_setBucket_Results) DecodeFromPtr(p capnp.Ptr) Admin_setBucket_Results {
+	return Admin_setBucket_Results(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Admin_setBucket_Results) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Admin_setBucket_Results) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Admin_setBucket_Results) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Admin_setBucket_Results) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Admin_setBucket_Results) Reply() (CommitReply, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return CommitReply(p.Struct()), err
+}
+
+func (s Admin_setBucket_Results) HasReply() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Admin_setBucket_Results) SetReply(v CommitReply) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewReply sets the reply field to a newly
+// allocated CommitReply struct, preferring placement in s's segment.
+func (s Admin_setBucket_Results) NewReply() (CommitReply, error) {
+	ss, err := NewCommitReply(capnp.Struct(s).Segment())
+	if err != nil {
+		return CommitReply{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Admin_setBucket_Results_List is a list of Admin_setBucket_Results.
+type Admin_setBucket_Results_List = capnp.StructList[Admin_setBucket_Results]
+
+// NewAdmin_setBucket_Results creates a new list of Admin_setBucket_Results.
+func NewAdmin_setBucket_Results_List(s *capnp.Segment, sz int32) (Admin_setBucket_Results_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Admin_setBucket_Results](l), err
+}
+
+// Admin_setBucket_Results_Future is a wrapper for a Admin_setBucket_Results promised by a client call.
+type Admin_setBucket_Results_Future struct{ *capnp.Future }
+
+func (f Admin_setBucket_Results_Future) Struct() (Admin_setBucket_Results, error) {
+	p, err := f.Future.Ptr()
+	return Admin_setBucket_Results(p.Struct()), err
+}
+func (p Admin_setBucket_Results_Future) Reply() CommitReply_Future {
+	return CommitReply_Future{Future: p.Future.Field(0, nil)}
+}
+
 type RefusedCall capnp.Struct
 
 // RefusedCall_TypeID is the unique identifier for the type RefusedCall.
@@ -5873,6 +6096,119 @@ func (f CommitRequest_Future) Struct() (CommitRequest, error) {
 }
 func (p CommitRequest_Future) Header() common.RequestHeader_Future {
 	return common.RequestHeader_Future{Future: p.Future.Field(0, nil)}
+}
+
+type SetBucketRequest capnp.Struct
+
+// SetBucketRequest_TypeID is the unique identifier for the type SetBucketRequest.
+const SetBucketRequest_TypeID = 0xd83f5a1c7e26b940
+
+func NewSetBucketRequest(s *capnp.Segment) (SetBucketRequest, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	return SetBucketRequest(st), err
+}
+
+func NewRootSetBucketRequest(s *capnp.Segment) (SetBucketRequest, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	return SetBucketRequest(st), err
+}
+
+func ReadRootSetBucketRequest(msg *capnp.Message) (SetBucketRequest, error) {
+	root, err := msg.Root()
+	return SetBucketRequest(root.Struct()), err
+}
+
+func (s SetBucketRequest) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (SetBucketRequest) DecodeFromPtr(p capnp.Ptr) SetBucketRequest {
+	return SetBucketRequest(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s SetBucketRequest) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s SetBucketRequest) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s SetBucketRequest) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s SetBucketRequest) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s SetBucketRequest) Header() (common.RequestHeader, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return common.RequestHeader(p.Struct()), err
+}
+
+func (s SetBucketRequest) HasHeader() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s SetBucketRequest) SetHeader(v common.RequestHeader) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewHeader sets the header field to a newly
+// allocated common.RequestHeader struct, preferring placement in s's segment.
+func (s SetBucketRequest) NewHeader() (common.RequestHeader, error) {
+	ss, err := common.NewRequestHeader(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.RequestHeader{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s SetBucketRequest) Bucket() (kv.BucketProperties, error) {
+	p, err := capnp.Struct(s).Ptr(1)
+	return kv.BucketProperties(p.Struct()), err
+}
+
+func (s SetBucketRequest) HasBucket() bool {
+	return capnp.Struct(s).HasPtr(1)
+}
+
+func (s SetBucketRequest) SetBucket(v kv.BucketProperties) error {
+	return capnp.Struct(s).SetPtr(1, capnp.Struct(v).ToPtr())
+}
+
+// NewBucket sets the bucket field to a newly
+// allocated kv.BucketProperties struct, preferring placement in s's segment.
+func (s SetBucketRequest) NewBucket() (kv.BucketProperties, error) {
+	ss, err := kv.NewBucketProperties(capnp.Struct(s).Segment())
+	if err != nil {
+		return kv.BucketProperties{}, err
+	}
+	err = capnp.Struct(s).SetPtr(1, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// SetBucketRequest_List is a list of SetBucketRequest.
+type SetBucketRequest_List = capnp.StructList[SetBucketRequest]
+
+// NewSetBucketRequest creates a new list of SetBucketRequest.
+func NewSetBucketRequest_List(s *capnp.Segment, sz int32) (SetBucketRequest_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2}, sz)
+	return capnp.StructList[SetBucketRequest](l), err
+}
+
+// SetBucketRequest_Future is a wrapper for a SetBucketRequest promised by a client call.
+type SetBucketRequest_Future struct{ *capnp.Future }
+
+func (f SetBucketRequest_Future) Struct() (SetBucketRequest, error) {
+	p, err := f.Future.Ptr()
+	return SetBucketRequest(p.Struct()), err
+}
+func (p SetBucketRequest_Future) Header() common.RequestHeader_Future {
+	return common.RequestHeader_Future{Future: p.Future.Field(0, nil)}
+}
+func (p SetBucketRequest_Future) Bucket() kv.BucketProperties_Future {
+	return kv.BucketProperties_Future{Future: p.Future.Field(1, nil)}
 }
 
 type CommitReply capnp.Struct
@@ -9633,12 +9969,12 @@ type AccessLimits capnp.Struct
 const AccessLimits_TypeID = 0x80957bed6f8ac343
 
 func NewAccessLimits(s *capnp.Segment) (AccessLimits, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 24, PointerCount: 0})
 	return AccessLimits(st), err
 }
 
 func NewRootAccessLimits(s *capnp.Segment) (AccessLimits, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 24, PointerCount: 0})
 	return AccessLimits(st), err
 }
 
@@ -9685,12 +10021,20 @@ func (s AccessLimits) SetBytes(v uint64) {
 	capnp.Struct(s).SetUint64(8, v)
 }
 
+func (s AccessLimits) StoredBytes() uint64 {
+	return capnp.Struct(s).Uint64(16)
+}
+
+func (s AccessLimits) SetStoredBytes(v uint64) {
+	capnp.Struct(s).SetUint64(16, v)
+}
+
 // AccessLimits_List is a list of AccessLimits.
 type AccessLimits_List = capnp.StructList[AccessLimits]
 
 // NewAccessLimits creates a new list of AccessLimits.
 func NewAccessLimits_List(s *capnp.Segment, sz int32) (AccessLimits_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 24, PointerCount: 0}, sz)
 	return capnp.StructList[AccessLimits](l), err
 }
 
