@@ -1,9 +1,13 @@
 //! `quorate bucket empty` and `drop`: delete all keys of a bucket, and what is set for it.
 
-use std::pin::pin;
+use std::{
+    io::{self, IsTerminal},
+    pin::pin,
+};
 
 use clap::Args;
 use dynamo::{
+    ident::StoreKey,
     layout::{BucketProperties, ConflictRule},
     operation::Consistency,
 };
@@ -28,7 +32,7 @@ const DELETES_AT_ONCE: usize = 256;
 /// How many keys are deleted before the progress is shown again.
 const SHOW_EVERY: u64 = 1_000;
 
-/// Delete all keys of a bucket. Without --yes, only counts them.
+/// Delete all keys of a bucket. Without --yes it counts them, and asks on a terminal.
 #[derive(Debug, Args)]
 #[command(
     after_help = "What is written meanwhile may stay. The deletes leave tombstones, which `quorate reap` removes, except in strong buckets. Interrupted, it can be started again.
@@ -42,7 +46,7 @@ pub struct Empty {
     deletion: Deletion,
 }
 
-/// Delete all keys of a bucket, its properties and its limits. Without --yes, only counts the keys.
+/// Delete all keys of a bucket, its properties and its limits. Without --yes it counts the keys, and asks on a terminal.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Applications that write to it afterwards create it anew, with the defaults of the cluster. A strong bucket stays strong, and limits stay unless an operator drops it.
@@ -63,7 +67,7 @@ struct Deletion {
     #[arg(value_parser = arguments::bucket)]
     name: String,
 
-    /// Delete the keys.
+    /// Delete the keys without asking.
     #[arg(long)]
     yes: bool,
 
@@ -108,17 +112,20 @@ impl Deletion {
         before: impl AsyncFnOnce(&Session) -> Result<(), CommandError>,
     ) -> Result<Exit, CommandError> {
         let name = &self.name;
-        let keys = client::with_session(&self.cluster, async |session| {
+        let (keys, is_deleted) = client::with_session(&self.cluster, async |session| {
             if !self.yes {
-                return Ok(count(session, Some(name)).await?.values().map(|content| content.keys).sum());
+                let keys = count(session, Some(name)).await?.values().map(|content| content.keys).sum();
+                if !self.is_confirmed(verb, keys)? {
+                    return Ok((keys, false));
+                }
             }
             before(session).await?;
-            self.delete_keys(session).await
+            Ok((self.delete_keys(session).await?, true))
         })?;
         let shown = output::grouped(keys);
         match self.cluster.output {
-            Output::Json => output::print_json(&json!({"bucket": name, "keys": keys, "deleted": self.yes}))?,
-            Output::Table if self.yes => output::say!("{shown} keys of {name} are deleted")?,
+            Output::Json => output::print_json(&json!({"bucket": name, "keys": keys, "deleted": is_deleted}))?,
+            Output::Table if is_deleted => output::say!("{shown} keys of {name} are deleted")?,
             Output::Table => {
                 output::say!("{name} has {shown} keys; nothing was deleted")?;
                 output::say!("next: quorate bucket {verb} {name} --yes")?;
@@ -127,8 +134,22 @@ impl Deletion {
         Ok(Exit::Done)
     }
 
+    /// Asks a person at a terminal. Scripts are never asked.
+    fn is_confirmed(&self, verb: &str, keys: u64) -> io::Result<bool> {
+        if self.cluster.output == Output::Json || !io::stdin().is_terminal() || !output::is_terminal() {
+            return Ok(false);
+        }
+        let name = &self.name;
+        output::say!("{name} has {} keys. To {verb} it for good, type its name:", output::grouped(keys))?;
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        Ok(answer.trim() == name)
+    }
+
     async fn delete_keys(&self, session: &Session) -> Result<u64, CommandError> {
-        let mut progress = Progress::new("deleting", Unit::Partitions, None, 0);
+        let layout = session.layout();
+        let partitions = u64::from(layout.partitions());
+        let (mut progress, mut partition) = (Progress::new("deleting", Unit::Partitions, Some(partitions), 0), 0);
         let scan = session.scan(Some(&self.name), Consistency::default());
         let (mut scan, mut deletes, mut deleted) = (pin!(scan), FuturesUnordered::new(), 0);
         let mut is_scanned = false;
@@ -137,6 +158,7 @@ impl Deletion {
                 match scan.next().await {
                     Some(scanned) => {
                         let key = scanned?.key;
+                        partition = layout.partition(&StoreKey::of(self.name.as_bytes(), &key).id());
                         deletes.push(async move {
                             let key = Key { bucket: &self.name, key: &key };
                             session.delete(key, None, Consistency::default()).await
@@ -150,7 +172,7 @@ impl Deletion {
                 ended?;
                 deleted += 1;
                 if deleted % SHOW_EVERY == 0 {
-                    progress.show(0, deleted);
+                    progress.show(u64::from(partition), deleted);
                 }
             }
         }

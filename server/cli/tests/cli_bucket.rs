@@ -1,0 +1,51 @@
+//! `quorate bucket` as a person uses it.
+
+mod command;
+
+use std::process::Command;
+
+use command::{Dev, not_run, run_with, wait_until};
+
+#[test]
+fn a_bucket_is_emptied_only_after_its_name_was_typed_at_a_terminal() {
+    if Command::new("script").args(["-qec", "true", "/dev/null"]).output().is_ok_and(|output| output.status.success()) {
+        let dev = Dev::start(1);
+        dev.run(&["kv", "put", "--bucket", "carts", "k", "v"]).expect(0);
+        let empty = dev.command(&["bucket", "empty", "carts"]);
+        let words = [empty.get_program()].into_iter().chain(empty.get_args());
+        let line: Vec<String> = words.map(|word| format!("'{}'", word.to_string_lossy())).collect();
+        let typed = |answer: &str| {
+            let mut terminal = Command::new("script");
+            terminal.args(["-qec", &line.join(" "), "/dev/null"]);
+            terminal.envs(empty.get_envs().filter_map(|(name, value)| Some((name, value?))));
+            run_with(terminal, answer.as_bytes()).expect(0).text().to_owned()
+        };
+        let piped = run_with(dev.command(&["bucket", "empty", "carts"]), b"carts\n").expect(0);
+        assert!(piped.text().contains("nothing was deleted") && !piped.text().contains("type its name"));
+        let refused = typed("y\n");
+        assert!(refused.contains("type its name") && refused.contains("nothing was deleted"), "{refused}");
+        assert!(typed("carts\n").contains("1 keys of carts are deleted"));
+        dev.run(&["kv", "get", "--bucket", "carts", "k"]).expect(3);
+    } else {
+        not_run("the question before a bucket is emptied: no `script` on this machine");
+    }
+}
+
+#[test]
+fn properties_change_one_by_one_and_a_strong_bucket_stays_strong() {
+    let dev = Dev::start(3);
+    let set = |options: &[&str]| dev.run(&[&["bucket", "set", "carts"], options].concat());
+    let is_described = |level: &str, rule: &str| {
+        let bucket = dev.run(&["bucket", "describe", "carts", "--output", "json"]).expect(0).json();
+        bucket["level"] == level && bucket["conflict_rule"] == rule
+    };
+    assert!(set(&["--level", "all"]).expect(0).text().contains("carts"));
+    wait_until("it has the level", || is_described("all", "siblings"));
+    assert!(set(&["--level", "ALL"]).expect(0).text().contains("already"));
+    set(&["--conflict-rule", "last-writer-wins"]).expect(0);
+    wait_until("it has both", || is_described("all", "lww"));
+    set(&["--conflict-rule", "strong", "--level", "one"]).expect(2);
+    set(&["--conflict-rule", "strong"]).expect(0);
+    wait_until("it is strong", || is_described("quorum", "strong"));
+    assert!(set(&["--conflict-rule", "siblings"]).expect(8).err.contains("stays so"));
+}
