@@ -337,6 +337,11 @@ impl Config {
         if self.workers > 0 { self.workers } else { cores() }
     }
 
+    /// Whether busy threads stay awake. With a single processor, what one waits for can't happen while it polls.
+    pub(crate) fn polls(&self) -> bool {
+        self.busy_poll && cores() > 1
+    }
+
     /// The members of the ring that this node founds; a node that names none founds it alone.
     pub fn members(&self) -> Vec<ClusterMember> {
         if !self.cluster.members.is_empty() {

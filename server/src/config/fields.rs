@@ -112,8 +112,8 @@ pub(super) static FIELDS: &[Field] = &[
         busy_poll,
         boolean,
         [
-            "While requests follow each other within 0.3 ms, one worker stays awake between them: answers come sooner, and it takes",
-            "up to a processor that nothing else wants. Switch it off where processor time has a quota or a price.",
+            "While requests follow each other within 0.3 ms, a worker and the store's writers stay awake between them: answers come",
+            "sooner, and each takes up to a processor that nothing else wants. Switch it off where processor time has a quota or a price.",
         ]
     ),
     field!(

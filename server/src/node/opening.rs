@@ -46,6 +46,7 @@ impl Node {
             max_bytes: (config.max_bytes > 0).then_some(config.max_bytes),
             cache_bytes: if config.cache_bytes > 0 { config.cache_bytes } else { cache_bytes_default() },
             recent_bytes: config.watch_bytes,
+            busy_poll: config.polls(),
             value_bytes_max: u64::from(config.value_bytes_max),
             is_filesystem_forced: config.any_filesystem,
         })?;

@@ -36,9 +36,7 @@ pub(super) struct BusyPoll {
 
 impl BusyPoll {
     pub(super) fn new(is_on: bool) -> Self {
-        // With a single processor, what the worker waits for can't happen while it polls.
-        let pays = is_on && thread::available_parallelism().is_ok_and(|count| count.get() > 1);
-        Self::with_window(if pays { WINDOW } else { Duration::ZERO })
+        Self::with_window(if is_on { WINDOW } else { Duration::ZERO })
     }
 
     fn with_window(window: Duration) -> Self {

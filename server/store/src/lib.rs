@@ -57,6 +57,7 @@ mod overlay;
 mod packing;
 mod pages;
 mod partitions;
+mod polling;
 mod queue;
 mod raw;
 mod readable;
@@ -142,6 +143,8 @@ pub struct StoreConfig {
     pub cache_bytes: u64,
     /// Memory for the latest writes, which watchers read; 0 for none.
     pub recent_bytes: u64,
+    /// Whether a writer stays awake between groups that follow each other closely.
+    pub busy_poll: bool,
     /// The longest value that is accepted.
     pub value_bytes_max: u64,
     /// Accept a file system on which LMDB is not safe.
@@ -412,6 +415,7 @@ fn start(
         recount: None,
         counted: Counted::UpTo(None, BucketSizes::default()),
         fitting: GROUP_WRITES_MIN,
+        polling: polling::Polling::new(config.busy_poll),
         is_fed,
     };
     let run = move || writer.run_guarded();
@@ -430,6 +434,7 @@ impl StoreConfig {
             max_bytes: None,
             cache_bytes: CACHE_BYTES,
             recent_bytes: RECENT_BYTES,
+            busy_poll: false,
             value_bytes_max: 1 << 20,
             is_filesystem_forced: false,
         }

@@ -57,6 +57,13 @@ impl Overlays {
         self.cache.as_ref().and_then(|cache| cache.get(key))
     }
 
+    /// See [`RecordCache::prefetch`].
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = StoreKey>) {
+        if let Some(cache) = &self.cache {
+            cache.prefetch(keys);
+        }
+    }
+
     pub(super) fn cache_bytes_max(&self) -> u64 {
         self.cache.as_ref().map_or(0, RecordCache::bytes_max)
     }

@@ -32,6 +32,12 @@ pub const SHORT_WRITES: usize = 16;
 /// work either.
 const SHARED_FOR: Duration = Duration::from_millis(50);
 
+/// For how long after a single write its client counts as present.
+const SINGLE_PRESENT_FOR: Duration = Duration::from_millis(250);
+
+/// For how long after a long batch checkpoints may be busy with it.
+const LONG_PENDING_FOR: Duration = Duration::from_secs(10);
+
 /// Bytes of long batches in a group meanwhile: writing them takes about as long as a flush.
 const SHARED_BYTES: usize = 256 << 10;
 
@@ -306,9 +312,10 @@ impl<O: Payload> Queue<O> {
             return None;
         }
         let now = Instant::now();
-        let is_recent = |at: Option<Instant>| at.is_some_and(|at| now.saturating_duration_since(at) < SHARED_FOR);
+        let is_within = |at: Option<Instant>, time| at.is_some_and(|at| now.saturating_duration_since(at) < time);
+        let is_recent = |at| is_within(at, SHARED_FOR);
         let has_both = is_recent(state.short_at) && (is_recent(state.long_at) || !state.long.is_empty());
-        let is_shared = has_both && is_recent(state.single_at);
+        let is_shared = is_within(state.single_at, SINGLE_PRESENT_FOR) && is_within(state.long_at, LONG_PENDING_FOR);
         let (batches, adoptions, checkpoints) = Default::default();
         let mut group = Group { batches, adoptions, checkpoints, writes: 0, bytes: 0, is_shared };
         let share = if has_both { limits.shared(state.is_alone) } else { limits };
@@ -327,6 +334,11 @@ impl<O: Payload> Queue<O> {
     pub(super) fn close(&self) {
         self.lock().is_closed = true;
         self.changed.notify_all();
+    }
+
+    /// Whether [`Queue::take`] would have to wait. It never waits itself, so that it can be asked again and again.
+    pub(super) fn looks_empty(&self) -> bool {
+        self.state.try_lock().is_ok_and(|state| state.is_empty() && !state.is_closed)
     }
 
     /// The number of writes in the queue, and their bytes.
@@ -467,6 +479,20 @@ mod tests {
         submit(&large, &completions, 100_000..100_020);
         submit(&large, &completions, 5_000..5_001);
         assert_eq!(take(&large, LIMITS).len(), 1 + REPLICATED_BYTES.div_ceil(100_256), "in bytes, too");
+    }
+
+    #[test]
+    fn checkpoints_give_way_to_single_writes_also_between_long_batches_and_after_them() {
+        let (queue, completions) = (Queue::default(), alone());
+        let is_shared = |single_ago, long_ago| {
+            submit(&queue, &completions, 0..1);
+            let ago = |seconds| Instant::now().checked_sub(Duration::from_secs(seconds));
+            let mut state = queue.lock();
+            (state.single_at, state.long_at) = (ago(single_ago).map(|at| at + Duration::from_secs(60)), ago(long_ago));
+            drop(state);
+            queue.take(LIMITS, Duration::ZERO).unwrap().is_shared
+        };
+        assert_eq!([is_shared(0, 1), is_shared(0, 11), is_shared(61, 0)], [true, false, false]);
     }
 
     #[test]

@@ -23,6 +23,10 @@ const RECORD_BYTES_USUAL: u64 = 256;
 /// A record that takes more than this part of the cache is not worth the others.
 const PARTS_MIN: u64 = 64;
 
+/// What a processor fetches at once, and how much of a record it is made to fetch: it foresees the rest of a longer one by itself.
+const LINE_BYTES: usize = 64;
+const PREFETCHED_BYTES: usize = 2 << 10;
+
 #[derive(Debug)]
 pub(super) struct RecordCache {
     records: Cache<StoreKey, Bytes, Weight, FxBuildHasher>,
@@ -49,6 +53,14 @@ impl RecordCache {
 
     pub(super) fn get(&self, key: &StoreKey) -> Option<Bytes> {
         if self.is_paused.load(Ordering::Acquire) { None } else { self.records.get(key) }
+    }
+
+    /// Brings the records that are about to be used into the processor's cache. In short loops it waits for the memory of several at
+    /// once; between the steps of a write it would wait for each by itself.
+    pub(super) fn prefetch(&self, keys: impl Iterator<Item = StoreKey>) {
+        let records: Vec<Bytes> = keys.filter_map(|key| self.records.peek(&key)).collect();
+        let lines = records.iter().flat_map(|record| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
+        std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
     }
 
     /// Adds a verified record, if it is not too long.

@@ -25,6 +25,7 @@ use super::{
     commit_log::CommitLog,
     error,
     group_replies::GroupReplies,
+    polling::Polling,
     queue::{Group, GroupLimits, Payload, RowsRequest},
     recount::Recount,
     rows::{CHECKPOINT_CHANGES, CHECKPOINT_NODES, RowsError, ShardRows},
@@ -50,6 +51,10 @@ pub(super) const GROUP_WRITES_MIN: usize = 64;
 /// a flush, so that a single write waits for two or three flushes and the others still get half of the time.
 const SHARED_WRITES_MAX: usize = 1_024;
 
+/// A group has at most so many times as many writes as that, so that its flush is a small part of its cost. With more, workers and clients
+/// would wait for it instead of preparing the next one, and its records would not stay in the processor's cache.
+const GROUP_FLUSHES: usize = 4;
+
 /// How often an idle writer checks the disk space.
 const IDLE: Duration = Duration::from_secs(5);
 
@@ -69,6 +74,7 @@ pub(super) struct Writer {
     pub(super) counted: Counted,
     /// How many writes fitted into the space that was left before the last group.
     pub(super) fitting: usize,
+    pub(super) polling: Polling,
     /// Off only for measuring the cost of hash trees.
     pub(super) is_fed: bool,
 }
@@ -98,8 +104,12 @@ impl Writer {
         self.note_inexact(shard.views().values());
         self.find_bucket_sizes();
         let mut timeout = Duration::ZERO;
-        let limits = |writes, shared_writes| GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes };
-        while let Some(group) = shard.queue.take(limits(writes_max.min(self.fitting), shared_writes), timeout) {
+        loop {
+            let writes = writes_max.min(self.fitting).min(GROUP_FLUSHES * shared_writes);
+            let take = || shard.queue.take(GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes }, timeout);
+            let Some(group) = self.polling.wait(|| !timeout.is_zero() && shard.queue.looks_empty(), take) else {
+                break;
+            };
             let (began, writes) = (Instant::now(), group.writes);
             let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
             shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
@@ -242,6 +252,7 @@ impl Writer {
         rows.update_trees(self.is_fed);
         rows.count_up_to(self.counted.last());
         let mut batch = self.replica.begin();
+        shard.tables.overlays.prefetch(admitted.iter().map(|(_, operation)| operation.store_key()));
         for (number, operation) in &admitted {
             if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
                 answers.mint(*number, minted);
