@@ -36,6 +36,10 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   diskMs @4 :UInt32;
   # The approximate time that a write waits for this node's disk, in milliseconds. For a node with a slow disk, other
   # nodes coordinate the writes.
+  pacedMs @5 :UInt32;
+  # For how long the node held back this connection's latest writes, in milliseconds, because it has many in flight and
+  # other clients wait. It takes at most two fifths of a call's `budgetMs` for that. A client that gives its next writes
+  # twice this in addition lets the node slow it as far as is needed.
 }
 
 enum Level @0xe9c81d30b6f2a745 {

@@ -13,6 +13,7 @@ mod backoff;
 mod completion;
 mod large;
 pub(crate) mod link;
+mod paced;
 mod sweep;
 pub(crate) mod table;
 
@@ -216,6 +217,9 @@ impl Engine {
     pub(crate) fn pump(&mut self, now: Instant) {
         for link in std::mem::take(&mut self.dirty) {
             self.links[link.0].dirty = false;
+            if self.may_send(link, now) {
+                self.put_reads_first(link);
+            }
             while self.may_send(link, now) {
                 self.send(link, now);
             }
@@ -419,7 +423,7 @@ impl Engine {
         let call = self.calls_made;
         let mut tickets = Vec::with_capacity(self.links[link.0].gathered.len().min(CALL_OPERATIONS_MAX));
         let (mut bytes, mut large, mut budget, mut trace) = (0, 0, Duration::ZERO, None);
-        let mut unwanted = Vec::new();
+        let (mut unwanted, mut first, paced) = (Vec::new(), None, self.links[link.0].paced);
         while let Some(ticket) = self.links[link.0].gathered.front().copied() {
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
             let Some(entry) = self.table.get_mut(ticket).filter(here) else {
@@ -429,7 +433,11 @@ impl Engine {
             let more = operation_bytes(&entry.submission.operation);
             let more_large = large_bytes(entry, self.links[link.0].answer_bytes);
             let waits_its_turn = !has_room(self.links[link.0].large_bytes + large, more_large);
+            let until_deadline = entry.submission.deadline.saturating_duration_since(now);
+            let timeout = paced::attempt_timeout(self.settings.attempt_timeout, paced, entry, now);
+            let this = (entry.kind, timeout.min(until_deadline));
             let full = tickets.len() == CALL_OPERATIONS_MAX
+                || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))
                 || bytes + more > BATCH_BYTES_MAX
                 || entry.alone
                 || waits_its_turn
@@ -453,8 +461,8 @@ impl Engine {
             entry.sent += 1;
             trace = entry.submission.trace.as_ref().map(Trace::application);
             (bytes, large) = (bytes + more, large + more_large);
-            let time = self.settings.attempt_timeout + time_to_carry(self.links[link.0].large_bytes + large);
-            let left = time.min(entry.submission.deadline.saturating_duration_since(now));
+            first.get_or_insert(this);
+            let left = (timeout + time_to_carry(self.links[link.0].large_bytes + large)).min(until_deadline);
             entry.due = now + left;
             budget = budget.max(left);
             tickets.push(ticket);

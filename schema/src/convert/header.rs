@@ -33,6 +33,8 @@ pub struct ReplyHeader {
     pub server_micros: u32,
     /// Milliseconds that a write waits for the node's disk.
     pub disk_ms: u32,
+    /// Milliseconds for which the node held back the connection's latest writes, for the sake of other clients.
+    pub paced_ms: u32,
 }
 
 impl RequestHeader {
@@ -64,6 +66,7 @@ impl ReplyHeader {
         header.set_load(self.load);
         header.set_server_micros(self.server_micros);
         header.set_disk_ms(self.disk_ms);
+        header.set_paced_ms(self.paced_ms);
     }
 
     /// Reads a header; a null or malformed header has the default values.
@@ -76,6 +79,7 @@ impl ReplyHeader {
             load: header.get_load(),
             server_micros: header.get_server_micros(),
             disk_ms: header.get_disk_ms(),
+            paced_ms: header.get_paced_ms(),
         }
     }
 }

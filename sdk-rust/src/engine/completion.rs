@@ -305,6 +305,7 @@ impl Engine {
     ) {
         let target = &mut self.links[link.0];
         target.call_answered(now);
+        target.paced = Duration::from_millis(header.paced_ms.into());
         self.mark_dirty(link);
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {

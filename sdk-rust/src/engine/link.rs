@@ -56,6 +56,8 @@ pub(crate) struct Link {
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
     pub(super) last_sent: Instant,
+    /// For how long the node held back the latest writes, for the sake of other clients.
+    pub(super) paced: Duration,
     /// The node asked for a pause until then.
     pub(super) avoid_until: Option<Instant>,
     pub(super) dirty: bool,
@@ -83,6 +85,7 @@ impl Link {
             large_bytes: 0,
             answer_bytes: 0.0,
             last_sent: now,
+            paced: Duration::ZERO,
             avoid_until: None,
             dirty: false,
             is_outdated: false,
@@ -152,7 +155,7 @@ impl Link {
         self.state = LinkState::Up;
         (self.calls, self.large_bytes) = (0, 0);
         self.calls_max = calls_max.max(1);
-        self.avoid_until = None;
+        (self.avoid_until, self.paced) = (None, Duration::ZERO);
         self.breaker.connected(self.tick(now));
     }
 

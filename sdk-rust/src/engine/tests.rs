@@ -58,6 +58,10 @@ struct Bench {
     up: bool,
     /// Every call with its operations.
     sent: Vec<(LinkId, Vec<Operation>)>,
+    /// The time of each of them.
+    budgets_ms: Vec<u128>,
+    /// For how long nodes say that they held writes back.
+    paced_ms: u32,
 }
 
 fn layout(nodes: u16) -> Layout {
@@ -95,6 +99,8 @@ impl Bench {
             refreshes: 0,
             up: true,
             sent: Vec::new(),
+            budgets_ms: Vec::new(),
+            paced_ms: 0,
         }
     }
 
@@ -152,7 +158,9 @@ impl Bench {
                         self.disconnects.push(link);
                     }
                     Effect::Send { call, link, budget } => {
-                        assert!(budget > Duration::ZERO && budget <= Duration::from_millis(500 + 1056));
+                        let longest_ms = 500 + 1056 + 2 * u64::from(self.paced_ms);
+                        assert!(budget > Duration::ZERO && budget <= Duration::from_millis(longest_ms));
+                        self.budgets_ms.push(budget.as_millis());
                         self.sent.push((link, self.engine.operations(call).cloned().collect()));
                         self.calls.push((call, link));
                     }
@@ -177,12 +185,13 @@ impl Bench {
     fn answer(&mut self, at: usize, reply: &Reply) {
         let (call, _) = self.calls.remove(at);
         let count = self.engine.operations(call).count();
-        let header = ReplyHeader { epoch: 1, ..ReplyHeader::default() };
+        let header = ReplyHeader { epoch: 1, paced_ms: self.paced_ms, ..ReplyHeader::default() };
         self.engine.answered(self.now, call, &header, vec![reply.clone(); count]);
         self.settle();
     }
 }
 
+mod paced;
 mod ring;
 mod waiting;
 

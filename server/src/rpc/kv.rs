@@ -14,9 +14,9 @@ use dynamo::{
 use schema::{
     common_capnp::request_header,
     convert::{
-        ChangesRequest, RequestHeader, Scan, ScanKey, ScanPage, StoredChange, TraceContext, decode_delete, decode_get,
-        decode_operations, decode_put, decode_scan, encode_changes_page, encode_delta, encode_failure, encode_replies,
-        encode_reply, encode_ring, encode_scan_page, encode_status,
+        ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanKey, ScanPage, StoredChange, TraceContext, decode_delete,
+        decode_get, decode_operations, decode_put, decode_scan, encode_changes_page, encode_delta, encode_failure,
+        encode_replies, encode_reply, encode_ring, encode_scan_page, encode_status,
     },
     kv_capnp::kv,
 };
@@ -185,7 +185,8 @@ impl kv::Server for Kv {
         drop(params);
         let replies = self.replies(&arrival, begun).await?;
         let mut reply = wire.get().init_reply();
-        arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
+        let header = ReplyHeader { paced_ms: self.intake.quota.paced_ms(), ..arrival.reply_header(self.admission()) };
+        header.encode(reply.reborrow().init_header());
         match replies {
             Ok(replies) => encode_replies(reply.init_results(list_length(replies.len())), &replies),
             Err(failure) => encode_failure(reply.init_results(1).get(0).init_error(), &failure),

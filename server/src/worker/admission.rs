@@ -6,6 +6,7 @@
 //! would wait for each other.
 
 use std::{
+    cell::Cell,
     rc::Rc,
     sync::{
         Arc,
@@ -45,13 +46,15 @@ pub(crate) struct AdmissionLimit {
 pub(crate) struct ConnectionQuota {
     limit: Arc<AdmissionLimit>,
     counters: Arc<Counters>,
-    operations: std::cell::Cell<usize>,
-    bytes: std::cell::Cell<usize>,
-    /// How many of its operations are writes, and the most that there were lately.
-    writes: std::cell::Cell<usize>,
-    peak: std::cell::Cell<usize>,
+    operations: Cell<usize>,
+    bytes: Cell<usize>,
+    /// For how many short writes its operations count, and the most that there were lately.
+    writes: Cell<usize>,
+    peak: Cell<usize>,
     /// When it last wrote in bulk.
-    bulk_at: std::cell::Cell<Option<Instant>>,
+    bulk_at: Cell<Option<Instant>>,
+    /// For how long its latest writes were held back.
+    paced: Cell<Duration>,
     operations_max: usize,
     bytes_max: usize,
 }
@@ -86,13 +89,18 @@ impl ConnectionQuota {
         operations_max: usize,
         bytes_max: usize,
     ) -> Rc<Self> {
-        let (operations, bytes, writes, peak, bulk_at) = Default::default();
-        Rc::new(Self { limit, counters, operations, bytes, writes, peak, bulk_at, operations_max, bytes_max })
+        let (operations, bytes, writes, peak, bulk_at, paced) = Default::default();
+        Rc::new(Self { limit, counters, operations, bytes, writes, peak, bulk_at, paced, operations_max, bytes_max })
     }
 
     /// The limit that this is a quota of.
     pub(crate) fn limit(&self) -> &AdmissionLimit {
         &self.limit
+    }
+
+    /// For how many milliseconds the connection's latest writes were held back.
+    pub(crate) fn paced_ms(&self) -> u32 {
+        u32::try_from(self.paced.get().as_millis()).unwrap_or(u32::MAX)
     }
 
     /// Admits a call of so many operations before it is decoded. Its bytes are known only after that ([`Admitted::grow`]), so this compares
@@ -116,7 +124,7 @@ impl ConnectionQuota {
 }
 
 impl Admitted {
-    /// Counts so many operations of the decoded call as writes.
+    /// Counts the decoded call as so many short writes.
     pub(crate) fn note_writes(&mut self, count: usize, now: Instant) {
         let ConnectionQuota { writes, peak, .. } = &*self.share;
         self.writes += count;
@@ -124,6 +132,13 @@ impl Admitted {
         peak.set(writes.get().max(peak.get() - peak.get().div_ceil(PEAK_DECAY)));
         if self.is_bulk() {
             self.share.bulk_at.set(Some(now));
+        }
+    }
+
+    /// Its last operations begin, after pauses of so long.
+    pub(crate) fn note_paced(&self, pauses: Duration) {
+        if self.writes > 0 {
+            self.share.paced.set(pauses);
         }
     }
 

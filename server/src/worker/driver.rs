@@ -163,7 +163,7 @@ impl Driver {
         let driver = Rc::new(Self {
             counters: Arc::clone(&node.counters[number]),
             replica_requests: ReplicaRequests::new(Arc::clone(&node), number),
-            busy_poll: BusyPoll::new(node.config.busy_poll),
+            busy_poll: BusyPoll::new(node.config.polls()),
             node,
             number,
             writes: CompletionQueue::new(),
@@ -256,7 +256,7 @@ impl Driver {
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
         let began = Instant::now();
-        admitted.note_writes(parts::count_writes(&operations), began);
+        admitted.note_writes(parts::weigh_writes(&operations), began);
         let is_bulk = admitted.is_bulk();
         let client = Client {
             kinds: operations.iter().map(asked).collect(),

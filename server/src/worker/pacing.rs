@@ -13,8 +13,9 @@ use std::{
 /// on a quiet machine.
 const LATE_TIMES_QUICK: f64 = 4.5;
 
-/// Where writes differ much by themselves, it must also take so many times their 99th percentile without bulk writes.
-const LATE_TIMES_TAIL: f64 = 2.0;
+/// Where writes differ much by themselves, it must also take so many times their 99th percentile without bulk writes. Clients wait
+/// longer than a node sees, and the estimate is rough: so this is far from the three times that they are to wait at most.
+const LATE_TIMES_TAIL: f64 = 1.4;
 
 /// No single write is late before that: no client would notice.
 const LATE_MIN: Duration = Duration::from_micros(400);
@@ -30,7 +31,7 @@ const STEP: f64 = 0.1;
 
 /// The pause for one bulk write, in seconds. A call shortens its pauses so that it ends in time.
 const PAUSE_MIN: f64 = 4e-6;
-const PAUSE_MAX: f64 = 800e-6;
+const PAUSE_MAX: f64 = 2e-3;
 
 /// How much longer pauses get with a late write, and how much shorter with any other.
 const GROWTH: f64 = 1.2;
@@ -48,8 +49,11 @@ const HALF_LIFE: Duration = Duration::from_secs(4);
 const EXCUSED_GROWTH: f64 = 1.03;
 const EXCUSED_FOR: Duration = Duration::from_secs(300);
 
-/// For how long after its last write a kind of client counts as present.
+/// For how long after the last single write its client counts as present.
 const PRESENT_FOR: Duration = Duration::from_millis(250);
+
+/// The same for bulk writes. Their client may have all that it keeps in flight waiting at another node, and come back with many at once.
+const BULK_PRESENT_FOR: Duration = Duration::from_secs(2);
 
 /// By how much timers may be late. Bulk writes make up for that, so that a short pause does not become a long one.
 const TIMER_SLACK: Duration = Duration::from_millis(1);
@@ -78,7 +82,7 @@ impl Pacing {
     pub(super) fn note_single(&self, now: Instant, took: Duration) {
         let (state, took) = (&mut *self.lock(), took.as_secs_f64());
         let since = state.single_at.replace(now).map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
-        let is_alone = !is_present(state.bulk_at, now);
+        let is_alone = !is_within(state.bulk_at, now, BULK_PRESENT_FOR);
         // Beside bulk writes it hardly rises: they must not pass for what is usual.
         let share = if is_alone { QUICK_SHARE } else { QUICK_SHARE / 10.0 };
         let first = if is_alone { took } else { took.min(QUICK_ASSUMED.as_secs_f64()) };
@@ -105,7 +109,7 @@ impl Pacing {
     pub(super) fn note_bulk(&self, now: Instant) -> bool {
         let state = &mut *self.lock();
         state.bulk_at = state.bulk_at.max(now.checked_sub(TIMER_SLACK));
-        state.pause >= PAUSE_MIN && is_present(state.single_at, now)
+        state.pause >= PAUSE_MIN && is_within(state.single_at, now, PRESENT_FOR)
     }
 
     /// When so many bulk writes may begin, `latest` at the latest.
@@ -121,8 +125,8 @@ impl Pacing {
     }
 }
 
-fn is_present(at: Option<Instant>, now: Instant) -> bool {
-    at.is_some_and(|at| now.saturating_duration_since(at) < PRESENT_FOR)
+fn is_within(at: Option<Instant>, now: Instant, time: Duration) -> bool {
+    at.is_some_and(|at| now.saturating_duration_since(at) < time)
 }
 
 /// Moves an estimate so that it comes to rest where this share of all samples is below it.
@@ -150,10 +154,10 @@ mod tests {
         assert!(!pacing.note_bulk(now));
         write(&pacing, now, 1_000, 2 * QUICK);
         assert!(!pacing.note_bulk(now));
-        write(&pacing, now, 400, SLOW);
+        write(&pacing, now, 500, SLOW);
         assert!(pacing.note_bulk(now));
         let latest = now + Duration::from_millis(60);
-        let turns = [(); 4].map(|()| pacing.turn(50, latest));
+        let turns = [(); 4].map(|()| pacing.turn(20, latest));
         assert!(turns[0] <= now);
         assert_eq!((turns[1] - turns[0], turns[2], turns[3]), (Duration::from_millis(40), latest, latest));
         assert!(!pacing.note_bulk(now + PRESENT_FOR), "the single writes have ended");
@@ -166,7 +170,7 @@ mod tests {
         let (pacing, now) = (Pacing::default(), Instant::now());
         pacing.note_single(now, QUICK);
         pacing.note_bulk(now);
-        (0..10).for_each(|_| pacing.note_single(now, SLOW));
+        (0..12).for_each(|_| pacing.note_single(now, SLOW));
         assert_eq!(pacing.lock().pause, PAUSE_MAX);
         let later = now + 10 * HALF_LIFE;
         pacing.note_single(later, QUICK);
@@ -179,6 +183,16 @@ mod tests {
         pacing.note_bulk(now);
         (0..10).for_each(|_| pacing.note_single(now, SLOW));
         assert!(pacing.note_bulk(now));
+    }
+
+    #[test]
+    fn what_is_late_while_bulk_writes_wait_at_another_node_does_not_pass_for_usual() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        write(&pacing, now, 1_000, QUICK);
+        pacing.note_bulk(now);
+        let later = now + Duration::from_secs(1);
+        write(&pacing, later, 400, SLOW);
+        assert!(pacing.note_bulk(later));
     }
 
     #[test]

@@ -80,6 +80,10 @@ const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
 /// The same while clients wait for single writes, whose flushes should not wait long.
 const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
 
+/// After such a part it leaves the disk to them for so many times as long, up to a limit: writes may begin to wait for it meanwhile.
+const SHARED_REST_TIMES: u32 = 4;
+const SHARED_REST_MAX: Duration = Duration::from_millis(10);
+
 /// More than replaying a full journal can take.
 const REPLAY_BYTES: u64 = 4 << 30;
 
@@ -261,7 +265,8 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
             if tables.parts_until_failure.load(Ordering::Relaxed) <= number {
                 return Err(io::Error::other("the test ends it here").into());
             }
-            let length = if tables.is_shared.load(Ordering::Relaxed) { SHARED_PART_ENTRIES } else { PART_ENTRIES };
+            let (is_shared, began) = (tables.is_shared.load(Ordering::Relaxed), Instant::now());
+            let length = if is_shared { SHARED_PART_ENTRIES } else { PART_ENTRIES };
             left = left.saturating_sub(length);
             let has_position = if bug::is_on(Bug::PositionWithFirstPart) { number == 0 } else { left == 0 };
             store_part(&**tables, entries.by_ref().take(length), has_position.then_some(end))?;
@@ -269,6 +274,9 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
             tables.entries_left.store(left as u64, Ordering::Relaxed);
             if left == 0 {
                 break;
+            }
+            if is_shared {
+                thread::sleep((began.elapsed() * SHARED_REST_TIMES).min(SHARED_REST_MAX));
             }
         }
         Ok(())

@@ -144,7 +144,7 @@ impl Service {
 
     fn header(&self) -> ReplyHeader {
         let epoch = self.control.layout.lock().unwrap().epoch;
-        ReplyHeader { epoch, coordinator: Some(self.index), load: 0, server_micros: 1, disk_ms: 0 }
+        ReplyHeader { epoch, coordinator: Some(self.index), server_micros: 1, ..ReplyHeader::default() }
     }
 
     fn carry_out(&self, operations: &[Operation]) -> Vec<Reply> {

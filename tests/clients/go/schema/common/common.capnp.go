@@ -189,6 +189,14 @@ func (s ReplyHeader) SetDiskMs(v uint32) {
 	capnp.Struct(s).SetUint32(16, v)
 }
 
+func (s ReplyHeader) PacedMs() uint32 {
+	return capnp.Struct(s).Uint32(20)
+}
+
+func (s ReplyHeader) SetPacedMs(v uint32) {
+	capnp.Struct(s).SetUint32(20, v)
+}
+
 // ReplyHeader_List is a list of ReplyHeader.
 type ReplyHeader_List = capnp.StructList[ReplyHeader]
 

@@ -1,0 +1,38 @@
+//! Writes for a node that holds them back, because this client has many in flight and others wait for single ones. It pauses for a
+//! share of a call's time, so that no attempt times out. Writes that get more time let it slow this client as far as is needed.
+
+use std::time::{Duration, Instant};
+
+use super::{Engine, link::LinkId, table::Entry};
+use crate::routing::Kind;
+
+/// A write gets so many times the last pauses in addition: they may grow with every call.
+const PAUSES_TIMES: u32 = 2;
+
+/// This share of a write's time stays for another node, in case this one fails.
+const RESERVE_SHARE: f64 = 0.25;
+
+/// The timeout of an attempt at a node that held back the last writes for so long.
+pub(super) fn attempt_timeout(usual: Duration, paced: Duration, entry: &Entry, now: Instant) -> Duration {
+    if paced.is_zero() || entry.kind == Kind::Read {
+        return usual;
+    }
+    let left = entry.submission.deadline.saturating_duration_since(now);
+    (usual + paced * PAUSES_TIMES).min(left.mul_f64(1.0 - RESERVE_SHARE)).max(usual)
+}
+
+/// Whether an operation may share a call with the first one, if the node pauses for a share of the longer time and answers both together.
+pub(super) fn may_share((kind, time): (Kind, Duration), (first_kind, first_time): (Kind, Duration)) -> bool {
+    kind == first_kind && (kind == Kind::Read || time.abs_diff(first_time) <= first_time.mul_f64(RESERVE_SHARE))
+}
+
+impl Engine {
+    /// Lets reads overtake the writes that wait on a link whose node holds writes back, so that each kind fills calls of its own.
+    pub(super) fn put_reads_first(&mut self, link: LinkId) {
+        let (link, table) = (&mut self.links[link.0], &self.table);
+        if !link.paced.is_zero() {
+            let is_write = |ticket: &_| table.get(*ticket).is_some_and(|entry| entry.kind == Kind::Write);
+            link.gathered.make_contiguous().sort_by_key(is_write);
+        }
+    }
+}
