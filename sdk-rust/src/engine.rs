@@ -217,10 +217,9 @@ impl Engine {
     pub(crate) fn pump(&mut self, now: Instant) {
         for link in std::mem::take(&mut self.dirty) {
             self.links[link.0].dirty = false;
-            if self.may_send(link, now) {
-                self.put_reads_first(link);
-            }
-            while self.may_send(link, now) {
+            // Writes that were overtaken follow at once, or the next reads would overtake them again.
+            let has_waited = self.may_send(link, now, false) && self.sort_if_paced(link, now);
+            while self.may_send(link, now, has_waited) {
                 self.send(link, now);
             }
             if self.links[link.0].is_up() && !self.links[link.0].gathered.is_empty() {
@@ -401,11 +400,11 @@ impl Engine {
         self.mark_dirty(link);
     }
 
-    fn may_send(&self, link: LinkId, now: Instant) -> bool {
+    fn may_send(&self, link: LinkId, now: Instant, has_waited: bool) -> bool {
         let link = &self.links[link.0];
         let next = link.gathered.front().and_then(|ticket| self.table.get(*ticket));
         let has_room = next.is_none_or(|entry| has_room(link.large_bytes, large_bytes(entry, link.answer_bytes)));
-        let waited_enough = || now >= link.last_sent + GATHER_MAX;
+        let waited_enough = || has_waited || now >= link.last_sent + GATHER_MAX;
         // A traced operation may be alone in its call, so nothing is won by waiting for others.
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =

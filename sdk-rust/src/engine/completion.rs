@@ -13,6 +13,7 @@ use super::{
     backoff::RetryDecision,
     large::average_answer,
     link::{LinkId, average},
+    paced::PACED_FOR,
     table::{Entry, OperationTicket, Stage},
 };
 use crate::{
@@ -305,7 +306,7 @@ impl Engine {
     ) {
         let target = &mut self.links[link.0];
         target.call_answered(now);
-        target.paced = Duration::from_millis(header.paced_ms.into());
+        (target.paced, target.paced_until) = (Duration::from_millis(header.paced_ms.into()), now + PACED_FOR);
         self.mark_dirty(link);
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {

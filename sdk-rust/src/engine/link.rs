@@ -56,8 +56,9 @@ pub(crate) struct Link {
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
     pub(super) last_sent: Instant,
-    /// For how long the node held back the latest writes, for the sake of other clients.
+    /// For how long the node held back the latest writes, for the sake of other clients, and until when that counts.
     pub(super) paced: Duration,
+    pub(super) paced_until: Instant,
     /// The node asked for a pause until then.
     pub(super) avoid_until: Option<Instant>,
     pub(super) dirty: bool,
@@ -86,6 +87,7 @@ impl Link {
             answer_bytes: 0.0,
             last_sent: now,
             paced: Duration::ZERO,
+            paced_until: now,
             avoid_until: None,
             dirty: false,
             is_outdated: false,

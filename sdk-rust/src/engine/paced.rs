@@ -9,8 +9,11 @@ use crate::routing::Kind;
 /// A write gets so many times the last pauses in addition: they may grow with every call.
 const PAUSES_TIMES: u32 = 2;
 
-/// This share of a write's time stays for another node, in case this one fails.
+/// This share of a write's time stays for a retry.
 const RESERVE_SHARE: f64 = 0.25;
+
+/// For how long it counts that a node has held writes back.
+pub(super) const PACED_FOR: Duration = Duration::from_secs(2);
 
 /// The timeout of an attempt at a node that held back the last writes for so long.
 pub(super) fn attempt_timeout(usual: Duration, paced: Duration, entry: &Entry, now: Instant) -> Duration {
@@ -27,12 +30,17 @@ pub(super) fn may_share((kind, time): (Kind, Duration), (first_kind, first_time)
 }
 
 impl Engine {
-    /// Lets reads overtake the writes that wait on a link whose node holds writes back, so that each kind fills calls of its own.
-    pub(super) fn put_reads_first(&mut self, link: LinkId) {
+    /// Prepares a link whose operations are about to leave. If its node holds writes back, reads overtake them, so that each kind fills
+    /// calls of its own. Returns whether it does.
+    pub(super) fn sort_if_paced(&mut self, link: LinkId, now: Instant) -> bool {
         let (link, table) = (&mut self.links[link.0], &self.table);
+        if now >= link.paced_until {
+            link.paced = Duration::ZERO;
+        }
         if !link.paced.is_zero() {
             let is_write = |ticket: &_| table.get(*ticket).is_some_and(|entry| entry.kind == Kind::Write);
             link.gathered.make_contiguous().sort_by_key(is_write);
         }
+        !link.paced.is_zero()
     }
 }

@@ -98,9 +98,10 @@ impl ConnectionQuota {
         &self.limit
     }
 
-    /// For how many milliseconds the connection's latest writes were held back.
+    /// For how many milliseconds the connection's latest writes were held back, unless that was long ago.
     pub(crate) fn paced_ms(&self) -> u32 {
-        u32::try_from(self.paced.get().as_millis()).unwrap_or(u32::MAX)
+        let paced_ms = u32::try_from(self.paced.get().as_millis()).unwrap_or(u32::MAX);
+        if paced_ms > 0 && self.bulk_at.get().is_some_and(|at| at.elapsed() < BULK_FOR) { paced_ms } else { 0 }
     }
 
     /// Admits a call of so many operations before it is decoded. Its bytes are known only after that ([`Admitted::grow`]), so this compares

@@ -11,7 +11,7 @@ fn paced(nodes: u16, paced_ms: u32) -> Bench {
 }
 
 #[test]
-fn writes_get_more_time_while_they_are_held_back_and_keep_some_for_another_node() {
+fn writes_get_more_time_while_they_are_held_back_and_keep_some_for_a_retry() {
     let mut bench = paced(3, 200);
     bench.put("k", 2_000);
     bench.pass(800);
@@ -19,15 +19,21 @@ fn writes_get_more_time_while_they_are_held_back_and_keep_some_for_another_node(
     bench.answer(0, &stored());
     bench.put("k", 2_000);
     assert_eq!(bench.budgets_ms, [500, 900, 1_500]);
-    bench.pass(1_600);
+    bench.pass(1_400);
+    assert_eq!(bench.sent.len(), 3);
+    bench.pass(200);
     assert_eq!(bench.sent.len(), 4);
-    assert_ne!(bench.sent[2].0, bench.sent[3].0);
 
     let mut bench = Bench { paced_ms: 0, ..paced(3, 700) };
     bench.put("k", 600);
     bench.answer(0, &stored());
     bench.put("k", 2_000);
     assert_eq!(bench.budgets_ms, [500, 500, 500], "little time is left, and then the pauses have ended");
+
+    let mut bench = paced(3, 700);
+    bench.pass(2_000);
+    bench.put("k", 2_000);
+    assert_eq!(bench.budgets_ms, [500, 500], "they were long ago");
 }
 
 #[test]
@@ -39,7 +45,7 @@ fn reads_and_writes_with_little_time_do_not_share_a_call_that_is_held_back() {
             bench.get("k", 2_000);
         }
     }
-    bench.pass(10);
+    bench.pass(1);
     let lengths: Vec<usize> = bench.sent[3..].iter().map(|(_, operations)| operations.len()).collect();
     assert_eq!((&lengths[..], &bench.budgets_ms[3..5]), (&[4, 2, 1][..], &[500, 1_300][..]));
     assert!(bench.sent[3].1.iter().all(|operation| matches!(operation.action, Action::Get { .. })));

@@ -102,12 +102,7 @@ pub(crate) async fn commit_and_wait(
 
 /// Has a plan decided, or returns what was decided instead as an error.
 pub(crate) async fn decide(session: &Session, commit: CommitRequest) -> Result<CommitResult, CommandError> {
-    decided(session.ask_in_turn(async |node| node.commit(commit).await).await)
-}
-
-/// The answer to a request for a decision, as an error unless that request was decided.
-pub(crate) fn decided(answer: Result<CommitResult, RingRequestError>) -> Result<CommitResult, CommandError> {
-    let decision = answer.map_err(undecided)?;
+    let decision = session.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)?;
     if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
 }
 
@@ -165,11 +160,7 @@ fn undecided(failure: RingRequestError) -> CommandError {
         return CommandError { exit: Exit::MaybeApplied, ..error }
             .next("the same command again, which is harmless, or quorate ring history");
     }
-    if error.code == "forbidden" {
-        error
-    } else {
-        error.next("quorate ring plan; quorate status shows which nodes answer")
-    }
+    error.next("quorate ring plan; quorate status shows which nodes answer")
 }
 
 pub(crate) fn hash(text: &str) -> Result<[u8; 16], String> {
