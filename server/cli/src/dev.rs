@@ -274,7 +274,8 @@ fn show_next(cluster: &LocalCluster) -> Result<(), CommandError> {
     if let Some(address) = http.into_iter().find(|address| TcpStream::connect(address).is_ok()) {
         let scheme = if cluster.identity().tls_ca.is_some() { "https" } else { "http" };
         output::say!("\n# the cluster in a browser, and its keys for any program\n{scheme}://{address}")?;
-        output::say!("curl {scheme}://{address}/v1/buckets/default/keys/greeting")?;
+        let authority = cluster.identity().tls_ca.map_or_else(String::new, |ca| format!("--cacert {} ", ca.display()));
+        output::say!("curl {authority}{scheme}://{address}/v1/buckets/default/keys/greeting")?;
     }
     output::print_line("\n# next, in another terminal")?;
     if first != super::arguments::ENDPOINT_DEFAULT {

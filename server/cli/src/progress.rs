@@ -89,7 +89,7 @@ impl Unit {
 
 fn bar(doing: &'static str, unit: Unit, total: Option<u64>, skipped: u64) -> ProgressBar {
     let target = ProgressDrawTarget::stderr_with_hz(DRAWS_PER_SECOND);
-    let bar = ProgressBar::with_draw_target(total, target).with_prefix(doing);
+    let bar = ProgressBar::with_draw_target(total, target).with_prefix(doing).with_message("0 records");
     let amount = match unit {
         Unit::Bytes => "{binary_bytes} of {binary_total_bytes}",
         Unit::Partitions => "{human_pos} of {human_len} partitions",

@@ -17,7 +17,8 @@ pub(super) fn outgoing(error: &io::Error, host: &str, files: &TlsFiles) -> io::E
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "the node's certificate is not valid yet; compare the clocks".to_owned()
             }
-            CertificateError::UnknownIssuer => {
+            // An authority of the same name has another key.
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 format!("the node's certificate is not from an authority in {ca}; use that of the node's cluster")
             }
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => format!(
@@ -71,7 +72,9 @@ pub(super) fn later(error: io::Error) -> io::Error {
 fn refused(alert: AlertDescription) -> String {
     let why = match alert {
         AlertDescription::CertificateExpired => "it has expired",
-        AlertDescription::UnknownCA => "it is not from an authority that the node trusts",
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            "it is not from an authority that the node trusts"
+        }
         AlertDescription::CertificateRequired => "none was shown",
         AlertDescription::BadCertificate
         | AlertDescription::UnsupportedCertificate
