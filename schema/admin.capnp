@@ -44,7 +44,7 @@ interface Admin @0xb94f1c8e60d7a253 {
   # The keys and buckets with most operations of clients through this node. It counts for a minute after each of these
   # requests, and not at all otherwise.
   setBucket @18 (request :SetBucketRequest) -> (reply :CommitReply);
-  # Has the properties of one bucket decided at once; other staged changes stay staged. For its owners, too.
+  # Has the properties of one bucket decided at once, unless other changes are staged. For its owners, too.
 }
 
 struct RefusedCall @0x971ce5d0b2a6f843 { reply @0 :Refusal; }
@@ -186,6 +186,8 @@ struct CommitRequest @0x9f5b60d3e82ca714 {
 struct SetBucketRequest @0xd83f5a1c7e26b940 {
   header @0 :Common.RequestHeader;
   bucket @1 :Kv.BucketProperties;
+  before @2 :Kv.BucketProperties;
+  # The properties that these replace, under the same name. If the bucket has neither, the error is `conflict`.
 }
 
 struct CommitReply @0xc4d8f32b7e105a96 {

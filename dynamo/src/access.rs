@@ -21,6 +21,15 @@ pub const ENTRIES_MAX: usize = 10_000;
 /// Most rights, and most tokens, of one user.
 pub const PER_USER_MAX: usize = 256;
 
+/// Most rights in one owner's buckets that it can name for one user, revoked ones included: these stay in the table.
+pub const SHARED_MAX: usize = 32;
+
+/// Owners give a user no more rights once it has so many, so that operators still can.
+pub const SHARED_PER_USER_MAX: usize = PER_USER_MAX - 64;
+
+/// Most buckets with properties that an owner can make: they are part of the layout, which every client fetches.
+pub const OWNED_BUCKETS_MAX: usize = 1_000;
+
 /// Layouts whose authors are remembered.
 const COMMITS_MAX: usize = 1_000;
 
@@ -106,6 +115,8 @@ pub enum AccessError {
     LastOperator,
     /// A limit of stored bytes would limit nothing.
     OwnsNothing(String),
+    /// An owner has given or taken too many rights of this user.
+    SharedTooMuch(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -225,7 +236,7 @@ impl User {
     }
 
     fn change(&mut self, change: UserChange) -> Result<(), AccessError> {
-        change.grant.iter().try_for_each(Right::check)?;
+        change.rights().try_for_each(Right::check)?;
         self.rights.retain(|right| !change.revoke.contains(right));
         self.rights.extend(change.grant);
         self.rights.sort();
@@ -277,21 +288,20 @@ impl Account {
 }
 
 impl UserChange {
-    /// The roles that its author needs, each with its buckets. Owners may let users read and write; who owns a bucket pays for it
-    /// with its limit, so only operators decide that, and all else.
-    pub fn needs<'c>(&'c self, table: &AccessTable) -> Vec<(Role, &'c str)> {
-        let rights = || self.grant.iter().chain(&self.revoke);
-        let is_sharing = !self.is_removal
+    /// Whether it only lets a user read or write, or no longer, as the owner of the buckets may. Who owns a bucket pays for it with its
+    /// limit, so only operators decide that, and all else.
+    pub fn is_sharing(&self) -> bool {
+        !self.is_removal
             && self.add_token.is_none()
             && self.remove_tokens.is_empty()
             && self.limits.is_none()
-            && table.user(&self.name).is_some()
-            && rights().next().is_some()
-            && rights().all(|right| right.role < Role::Owner);
-        match is_sharing {
-            true => rights().map(|right| (Role::Owner, right.buckets.as_str())).collect(),
-            false => alloc::vec![(Role::Operator, "*")],
-        }
+            && self.rights().next().is_some()
+            && self.rights().all(|right| right.role < Role::Owner)
+    }
+
+    /// The rights that it gives or takes.
+    pub fn rights(&self) -> impl Iterator<Item = &Right> {
+        self.grant.iter().chain(&self.revoke)
     }
 
     /// What is given and taken away, also if that changes nothing here: another node may know of an earlier change that this
@@ -375,6 +385,20 @@ impl AccessTable {
         account.grants.extend(named.into_iter().map(|(grant, value)| (grant, Entry { stamp, value })));
         self.list_users();
         Ok(())
+    }
+
+    /// Checks that a change by an owner makes no user, and leaves space in the table for other owners and for operators.
+    pub fn check_sharing(&self, owner: &User, change: &UserChange) -> Result<(), AccessError> {
+        let name = &change.name;
+        let (user, account) =
+            self.user(name).zip(self.accounts.get(name)).ok_or_else(|| AccessError::Unknown(name.clone()))?;
+        let is_shared = |grant: &&Grant| matches!(grant, Grant::Right(right) if owner.owns(&right.buckets));
+        let is_new = |right: &&Right| !account.grants.contains_key(&Grant::Right((*right).clone()));
+        let (named, new) = (account.grants.keys().filter(is_shared).count(), change.rights().filter(is_new).count());
+        let gained = change.grant.iter().filter(|right| !user.rights.contains(right)).count();
+        let is_beyond =
+            new > 0 && named + new > SHARED_MAX || gained > 0 && user.rights.len() + gained > SHARED_PER_USER_MAX;
+        if is_beyond { Err(AccessError::SharedTooMuch(name.clone())) } else { Ok(()) }
     }
 
     /// Limits a bucket; limits of 0 remove them.
@@ -500,6 +524,11 @@ impl core::fmt::Display for AccessError {
             Self::OwnsNothing(name) => write!(
                 formatter,
                 "what a user stores is what its buckets store, and {name} owns none: first `quorate auth grant {name} --owner BUCKET`"
+            ),
+            Self::SharedTooMuch(name) => write!(
+                formatter,
+                "an owner gives or takes at most {SHARED_MAX} different rights of {name}, and gives none beyond its {SHARED_PER_USER_MAX}th: \
+                 name buckets by their beginning and *, or ask an operator"
             ),
             Self::LastOperator => formatter.write_str(
                 "the cluster would have users and no operator, so that nobody could change them; make an operator first",

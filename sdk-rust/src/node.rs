@@ -6,7 +6,7 @@ use std::{rc::Rc, time::Duration};
 use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, StoreKey},
-    layout::{BucketProperties, NodeIndex},
+    layout::NodeIndex,
     operation::Address,
     record,
     staging::Change,
@@ -14,7 +14,7 @@ use dynamo::{
 };
 use schema::convert::{
     self, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKeys,
-    ReapCheck, ReapManyRequest, RepairRun, RepairStatus, StagedPlan, Status, Transfers, Users, UsersRequest,
+    ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Status, Transfers, Users, UsersRequest,
 };
 
 use crate::{
@@ -207,12 +207,9 @@ impl Node {
         admin_call!(self, commit_request => CommitResult::decode, |wire| commit.encode(wire))
     }
 
-    /// Has the properties of one bucket decided, without other changes that are staged. The bucket's owners may do that, too.
-    pub async fn set_bucket(&self, bucket: &str, properties: BucketProperties) -> Result<CommitResult, Error> {
-        let bucket = bucket.to_owned();
-        admin_call!(self, set_bucket_request => CommitResult::decode, |wire| {
-            convert::encode_set_bucket(wire, &bucket, &properties)
-        })
+    /// Has the properties of one bucket decided, unless other changes are staged. The bucket's owners may do that, too.
+    pub async fn set_bucket(&self, change: SetBucket) -> Result<CommitResult, Error> {
+        admin_call!(self, set_bucket_request => CommitResult::decode, |wire| change.encode(wire))
     }
 
     /// The decided layouts that it remembers, the oldest first.

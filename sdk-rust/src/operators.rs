@@ -9,8 +9,8 @@ pub use dynamo::{
 };
 pub use schema::convert::{
     ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKey, HotKeys,
-    LoadRange, NodeOverview, PlanNode, PlanReport, ReapCheck, StagedPlan, TokenEntry, Transfer, Transfers, UserEntry,
-    Users, UsersRequest,
+    LoadRange, NodeOverview, PlanNode, PlanReport, ReapCheck, SetBucket, StagedPlan, TokenEntry, Transfer, Transfers,
+    UserEntry, Users, UsersRequest,
 };
 
 /// The older name of [`CommitRequest`].

@@ -1,6 +1,7 @@
 //! Who may do what: the table of users that the cluster shares ([`dynamo::access`]), the clients that are connected here, and what each
 //! of them and each bucket may use of this node.
 
+mod acts;
 mod caller;
 mod clients;
 mod delegation;
@@ -23,6 +24,7 @@ use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) use self::{
+    acts::describe,
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
     full_buckets::Stored,
@@ -129,9 +131,6 @@ impl Access {
 
     /// Returns the table, after a change if one is asked for. Blocks until that is durable.
     pub(crate) fn users(&self, request: UsersRequest) -> Result<Users, Failure> {
-        let refused = |error: AccessError| {
-            Failure::with_message(ErrorCode::InvalidRequest, format!("{error}; nothing was changed"))
-        };
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
@@ -233,6 +232,10 @@ pub(crate) fn hide_from(caller: &Caller, table: &mut Users) {
         user.rights.retain(|right| caller.may(Role::Owner, &right.buckets));
         (user.tokens, user.limits) = (Vec::new(), Limits::default());
     }
+}
+
+fn refused(error: AccessError) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("{error}; nothing was changed"))
 }
 
 /// The name of a caller for people.

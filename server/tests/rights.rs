@@ -18,8 +18,8 @@ use dynamo::{
 use schema::{
     admin_capnp::{admin, refused_call},
     convert::{
-        ClientsRequest, CommitResult, ConnectedClient, HelloRequest, Users, UsersRequest, decode_optional_failure,
-        decode_scan_page, encode_set_bucket,
+        ClientsRequest, CommitResult, ConnectedClient, HelloRequest, SetBucket, Users, UsersRequest,
+        decode_optional_failure, decode_scan_page,
     },
     kv_capnp::kv,
 };
@@ -58,7 +58,8 @@ async fn change(client: &Client, change: UserChange) {
 
 async fn set_level(client: &Client, bucket: &str, level: Level) -> Result<CommitResult, Failure> {
     let mut call = client.admin.set_bucket_request();
-    encode_set_bucket(call.get().init_request(), bucket, &BucketProperties { level, ..BucketProperties::default() });
+    let properties = BucketProperties { level, ..BucketProperties::default() };
+    SetBucket { bucket: bucket.to_owned(), properties, ..SetBucket::default() }.encode(call.get().init_request());
     let response = call.send().promise.await.unwrap();
     CommitResult::decode(response.get().unwrap().get_reply().unwrap())
 }
@@ -341,6 +342,8 @@ fn owners_set_the_properties_of_their_buckets_at_the_same_time_and_at_any_node()
             let again = set_level(&shop[0], &format!("log-{at}"), Level::All).await.unwrap();
             assert_eq!((again.epoch, again.changes), (4, Vec::new()), "each was decided once, and none undid another");
         }
+        let outdated = set_level(&shop[2], "log-0", Level::One).await.unwrap_err();
+        assert_eq!(outdated.code, ErrorCode::Conflict, "it would replace other properties than the caller knows");
         let refused = set_level(&shop[1], "carts", Level::One).await.unwrap_err();
         assert!(refused.code == ErrorCode::Forbidden && refused.message.contains("--owner carts"), "{refused:?}");
     });

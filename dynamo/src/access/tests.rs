@@ -4,7 +4,10 @@ use alloc::{format, string::ToString, vec, vec::Vec};
 
 use proptest::prelude::{Just, Strategy, any, prop_oneof, proptest};
 
-use super::{AccessError, AccessTable, ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, Token, User, UserChange};
+use super::{
+    AccessError, AccessTable, ENTRIES_MAX, Limits, PER_USER_MAX, Right, Role, SHARED_MAX, SHARED_PER_USER_MAX, Token,
+    User, UserChange,
+};
 use crate::ident::NodeId;
 
 fn right(role: Role, buckets: &str) -> Right {
@@ -256,7 +259,11 @@ fn owners_let_users_read_and_write_and_change_nothing_else() {
     change(&mut table, grant("root", &[(Role::Operator, "*")])).unwrap();
     change(&mut table, grant("ann", &[(Role::Owner, "log-*"), (Role::Owner, "carts"), (Role::Write, "*")])).unwrap();
     let ann = table.user("ann").unwrap();
-    let may = |change: &UserChange| change.needs(&table).into_iter().all(|(role, buckets)| ann.may(role, buckets));
+    let may = |change: &UserChange| {
+        change.is_sharing()
+            && change.rights().all(|right| ann.owns(&right.buckets))
+            && table.check_sharing(ann, change).is_ok()
+    };
     let sharing = || grant("root", &[(Role::Read, "log-eu*"), (Role::Write, "carts"), (Role::Read, "log-*")]);
     assert!(may(&sharing()));
     for refused in [
@@ -274,6 +281,26 @@ fn owners_let_users_read_and_write_and_change_nothing_else() {
     ] {
         assert!(!may(&refused), "{refused:?}");
     }
+}
+
+#[test]
+fn owners_can_fill_neither_the_table_nor_the_rights_of_a_user() {
+    let mut table = AccessTable::default();
+    change(&mut table, grant("root", &[(Role::Operator, "*")])).unwrap();
+    let mut share = |owner: usize, bucket: usize, is_given: bool| {
+        let rights = vec![right(Role::Read, &format!("{owner}-{bucket}"))];
+        let (grant, revoke) = if is_given { (rights, Vec::new()) } else { (Vec::new(), rights) };
+        let wanted = UserChange { name: "root".into(), grant, revoke, ..UserChange::default() };
+        let owner = User { rights: vec![right(Role::Owner, &format!("{owner}-*"))], ..User::default() };
+        table.check_sharing(&owner, &wanted).is_ok() && change(&mut table, wanted).is_ok()
+    };
+    assert_eq!((0..100).filter(|bucket| share(0, *bucket, false)).count(), SHARED_MAX);
+    assert!(share(0, 0, true) && share(0, 0, false), "what it has named before");
+    assert_eq!((1..1_000).filter(|owner| share(*owner, 0, true)).count(), SHARED_PER_USER_MAX - 1);
+    assert!(share(1, 0, false));
+    change(&mut table, grant("root", &[(Role::Read, "a"), (Role::Read, "b")])).unwrap();
+    let revoke = vec![right(Role::Read, "no name")];
+    assert!(matches!(change(&mut table, UserChange { revoke, ..grant("root", &[]) }), Err(AccessError::Buckets(_))));
 }
 
 #[test]

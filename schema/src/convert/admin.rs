@@ -30,7 +30,7 @@ use super::{
 use crate::admin_capnp as wire;
 
 pub use access::{ClientsRequest, ConnectedClient, TokenEntry, UserEntry, Users, UsersRequest};
-pub use change::{decode_changes, decode_set_bucket, encode_changes, encode_set_bucket};
+pub use change::{SetBucket, decode_changes, encode_changes};
 pub use commit::{CommitRequest, CommitResult, HistoryEntry, decode_history, encode_history};
 pub use hot_keys::{HOT_KEYS_MAX, HotKey, HotKeys};
 pub use overview::{

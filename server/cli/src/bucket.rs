@@ -10,6 +10,7 @@ use std::{
 
 use clap::{Args, Subcommand};
 use dynamo::{
+    access::{Role, User},
     layout::{BucketProperties, ConflictRule, Layout, Level},
     operation::Consistency,
 };
@@ -111,8 +112,13 @@ impl Bucket {
 
 /// Shows one bucket, or all.
 fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
-    let (found, layout) =
-        client::with_session(cluster, async |session| Ok((look(session, name).await?, session.layout())))?;
+    let (found, layout) = client::with_session(cluster, async |session| {
+        let found = match look(session, name).await {
+            Err(error) if error.code == "forbidden" && name.is_none() => look_as_owner(session).await?.ok_or(error),
+            found => found,
+        };
+        Ok((found?, session.layout()))
+    })?;
     if cluster.output == Output::Json {
         output::print_json(&list_as_json(&found, &layout, name))?;
         return Ok(Exit::Done);
@@ -151,6 +157,26 @@ async fn look(session: &Session, name: Option<&str>) -> Result<Buckets, CommandE
         (contents.get(name).copied().unwrap_or_default(), limits.get(name).copied().unwrap_or_default())
     };
     Ok(names.into_iter().map(|name| (name.clone(), of(&name))).collect())
+}
+
+/// The buckets of a user who may not read all, as far as their names are known without that. `None` if it owns none.
+async fn look_as_owner(session: &Session) -> Result<Option<Buckets>, CommandError> {
+    let Ok(table) = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await else {
+        return Ok(None);
+    };
+    // It is shown its own rights, and those of others in its buckets.
+    let shown = User { rights: table.users.into_iter().flat_map(|user| user.rights).collect(), ..User::default() };
+    let (layout, limited) = (session.layout(), table.buckets.iter().map(|(name, _)| name));
+    let named = layout.buckets.keys().chain(limited).chain(shown.rights.iter().map(|right| &right.buckets));
+    let names: BTreeSet<&String> = named.filter(|name| !name.ends_with('*') && shown.may(Role::Read, name)).collect();
+    let mut found = Buckets::new();
+    for name in names {
+        found.extend(look(session, Some(name)).await?);
+    }
+    eprintln!(
+        "this user may not read all buckets; these are those of its own that have properties, limits or rights by name"
+    );
+    Ok(Some(found))
 }
 
 /// One bucket, or all, for programs.

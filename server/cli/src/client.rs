@@ -26,7 +26,7 @@ pub use quorate::{
     Stored, Version, Watch,
     operators::{
         Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,
-        HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right, Role,
+        HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right, Role, SetBucket,
         StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users, UsersRequest,
     },
 };

@@ -13,7 +13,7 @@ use clap::Subcommand;
 
 use super::exit::{CommandError, Exit};
 
-pub(super) use commit::{as_json as decision_as_json, commit_and_wait, decide, decided, hash, history_as_json};
+pub(super) use commit::{as_json as decision_as_json, commit_and_wait, decide, hash, history_as_json};
 pub(super) use names::Names;
 pub(super) use show::{as_json, current_table};
 pub(super) use stage::PropertyArguments;

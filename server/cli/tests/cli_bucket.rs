@@ -2,7 +2,7 @@
 
 mod command;
 
-use std::process::Command;
+use std::{process::Command, thread};
 
 use command::{Dev, not_run, run_with, wait_until};
 
@@ -45,7 +45,21 @@ fn properties_change_one_by_one_and_a_strong_bucket_stays_strong() {
     set(&["--conflict-rule", "last-writer-wins"]).expect(0);
     wait_until("it has both", || is_described("all", "lww"));
     set(&["--conflict-rule", "strong", "--level", "one"]).expect(2);
-    set(&["--conflict-rule", "strong"]).expect(0);
+    thread::scope(|scope| {
+        scope.spawn(|| wait_until("it is decided", || set(&["--level", "one"]).code == 0));
+        wait_until("it is decided", || set(&["--conflict-rule", "siblings"]).code == 0);
+    });
+    wait_until("neither has undone the other", || is_described("one", "siblings"));
+    assert!(set(&["--conflict-rule", "strong"]).expect(2).err.contains("--yes"));
+    set(&["--conflict-rule", "strong", "--yes"]).expect(0);
     wait_until("it is strong", || is_described("quorum", "strong"));
     assert!(set(&["--conflict-rule", "siblings"]).expect(8).err.contains("stays so"));
+}
+
+#[test]
+fn a_bucket_that_can_not_be_created_keeps_no_limits() {
+    let dev = Dev::start(1);
+    dev.run(&["bucket", "create", "carts", "--stored", "1MB", "-w", "7"]).expect(8);
+    let bucket = dev.run(&["bucket", "describe", "carts", "--output", "json"]).expect(0).json();
+    assert_eq!(bucket["limits"]["stored_bytes"], 0);
 }

@@ -46,19 +46,22 @@ quorate clients | grep -q "root .*yes"
 quorate bucket create orders --level quorum >/dev/null
 until_so 'quorate ring history | grep "committed by root" >/dev/null'
 shop() { quorate "$@" --token-file /etc/quorate/shop.token; }
-quorate ring stage bucket shop-carts --level all >/dev/null; quorate ring commit --yes >/dev/null
-quorate ring stage reweight n3 50 >/dev/null
+quorate ring stage bucket shop-carts --level all >/dev/null
+fails shop bucket set shop-carts --level one; grep -q "are staged" refused
+$(quorate ring plan | grep -o "quorate ring commit --epoch [0-9]* --plan [0-9a-f]*") >/dev/null
 until_so 'shop bucket set shop-carts --level one >/dev/null 2>&1'
-quorate ring plan > plan; grep -q n3 plan; fails grep shop-carts plan; quorate ring clear >/dev/null
+quorate ring plan > plan || true; fails grep shop-carts plan
+shop bucket list > own 2>/dev/null; test "$(awk 'NR > 2 { printf "%s ", $1 }' own)" = "carts shop-carts shop-orders "
 quorate bucket limit shop-orders --stored 1MB >/dev/null
 until_so 'shop bucket describe shop-orders | grep "quorum.* stored" >/dev/null'
-fails shop bucket limit shop-orders; grep -q "may not operate" refused
-fails shop bucket create shop-more --level all --stored 1GB; grep -q "may not operate" refused
+fails shop bucket limit shop-orders; grep -q "only operators" refused
+fails shop bucket create shop-more --level all --stored 1GB; grep -q "only operators" refused
 fails shop bucket drop orders --yes; grep -q "may not administer bucket orders" refused
 shop auth grant visitor --read shop-orders | grep "visitor .*read shop-orders" >/dev/null
 shop bucket drop shop-orders --yes >/dev/null
 until_so 'shop bucket describe shop-orders | grep "available.* stored" >/dev/null'
 until_so 'quorate ring history | grep "committed by shop" >/dev/null'
+until_so 'grep -h audit ?.log | grep "visitor: grant read shop-orders.*shop" >/dev/null'
 until_so 'grep -h audit ?.log | grep visitor | grep "root.*10\.0\.0\.1:" >/dev/null'
 until_so 'grep -h audit ?.log | grep refused | grep "shop.*10\.0\.0\.1:" >/dev/null'
 if [ -n "$python" ]; then

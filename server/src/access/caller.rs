@@ -10,7 +10,8 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    access::{ANONYMOUS, Role, User},
+    access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
+    layout::Layout,
     operation::{Action, ErrorCode, Failure, Operation},
 };
 use schema::convert::{UsersRequest, operation_bytes};
@@ -19,7 +20,7 @@ use wire::Certificate;
 use super::{
     Access, Snapshot,
     clients::{Client, Registration},
-    shown,
+    refused, shown,
 };
 use crate::clock::wall_ms;
 
@@ -114,14 +115,34 @@ impl Caller {
 
     /// Whether the caller may make a request about users. Limits are set by operators alone: an owner would lift its own.
     pub(crate) fn check_request(&self, request: &UsersRequest) -> Result<(), Failure> {
-        match request {
-            UsersRequest::List => Ok(()),
-            UsersRequest::User(change) => {
-                let needs = change.needs(&self.current()?.table);
-                needs.into_iter().try_for_each(|(role, buckets)| self.check(role, buckets))
+        let snapshot = self.current()?;
+        match (request, self.entry(&snapshot)) {
+            (UsersRequest::List, _) => Ok(()),
+            _ if self.may(Role::Operator, "*") => Ok(()),
+            (UsersRequest::User(change), Some(owner)) if change.is_sharing() => {
+                change.rights().try_for_each(|right| self.check(Role::Owner, &right.buckets))?;
+                snapshot.table.check_sharing(owner, change).map_err(refused)
             }
-            UsersRequest::Bucket { .. } => self.check(Role::Operator, "*"),
+            (UsersRequest::User(_) | UsersRequest::Bucket { .. }, _) => {
+                let what = "users, tokens, owners and limits";
+                self.note_refusal(&format!("change {what}"));
+                let message =
+                    format!("only operators change {what}, and {} is none; nothing was done", shown(&self.user));
+                Err(Failure::with_message(ErrorCode::Forbidden, message))
+            }
         }
+    }
+
+    /// Whether the caller may set the properties of a bucket in this layout.
+    pub(crate) fn check_properties(&self, bucket: &str, layout: &Layout) -> Result<(), Failure> {
+        self.check(Role::Owner, bucket)?;
+        let owned = || layout.buckets.keys().filter(|name| self.may(Role::Owner, name)).count();
+        if self.may(Role::Operator, "*") || layout.buckets.contains_key(bucket) || owned() < OWNED_BUCKETS_MAX {
+            return Ok(());
+        }
+        let message =
+            format!("an owner has at most {OWNED_BUCKETS_MAX} buckets with properties; nothing was done, drop some");
+        Err(Failure::with_message(ErrorCode::InvalidRequest, message))
     }
 
     /// As [`Caller::check`], but that it may not is no refusal.
@@ -243,10 +264,12 @@ impl Caller {
     fn forbidden(&self, role: Role, bucket: &str) -> Failure {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let user = self.table_name(&snapshot);
+        // As a shell needs it.
+        let named = if bucket.ends_with('*') { format!("'{bucket}'") } else { bucket.to_owned() };
         let (what, option) = match role {
-            Role::Read => (format!("read from bucket {bucket}"), format!("--read {bucket}")),
-            Role::Write => (format!("write to bucket {bucket}"), format!("--write {bucket}")),
-            Role::Owner => (format!("administer bucket {bucket}"), format!("--owner {bucket}")),
+            Role::Read => (format!("read from bucket {bucket}"), format!("--read {named}")),
+            Role::Write => (format!("write to bucket {bucket}"), format!("--write {named}")),
+            Role::Owner => (format!("administer bucket {bucket}"), format!("--owner {named}")),
             Role::Operator => ("operate the cluster".to_owned(), "--operator".to_owned()),
         };
         self.note_refusal(&what);

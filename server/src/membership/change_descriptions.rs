@@ -1,6 +1,6 @@
 //! Describes the changes of a layout in words, for `quorate ring history`.
 
-use dynamo::layout::{Layout, Member, MemberState};
+use dynamo::layout::{BucketProperties, ConflictRule, Layout, Member, MemberState};
 
 /// The changes from `old` to `new`; without `old` they are not known.
 pub(crate) fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
@@ -20,7 +20,7 @@ pub(crate) fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
     }
     for (name, properties) in &new.buckets {
         if old.buckets.get(name) != Some(properties) {
-            words.push(format!("bucket {name} has other properties"));
+            words.push(bucket(name, properties));
         }
     }
     for name in old.buckets.keys().filter(|name| !new.buckets.contains_key(*name)) {
@@ -37,6 +37,19 @@ pub(crate) fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
         });
     }
     words
+}
+
+/// The new properties of a bucket.
+pub(crate) fn bucket(name: &str, BucketProperties { level, r, w, conflict_rule }: &BucketProperties) -> String {
+    let counts = [("r", r), ("w", w)].into_iter().filter(|(_, count)| **count > 0);
+    let level = format!("{level:?}").to_lowercase()
+        + &counts.map(|(what, count)| format!(" {what}={count}")).collect::<String>();
+    let properties = match conflict_rule {
+        ConflictRule::Siblings => format!("level {level}, siblings"),
+        ConflictRule::LastWriterWins => format!("level {level}, last writer wins"),
+        ConflictRule::Strong => "strong".to_owned(),
+    };
+    format!("bucket {name} has other properties: {properties}")
 }
 
 /// The number of partitions that got other owners with a layout.

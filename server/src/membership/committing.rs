@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::{BucketProperties, Layout},
+    layout::Layout,
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
@@ -12,7 +12,7 @@ use dynamo::{
     ring::Ring,
     staging::{Change, StagedChanges, Subject},
 };
-use schema::convert::{CommitRequest, CommitResult};
+use schema::convert::{CommitRequest, CommitResult, SetBucket};
 use tokio::time::timeout;
 
 use super::{
@@ -28,12 +28,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
 const BUCKET_ATTEMPTS: usize = 16;
-
-pub(crate) enum BucketDecision {
-    /// The newest layout has the properties already.
-    Unchanged(CommitResult),
-    Decided(CommitResult),
-}
 
 pub(crate) async fn commit(
     node: &Arc<Membership>,
@@ -69,41 +63,47 @@ pub(crate) async fn commit(
     decide(node, peers, layout, &plan).await
 }
 
-/// Has the properties of a bucket decided by themselves. What else is staged stays so, and its plan has to be made again.
+/// Has the properties of a bucket decided by themselves; the result has no changes if it has them already. That waits for no operator, but
+/// would outdate an operator's plan: so it is refused while anything is staged.
 pub(crate) async fn set_bucket(
     node: &Arc<Membership>,
     peers: &impl RingCalls,
-    name: String,
-    properties: BucketProperties,
-) -> Result<BucketDecision, Failure> {
+    SetBucket { bucket: name, properties, before }: SetBucket,
+) -> Result<CommitResult, Failure> {
     let mut alone = StagedChanges::default();
     let change = Change::Bucket { name: name.clone(), properties: properties.clone() };
-    alone
-        .stage(change, alone.next_stamp(wall_ms(), node.id))
-        .map_err(|error| refused(format!("{error}; nothing was done")))?;
+    let staged = alone.stage(change, alone.next_stamp(wall_ms(), node.id));
+    staged.map_err(|error| refused(format!("{error}; nothing was done")))?;
     for _ in 0..BUCKET_ATTEMPTS {
-        let gathered = MemberReports { staged: alone.clone(), ..collect_reports(node, peers).await? };
+        let gathered = collect_reports(node, peers).await?;
         catch_up(node, gathered.epoch()).await;
         let ring = node.ring();
-        if ring.newest().bucket(&name) == properties {
-            return Ok(BucketDecision::Unchanged(CommitResult {
-                changes: Vec::new(),
-                ..decision(node, ring.newest(), false)
-            }));
+        let current = ring.newest().bucket(&name);
+        if current == properties {
+            return Ok(CommitResult { changes: Vec::new(), ..decision(node, ring.newest(), false) });
         }
+        if current != before {
+            let message = format!("the properties of {name} were changed meanwhile; nothing was done");
+            return Err(Failure::with_message(ErrorCode::Conflict, message));
+        }
+        if !gathered.staged.pending(ring.newest()).is_empty() {
+            let message = "changes of the ring are staged; nothing was done, try again when an operator has committed or cleared them";
+            return Err(refused(message.to_owned()));
+        }
+        let gathered = MemberReports { staged: alone.clone(), ..gathered };
         let plan = planned(&ring, &gathered).await.map_err(|error| no_plan(&error))?;
         if plan.summary.below_quorum > 0 {
             return Err(refused(
                 "the ring has lost nodes; nothing was done, an operator has to commit a plan first".to_owned(),
             ));
         }
-        // Properties that were staged for it before, and perhaps committed long ago, would be part of the next plan.
+        // Properties that were once staged for it, and committed, would be part of the next plan again.
         let (taker, undo) = (Arc::clone(node), vec![Change::Undo(Subject::Bucket(name.clone()))]);
         let undone = tokio::task::spawn_blocking(move || taker.stage_changes(undo)).await;
         undone.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         let decided = decide(node, peers, Arc::clone(ring.newest()), &plan).await?;
         if !decided.is_conflict {
-            return Ok(BucketDecision::Decided(decided));
+            return Ok(decided);
         }
     }
     let message = "other changes of the ring were decided first, again and again; nothing was done, try again";

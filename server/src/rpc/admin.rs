@@ -8,9 +8,8 @@ use std::{rc::Rc, sync::Arc};
 
 use capnp::Error;
 use dynamo::{
-    access::Role,
     ident::NodeId,
-    layout::{BucketProperties, View},
+    layout::View,
     operation::{Address, ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -19,8 +18,8 @@ use schema::{
     admin_capnp::{admin, plan_reply},
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
-        InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, StagedPlan, Users, UsersRequest,
-        decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, decode_set_bucket, encode_drained,
+        InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Users,
+        UsersRequest, decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, encode_drained,
         encode_forgotten, encode_history, encode_reapable, encode_reaped,
     },
 };
@@ -29,11 +28,8 @@ use wire::ConnectionHandle;
 
 use super::{Arrival, unreadable};
 use crate::{
-    access::{Caller, audit, hide_from},
-    membership::{
-        committing::{self, BucketDecision},
-        overview, planning,
-    },
+    access::{Caller, audit, describe, hide_from},
+    membership::{change_descriptions, committing, overview, planning},
     worker::Driver,
 };
 
@@ -70,18 +66,22 @@ impl Admin {
         }
     }
 
-    async fn decide_bucket(&self, name: String, properties: BucketProperties) -> Result<CommitResult, Failure> {
-        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Owner, &name))?;
-        self.note(Some(format!("set the properties of bucket {name}")));
+    async fn decide_bucket(&self, change: SetBucket) -> Result<CommitResult, Failure> {
         let node = &self.driver.node;
-        match committing::set_bucket(&node.membership, &node.ring_client(), name, properties).await? {
-            BucketDecision::Unchanged(current) => Ok(current),
-            BucketDecision::Decided(decided) => {
-                let decision = Ok(decided);
-                self.note_author(&decision).await;
-                decision
-            }
+        if let Some(caller) = &self.caller {
+            caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
+        let act = change_descriptions::bucket(&change.bucket, &change.properties);
+        let decision = committing::set_bucket(&node.membership, &node.ring_client(), change).await;
+        match &decision {
+            Ok(decided) if decided.changes.is_empty() => {}
+            Ok(_) => {
+                self.note(Some(format!("setBucket: {act}")));
+                self.note_author(&decision).await;
+            }
+            Err(failure) => self.note(failure.maybe_applied.then(|| format!("setBucket, perhaps: {act}"))),
+        }
+        decision
     }
 
     /// Checks the caller's rights. And users are of use only in a ring whose nodes know each other by a secret.
@@ -375,10 +375,10 @@ impl admin::Server for Admin {
         mut wire: admin::SetBucketResults,
     ) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
-        let wanted = decode_set_bucket(params.get()?.get_request()?);
+        let wanted = SetBucket::decode(params.get()?.get_request()?);
         drop(params);
         let decision = match wanted {
-            Ok((name, properties)) => self.decide_bucket(name, properties).await,
+            Ok(change) => self.decide_bucket(change).await,
             Err(failure) => Err(failure),
         };
         CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
@@ -444,14 +444,9 @@ impl admin::Server for Admin {
         drop(params);
         let mut users = match request.and_then(|request| self.check_change(&request).map(|()| request)) {
             Ok(request) => {
-                self.note(match &request {
-                    UsersRequest::List => None,
-                    UsersRequest::User(change) if change.is_removal => Some(format!("delete user {}", change.name)),
-                    UsersRequest::User(change) => Some(format!("change user {}", change.name)),
-                    UsersRequest::Bucket { bucket, .. } => Some(format!("limit bucket {bucket}")),
-                });
-                let access = Arc::clone(&self.driver.node.access);
-                ring_changes::unblocked(move || access.users(request)).await
+                let (access, act) = (Arc::clone(&self.driver.node.access), describe(&request));
+                // Afterwards: only then are the names in it known to be names.
+                ring_changes::unblocked(move || access.users(request)).await.inspect(|_| self.note(act))
             }
             Err(failure) => Err(failure),
         };

@@ -30,12 +30,26 @@ pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -
     list.iter().map(decode_change).collect()
 }
 
-pub fn encode_set_bucket(wire: wire::set_bucket_request::Builder<'_>, name: &str, properties: &BucketProperties) {
-    encode_bucket(wire.init_bucket(), name, properties);
+/// New properties of a bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SetBucket {
+    pub bucket: String,
+    pub properties: BucketProperties,
+    /// Those that they replace. If the bucket has others by now, the change is refused as a conflict.
+    pub before: BucketProperties,
 }
 
-pub fn decode_set_bucket(wire: wire::set_bucket_request::Reader<'_>) -> Result<(String, BucketProperties), Failure> {
-    decode_bucket(wire.get_bucket().map_err(|error| malformed("bucket", error))?)
+impl SetBucket {
+    pub fn encode(&self, mut wire: wire::set_bucket_request::Builder<'_>) {
+        encode_bucket(wire.reborrow().init_bucket(), &self.bucket, &self.properties);
+        encode_bucket(wire.init_before(), &self.bucket, &self.before);
+    }
+
+    pub fn decode(wire: wire::set_bucket_request::Reader<'_>) -> Result<Self, Failure> {
+        let (bucket, properties) = decode_bucket(wire.get_bucket().map_err(|error| malformed("bucket", error))?)?;
+        let (_, before) = decode_bucket(wire.get_before().map_err(|error| malformed("before", error))?)?;
+        Ok(Self { bucket, properties, before })
+    }
 }
 
 fn encode_change(mut wire: wire::ring_change::Builder<'_>, change: &Change) {

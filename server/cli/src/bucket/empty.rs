@@ -16,11 +16,11 @@ use serde_json::json;
 
 use super::{
     count,
-    create::{set_limits, set_properties},
+    create::{replace_limits, set_properties},
 };
 use crate::{
     arguments::{self, Cluster},
-    client::{self, Key, Limits, Session, UsersRequest},
+    client::{self, Key, Limits, Session},
     exit::{CommandError, Exit},
     output::{self, Output},
     progress::{Progress, Unit},
@@ -84,22 +84,23 @@ impl Empty {
 impl Drop {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         self.deletion.delete("drop", async |session| {
-            // What its tombstones are can't be continued under another rule.
-            let conflict_rule = match session.layout().bucket(&self.deletion.name).conflict_rule {
-                ConflictRule::Strong => ConflictRule::Strong,
-                ConflictRule::Siblings | ConflictRule::LastWriterWins => ConflictRule::default(),
+            let usual = |before: BucketProperties| {
+                // What its tombstones are can't be continued under another rule.
+                let conflict_rule = match before.conflict_rule {
+                    ConflictRule::Strong => ConflictRule::Strong,
+                    ConflictRule::Siblings | ConflictRule::LastWriterWins => ConflictRule::default(),
+                };
+                Ok(BucketProperties { conflict_rule, ..BucketProperties::default() })
             };
-            let properties = BucketProperties { conflict_rule, ..BucketProperties::default() };
-            set_properties(session, &self.deletion.name, properties).await?;
-            let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await?;
-            if users.buckets.iter().all(|(limited, _)| *limited != self.deletion.name) {
-                return Ok(());
+            let name = &self.deletion.name;
+            set_properties(session, name, usual).await?;
+            match replace_limits(session, name, Limits::default()).await {
+                Err(error) if error.code == "forbidden" => {
+                    eprintln!("the limits of {name} stay: only operators remove them")
+                }
+                removed => drop(removed?),
             }
-            match set_limits(session, &self.deletion.name, Limits::default()).await {
-                // Its owner can't get rid of an operator's limits that way.
-                Err(error) if error.code == "forbidden" => Ok(()),
-                removed => removed,
-            }
+            Ok(())
         })
     }
 }

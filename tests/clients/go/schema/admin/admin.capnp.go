@@ -6104,12 +6104,12 @@ type SetBucketRequest capnp.Struct
 const SetBucketRequest_TypeID = 0xd83f5a1c7e26b940
 
 func NewSetBucketRequest(s *capnp.Segment) (SetBucketRequest, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 3})
 	return SetBucketRequest(st), err
 }
 
 func NewRootSetBucketRequest(s *capnp.Segment) (SetBucketRequest, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 3})
 	return SetBucketRequest(st), err
 }
 
@@ -6188,12 +6188,36 @@ func (s SetBucketRequest) NewBucket() (kv.BucketProperties, error) {
 	return ss, err
 }
 
+func (s SetBucketRequest) Before() (kv.BucketProperties, error) {
+	p, err := capnp.Struct(s).Ptr(2)
+	return kv.BucketProperties(p.Struct()), err
+}
+
+func (s SetBucketRequest) HasBefore() bool {
+	return capnp.Struct(s).HasPtr(2)
+}
+
+func (s SetBucketRequest) SetBefore(v kv.BucketProperties) error {
+	return capnp.Struct(s).SetPtr(2, capnp.Struct(v).ToPtr())
+}
+
+// NewBefore sets the before field to a newly
+// allocated kv.BucketProperties struct, preferring placement in s's segment.
+func (s SetBucketRequest) NewBefore() (kv.BucketProperties, error) {
+	ss, err := kv.NewBucketProperties(capnp.Struct(s).Segment())
+	if err != nil {
+		return kv.BucketProperties{}, err
+	}
+	err = capnp.Struct(s).SetPtr(2, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
 // SetBucketRequest_List is a list of SetBucketRequest.
 type SetBucketRequest_List = capnp.StructList[SetBucketRequest]
 
 // NewSetBucketRequest creates a new list of SetBucketRequest.
 func NewSetBucketRequest_List(s *capnp.Segment, sz int32) (SetBucketRequest_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 3}, sz)
 	return capnp.StructList[SetBucketRequest](l), err
 }
 
@@ -6209,6 +6233,9 @@ func (p SetBucketRequest_Future) Header() common.RequestHeader_Future {
 }
 func (p SetBucketRequest_Future) Bucket() kv.BucketProperties_Future {
 	return kv.BucketProperties_Future{Future: p.Future.Field(1, nil)}
+}
+func (p SetBucketRequest_Future) Before() kv.BucketProperties_Future {
+	return kv.BucketProperties_Future{Future: p.Future.Field(2, nil)}
 }
 
 type CommitReply capnp.Struct
