@@ -88,6 +88,7 @@ pub use feed::ViewFeed;
 pub use filesystem::is_in_container;
 pub use health::Health;
 pub use hints::{HintScrubReport, HintStatus, HintSubmission, Hints};
+pub use polling::{POLL_WINDOW, UsualGap, yield_processor};
 pub use queue::{QUEUE_BYTES_MAX, QUEUE_WRITES_MAX, SHORT_WRITES};
 pub use raw::RawEngine;
 pub use recent_writes::{ReadFrom, RecentPage, RecentWrite, RecentWrites};

@@ -1,7 +1,7 @@
-//! Keeps a writer awake while its next writes usually come within moments: those of a client that makes one after another. Waking a
-//! processor that has fallen asleep takes about half as long as the flush of a fast disk.
+//! Keeps a thread awake while its next work usually comes within moments: a writer's next group, a worker's next request. Waking a
+//! processor that has fallen asleep takes about half as long as the flush of a fast disk, most of all a virtual one.
 //!
-//! It costs processor time that nothing else wants: the writer yields between two looks, and stops for a while once another thread has
+//! It costs processor time that nothing else wants: the thread yields between two looks, and stops for a while once another thread has
 //! taken the offer for long.
 
 use std::{
@@ -9,46 +9,70 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// For how long after a group the writer polls: the round trip to a client nearby.
-const WINDOW: Duration = Duration::from_micros(300);
+/// For how long after its last work a thread polls: a round trip to a client nearby, or the flush of a fast disk.
+pub const POLL_WINDOW: Duration = Duration::from_micros(300);
 
-/// Weight of a new gap between two groups in their average: one in so many.
+/// Weight of a new gap in their average: one in so many.
 const WEIGHT: u32 = 8;
 
-/// A yield that takes longer shows that the processor has other work, after which a sleeping writer would have been woken sooner.
+/// A yield that takes longer shows that the processor has other work, after which a sleeping thread would have been woken sooner.
 const YIELD_MAX: Duration = Duration::from_micros(500);
 
-/// The writer does not poll for so many times as long then, so that such yields take a small part of the time.
+/// The thread does not poll for so many times as long then, so that such yields take a small part of the time.
 const REST_TIMES: u32 = 20;
 
+/// How long a thread usually waits for its next work; `None` for one that never polls.
+#[derive(Clone, Copy, Debug)]
+pub struct UsualGap(Option<Duration>);
+
+impl UsualGap {
+    pub fn new(may_poll: bool) -> Self {
+        Self(may_poll.then_some(2 * POLL_WINDOW))
+    }
+
+    /// The same after another gap. A very long one counts no more than a long one, so that the average recovers within a few.
+    pub fn after(self, gap: Duration) -> Self {
+        Self(self.0.map(|usual| (usual * (WEIGHT - 1) + gap.min(8 * POLL_WINDOW)) / WEIGHT))
+    }
+
+    pub fn is_worth_polling(self) -> bool {
+        self.0.is_some_and(|usual| usual < POLL_WINDOW)
+    }
+}
+
+/// Offers the processor to other threads. Returns for how long not to poll, if one has taken it for long.
+pub fn yield_processor() -> Option<Duration> {
+    let began = Instant::now();
+    thread::yield_now();
+    let yielded = began.elapsed();
+    (yielded > YIELD_MAX).then(|| yielded.min(20 * YIELD_MAX) * REST_TIMES)
+}
+
+/// The polling of a writer.
 pub(super) struct Polling {
-    /// Zero if the writer never polls.
-    window: Duration,
-    usual_gap: Duration,
+    usual_gap: UsualGap,
     rests_until: Instant,
 }
 
 impl Polling {
     pub(super) fn new(is_on: bool) -> Self {
-        let window = if is_on { WINDOW } else { Duration::ZERO };
-        Self { window, usual_gap: 2 * window, rests_until: Instant::now() }
+        Self { usual_gap: UsualGap::new(is_on), rests_until: Instant::now() }
     }
 
     /// Waits for work with `take`, after looking for it for a moment if that has paid lately.
     pub(super) fn wait<T>(&mut self, is_idle: impl Fn() -> bool, take: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        let mut now = began;
-        while self.usual_gap < self.window && now < began + self.window && now >= self.rests_until && is_idle() {
-            thread::yield_now();
-            let yielded = now.elapsed();
-            now += yielded;
-            if yielded > YIELD_MAX {
-                self.rests_until = now + yielded.min(20 * YIELD_MAX) * REST_TIMES;
+        while self.usual_gap.is_worth_polling()
+            && began >= self.rests_until
+            && began.elapsed() < POLL_WINDOW
+            && is_idle()
+        {
+            if let Some(rest) = yield_processor() {
+                self.rests_until = Instant::now() + rest;
             }
         }
         let work = take();
-        // A longer gap counts no more, so that the average recovers within a few groups.
-        self.usual_gap = (self.usual_gap * (WEIGHT - 1) + began.elapsed().min(8 * self.window)) / WEIGHT;
+        self.usual_gap = self.usual_gap.after(began.elapsed());
         work
     }
 }
@@ -57,7 +81,7 @@ impl Polling {
 mod tests {
     use std::{cell::Cell, thread};
 
-    use super::{Polling, WINDOW};
+    use super::{POLL_WINDOW, Polling};
 
     fn polls(polling: &mut Polling, take: impl FnOnce()) -> bool {
         let has_looked = Cell::new(false);
@@ -71,7 +95,7 @@ mod tests {
         assert!(!polls(&mut polling, || ()));
         assert!((0..1_000).any(|_| polls(&mut polling, || ())));
         polling.wait(|| true, || ());
-        (0..2).for_each(|_| polling.wait(|| false, || thread::sleep(8 * WINDOW)));
+        (0..2).for_each(|_| polling.wait(|| false, || thread::sleep(8 * POLL_WINDOW)));
         assert!(!polls(&mut polling, || ()));
         let mut off = Polling::new(false);
         assert!((0..1_000).all(|_| !polls(&mut off, || ())));
