@@ -37,8 +37,9 @@ const PAUSE_MAX: f64 = 2e-3;
 const GROWTH: f64 = 1.2;
 const DECAY: f64 = 0.9988;
 
-/// From so many late writes in a row on, pauses grow faster: that is no chance, and each of them takes long to tell it.
-const SWAMPED_FROM: u8 = 3;
+/// Where a late write follows the last one within so many, pauses grow faster: that is hardly chance, and the late writes until they are
+/// long enough count for the slowest of a hundred, too.
+const SWAMPED_WITHIN: u8 = 20;
 const SWAMPED_GROWTH: f64 = 2.0;
 
 /// They also shrink with time, to half within this: a few single writes a second are not worth most of the throughput.
@@ -70,7 +71,8 @@ struct State {
     /// How long single writes take even beside the longest pauses, and until when that counts.
     excused: Option<(f64, Instant)>,
     pause: f64,
-    late_in_a_row: u8,
+    /// For how many more writes a late one shows that they are swamped.
+    swamped_for: u8,
     /// When the last single write ended.
     single_at: Option<Instant>,
     /// When the next bulk write may begin.
@@ -95,14 +97,15 @@ impl Pacing {
         let excused = state.excused.filter(|(_, until)| now < *until).map_or(0.0, |(excused, _)| excused);
         let (late, is_longest) = (late.max(excused), state.pause >= PAUSE_MAX / GROWTH);
         state.pause *= DECAY * 0.5_f64.powf(since.div_duration_f64(HALF_LIFE));
-        state.late_in_a_row = if took > late && !is_alone { state.late_in_a_row.saturating_add(1) } else { 0 };
-        if state.late_in_a_row > 0 && is_longest {
+        if took <= late || is_alone {
+            state.swamped_for = state.swamped_for.saturating_sub(1);
+            return;
+        }
+        if is_longest {
             state.excused = Some((late * EXCUSED_GROWTH, now + EXCUSED_FOR));
         }
-        if state.late_in_a_row > 0 {
-            let growth = if state.late_in_a_row < SWAMPED_FROM { GROWTH } else { SWAMPED_GROWTH };
-            state.pause = (state.pause * growth).clamp(PAUSE_MIN, PAUSE_MAX);
-        }
+        let growth = if state.swamped_for > 0 { SWAMPED_GROWTH } else { GROWTH };
+        (state.pause, state.swamped_for) = ((state.pause * growth).clamp(PAUSE_MIN, PAUSE_MAX), SWAMPED_WITHIN);
     }
 
     /// Bulk writes are about to begin. Returns whether they have to wait for [`Pacing::turn`].
@@ -154,7 +157,7 @@ mod tests {
         assert!(!pacing.note_bulk(now));
         write(&pacing, now, 1_000, 2 * QUICK);
         assert!(!pacing.note_bulk(now));
-        write(&pacing, now, 500, SLOW);
+        write(&pacing, now, 110, SLOW);
         assert!(pacing.note_bulk(now));
         let latest = now + Duration::from_millis(60);
         let turns = [(); 4].map(|()| pacing.turn(20, latest));
