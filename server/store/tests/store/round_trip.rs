@@ -209,7 +209,8 @@ fn writes_that_wait_together_share_commits() {
     let operations = (0..5_000).map(|number| put(&format!("grouped {number}"), "v")).collect();
     assert!(Worker::new(&store).run(operations).iter().all(is_stored));
     let status = &store.status().shards[0];
-    assert!(status.commits - before <= 2, "{} commits for one batch", status.commits - before);
+    // Groups have 256 writes or more, and 64 where they take long.
+    assert!(status.commits - before <= 5_000 / 64 + 2, "{} commits for one batch", status.commits - before);
     assert_eq!(status.writes, 5_000);
 }
 
