@@ -423,6 +423,7 @@ impl Engine {
         let mut tickets = Vec::with_capacity(self.links[link.0].gathered.len().min(CALL_OPERATIONS_MAX));
         let (mut bytes, mut large, mut budget, mut trace) = (0, 0, Duration::ZERO, None);
         let (mut unwanted, mut first, paced) = (Vec::new(), None, self.links[link.0].paced);
+        let rounds = 1.0 + self.backlog.len() as f64 / self.settings.in_flight_max.max(1) as f64;
         while let Some(ticket) = self.links[link.0].gathered.front().copied() {
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
             let Some(entry) = self.table.get_mut(ticket).filter(here) else {
@@ -433,7 +434,7 @@ impl Engine {
             let more_large = large_bytes(entry, self.links[link.0].answer_bytes);
             let waits_its_turn = !has_room(self.links[link.0].large_bytes + large, more_large);
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
-            let timeout = paced::attempt_timeout(self.settings.attempt_timeout, paced, entry, now);
+            let timeout = paced::attempt_timeout(self.settings.attempt_timeout, paced, rounds, entry, now);
             let this = (entry.kind, timeout.min(until_deadline));
             let full = tickets.len() == CALL_OPERATIONS_MAX
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))

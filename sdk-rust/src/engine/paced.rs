@@ -15,13 +15,14 @@ const RESERVE_SHARE: f64 = 0.25;
 /// For how long it counts that a node has held writes back.
 pub(super) const PACED_FOR: Duration = Duration::from_secs(2);
 
-/// The timeout of an attempt at a node that held back the last writes for so long.
-pub(super) fn attempt_timeout(usual: Duration, paced: Duration, entry: &Entry, now: Instant) -> Duration {
+/// The timeout of an attempt at a node that held back the last writes for so long. Operations that wait in the client are sent in so
+/// many rounds, and need their share of the time.
+pub(super) fn attempt_timeout(usual: Duration, paced: Duration, rounds: f64, entry: &Entry, now: Instant) -> Duration {
     if paced.is_zero() || entry.kind == Kind::Read {
         return usual;
     }
     let left = entry.submission.deadline.saturating_duration_since(now);
-    (usual + paced * PAUSES_TIMES).min(left.mul_f64(1.0 - RESERVE_SHARE)).max(usual)
+    (usual + paced * PAUSES_TIMES).min(left.mul_f64((1.0 - RESERVE_SHARE) / rounds)).max(usual)
 }
 
 /// Whether an operation may share a call with the first one, if the node pauses for a share of the longer time and answers both together.

@@ -50,3 +50,13 @@ fn reads_and_writes_with_little_time_do_not_share_a_call_that_is_held_back() {
     assert_eq!((&lengths[..], &bench.budgets_ms[3..5]), (&[4, 2, 1][..], &[500, 1_300][..]));
     assert!(bench.sent[3].1.iter().all(|operation| matches!(operation.action, Action::Get { .. })));
 }
+
+#[test]
+fn pauses_do_not_take_the_time_of_writes_that_wait_in_the_client() {
+    let mut bench = paced(1, 700);
+    (0..4 * 1024).for_each(|_| {
+        bench.submit("k", Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 }, 2_000)
+    });
+    bench.settle();
+    assert_eq!(bench.budgets_ms, [500; 5]);
+}
