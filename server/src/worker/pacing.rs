@@ -50,6 +50,9 @@ const HALF_LIFE: Duration = Duration::from_secs(4);
 const EXCUSED_GROWTH: f64 = 1.03;
 const EXCUSED_FOR: Duration = Duration::from_secs(300);
 
+/// How much of that time is left after a single write without bulk writes: the cause may have passed, and these show what is usual now.
+const EXCUSED_DECAY: f64 = 0.99;
+
 /// For how long after the last single write its client counts as present.
 const PRESENT_FOR: Duration = Duration::from_millis(250);
 
@@ -92,6 +95,7 @@ impl Pacing {
         if is_alone {
             // Within bounds, so that it neither begins at nothing nor remembers a stall for long.
             state.tail = follow(state.tail, 0.99, took).clamp(state.quick, 10.0 * state.quick);
+            state.excused = state.excused.map(|(excused, until)| (excused * EXCUSED_DECAY, until));
         }
         let late = (LATE_TIMES_QUICK * state.quick).max(LATE_TIMES_TAIL * state.tail).max(LATE_MIN.as_secs_f64());
         let excused = state.excused.filter(|(_, until)| now < *until).map_or(0.0, |(excused, _)| excused);
@@ -207,6 +211,18 @@ mod tests {
             pacing.lock().pause > PAUSE_MAX / 50.0
         };
         assert!((1..300).contains(&(0..1_000).filter(is_slowed).count()));
+    }
+
+    #[test]
+    fn a_slow_disk_that_has_recovered_excuses_nothing() {
+        let (pacing, now) = (Pacing::default(), Instant::now());
+        pacing.note_bulk(now);
+        write(&pacing, now, 20_000, 10 * SLOW);
+        let later = now + 10 * HALF_LIFE;
+        write(&pacing, later, 1_000, QUICK);
+        assert!(!pacing.note_bulk(later));
+        write(&pacing, later, 100, SLOW);
+        assert!(pacing.note_bulk(later));
     }
 
     #[test]
