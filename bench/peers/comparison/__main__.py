@@ -1,4 +1,4 @@
-"""`bench/peers/run`: compares Quorate with Redis, etcd and the disk alone, as described in `bench/README.md`."""
+"""`bench/peers/run`: compares Quorate with other stores and the disk alone, as described in `bench/README.md`."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
+import guests
 import loads
 import programs
 import ratios
@@ -20,7 +21,7 @@ import report
 import routing
 from arguments import positive
 from environment import BuildError
-from rounds import Outcome, field_of, measure
+from rounds import Outcome, measure
 from servers import ETCD_MISSING, REDIS_MISSING, ServerError
 from workers import WorkerError, Workload
 
@@ -62,9 +63,10 @@ def interrupt(number: int, _frame: object) -> NoReturn:
 
 
 def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
+    found = guests.find(arguments.cassandra, arguments.garage)
     built = programs.prepare(build=not arguments.no_build, profile="debug" if arguments.debug else "release")
     workload = Workload(arguments.keys, arguments.value_bytes, arguments.seed)
-    wanted = [row for row in loads.rows() if row.name in chosen]
+    wanted = [row for row in loads.rows(found) if row.name in chosen]
     # People see each row as soon as it is measured.
     progress = sys.stdout if arguments.output == "table" else sys.stderr
     began = time.monotonic()
@@ -76,6 +78,7 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
         machine = {
             **report.machine_with_stores(built.quorate, Path(scratch)),
             "etcd": report.printed(["etcd", "--version"]).splitlines()[0],
+            **{name: guest.version() for name, guest in found.items()},
         }
         if machine["file_system"] in IN_MEMORY:
             raise ServerError(f"{arguments.directory} is in memory ({machine['file_system']}); name a folder on a disk with --directory")
@@ -83,7 +86,8 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
         outcomes, latencies = [], []
         if wanted:
             print(report.HEADER, flush=True, file=progress)
-            with field_of(built, workload, Path(scratch), max(row.in_flight for row in wanted)) as started:
+            most = max(row.in_flight for row in wanted)
+            with guests.FieldWithGuests(built, workload, Path(scratch), most, found, warm_up=not arguments.quick).running() as started:
                 outcomes = measure(started, wanted, arguments.rounds, arguments.seconds, show)
         if ROUTING in chosen:
             latencies = routing.measure(
@@ -97,10 +101,13 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
     machine["load_after"] = os.getloadavg()[0]
     if arguments.output == "json":
         settings = {"rounds": arguments.rounds, "seconds": arguments.seconds, "routing_seconds": arguments.routing_seconds, **vars(workload)}
-        print(json.dumps({**report.as_json(outcomes, machine, settings), "routing": routing.as_json(latencies)}, indent=2))
+        more = {"routing": routing.as_json(latencies), "left_out": guests.left_out(found)}
+        print(json.dumps({**report.as_json(outcomes, machine, settings), **more}, indent=2))
         return 0
     if outcomes:
         print("\n" + ratios.table(outcomes))
+        for line in guests.left_out(found):
+            print("\n" + line)
     if latencies:
         print("\n" + routing.table(latencies))
     print(f"\nafter {time.monotonic() - began:.0f} s; load {machine['load_before']:.1f} before, {machine['load_after']:.1f} after")
@@ -108,7 +115,7 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
 
 
 def parse() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="bench/peers/run", description="Compare Quorate with Redis, etcd and the disk alone, on this machine.")
+    parser = argparse.ArgumentParser(prog="bench/peers/run", description="Compare Quorate with other stores and the disk alone, on this machine.")
     parser.add_argument("--rounds", type=positive(int), default=5, help="how often every system runs in a row, at least three times (5)")
     parser.add_argument("--seconds", type=positive(float), default=2.0, help="how long each time (2)")
     parser.add_argument("--routing-seconds", type=positive(float), default=20.0, help="how long each time where p99.9 is compared (20)")
@@ -118,6 +125,8 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--value-bytes", type=positive(int), default=100, help="bytes of a value (100)")
     parser.add_argument("--seed", type=int, default=1, help="where the random choices begin (1)")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="where the stores keep their data: on the disk that is to be measured (/var/tmp)")
+    parser.add_argument("--cassandra", type=Path, metavar="FOLDER", help="where Cassandra 5 has its jars in lib/ (CASSANDRA_HOME, or by the PATH; else left out)")
+    parser.add_argument("--garage", type=Path, metavar="PROGRAM", help="Garage 2, built with K2V (by the PATH; else left out)")
     parser.add_argument("--output", choices=("table", "json"), default="table")
     parser.add_argument("--no-build", action="store_true", help="take the builds of an earlier run as they are")
     parser.add_argument("--debug", action="store_true", help="take the node that was built for tests, which says nothing about speed; only with --quick")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from cases import Client, Contender, Row
+from collections.abc import Collection
+from typing import cast
+
+from cases import Client, Contender, Row, Store
 
 ONE_NODE, THREE_NODES = "one node", "three nodes"
 
@@ -15,6 +18,11 @@ REDIS = Client("rust", "redis", label="Redis")
 REDIS_UNPIPELINED = Client("rust", "redis-unpipelined", label="Redis, unpipelined")
 ETCD = Client("rust", "etcd", label="etcd, WAL fsync")
 
+# The stores that take part where they are installed, and what they do for a put.
+GUESTS = {"cassandra": "`commitlog_sync: batch` at QUORUM", "garage": "`metadata_fsync`"}
+# With more in flight, a put of Garage takes much of a turn, and those that are under way at its end would be missed.
+GARAGE_IN_FLIGHT_MAX = 64
+
 # What an acknowledged put has been through, by the name of the store.
 DURABILITY = {
     ONE_NODE: "journal flushed, `appendfsync always`, WAL fsync",
@@ -22,8 +30,8 @@ DURABILITY = {
 }
 
 
-def rows() -> list[Row]:
-    """All rows, in the order of the table."""
+def rows(guests: Collection[str] = ()) -> list[Row]:
+    """All rows, in the order of the table, with these of the `GUESTS`."""
     puts = {
         ONE_NODE: (
             Contender(REDIS, "redis-always"),
@@ -41,13 +49,25 @@ def rows() -> list[Row]:
         THREE_NODES: Contender(Client("rust", "quorate", label="Quorate, synced commits, W = 2"), "quorate-3"),
     }
     found = [
-        Row(family, "put", depth, ours[family], without_repeats(theirs, depth), aim=1.0)
+        Row(family, "put", depth, ours[family], without_repeats(theirs, depth) + invited(guests, family, depth), aim=1.0)
         for family, theirs in puts.items()
         for depth in PUTS[family]
     ]
     both = (Contender(REDIS, "redis"), Contender(REDIS_UNPIPELINED, "redis"))
-    gets = [Row(ONE_NODE, "get", depth, Contender(QUORATE, "quorate"), without_repeats(both, depth), aim=1.0) for depth in GETS]
+    gets = [
+        Row(ONE_NODE, "get", depth, Contender(QUORATE, "quorate"), without_repeats(both, depth) + invited(guests, ONE_NODE, depth), aim=1.0)
+        for depth in GETS
+    ]
     return found + gets
+
+
+def invited(guests: Collection[str], family: str, depth: int) -> tuple[Contender, ...]:
+    """The guests of a row. `Store` names only the stores that every comparison can start."""
+    return tuple(
+        Contender(Client("rust", name, label=name.title()), cast(Store, name if family == ONE_NODE else f"{name}-3"))
+        for name in guests
+        if name != "garage" or depth <= GARAGE_IN_FLIGHT_MAX
+    )
 
 
 def without_repeats(theirs: tuple[Contender, ...], depth: int) -> tuple[Contender, ...]:

@@ -1,4 +1,4 @@
-//! One client under load, in a process of its own, for Quorate, Redis and etcd alike. It starts and compares nothing: that
+//! One client under load, in a process of its own, for Quorate and other stores alike. It starts and compares nothing: that
 //! is the room of `bench/peers/comparison`, which writes commands as lines of JSON and gets a line for each, as from the
 //! workers in `bench/sdk/workers`.
 //!
@@ -6,8 +6,11 @@
 //! in flight, and one more thread for the client's connections. So what differs between two stores is the store and its
 //! client. The disk alone takes part, too, as the limit of what any of them could store.
 
+mod cassandra;
+mod cql;
 mod disk;
 mod etcd;
+mod garage;
 mod histogram;
 mod redis;
 
@@ -33,7 +36,7 @@ use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{self, Handle};
 
-use crate::{disk::Logs, etcd::Etcd, histogram::Histogram, redis::Redis};
+use crate::{cassandra::Cassandra, disk::Logs, etcd::Etcd, garage::Garage, histogram::Histogram, redis::Redis};
 
 /// Loading keeps this many writes under way, like the workers for Python and Node.
 const LOAD_IN_FLIGHT: usize = 64;
@@ -41,7 +44,7 @@ const LOAD_IN_FLIGHT: usize = 64;
 /// Longer than any stall of a disk that others use: an operation that fails ends the comparison.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The bucket in Quorate.
+/// The bucket in Quorate and in Garage.
 const BUCKET: &str = "bench";
 
 type Outcome<T> = Result<T, Box<dyn Error>>;
@@ -50,7 +53,7 @@ type Outcome<T> = Result<T, Box<dyn Error>>;
 #[derive(Debug, Deserialize)]
 struct Opening {
     client: ClientKind,
-    /// Addresses with commas between them; for the disk, a folder.
+    /// Addresses with commas between them; for Garage, behind `key:secret@`; for the disk, a folder.
     endpoint: String,
     /// Most operations in flight that a run will ask for.
     most: usize,
@@ -68,6 +71,8 @@ enum ClientKind {
     /// A connection for each operation in flight.
     RedisUnpipelined,
     Etcd,
+    Cassandra,
+    Garage,
     /// One log, written and flushed for all operations in flight at once.
     Disk,
     /// Three logs at the same time, as three nodes on one machine have them.
@@ -158,7 +163,7 @@ fn answer(answer: &impl Serialize) -> Outcome<()> {
     Ok(output.flush()?)
 }
 
-/// The thread on which the clients of Redis and etcd have their connections, as that of Quorate has one of its own. It
+/// The thread on which the clients of other stores have their connections, as that of Quorate has one of its own. It
 /// ends with the process.
 fn start_connections() -> Outcome<Handle> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
@@ -191,6 +196,10 @@ fn subject(opening: Opening, connections: &Handle) -> Outcome<Box<dyn Subject>> 
             Box::new(Store::new(connections.block_on(Redis::connect(&endpoint, most, 1))?, opening))
         }
         ClientKind::Etcd => Box::new(Store::new(connections.block_on(Etcd::connect(&endpoint, most))?, opening)),
+        ClientKind::Cassandra => {
+            Box::new(Store::new(connections.block_on(Cassandra::connect(&endpoint, most))?, opening))
+        }
+        ClientKind::Garage => Box::new(Store::new(connections.block_on(Garage::connect(&endpoint, most))?, opening)),
         ClientKind::Disk => Box::new(Logs::create(endpoint.as_ref(), 1, KEY_BYTES + opening.value_bytes)?),
         ClientKind::DiskThrice => Box::new(Logs::create(endpoint.as_ref(), 3, KEY_BYTES + opening.value_bytes)?),
     })
