@@ -161,14 +161,16 @@ fn nodes_that_kept_hints_deliver_them() {
     check(&released);
 }
 
-/// Its nodes were killed with writes that only their journals had.
+/// Their nodes were killed with writes that only their journals had.
 #[test]
-fn nodes_with_journals_and_unpacked_records_serve_on() {
-    let released = Released::unpack("format-3", 4).serve();
-    released.status();
-    check(&released);
-    let format = fs::read_to_string(released.folder.path().join("n1/data/FORMAT")).expect("a directory has a format");
-    assert_eq!(format, "quorate data directory, format 4\n");
+fn nodes_with_journals_and_without_blocks_serve_on() {
+    for archive in ["format-3", "format-4"] {
+        let released = Released::unpack(archive, 4).serve();
+        released.status();
+        check(&released);
+        let format = fs::read_to_string(released.folder.path().join("n1/data/FORMAT")).expect("it has a format");
+        assert_eq!(format, "quorate data directory, format 5\n");
+    }
 }
 
 /// What a release stored of its partitions and layouts is read anew by a change of the ring: all data of a node moves.

@@ -46,6 +46,12 @@ bugs! {
     KeepCached,
     /// A reader caches what it found, although it may be outdated by then.
     CacheOutdated,
+    /// A record that has become short leaves its long predecessor in the tables.
+    KeepLong,
+    /// A record that has become long leaves its predecessor in a block.
+    KeepInBlock,
+    /// A block whose records were shared with a neighbour stays as well.
+    KeepNeighbour,
 }
 
 #[cfg(not(test))]

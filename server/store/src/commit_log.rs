@@ -26,10 +26,10 @@ use super::{
     error::OpenError,
     filesystem,
     overlay::Overlay,
-    packing,
+    packing::RecordChanges,
     readable::Readable,
     space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
-    tables::{STAMPS, encode_stamp, stamp},
+    tables::{RECORDS, STAMPS, encode_stamp, replace, stamp},
     view::Journalled,
 };
 
@@ -69,8 +69,8 @@ const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 /// On a small disk an overlay has at most one of so many parts of it, because the journal holds up to three overlays.
 const OVERLAYS_ON_DISK: u64 = 64;
 
-/// On a small disk an overlay has at most one entry for so many bytes of it: each can cost a checkpoint two pages, so that
-/// it needs at most a sixteenth of the disk.
+/// On a small disk an overlay has at most one entry for so many bytes of it: each can cost a checkpoint three pages, so that
+/// it needs at most a tenth of the disk.
 const DISK_BYTES_PER_ENTRY: u64 = 128 << 10;
 
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
@@ -96,9 +96,6 @@ const PROGRESS_LOOK: Duration = Duration::from_millis(1);
 
 /// What a write stores besides its key and value: a record's head, its key in the table, and parts of the hash trees.
 const AROUND_BYTES: u64 = 512;
-
-/// A record that shrinks by more than this, an eighth of a page, may leave its page too empty.
-const SHRINK_BYTES: usize = 512;
 
 /// The journal and the checkpoints of one environment. Belongs to its writer.
 pub(super) struct CommitLog<T, D: Disk = Folder> {
@@ -289,21 +286,15 @@ fn store_part<'c, T: Journalled>(
     end: Option<Position>,
 ) -> heed::Result<()> {
     let mut transaction = tables.env().write_txn()?;
-    let mut packed = Vec::new();
+    let mut records = RecordChanges::default();
     for (name, key, changed) in entries {
-        let table = tables.table(name);
-        let Some(value) = changed else {
-            table.delete(&mut transaction, key)?;
-            continue;
-        };
-        let value = packing::pack(name, value, &mut packed);
-        // LMDB merges empty pages when it deletes, but not when it replaces: without this, a full store would stay full
-        // however much is deleted from it.
-        if table.get(&transaction, key)?.is_some_and(|old| old.len() > value.len() + SHRINK_BYTES) {
-            table.delete(&mut transaction, key)?;
+        match changed {
+            _ if name == RECORDS => records.add(tables, &mut transaction, key, changed.as_deref())?,
+            Some(value) => drop(replace(&tables.table(name), &mut transaction, key, value)?),
+            None => drop(tables.table(name).delete(&mut transaction, key)?),
         }
-        table.put(&mut transaction, key, value)?;
     }
+    records.finish(tables, &mut transaction)?;
     if let Some(end) = end.filter(|end| end.0 == 0 || !bug::is_on(Bug::ForgetPosition)) {
         let position = encode_stamp(STAMP_JOURNAL, &end.0.to_le_bytes());
         tables.table(STAMPS).put(&mut transaction, STAMP_JOURNAL.as_bytes(), &position)?;
@@ -331,9 +322,7 @@ impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
 
     /// Measures how full the tables are, with what they do not have yet.
     pub(super) fn measure(&self, space: &Space) -> heed::Result<SpaceUsage> {
-        let read = self.tables.env().read_txn()?;
-        let usage = space.measure(self.tables.env(), &self.tables.all(), &read)?;
-        Ok(usage.with_pending(self.active.bytes + self.frozen.bytes))
+        Ok(space.measure(&**self.tables)?.with_pending(self.active.bytes + self.frozen.bytes))
     }
 
     /// To be called before the changes of a group are made: finds out whether there is space for them, and how they will

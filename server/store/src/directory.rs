@@ -18,8 +18,8 @@
 //! last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a version
 //! that knows only format 2.
 //!
-//! Whatever format 3 has stored is valid in format 4, and records are packed when they are written next. Its number changes
-//! first, because replaying a journal writes some.
+//! Whatever formats 3 and 4 have stored is valid in format 5, and short records move into blocks when they are written next. Its
+//! number changes first, because replaying a journal writes some.
 
 use std::{
     fs, io,
@@ -44,7 +44,10 @@ use super::{
 };
 
 /// The format of the directory as a whole: names, tables, stamps.
-const FORMAT_LINE: &str = "quorate data directory, format 4";
+const FORMAT_LINE: &str = "quorate data directory, format 5";
+
+/// The format without blocks of records.
+const FORMAT_LINE_4: &str = "quorate data directory, format 4";
 
 /// The format without packed records and without deltas in journals.
 const FORMAT_LINE_3: &str = "quorate data directory, format 3";
@@ -126,7 +129,7 @@ impl Directory {
         check_owner(&root, config, &identity)?;
         let ballast = Arc::new(Ballast::take(root.join(BALLAST_FILE)));
         let directory = Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock };
-        if format == Format::Unpacked {
+        if format == Format::WithoutBlocks {
             directory.write_format()?;
         }
         Ok(directory)
@@ -383,7 +386,7 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
     Current,
-    Unpacked,
+    WithoutBlocks,
     WithoutJournals,
 }
 
@@ -398,7 +401,7 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
     };
     match text.lines().next().unwrap_or_default() {
         FORMAT_LINE => Ok(Format::Current),
-        FORMAT_LINE_3 => Ok(Format::Unpacked),
+        FORMAT_LINE_3 | FORMAT_LINE_4 => Ok(Format::WithoutBlocks),
         FORMAT_LINE_2 => Ok(Format::WithoutJournals),
         found => Err(OpenError::OtherFormat {
             path: path.to_owned(),

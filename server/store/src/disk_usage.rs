@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Store, shard::Shard, space::Space, view::Journalled};
+use super::{Store, shard::Shard, space::Space};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
@@ -26,10 +26,9 @@ impl Store {
 
 fn usage_of(shard: &Shard, shards: u8) -> Option<DiskUsage> {
     let tables = shard.tables.for_reading();
-    let read = tables.env.read_txn().ok()?;
     // With a size limit, LMDB's map ends there.
     let budget = tables.env.info().map_size as u64;
     let space = Space::new(Arc::clone(&tables.file), Some(budget), shards);
-    let survey = space.measure(&tables.env, &tables.all(), &read).ok()?;
+    let survey = space.measure(tables).ok()?;
     Some(DiskUsage { used_bytes: survey.live_bytes, capacity_bytes: survey.capacity_bytes })
 }

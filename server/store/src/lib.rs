@@ -30,6 +30,7 @@ use journal::Journal;
 
 mod abort_reason;
 mod adoption;
+mod block;
 mod bounds;
 mod bucket_sizes;
 mod bug;

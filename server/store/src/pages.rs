@@ -33,10 +33,12 @@ const TRANSACTION_AT: usize = PAGE_HEAD_BYTES + 128;
 const ATTEMPTS_MAX: usize = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("page {page}: {what}")]
-pub(super) struct PageError {
-    page: u64,
-    what: &'static str,
+pub(super) enum PageError {
+    #[error("page {page}: {what}")]
+    Page { page: u64, what: &'static str },
+    /// The pages are sound, and what they hold is not.
+    #[error("{0}")]
+    Content(&'static str),
 }
 
 type Result<T, E = PageError> = std::result::Result<T, E>;
@@ -93,7 +95,7 @@ impl<'t> Pages<'t> {
             }
             ControlFlow::Break(())
         })?;
-        found.ok_or(PageError { page: self.main.root, what: "it does not lead to the table" })
+        found.ok_or(PageError::Page { page: self.main.root, what: "it does not lead to the table" })
     }
 
     /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns
@@ -104,7 +106,7 @@ impl<'t> Pages<'t> {
             return Ok(true);
         }
         if tree.depth == 0 || tree.depth > DEPTH_MAX {
-            return Err(PageError { page: tree.root, what: "its tree has an impossible height" });
+            return Err(PageError::Page { page: tree.root, what: "its tree has an impossible height" });
         }
         let flow = self.walk_page(tree.root, tree.depth, (None, None), from, visit)?;
         Ok(flow.is_continue())
@@ -154,7 +156,7 @@ impl<'t> Pages<'t> {
         let pages = length.div_ceil(self.page_bytes) as u64;
         self.check_number(first)?;
         self.check_number(first + pages - 1)?;
-        let error = |what| PageError { page: first, what };
+        let error = |what| PageError::Page { page: first, what };
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, first * self.page_bytes as u64).map_err(|_| error("it can't be read"))?;
         let counted = u64::from(u32::from_ne_bytes([bytes[12], bytes[13], bytes[14], bytes[15]]));
@@ -168,14 +170,14 @@ impl<'t> Pages<'t> {
         self.check_number(number)?;
         let mut bytes = vec![0; self.page_bytes];
         let read = self.file.read_exact_at(&mut bytes, number * self.page_bytes as u64);
-        read.map_err(|_| PageError { page: number, what: "it can't be read" })?;
+        read.map_err(|_| PageError::Page { page: number, what: "it can't be read" })?;
         Ok(bytes)
     }
 
     /// Page numbers have 48 bits in a node; a number beyond the end of the file fails when the page is read.
     fn check_number(&self, number: u64) -> Result<()> {
         let is_possible = (2..1 << 48).contains(&number);
-        if is_possible { Ok(()) } else { Err(PageError { page: number, what: "no page has this number" }) }
+        if is_possible { Ok(()) } else { Err(PageError::Page { page: number, what: "no page has this number" }) }
     }
 }
 
@@ -203,7 +205,7 @@ struct Node<'p> {
 
 impl Page {
     fn parse(number: u64, bytes: Vec<u8>, kind: u16) -> Result<Self> {
-        let error = |what| Err(PageError { page: number, what });
+        let error = |what| Err(PageError::Page { page: number, what });
         if long(&bytes, 0) != number {
             return error("it has the number of another page");
         }
@@ -264,7 +266,7 @@ impl Page {
     }
 
     fn error(&self, what: &'static str) -> PageError {
-        PageError { page: self.number, what }
+        PageError::Page { page: self.number, what }
     }
 }
 

@@ -25,13 +25,14 @@ use super::{
     forest::{Checkpoint, Forest, PartitionId},
     health::SharedHealth,
     overlay::Overlays,
+    packing,
     pages::{PageError, Pages},
     queue::Queue,
     readable::{Readable, has_failed},
     recent_writes::RecentWrites,
     replay::{Replayed, replay},
     space::Pressure,
-    tables::{PARTITIONS, RECORDS, Tables, parse_partition_key},
+    tables::{PARTITIONS, Tables, parse_partition_key},
 };
 
 /// The longest time to wait for the publication of a commit.
@@ -331,7 +332,7 @@ fn read_rows(tables: &Tables) -> Result<(PartitionRows, u64), OpenError> {
             format!("{} rows of partitions were found, and there should be {}", rows.len(), partitions.entries);
         return Err(damaged(detail));
     }
-    let records = pages.table(RECORDS).map_err(by_page)?.entries;
+    let records = packing::records(&pages).map_err(by_page)?;
     Ok((rows, records))
 }
 

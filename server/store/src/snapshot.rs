@@ -117,7 +117,7 @@ impl<'s> Snapshot<'s> {
             Ok(Some(record)) => record,
             Ok(None) => return Ok(Found::Absent),
             Err(ReadError::Engine(error)) => return Err(error),
-            Err(error @ ReadError::OutOfBounds(_)) => {
+            Err(error @ (ReadError::OutOfBounds(_) | ReadError::Block)) => {
                 shard.damaged(error.to_string());
                 return Ok(Found::Corrupt);
             }

@@ -15,10 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use heed::{Env, RoTxn, WithoutTls};
 use rustix::io::Errno;
 
-use super::{directory::BALLAST_FILE, error::OpenError, filesystem, tables::Table};
+use super::{directory::BALLAST_FILE, error::OpenError, filesystem, tables::BLOCKS, view::Journalled};
 
 /// From here on clients may not write values; peers may still replicate values that they have accepted.
 pub const SOFT_PERCENT: u64 = 85;
@@ -74,7 +73,9 @@ pub(super) struct SpaceUsage {
     /// Bytes up to the file's last page, including free pages.
     end_bytes: u64,
     page_bytes: u64,
+    /// The pages on the way to a record: one that becomes short or long changes two tables.
     depth: u64,
+    blocks: u64,
     /// What the file may have at most. If the size limit was lowered below what is stored, that is more than the limit.
     map_bytes: u64,
 }
@@ -171,19 +172,19 @@ impl Space {
         })
     }
 
-    /// Measures how full an environment is; `tables` are all its tables.
-    pub(super) fn measure(
-        &self,
-        env: &Env<WithoutTls>,
-        tables: &[Table],
-        read: &RoTxn<'_>,
-    ) -> heed::Result<SpaceUsage> {
-        let (mut live, mut depth, mut page_bytes) = (0, 0, 0);
-        for table in tables {
-            let stat = table.stat(read)?;
+    /// Measures how full an environment is.
+    pub(super) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
+        let (env, read) = (tables.env(), tables.env().read_txn()?);
+        let (mut live, mut depth, mut blocks_depth, mut blocks, mut page_bytes) = (0, 0, 0, 0, 0);
+        for name in T::TABLES {
+            let stat = tables.table(name).stat(&read)?;
             live += stat.non_free_page_size();
-            depth = stat.depth.max(depth);
             page_bytes = u64::from(stat.page_size);
+            match *name {
+                // A block is a page below the tree's leaves.
+                BLOCKS => (blocks_depth, blocks) = (stat.depth + stat.depth.min(1), stat.entries),
+                _ => depth = stat.depth.max(depth),
+            }
         }
         let DiskSpace { available_bytes, occupied_bytes, .. } = self.disk();
         let disk = occupied_bytes.saturating_add(available_bytes / self.shards);
@@ -192,7 +193,8 @@ impl Space {
             capacity_bytes: self.budget_bytes.map_or(disk, |budget| budget.min(disk)),
             end_bytes: (env.info().last_page_number as u64 + 1) * page_bytes,
             page_bytes,
-            depth: u64::from(depth),
+            depth: u64::from(depth + blocks_depth),
+            blocks: blocks as u64,
             map_bytes: env.info().map_size as u64,
         })
     }
@@ -327,10 +329,16 @@ impl SpaceUsage {
     }
 
     /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes, as
-    /// many again if all of them are split, the branches above them, and separate pages for large values.
+    /// many again if all of them are split, a neighbour for each block, the branches above them, and separate pages for large values.
     fn checkpoint_bytes(&self, need: &SpaceNeeded) -> u64 {
         let changed = need.writes.min(self.live_bytes / self.page_bytes.max(1));
-        let pages = 2 * changed + changed / 8 + 2 * need.bytes / self.page_bytes.max(1) + self.depth + AROUND_PAGES;
+        let neighbours = need.writes.min(self.blocks);
+        let pages = 2 * changed
+            + neighbours
+            + changed / 8
+            + 2 * need.bytes / self.page_bytes.max(1)
+            + self.depth
+            + AROUND_PAGES;
         pages * self.page_bytes
     }
 
@@ -431,6 +439,7 @@ mod tests {
             end_bytes: live_bytes,
             page_bytes: 4096,
             depth: 3,
+            blocks: 0,
             map_bytes: capacity_bytes,
         }
     }

@@ -2,11 +2,12 @@
 //!
 //! | environment | table | key | value |
 //! |---|---|---|---|
-//! | shard | `records` | store key, 32 bytes | record ([`dynamo::record`]), packed if it is short ([`super::packing`]) |
+//! | shard | `records` | store key, 32 bytes | a long record ([`dynamo::record`]) |
+//! | shard | `blocks` | the last store key in it | short records ([`super::packing`]) |
 //! | shard | `partitions` | bits u8, prefix u32 big-endian | row ([`dynamo::replica::PartitionRow`]) |
 //! | shard | `changes` | position u64 big-endian | changes of the hash trees up to this position ([`super::change_log`]) |
 //! | shard | `trees` | bits u8, prefix u64 big-endian | stored copy of a hash tree's node ([`dynamo::merkle`]) |
-//! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, and the bytes of each bucket |
+//! | shard | `stamps` | name | stamp: the shard's number and directory, where it was closed, the journal's position, the number of records in blocks, and the bytes of each bucket |
 //! | node | `stamps` | name | stamp: the node's identity, its layouts, and what else it stores of the cluster's state |
 //!
 //! A *stamp* is a small value with a name and a checksum that describes the node, the directory or a shard. The tables
@@ -46,6 +47,7 @@ pub(super) const MAP_BYTES: u64 = 1 << 40;
 const MAP_ROUND_BYTES: u64 = 64 << 10;
 
 pub(super) const RECORDS: &str = "records";
+pub(super) const BLOCKS: &str = "blocks";
 pub(super) const PARTITIONS: &str = "partitions";
 pub(super) const CHANGES: &str = "changes";
 pub(super) const TREES: &str = "trees";
@@ -54,6 +56,12 @@ const TABLES_MAX: u32 = 8;
 
 /// The stamp of a shard with the position at which it was closed.
 pub(super) const STAMP_CLOSED: &str = "closed";
+
+/// The stamp of a shard with the number of records in its blocks. It is created together with their table.
+pub(super) const STAMP_BLOCKED: &str = "blocked";
+
+/// A value that shrinks by more than this, an eighth of a page, may leave its page too empty.
+const SHRINK_BYTES: usize = 512;
 
 /// The most snapshots at a time. Each worker has one per shard, and background work has a few. LMDB's default of 126 is
 /// too small for that, and each reader costs only 64 bytes.
@@ -81,6 +89,7 @@ pub(super) struct Environment {
 pub(super) struct Tables {
     pub(super) env: Env<WithoutTls>,
     pub(super) records: Table,
+    pub(super) blocks: Table,
     pub(super) partitions: Table,
     pub(super) changes: Table,
     pub(super) trees: Table,
@@ -117,64 +126,58 @@ impl Reopen for Environment {
     }
 }
 
-/// In the order of the fields of [`Tables`].
-type ShardTables = (Table, Table, Table, Table, Table);
-
 impl Tables {
     /// Creates the environment of a shard, or its missing tables.
     pub(super) fn create(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
-        let Environment { env, stamps, is_truncated, .. } = Environment::open(directory, map_bytes)?;
+        let Environment { env, is_truncated, .. } = Environment::open(directory, map_bytes)?;
         let create = || {
             env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
-                let records = opener.create_database(transaction, Some(RECORDS))?;
-                let partitions = opener.create_database(transaction, Some(PARTITIONS))?;
-                let changes = opener.create_database(transaction, Some(CHANGES))?;
-                let trees = opener.create_database(transaction, Some(TREES))?;
-                Ok(CommitOrAbort::<_, ()>::Commit((records, partitions, changes, trees, stamps)))
+                for name in [RECORDS, PARTITIONS, CHANGES, TREES] {
+                    opener.create_database::<types::Bytes, types::Bytes>(transaction, Some(name))?;
+                }
+                Ok(CommitOrAbort::<_, ()>::Commit(()))
             })
         };
-        let tables = create().map_err(OpenError::engine(directory, "create its tables"))?;
-        Self::new(env, tables.unwrap_commit(), is_truncated)
+        create().map_err(OpenError::engine(directory, "create its tables"))?;
+        Self::new(env, is_truncated)
     }
 
-    fn new(env: Env<WithoutTls>, tables: ShardTables, is_truncated: bool) -> Result<Self, OpenError> {
-        let (records, partitions, changes, trees, stamps) = tables;
-        let path = env.path().join(DATA_FILE);
-        let file = env.try_clone_inner_file().map_err(OpenError::engine(&path, "share the data file"))?;
-        let mapping = Mapping::of(&env, &path, None);
-        let file = Arc::new(file);
-        Ok(Self { env, records, partitions, changes, trees, stamps, is_truncated, mapping, file })
-    }
-
-    /// Opens the environment of a shard without writing to it. A missing table is damage, and is not created again.
+    /// Opens the environment of a shard. A missing table is damage, and is not created again.
     pub(super) fn open(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
         let path = directory.join(DATA_FILE);
         if !path.exists() {
             return Err(OpenError::Missing { path });
         }
         let (env, is_truncated) = open_environment(directory, map_bytes)?;
-        let open = || {
-            env.open_databases_and_commit(env.read_txn()?, |opener, transaction| -> heed::Result<_> {
-                let tables = (
-                    opener.open_database(transaction, Some(RECORDS))?,
-                    opener.open_database(transaction, Some(PARTITIONS))?,
-                    opener.open_database(transaction, Some(CHANGES))?,
-                    opener.open_database(transaction, Some(TREES))?,
-                    opener.open_database(transaction, Some(STAMPS))?,
-                );
-                Ok(match tables {
-                    (Some(records), Some(partitions), Some(changes), Some(trees), Some(stamps)) => {
-                        CommitOrAbort::Commit((records, partitions, changes, trees, stamps))
-                    }
-                    (_, _, _, _, _) => CommitOrAbort::Abort(()),
-                })
-            })
-        };
-        match open().map_err(OpenError::engine(&path, "open its tables"))? {
-            CommitOrAbort::Commit(tables) => Self::new(env, tables, is_truncated),
-            CommitOrAbort::Abort(()) => Err(OpenError::Damaged { path, detail: "a table is missing".to_owned() }),
-        }
+        Self::new(env, is_truncated)
     }
+
+    /// Writes only to a shard that has never had a table of blocks.
+    fn new(env: Env<WithoutTls>, is_truncated: bool) -> Result<Self, OpenError> {
+        let path = env.path().join(DATA_FILE);
+        let [records, partitions, changes, trees, stamps] =
+            open_tables(&env, [RECORDS, PARTITIONS, CHANGES, TREES, STAMPS])?;
+        add_blocks(&env, &stamps).map_err(OpenError::engine(&path, "create the table of blocks"))?;
+        let [blocks] = open_tables(&env, [BLOCKS])?;
+        let file = env.try_clone_inner_file().map_err(OpenError::engine(&path, "share the data file"))?;
+        let mapping = Mapping::of(&env, &path, None);
+        let file = Arc::new(file);
+        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, is_truncated, mapping, file })
+    }
+}
+
+fn add_blocks(env: &Env<WithoutTls>, stamps: &Table) -> heed::Result<()> {
+    let read = env.read_txn()?;
+    if stamps.get(&read, STAMP_BLOCKED.as_bytes())?.is_some() {
+        return Ok(());
+    }
+    drop(read);
+    let created = env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
+        opener.create_database::<types::Bytes, types::Bytes>(transaction, Some(BLOCKS))?;
+        put_stamp(stamps, transaction, STAMP_BLOCKED, &0_u64.to_le_bytes())?;
+        Ok(CommitOrAbort::<_, ()>::Commit(()))
+    });
+    created.map(drop)
 }
 
 impl Reopen for Tables {
@@ -183,20 +186,21 @@ impl Reopen for Tables {
     }
 
     fn reopen(&self) -> Result<Self, OpenError> {
-        let (env, [records, partitions, changes, trees, stamps]) =
-            reopen(&self.env, [RECORDS, PARTITIONS, CHANGES, TREES, STAMPS])?;
+        let (env, [records, blocks, partitions, changes, trees, stamps]) =
+            reopen(&self.env, [RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, STAMPS])?;
         let mapping = Mapping::of(&env, &self.env.path().join(DATA_FILE), Some(&self.mapping));
         let (is_truncated, file) = (self.is_truncated, Arc::clone(&self.file));
-        Ok(Self { env, records, partitions, changes, trees, stamps, is_truncated, mapping, file })
+        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, is_truncated, mapping, file })
     }
 }
 
 impl Journalled for Tables {
-    const TABLES: &'static [&'static str] = &[RECORDS, PARTITIONS, CHANGES, TREES, STAMPS];
+    const TABLES: &'static [&'static str] = &[RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, STAMPS];
 
     fn table(&self, name: &str) -> Table {
         match name {
             RECORDS => self.records,
+            BLOCKS => self.blocks,
             PARTITIONS => self.partitions,
             CHANGES => self.changes,
             TREES => self.trees,
@@ -235,6 +239,18 @@ pub(super) fn node_key(range: &TreePath) -> [u8; 9] {
 pub(super) fn parse_node_key(key: &[u8]) -> Option<TreePath> {
     let (bits, prefix) = key.split_first()?;
     Some(TreePath { prefix: u64::from_be_bytes(prefix.try_into().ok()?), bits: *bits })
+}
+
+/// Stores a value. Returns whether there was one before.
+pub(super) fn replace(table: &Table, transaction: &mut RwTxn<'_>, key: &[u8], value: &[u8]) -> heed::Result<bool> {
+    let before = table.get(transaction, key)?.map(<[u8]>::len);
+    // LMDB merges empty pages when it deletes, but not when it replaces: without this, a full store would stay full however much
+    // is deleted from it.
+    if before.is_some_and(|before| before > value.len() + SHRINK_BYTES) {
+        table.delete(transaction, key)?;
+    }
+    table.put(transaction, key, value)?;
+    Ok(before.is_some())
 }
 
 /// Stores a stamp.
@@ -305,6 +321,12 @@ pub(super) fn reopen<const N: usize>(
     let path = env.path().join(DATA_FILE);
     let flags = EnvFlags::READ_ONLY | EnvFlags::NO_LOCK | EnvFlags::NO_SUB_DIR;
     let env = map(&path, env.info().map_size as u64, flags).map_err(OpenError::engine(&path, "open it to be read"))?;
+    let tables = open_tables(&env, names)?;
+    Ok((env, tables))
+}
+
+fn open_tables<const N: usize>(env: &Env<WithoutTls>, names: [&str; N]) -> Result<[Table; N], OpenError> {
+    let path = env.path().join(DATA_FILE);
     let open = || {
         env.open_databases_and_commit(env.read_txn()?, |opener, transaction| -> heed::Result<_> {
             let mut tables = Vec::with_capacity(N);
@@ -317,8 +339,8 @@ pub(super) fn reopen<const N: usize>(
             })
         })
     };
-    match open().map_err(OpenError::engine(&path, "open its tables to be read"))? {
-        CommitOrAbort::Commit(tables) => Ok((env, tables)),
+    match open().map_err(OpenError::engine(&path, "open its tables"))? {
+        CommitOrAbort::Commit(tables) => Ok(tables),
         CommitOrAbort::Abort(()) => Err(OpenError::Damaged { path, detail: "a table is missing".to_owned() }),
     }
 }

@@ -21,7 +21,8 @@ use dynamo::{
 
 use super::{
     CompletionQueue, Health, OpenError, Progress, Store, StoreConfig, Submission,
-    tables::{MAP_BYTES, Table, Tables},
+    packing::RecordChanges,
+    tables::{MAP_BYTES, RECORDS, Table, Tables},
 };
 
 const BITS: u8 = 6;
@@ -118,6 +119,15 @@ fn behind(directory: &Path, change: impl FnOnce(&Tables, &mut heed::RwTxn<'_>)) 
     transaction.commit().unwrap();
 }
 
+/// Changes a record in the tables alone.
+fn replace_stored(store: &Store, key: &StoreKey, record: Option<&[u8]>) {
+    let tables: &Tables = &store.shard(0).tables;
+    let (mut transaction, mut records) = (tables.env.write_txn().unwrap(), RecordChanges::default());
+    records.add(tables, &mut transaction, &key.0, record).unwrap();
+    records.finish(tables, &mut transaction).unwrap();
+    transaction.commit().unwrap();
+}
+
 fn entries(table: &Table, transaction: &heed::RoTxn<'_>) -> Vec<(Vec<u8>, Vec<u8>)> {
     table
         .iter(transaction)
@@ -135,10 +145,7 @@ fn a_key_that_a_page_lost_is_missed() {
     let prefix = lost.id().prefix(BITS);
     // While the store is open, because opening compares the counts of all tables.
     store.shard(0).queue.wait_for_checkpoint();
-    let tables = &store.shard(0).tables;
-    let mut transaction = tables.env.write_txn().unwrap();
-    assert!(tables.records.delete(&mut transaction, &lost.0).unwrap());
-    transaction.commit().unwrap();
+    replace_stored(&store, &lost, None);
     let scrub = |prefix| {
         let (mut is_missing, mut after) = (false, None);
         loop {
@@ -164,14 +171,11 @@ fn an_older_record_in_the_place_of_a_newer_one_is_missed() {
     put(&store, 0..100, 100);
     let key = address(5).store_key;
     store.shard(0).queue.wait_for_checkpoint();
-    let tables = &store.shard(0).tables;
-    let old = tables.records.get(&tables.env.read_txn().unwrap(), &key.0).unwrap().unwrap().to_vec();
+    let old = store.shard(0).tables.view().unwrap().get(RECORDS, &key.0).unwrap().unwrap().to_vec();
     put(&store, 5..6, 1);
     store.shard(0).queue.wait_for_checkpoint();
     // Every checksum is right, and the count too: only the sums show it.
-    let mut transaction = tables.env.write_txn().unwrap();
-    tables.records.put(&mut transaction, &key.0, &old).unwrap();
-    transaction.commit().unwrap();
+    replace_stored(&store, &key, Some(&old));
     assert!(store.scrub_partition(key.id().prefix(BITS), BITS, None).unwrap().is_missing);
 }
 

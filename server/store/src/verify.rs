@@ -6,8 +6,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 use dynamo::{ident::StoreKey, record, replica::PartitionRow};
 
 use super::{
-    Store,
-    packing::unpacking,
+    Store, packing,
     pages::{PageError, Pages, Visit},
     readable::Readable,
     shard::{Shard, first_key, last_key},
@@ -117,7 +116,7 @@ fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
     let mut report = ScrubReport { partitions: 1, ..ScrubReport::default() };
     let mut sum = 0_u128;
     let (mut is_malformed, mut misplaced) = (false, 0_u64);
-    let walked = pages.table(RECORDS).and_then(|tree| {
+    let walked = {
         let visit = &mut |key: &[u8], record: &[u8]| {
             let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
                 is_malformed = true;
@@ -139,8 +138,8 @@ fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
             }
             ControlFlow::Continue(())
         };
-        pages.walk(&tree, Some(&first.0), &mut unpacking(RECORDS, visit))
-    });
+        packing::walk(pages, RECORDS, Some(&first.0), visit)
+    };
     let mut note = |what: &dyn std::fmt::Display| report.errors.push(format!("partition {prefix:#x}/{bits}: {what}"));
     if let Err(error) = walked {
         note(&error);
@@ -213,6 +212,6 @@ fn count_strays(pages: &Pages<'_>) -> Result<u64, String> {
         ControlFlow::Continue(())
     };
     pages.walk(&tree, None, visit).map_err(|error| error.to_string())?;
-    let all = pages.table(RECORDS).map_err(|error| error.to_string())?.entries;
+    let all = packing::records(pages).map_err(|error| error.to_string())?;
     Ok(all.saturating_sub(counted?))
 }

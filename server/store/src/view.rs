@@ -7,18 +7,20 @@ use std::{
 };
 
 use bytes::Bytes;
+use dynamo::record;
 use heed::{RoTxn, WithoutTls};
 
 use super::{
+    block::Block,
     bounds::Bounds,
     bug::{self, Bug},
     changeset::{Changed, Key},
     error::StorageErrorKind,
     overlay::{Layers, first_of, merge},
-    packing::{unpack, unpacking},
+    packing::{self, Source},
     pages::{PageError, Pages, Visit},
     readable::{Readable, Reopen},
-    tables::Table,
+    tables::{BLOCKS, RECORDS, Table},
 };
 
 /// Tables in front of which there is a journal.
@@ -27,10 +29,6 @@ pub(super) trait Journalled: Reopen {
     const TABLES: &'static [&'static str];
 
     fn table(&self, name: &str) -> Table;
-
-    fn all(&self) -> Vec<Table> {
-        Self::TABLES.iter().map(|name| self.table(name)).collect()
-    }
 
     /// The data file, for reading it page by page.
     fn file(&self) -> &File;
@@ -47,6 +45,8 @@ pub(super) enum ReadError {
     /// A damaged page gives an impossible address for a value.
     #[error("an entry of the table {0:?} lies outside of the file's pages")]
     OutOfBounds(&'static str),
+    #[error("a block of records is damaged")]
+    Block,
 }
 
 impl ReadError {
@@ -54,7 +54,7 @@ impl ReadError {
     pub(super) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Engine(error) => StorageErrorKind::of(error),
-            Self::OutOfBounds(_) => StorageErrorKind::Damage,
+            Self::OutOfBounds(_) | Self::Block => StorageErrorKind::Damage,
         }
     }
 }
@@ -114,15 +114,27 @@ impl<T: Journalled> View<'_, T> {
         if let Some(changed) = self.layers.get(table, key) {
             return Ok(changed.map(Value::Owned));
         }
-        let Some(value) = self.tables.table(table).get(&self.transaction, key)? else { return Ok(None) };
-        if !self.bounds.contains(value) {
-            return Err(ReadError::OutOfBounds(table));
-        }
+        let stored = match self.tables.table(table).get(&self.transaction, key)? {
+            Some(stored) if table != RECORDS => return Ok(Some(Value::Mapped(self.within(table, stored)?))),
+            Some(stored) => Some(self.within(table, stored)?),
+            None if table == RECORDS => self.get_from_block(key)?,
+            None => None,
+        };
         let mut unpacked = Vec::new();
-        Ok(Some(match unpack(table, value, &mut unpacked) {
+        Ok(stored.map(|stored| match record::unpack(stored, &mut unpacked) {
             Some(_) => Value::Owned(unpacked.into()),
-            None => Value::Mapped(value),
+            None => Value::Mapped(stored),
         }))
+    }
+
+    fn get_from_block(&self, key: &[u8]) -> Result<Option<&[u8]>, ReadError> {
+        let found = self.tables.table(BLOCKS).get_greater_than_or_equal_to(&self.transaction, key)?;
+        let Some((last, bytes)) = found else { return Ok(None) };
+        Ok(Block::parse(last, self.within(BLOCKS, bytes)?).ok_or(ReadError::Block)?.get(key))
+    }
+
+    fn within<'v>(&self, table: &'static str, value: &'v [u8]) -> Result<&'v [u8], ReadError> {
+        if self.bounds.contains(value) { Ok(value) } else { Err(ReadError::OutOfBounds(table)) }
     }
 
     /// Whether no checkpoint has changed the tables since this view began.
@@ -144,22 +156,7 @@ impl<T: Journalled> View<'_, T> {
         visit: &mut Visit<'_>,
     ) -> Result<(), ReadError> {
         let next = |from: Bound<&[u8]>| first_of(next(from), self.layers.next(table, from));
-        merge::<ReadError>(next, Some(from), |visit| self.walk_tables(table, from, visit), visit).map(drop)
-    }
-
-    fn walk_tables(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<bool, ReadError> {
-        let range: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Included(from), Bound::Unbounded);
-        let mut visit = unpacking(table, visit);
-        for entry in self.tables.table(table).range(&self.transaction, &range)? {
-            let (key, value) = entry?;
-            if !self.bounds.contains(value) {
-                return Err(ReadError::OutOfBounds(table));
-            }
-            if visit(key, value).is_break() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        merge::<ReadError>(next, Some(from), |visit| packing::walk(self, table, Some(from), visit), visit).map(drop)
     }
 
     /// The first entry from a key on.
@@ -173,6 +170,25 @@ impl<T: Journalled> View<'_, T> {
     }
 }
 
+impl<T: Journalled> Source for View<'_, T> {
+    type Error = ReadError;
+
+    fn walk_stored(&self, table: &'static str, from: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, ReadError> {
+        let range: (Bound<&[u8]>, Bound<&[u8]>) = (from.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded);
+        for entry in self.tables.table(table).range(&self.transaction, &range)? {
+            let (key, value) = entry?;
+            if visit(key, self.within(table, value)?).is_break() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn damaged_block(&self) -> ReadError {
+        ReadError::Block
+    }
+}
+
 impl PagesView<'_> {
     /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops.
     pub(super) fn walk(
@@ -181,8 +197,7 @@ impl PagesView<'_> {
         from: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<bool, PageError> {
-        let tree = self.pages.table(table)?;
-        let walk = |visit: &mut Visit<'_>| self.pages.walk(&tree, from, &mut unpacking(table, visit));
+        let walk = |visit: &mut Visit<'_>| packing::walk(&self.pages, table, from, visit);
         merge(|from| self.layers.next(table, from), from, walk, visit)
     }
 }

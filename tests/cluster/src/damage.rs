@@ -15,9 +15,6 @@ use quorate_tests::cluster::data_files;
 /// Records start with a checksum, so that this many bytes identify one.
 const HEAD_BYTES: usize = 24;
 
-/// LMDB aligns keys and values to even offsets.
-const ALIGNMENT: usize = 2;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Harm {
     Bit,
@@ -45,7 +42,7 @@ pub fn records(
     for path in data_files(directory)? {
         let file = fs::read(&path)?;
         let out = OpenOptions::new().write(true).open(&path)?;
-        for at in (0..file.len().saturating_sub(HEAD_BYTES)).step_by(ALIGNMENT) {
+        for at in 0..file.len().saturating_sub(HEAD_BYTES) {
             // Most of the file does not match, and comparing eight bytes is cheap.
             let Some(key) = wanted.get(&file[at..at + HEAD_BYTES]) else { continue };
             let record = &records[*key];

@@ -5,6 +5,7 @@
 use std::{
     cell::RefCell,
     collections::BTreeMap,
+    ops::ControlFlow,
     path::Path,
     rc::Rc,
     sync::{Arc, atomic::Ordering},
@@ -34,7 +35,7 @@ use disk::SimulatedDisk;
 
 const SCHEDULES: u64 = 40;
 const STEPS: usize = 60;
-const KEYS: u64 = 8;
+const KEYS: u64 = 32;
 const MAP_BYTES: u64 = 16 << 20;
 
 /// Few records fill the journal, so that some groups find no space there.
@@ -82,7 +83,13 @@ impl Engine {
                 found.insert(key, record);
             }
         }
-        Ok(found)
+        let mut listed = Vec::new();
+        let walked = view.walk(RECORDS, &[0], &mut |key, _| {
+            listed.push(key.to_vec());
+            ControlFlow::Continue(())
+        });
+        walked.map_err(|error| error.to_string())?;
+        if listed.iter().eq(found.keys().map(|key| &key.0)) { Ok(found) } else { Err(format!("{listed:?} are listed")) }
     }
 
     /// Reads as a snapshot of the store does.

@@ -198,7 +198,8 @@ fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
     // Deletes and short values find room in single pages.
     assert!(is_stored(&worker.one(delete(&name(1)))));
     fs::remove_file(&hog).unwrap();
-    assert!(is_stored(&worker.one(long(100))));
+    let outcome = worker.one(long(100));
+    assert!(is_stored(&outcome), "{outcome:?}, {:?}", store.status());
     for number in stored {
         assert_eq!(values(&store, &format!("long {number}")), Ok(vec![vec![number as u8; 1_000_000].into()]));
     }

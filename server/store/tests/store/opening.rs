@@ -158,9 +158,9 @@ fn other_formats_and_missing_files_are_refused() {
     let config = founded(directory.path());
     let data = directory.path().join("data");
     let format = fs::read_to_string(data.join("FORMAT")).unwrap();
-    fs::write(data.join("FORMAT"), format.replace("format 4", "format 5")).unwrap();
+    fs::write(data.join("FORMAT"), format.replace("format 5", "format 6")).unwrap();
     let error = refusal(&config);
-    assert!(matches!(&error, OpenError::OtherFormat { found, .. } if found.contains("format 5")), "{error}");
+    assert!(matches!(&error, OpenError::OtherFormat { found, .. } if found.contains("format 6")), "{error}");
     fs::write(data.join("FORMAT"), format).unwrap();
     for lost in [
         "FORMAT",
@@ -217,7 +217,7 @@ fn a_directory_of_the_format_without_journals_is_brought_over_and_an_interrupted
             assert_eq!(list(store.hints(), A, 10, 1 << 20).len(), 1);
             assert!(store.verify().is_sound() && !store.was_unclean());
             let format = fs::read_to_string(directory.path().join("data/FORMAT")).unwrap();
-            assert_eq!(format, "quorate data directory, format 4\n");
+            assert_eq!(format, "quorate data directory, format 5\n");
         }
     }
 }

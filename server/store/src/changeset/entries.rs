@@ -1,0 +1,191 @@
+//! The changed entries of one table: found by their hash, and in the order of their keys through sorted runs. A search in an ordered
+//! tree of as many waits for memory at each level, and every write makes several.
+
+use std::ops::Bound;
+
+use hashbrown::{HashTable, hash_table::Entry};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Changed, Key};
+
+/// Entries lie in chunks of so many, so that none is copied when they get more.
+const CHUNK_ENTRIES: usize = 1_024;
+
+/// Runs are not merged beyond this length, which takes about a millisecond: readers wait meanwhile.
+const RUN_ENTRIES_MAX: usize = if cfg!(test) { 64 } else { 128 << 10 };
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Entries {
+    chunks: Chunks,
+    /// The hash of each key, and the number of its entry.
+    by_hash: HashTable<(u32, u32)>,
+    /// Each entry is in one of them, and each is in the order of keys. Later runs are shorter.
+    runs: Vec<Vec<Place>>,
+}
+
+/// The entries in the order of their first change, which is their number.
+#[derive(Clone, Debug, Default)]
+struct Chunks(Vec<Vec<(Key, Changed)>>);
+
+/// The beginning of a key, which nearly always decides its order, and the number of its entry.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    head: u64,
+    number: u32,
+}
+
+impl Entries {
+    pub(super) fn len(&self) -> usize {
+        self.by_hash.len()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Changed> {
+        let hash = hash(key);
+        let (_, number) = self.by_hash.find(spread(hash), |found| self.chunks.has(*found, hash, key))?;
+        Some(&self.chunks.get(*number).1)
+    }
+
+    /// Returns what the entry was before, if it was changed already.
+    pub(super) fn insert(&mut self, key: Key, changed: Changed) -> Option<Changed> {
+        let (hash, place) = (hash(&key), Place { head: key.head, number: self.len() as u32 });
+        match self.by_hash.entry(spread(hash), |found| self.chunks.has(*found, hash, &key), |found| spread(found.0)) {
+            Entry::Occupied(found) => return Some(std::mem::replace(self.chunks.changed(found.get().1), changed)),
+            Entry::Vacant(free) => free.insert((hash, place.number)),
+        };
+        self.chunks.push(key, changed);
+        // The keys of a group come in their order, and make one run.
+        match self.runs.last_mut() {
+            Some(run) if run.last().is_some_and(|last| self.chunks.order(last, &place).is_lt()) => run.push(place),
+            Some(_) | None => self.begin_run(place),
+        }
+        None
+    }
+
+    /// The first entry from a key on.
+    pub(super) fn next(&self, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
+        let from = from.map(Key::from);
+        let is_before = |place: &Place| match &from {
+            Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
+            Bound::Included(from) => self.chunks.get(place.number).0 < *from,
+            Bound::Excluded(from) => self.chunks.get(place.number).0 <= *from,
+            Bound::Unbounded => false,
+        };
+        let firsts = self.runs.iter().filter_map(|run| run.get(run.partition_point(is_before)));
+        firsts.min_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
+    }
+
+    /// All entries, in any order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &Changed)> {
+        self.chunks.0.iter().flatten().map(|(key, changed)| (key, changed))
+    }
+
+    /// All entries, in the order of their keys.
+    pub(super) fn sorted(&self) -> impl Iterator<Item = (&Key, &Changed)> {
+        let mut places = self.runs.concat();
+        places.sort_by(|left, right| self.chunks.order(left, right));
+        places.into_iter().map(|place| self.chunks.pair(&place))
+    }
+
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (Key, Changed)> {
+        self.chunks.0.into_iter().flatten()
+    }
+
+    /// Merges runs of like length first, so that there are few, and each entry is moved only as often as they double.
+    fn begin_run(&mut self, place: Place) {
+        while let [.., earlier, later] = &mut self.runs[..]
+            && earlier.len() <= 2 * later.len()
+            && earlier.len() + later.len() <= RUN_ENTRIES_MAX
+        {
+            earlier.append(later);
+            // This sort finds the two runs, and merges them.
+            earlier.sort_by(|left, right| self.chunks.order(left, right));
+            self.runs.pop();
+        }
+        self.runs.push(vec![place]);
+    }
+}
+
+impl PartialEq for Entries {
+    fn eq(&self, other: &Self) -> bool {
+        self.sorted().eq(other.sorted())
+    }
+}
+
+impl Chunks {
+    fn get(&self, number: u32) -> &(Key, Changed) {
+        &self.0[number as usize / CHUNK_ENTRIES][number as usize % CHUNK_ENTRIES]
+    }
+
+    fn changed(&mut self, number: u32) -> &mut Changed {
+        &mut self.0[number as usize / CHUNK_ENTRIES][number as usize % CHUNK_ENTRIES].1
+    }
+
+    fn pair(&self, place: &Place) -> (&Key, &Changed) {
+        let (key, changed) = self.get(place.number);
+        (key, changed)
+    }
+
+    fn has(&self, (found, number): (u32, u32), hash: u32, key: &[u8]) -> bool {
+        found == hash && self.get(number).0[..] == *key
+    }
+
+    fn order(&self, left: &Place, right: &Place) -> std::cmp::Ordering {
+        left.head.cmp(&right.head).then_with(|| self.get(left.number).0.cmp(&self.get(right.number).0))
+    }
+
+    fn push(&mut self, key: Key, changed: Changed) {
+        if self.0.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
+            // Most groups are small.
+            self.0.push(Vec::with_capacity(if self.0.is_empty() { 16 } else { CHUNK_ENTRIES }));
+        }
+        let last = self.0.len() - 1;
+        self.0[last].push((key, changed));
+    }
+}
+
+fn hash(key: &[u8]) -> u32 {
+    xxh3_64(key) as u32
+}
+
+/// The table uses the lowest and the highest bits.
+fn spread(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, ops::Bound};
+
+    use bytes::Bytes;
+    use dynamo::random::Random;
+
+    use super::{CHUNK_ENTRIES, Entries, Key, RUN_ENTRIES_MAX};
+
+    #[test]
+    fn entries_are_found_and_ordered_as_in_a_tree() {
+        let (mut entries, mut model, mut random) = (Entries::default(), BTreeMap::new(), Random::new(1));
+        // Many have the same first eight bytes.
+        let key = |random: &mut Random| {
+            let bytes = [random.below(40).to_be_bytes(), random.next_u64().to_be_bytes()].concat();
+            Key::from(&bytes[..*random.choose(&[3, 8, 9, 9, 16])])
+        };
+        for round in 0..600_u32 {
+            let mut group: Vec<Key> = (0..random.below(30)).map(|_| key(&mut random)).collect();
+            if round % 4 != 0 {
+                group.sort();
+            }
+            for key in group {
+                let changed = (random.below(5) > 0).then(|| Bytes::from(round.to_string()));
+                assert_eq!(entries.insert(key.clone(), changed.clone()), model.insert(key, changed));
+            }
+            let from = key(&mut random);
+            assert_eq!(entries.get(&from), model.get(&from));
+            for from in [Bound::Included(&from), Bound::Excluded(&from), Bound::Unbounded] {
+                let expected = model.range::<Key, _>((from, Bound::Unbounded)).next();
+                assert_eq!(entries.next(from.map(|from| &from[..])), expected);
+            }
+        }
+        assert!(entries.sorted().eq(model.iter()) && entries.len() == model.len());
+        assert!(entries.len() > 2 * CHUNK_ENTRIES && entries.runs.len() < 4 * entries.len() / RUN_ENTRIES_MAX);
+    }
+}
