@@ -84,6 +84,7 @@ counters! {
     hints_lost: "hints that a fallback refused or did not acknowledge",
     hint_reads: "reads of hints at fallbacks, this node included",
     stood_in: "operations that this node coordinated as a fallback, because no owner could be reached",
+    reads_shared: "reads that a busy worker handed to an idle one",
     writes_paced: "bulk writes that waited because single writes of other clients were late",
     lingers_cut_short: "answered operations that did not wait for late replies of replicas, because too many did",
     quorum_timeouts: "operations that ended at their deadline",

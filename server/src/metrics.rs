@@ -67,6 +67,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
 /// The counters of `status` that are metrics as they are: their names there, and here.
 const COUNTED: &[(&str, &str, &str)] = &[
     ("overloads", "quorate_overloads", "Operations that were refused because too many were in flight"),
+    ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
     ("writes_paced", "quorate_paced_writes", "Bulk writes that waited because single writes of others were late"),
     ("expired", "quorate_expired_operations", "Operations whose deadline had passed before any work was done"),
     ("forwards", "quorate_forwarded_operations", "Operations that were forwarded to an owner of their key"),

@@ -1,5 +1,6 @@
 //! One worker: a thread with a single-threaded runtime, its own listener on the shared port, its own coordinator, and its own connections
-//! to the other nodes. A connection stays on its worker, so nothing here needs a lock.
+//! to the other nodes. A connection stays on its worker, so nothing here needs a lock; only long calls of reads may be
+//! handed to another one (`sharing`).
 
 mod admission;
 mod backlog;
@@ -13,6 +14,7 @@ mod operation_metrics;
 mod pacing;
 mod pending_calls;
 mod replica_requests;
+mod sharing;
 mod worker_tasks;
 
 use std::{io, net::SocketAddr, rc::Rc, sync::Arc, thread, time::Duration};

@@ -10,6 +10,7 @@ use cluster::{
     Client, Cluster, Options, address, code, context, delete, get, is_stored, local, open, put, until, values, versions,
 };
 use dynamo::operation::{Action, Address, Basis, Consistency, ErrorCode, Operation, Outcome};
+use futures_util::future::join_all;
 use schema::convert::{ChangesPage, ChangesRequest, HelloRequest, PeerIntroduction, Role, decode_changes_page};
 use server::{RunningNode, ServeError, config::Source};
 use tokio::{
@@ -62,6 +63,29 @@ fn a_batch_is_answered_in_order_and_each_operation_for_itself() {
         assert_eq!(client.counter("gets_found").await, 1_000);
         assert_eq!(client.counter("gets_failed").await, 1);
         assert_eq!(client.counter("puts_stored").await, 1_000);
+        assert_eq!(client.counter("operations_in_flight").await, 0);
+    });
+}
+
+#[test]
+fn idle_workers_take_over_reads_of_a_busy_connection_and_miss_no_write() {
+    let cluster = alone(vec![("workers", "3".into())]);
+    local(async {
+        let client = cluster.client(0).await;
+        let keys: Vec<String> = (0..1_000).map(|number| format!("key-{number}")).collect();
+        let gets: Vec<Operation> = keys.iter().map(|key| get(key)).collect();
+        let mut rounds = 0;
+        until(async || {
+            let value = |key: &String| format!("{key} in round {rounds}").into_bytes();
+            let puts: Vec<Operation> = keys.iter().map(|key| put(key, &value(key), Basis::Local)).collect();
+            assert!(client.execute(&puts).await.iter().all(is_stored));
+            let answers = join_all((0..30).map(|_| client.execute(&gets))).await;
+            assert!(answers.iter().all(|replies| replies.iter().map(values).eq(keys.iter().map(|key| [value(key)]))));
+            rounds += 1;
+            client.counter("reads_shared").await > 30_000
+        })
+        .await;
+        assert_eq!(client.counter("gets_found").await, rounds * 30_000);
         assert_eq!(client.counter("operations_in_flight").await, 0);
     });
 }

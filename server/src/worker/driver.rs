@@ -9,6 +9,7 @@ mod counting;
 mod disks;
 mod parts;
 mod peers;
+mod shared;
 mod slow;
 mod traced;
 
@@ -43,6 +44,7 @@ use super::{
     busy_poll::BusyPoll,
     pending_calls::{PendingCallId, PendingCalls, Results, Ticket},
     replica_requests::ReplicaRequests,
+    sharing::Sharing,
 };
 use crate::{
     clock::wall_ms,
@@ -72,8 +74,8 @@ struct Client {
     /// Its part of a trace, if it belongs to one.
     span: Option<TraceSpan>,
     traced_writes: TracedWrites,
-    /// Counts the batch in admission until this is dropped.
-    admitted: Admitted,
+    /// Counts the batch in admission until this is dropped. `None` for reads that another worker has admitted.
+    admitted: Option<Admitted>,
 }
 
 /// The parameters of a request beside its operations.
@@ -105,6 +107,7 @@ pub(crate) struct Driver {
     /// Notified when the coordinator's next deadline is earlier than the one that the timer task waits for.
     earlier: Notify,
     busy_poll: BusyPoll,
+    sharing: Sharing,
 }
 
 /// The state that changes while effects are carried out.
@@ -131,6 +134,12 @@ struct State {
     /// Kept for their capacity.
     effects: Vec<Effect>,
     following: Vec<Effect>,
+}
+
+impl State {
+    fn admitted(&mut self, ticket: Ticket) -> Option<&Admitted> {
+        self.clients.companion(ticket)?.admitted.as_ref()
+    }
 }
 
 impl Driver {
@@ -164,6 +173,7 @@ impl Driver {
             counters: Arc::clone(&node.counters[number]),
             replica_requests: ReplicaRequests::new(Arc::clone(&node), number),
             busy_poll: BusyPoll::new(node.config.polls()),
+            sharing: Sharing::new(number, Instant::now()),
             node,
             number,
             writes: CompletionQueue::new(),
@@ -236,13 +246,13 @@ impl Driver {
         self.state.borrow().coordinator.in_flight_on(prefix)
     }
 
-    /// Starts a client's operations, at least one, and returns their replies now or later. An operation that could not be decoded already
-    /// has its reply.
-    pub(crate) fn execute(
+    /// Starts the operations of a call that arrived at `began`, with this worker's coordinator.
+    fn execute_here(
         self: &Rc<Self>,
         mut operations: Vec<Result<Operation, Failure>>,
         terms: Terms,
-        mut admitted: Admitted,
+        began: Instant,
+        mut admitted: Option<Admitted>,
     ) -> Results<Reply> {
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
@@ -255,9 +265,8 @@ impl Driver {
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
-        let began = Instant::now();
-        admitted.note_writes(parts::weigh_writes(&operations), began);
-        let is_bulk = admitted.is_bulk();
+        admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations), began));
+        let is_bulk = admitted.as_ref().is_some_and(Admitted::is_bulk);
         let client = Client {
             kinds: operations.iter().map(asked).collect(),
             began,
@@ -283,8 +292,7 @@ impl Driver {
         let now_wall_ms = wall_ms();
         self.advance(|now, state, effects| {
             self.look_at_disk(state);
-            state.in_flight =
-                state.clients.companion(call.ticket(first)).map_or(0, |client| client.admitted.in_flight());
+            state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
                 match operation {
@@ -529,7 +537,7 @@ impl Driver {
             self.count(*kind, &reply.outcome, took, client.is_forwarded);
             if matches!(reply.outcome, Outcome::Stored { .. })
                 && ticket.index() == 0
-                && client.admitted.is_single(client.began)
+                && client.admitted.as_ref().is_some_and(|admitted| admitted.is_single(client.began))
             {
                 self.node.pacing.note_single(client.began + took, took);
             }
@@ -552,7 +560,7 @@ impl Driver {
 fn urgency(state: &mut State, call: CallId) -> Urgency {
     let request = state.coordinator.request(call);
     match request.and_then(|request| state.clients.companion(Ticket(request.0))) {
-        Some(client) if !client.admitted.is_bulk() => Urgency::Single,
+        Some(client) if !client.admitted.as_ref().is_some_and(Admitted::is_bulk) => Urgency::Single,
         Some(_) | None => Urgency::Awaited,
     }
 }

@@ -10,7 +10,7 @@ use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, operation_metrics::OperationMetrics,
-    pacing::Pacing, worker_tasks::WorkerTasks,
+    pacing::Pacing, sharing::LastCalls, worker_tasks::WorkerTasks,
 };
 use crate::{
     access::Access,
@@ -59,11 +59,12 @@ pub(crate) struct NodeParts {
     /// Large replies that wait to be sent.
     pub(crate) backlog: Arc<Backlog>,
     pub(super) pacing: Pacing,
+    pub(super) last_calls: LastCalls,
     /// Whether a worker polls instead of sleeping.
     pub(super) is_polling: AtomicBool,
     /// Connections that are open.
     connections: AtomicUsize,
-    /// Asks every worker how many operations it has in flight on a partition.
+    /// Gives tasks to the workers.
     pub(crate) worker_tasks: WorkerTasks,
 }
 
@@ -90,6 +91,7 @@ impl NodeParts {
             peer_limit: Arc::new(AdmissionLimit::new(PEER_OPERATIONS_MAX, PEER_BYTES_MAX)),
             backlog: Backlog::new(BACKLOG_BYTES_MAX),
             pacing: Pacing::default(),
+            last_calls: LastCalls::new(workers),
             is_polling: AtomicBool::new(false),
             connections: AtomicUsize::new(0),
             worker_tasks: WorkerTasks::new(workers),

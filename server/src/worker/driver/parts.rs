@@ -52,8 +52,8 @@ impl Driver {
     }
 
     fn note_paced(&self, call: PendingCallId, pauses: Duration) {
-        if let Some(client) = self.state.borrow_mut().clients.companion(call.ticket(0)) {
-            client.admitted.note_paced(pauses);
+        if let Some(admitted) = self.state.borrow_mut().admitted(call.ticket(0)) {
+            admitted.note_paced(pauses);
         }
     }
 

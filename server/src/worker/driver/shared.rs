@@ -1,0 +1,58 @@
+//! Hands long calls of reads to idle workers while this one is busy ([`crate::worker::sharing`]). They were admitted and checked here, and
+//! their replies leave from here.
+
+use std::{rc::Rc, time::Instant};
+
+use dynamo::operation::{Action, Failure, Operation, Reply};
+use tokio::{sync::oneshot, task::spawn_local};
+
+use super::{Admitted, Driver, Results, Terms};
+use crate::worker::sharing::SHARED_READS_MIN;
+
+type Operations = Vec<Result<Operation, Failure>>;
+
+impl Driver {
+    /// Starts a client's operations, at least one, here or at another worker, and returns their replies now or later. An operation that could
+    /// not be decoded already has its reply.
+    pub(crate) fn execute(self: &Rc<Self>, operations: Operations, terms: Terms, admitted: Admitted) -> Results<Reply> {
+        let began = Instant::now();
+        let tick = self.node.clock.tick_of(began);
+        self.node.last_calls.note(self.number, tick);
+        let is_read = |operation: &Operation| matches!(operation.action, Action::Get { .. });
+        if operations.len() < SHARED_READS_MIN || !operations.iter().flatten().all(is_read) {
+            return self.execute_here(operations, terms, began, Some(admitted));
+        }
+        if let Some(helper) = self.sharing.helper(&self.node.last_calls, began, tick) {
+            let (answer, answered) = oneshot::channel();
+            let replies = Rc::clone(self).hand_over(helper, operations, terms, began);
+            spawn_local(async move {
+                let replies = replies.await;
+                drop(admitted);
+                // The caller may be gone.
+                let _ = replies.map(|replies| answer.send(replies));
+            });
+            return Results::Later(answered);
+        }
+        let results = self.execute_here(operations, terms, began, Some(admitted));
+        self.sharing.note_reads(began, Instant::now());
+        results
+    }
+
+    /// `None` if the node has stopped.
+    async fn hand_over(
+        self: Rc<Self>,
+        helper: usize,
+        operations: Operations,
+        terms: Terms,
+        began: Instant,
+    ) -> Option<Vec<Reply>> {
+        self.counters.reads_shared.add(operations.len() as u64);
+        let (answer, answered) = oneshot::channel();
+        let start = move |other: &Rc<Self>| drop(answer.send(other.execute_here(operations, terms, began, None)));
+        self.node.worker_tasks.give(helper, start).await;
+        match answered.await.ok()? {
+            Results::Now(replies) => Some(replies),
+            Results::Later(replies) => replies.await.ok(),
+        }
+    }
+}

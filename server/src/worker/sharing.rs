@@ -1,0 +1,129 @@
+//! Decides when a worker has others carry out its long calls of reads, and which. A connection stays on its worker, so one client would
+//! otherwise get no more reads than one processor can answer. Writes need none of this: they wait for the writers of the shards.
+//!
+//! Handing a call over costs two wake-ups and moves its memory to another processor. So a worker does it only while reads take much of
+//! its time, and only to workers that have no calls of their own.
+
+use std::{
+    cell::Cell,
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant},
+};
+
+use dynamo::tick::Tick;
+
+/// The reads of a shorter call take less time than handing them over.
+pub(super) const SHARED_READS_MIN: usize = 64;
+
+/// With fewer workers, there is no processor to spare beside the kernel's work for the connection.
+const WORKERS_MIN: usize = 3;
+
+/// A worker is busy if coordinating reads has taken one of so many parts of such a time. Decoding, encoding and the socket take about
+/// twice as long besides.
+const BUSY_PARTS: u32 = 5;
+const MEASURED_FOR: Duration = Duration::from_millis(10);
+
+/// It hands calls over for so long then, and measures again.
+const SHARED_FOR: Duration = Duration::from_millis(500);
+
+/// As many others can do what is left of the reads that one worker decodes and encodes. More would only be colder.
+const HELPERS_MAX: usize = 2;
+
+/// A worker is idle after so long without a call of its own.
+const IDLE_MS: u64 = 20;
+
+/// When each worker of a node last had a call of its own.
+pub(super) struct LastCalls(Vec<LastCall>);
+
+/// Alone in its line of the processor's cache.
+#[derive(Default)]
+#[repr(align(128))]
+struct LastCall(AtomicU64);
+
+/// What one worker knows of its own load.
+pub(super) struct Sharing {
+    worker: usize,
+    /// Since when it measures, and how long its reads have taken since.
+    measured: Cell<(Instant, Duration)>,
+    shares_until: Cell<Instant>,
+    handed_over: Cell<usize>,
+}
+
+impl LastCalls {
+    pub(super) fn new(workers: usize) -> Self {
+        Self((0..workers).map(|_| LastCall::default()).collect())
+    }
+
+    pub(super) fn note(&self, worker: usize, now: Tick) {
+        self.0[worker].0.store(now.0, Ordering::Relaxed);
+    }
+}
+
+impl Sharing {
+    pub(super) fn new(worker: usize, now: Instant) -> Self {
+        let (measured, shares_until) = (Cell::new((now, Duration::ZERO)), Cell::new(now));
+        Self { worker, measured, shares_until, handed_over: Cell::new(0) }
+    }
+
+    /// This worker has carried out a long call of reads itself.
+    pub(super) fn note_reads(&self, began: Instant, now: Instant) {
+        let (since, before) = self.measured.get();
+        let (measured, reading) = (now - since, before + (now - began));
+        self.measured.set(if measured < MEASURED_FOR { (since, reading) } else { (now, Duration::ZERO) });
+        if measured >= MEASURED_FOR && reading * BUSY_PARTS >= measured {
+            self.shares_until.set(now + SHARED_FOR);
+        }
+    }
+
+    /// The worker that is to carry out the next long call of reads, if it is another one.
+    pub(super) fn helper(&self, calls: &LastCalls, now: Instant, tick: Tick) -> Option<usize> {
+        let workers = calls.0.len();
+        if workers < WORKERS_MIN || now >= self.shares_until.get() {
+            return None;
+        }
+        let is_idle = |other: &usize| tick.since(Tick(calls.0[*other].0.load(Ordering::Relaxed))) >= IDLE_MS;
+        let idle = (1..workers).map(|distance| (self.worker + distance) % workers).filter(is_idle);
+        let turn = self.handed_over.replace(self.handed_over.get().wrapping_add(1));
+        idle.take(1 + turn % HELPERS_MAX).last()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use dynamo::tick::Tick;
+
+    use super::{LastCalls, SHARED_FOR, Sharing};
+
+    /// Worker 1 after calls at each millisecond that have taken so long, and the time then.
+    fn after_reads(took_us: u64) -> (Sharing, Instant) {
+        let mut now = Instant::now();
+        let sharing = Sharing::new(1, now);
+        for _ in 0..30 {
+            now += Duration::from_millis(1);
+            sharing.note_reads(now - Duration::from_micros(took_us), now);
+        }
+        (sharing, now)
+    }
+
+    #[test]
+    fn a_busy_worker_hands_calls_to_idle_ones_in_turn_for_a_while() {
+        let (calls, tick) = (LastCalls::new(4), Tick(1_000));
+        let (sharing, now) = after_reads(400);
+        let helpers = || [(); 4].map(|()| sharing.helper(&calls, now, tick));
+        assert_eq!(helpers(), [2, 3, 2, 3].map(Some));
+        calls.note(2, tick);
+        assert_eq!(helpers(), [3, 0, 3, 0].map(Some));
+        [0, 3].into_iter().for_each(|worker| calls.note(worker, tick));
+        assert_eq!(helpers(), [None; 4], "all have calls of their own");
+        assert_eq!(sharing.helper(&calls, now + SHARED_FOR, Tick(2_000)), None);
+        assert_eq!(sharing.helper(&LastCalls::new(2), now, tick), None);
+    }
+
+    #[test]
+    fn a_worker_with_time_to_spare_keeps_its_calls() {
+        let (sharing, now) = after_reads(100);
+        assert_eq!(sharing.helper(&LastCalls::new(4), now, Tick(1_000)), None);
+    }
+}
