@@ -33,6 +33,8 @@ pub struct Snapshot<'s> {
 
 /// What was found under a key.
 enum Found {
+    /// The tables have not been searched yet.
+    NotCached,
     Absent,
     Record(Bytes),
     /// A verified record, copied to this range of the batch's buffer.
@@ -61,7 +63,14 @@ impl<'s> Snapshot<'s> {
     /// buffer. Hints are read as of now, not from this snapshot. A merge is not a read and gets an error.
     pub fn read_all(&mut self, operations: &[ReplicaRequest], results: &mut Vec<ReplicaReply>) {
         let mut buffer = Vec::new();
-        let found: Vec<Found> = operations.iter().map(|operation| self.find(operation, &mut buffer)).collect();
+        let mut found: Vec<Found> = operations.iter().map(|operation| self.find_at_hand(operation)).collect();
+        // Neighbouring keys share the pages above them, and a disk reads ahead.
+        let mut searched: Vec<usize> = (0..found.len()).filter(|at| matches!(found[*at], Found::NotCached)).collect();
+        searched.sort_unstable_by_key(|at| operations[*at].store_key.first_bits());
+        self.cached.1 += searched.len() as u64;
+        for at in searched {
+            found[at] = self.find(&operations[at], &mut buffer);
+        }
         let buffer = Bytes::from(buffer);
         let mut views = None;
         for (operation, found) in operations.iter().zip(found) {
@@ -78,16 +87,26 @@ impl<'s> Snapshot<'s> {
                 (Ok(()), Found::Record(record)) => ReplicaReply::Record(record),
                 (Ok(()), Found::Copied(range)) => ReplicaReply::Record(buffer.slice(range)),
                 (Ok(()), Found::Digest(digest)) => ReplicaReply::Digest(digest),
-                (Ok(()), Found::Corrupt) => ReplicaReply::Corrupt,
+                (Ok(()), Found::Corrupt | Found::NotCached) => ReplicaReply::Corrupt,
                 (Ok(()), Found::Failed(failure)) => ReplicaReply::Failed(failure),
             });
         }
     }
 
-    fn find(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> Found {
+    /// Looks into the cache, or reads hints.
+    fn find_at_hand(&mut self, operation: &ReplicaRequest) -> Found {
         if operation.action == ReplicaAction::ReadHint {
             return Found::Hints(self.store.hints().read(&operation.view, &operation.store_key));
         }
+        let number = shard_of(&operation.store_key, self.store.identity().shards);
+        let Some(record) = self.store.shard(number).tables.overlays.cached(&operation.store_key) else {
+            return Found::NotCached;
+        };
+        self.cached.0 += 1;
+        answer(operation, record::digest(&record), || Found::Record(record))
+    }
+
+    fn find(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> Found {
         let number = shard_of(&operation.store_key, self.store.identity().shards);
         let shard = self.store.shard(number);
         match self.look_up(number, operation, buffer) {
@@ -107,11 +126,6 @@ impl<'s> Snapshot<'s> {
 
     fn look_up(&mut self, number: usize, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> heed::Result<Found> {
         let shard = self.store.shard(number);
-        if let Some(record) = shard.tables.overlays.cached(&operation.store_key) {
-            self.cached.0 += 1;
-            return Ok(answer(operation, record::digest(&record), || Found::Record(record)));
-        }
-        self.cached.1 += 1;
         let view = self.open(number)?;
         let record = match view.get(RECORDS, &operation.store_key.0) {
             Ok(Some(record)) => record,
