@@ -72,6 +72,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
         &[
             "bytes",
             "getrandom",
+            "hashbrown",
             "heed",
             "quick_cache",
             "quorate-dynamo",

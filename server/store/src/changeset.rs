@@ -3,7 +3,6 @@
 
 use std::{
     borrow::Borrow,
-    collections::BTreeMap,
     ops::{Bound, Deref},
 };
 
@@ -11,6 +10,9 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 mod codec;
+mod entries;
+
+use entries::Entries;
 
 /// A key, beside its neighbours in memory: searches compare many of them. It is ordered as its bytes are.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,10 +26,10 @@ pub(super) struct Key {
 /// An entry after a change; `None` if it was removed.
 pub(super) type Changed = Option<Bytes>;
 
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Changeset {
     /// In the order of their names.
-    tables: Vec<(&'static str, BTreeMap<Key, Changed>)>,
+    tables: Vec<(&'static str, Entries)>,
     bytes: usize,
 }
 
@@ -48,43 +50,45 @@ impl Changeset {
 
     /// What has become of an entry; `None` if it is unchanged.
     pub(super) fn get(&self, table: &str, key: &[u8]) -> Option<&Changed> {
-        self.find(table)?.get(&Key::from(key))
+        self.find(table)?.get(key)
     }
 
     pub(super) fn put(&mut self, table: &'static str, key: Key, changed: Changed) {
         self.put_all(table, [(key, changed)]);
     }
 
-    /// The changes of one table in the order of their keys.
+    /// The changes of one table, in any order.
     pub(super) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &Changed)> {
-        self.find(table).into_iter().flatten()
+        self.find(table).into_iter().flat_map(Entries::iter)
     }
 
     /// The first changed entry from a key on.
     pub(super) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
-        self.find(table)?.range((from.map(Key::from), Bound::Unbounded)).next()
+        self.find(table)?.next(from)
     }
 
     /// Adds changes that were made after these.
     pub(super) fn extend(&mut self, later: Self) {
         for (table, entries) in later.tables {
-            self.put_all(table, entries);
+            self.put_all(table, entries.into_entries());
         }
     }
 
     /// The changes of all tables, one table after the other, in the order of their keys.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &Changed)> {
-        self.tables.iter().flat_map(|(table, entries)| entries.iter().map(move |(key, changed)| (*table, key, changed)))
+        self.tables
+            .iter()
+            .flat_map(|(table, entries)| entries.sorted().map(move |(key, changed)| (*table, key, changed)))
     }
 
-    fn find(&self, table: &str) -> Option<&BTreeMap<Key, Changed>> {
+    fn find(&self, table: &str) -> Option<&Entries> {
         self.tables.iter().find(|(name, _)| *name == table).map(|(_, entries)| entries)
     }
 
     fn put_all(&mut self, table: &'static str, entries: impl IntoIterator<Item = (Key, Changed)>) {
         let at = self.tables.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
             let at = self.tables.partition_point(|(name, _)| *name < table);
-            self.tables.insert(at, (table, BTreeMap::new()));
+            self.tables.insert(at, (table, Entries::default()));
             at
         });
         for (key, changed) in entries {

@@ -58,10 +58,8 @@ impl Overlays {
     }
 
     /// See [`RecordCache::prefetch`].
-    pub(super) fn prefetch(&self, keys: impl Iterator<Item = StoreKey>) {
-        if let Some(cache) = &self.cache {
-            cache.prefetch(keys);
-        }
+    pub(super) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
+        self.cache.as_ref().map(|cache| cache.prefetch(keys)).unwrap_or_default()
     }
 
     pub(super) fn cache_bytes_max(&self) -> u64 {

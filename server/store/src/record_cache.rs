@@ -55,12 +55,13 @@ impl RecordCache {
         if self.is_paused.load(Ordering::Acquire) { None } else { self.records.get(key) }
     }
 
-    /// Brings the records that are about to be used into the processor's cache. In short loops it waits for the memory of several at
-    /// once; between the steps of a write it would wait for each by itself.
-    pub(super) fn prefetch(&self, keys: impl Iterator<Item = StoreKey>) {
-        let records: Vec<Bytes> = keys.filter_map(|key| self.records.peek(&key)).collect();
-        let lines = records.iter().flat_map(|record| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
+    /// The cached ones of records that are about to be used, in the order of the keys, and in the processor's cache. In short loops it waits
+    /// for the memory of several at once; between the steps of a write it would wait for each by itself.
+    pub(super) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
+        let records: Vec<_> = keys.iter().filter_map(|key| Some((*key, self.get(key)?))).collect();
+        let lines = records.iter().flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
         std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
+        records
     }
 
     /// Adds a verified record, if it is not too long.

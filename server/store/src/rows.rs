@@ -1,6 +1,6 @@
 //! The changes that a group of writes makes to a shard: implements [`dynamo::replica::Rows`] on its tables.
 
-use std::ops::ControlFlow;
+use std::{collections::VecDeque, ops::ControlFlow};
 
 use bytes::Bytes;
 use dynamo::{
@@ -73,6 +73,8 @@ pub(super) struct ShardRows<'e> {
     counted: Option<StoreKey>,
     /// What was read last: an operation reads a record before it replaces it.
     read: Option<(StoreKey, Option<Bytes>)>,
+    /// Cached records that are about to be read, in the order in which that is expected.
+    fetched: VecDeque<(StoreKey, Bytes)>,
 }
 
 impl<'e> ShardRows<'e> {
@@ -89,7 +91,19 @@ impl<'e> ShardRows<'e> {
             sizes: BucketSizes::default(),
             counted: None,
             read: None,
+            fetched: VecDeque::new(),
         })
+    }
+
+    /// Fetches records that will be read in this order, which is that of the first bits of their keys.
+    pub(super) fn prefetch(&mut self, keys: &[StoreKey]) {
+        self.fetched = self.tables.overlays.prefetch(keys).into();
+    }
+
+    /// The committed record of a key, if it was fetched ahead.
+    fn take_fetched(&mut self, key: &StoreKey) -> Option<Bytes> {
+        while self.fetched.pop_front_if(|(other, _)| other.first_bits() < key.first_bits()).is_some() {}
+        self.fetched.pop_front_if(|(other, _)| other == key).map(|(_, record)| record)
     }
 
     /// Whether changes are recorded for the hash trees from here on.
@@ -197,7 +211,7 @@ impl Rows for ShardRows<'_> {
     fn record(&mut self, key: &StoreKey) -> Result<Option<Bytes>, RowsError> {
         let record = match self.edit.changed(RECORDS, &key.0) {
             Some(changed) => changed.clone(),
-            None => match self.tables.overlays.cached(key) {
+            None => match self.take_fetched(key) {
                 Some(record) => Some(record),
                 None => self.edit.get(RECORDS, &key.0)?,
             },

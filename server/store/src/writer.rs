@@ -252,7 +252,7 @@ impl Writer {
         rows.update_trees(self.is_fed);
         rows.count_up_to(self.counted.last());
         let mut batch = self.replica.begin();
-        shard.tables.overlays.prefetch(admitted.iter().map(|(_, operation)| operation.store_key()));
+        rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
             if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
                 answers.mint(*number, minted);

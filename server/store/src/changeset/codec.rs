@@ -56,7 +56,7 @@ impl Changeset {
             record.extend_from_slice(table.as_bytes());
             record.extend_from_slice(&(entries.len() as u32).to_le_bytes());
             let before = before.find(table);
-            for (key, changed) in entries {
+            for (key, changed) in entries.iter() {
                 let value = changed.as_deref().unwrap_or_default();
                 let before = before.filter(|_| value.len() >= DELTA_BYTES_MIN);
                 let kept = before.and_then(|before| Kept::find(before.get(key)?.as_ref()?, value));
