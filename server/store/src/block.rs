@@ -1,16 +1,19 @@
 //! A block: short records with neighbouring keys, which are one value in LMDB and fill one page.
 //!
 //! ```text
-//! count u16 | count × store key, ascending | count × end of its record u16 | records
+//! count u16 | checksum of the keys u32 | count × store key, ascending | count × end of its record u16 | records
 //! ```
 //!
-//! Numbers are little-endian. A block is stored under its last key, by which one that is damaged or in the place of another
-//! is recognised. Its records have their own checksums, so damage to one leaves the others readable.
+//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised. Its records have
+//! their own checksums, so damage to one leaves the others readable; and they have their names, from which damaged keys are made anew.
+
+use dynamo::record;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// What a page of 4 KiB has room for.
 pub(super) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
 
-const COUNT_BYTES: usize = 2;
+const HEAD_BYTES: usize = 6;
 const END_BYTES: usize = 2;
 
 pub(super) type BlockKey = [u8; 32];
@@ -19,36 +22,58 @@ pub(super) type BlockKey = [u8; 32];
 pub(super) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Block<'b> {
-    keys: &'b [BlockKey],
+pub(super) struct Block<'k, 'b> {
+    /// They are elsewhere if they were mended.
+    keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
     records: &'b [u8],
 }
 
-impl<'b> Block<'b> {
-    /// The block that is stored under a key; `None` if it is damaged as a whole.
-    pub(super) fn parse(last: &[u8], bytes: &'b [u8]) -> Option<Self> {
-        let (count, rest) = bytes.split_first_chunk().filter(|_| bytes.len() <= BLOCK_BYTES_MAX)?;
-        let count = usize::from(u16::from_le_bytes(*count));
-        let (keys, rest) = rest.split_at_checked(count * size_of::<BlockKey>())?;
-        let (ends, records) = rest.split_at_checked(count * END_BYTES)?;
-        let block = Self { keys: keys.as_chunks().0, ends: ends.as_chunks().0, records };
+impl<'k, 'b: 'k> Block<'k, 'b> {
+    /// The block that is stored under a key, in `mended` if keys of it were damaged. `None` if it is damaged as a whole.
+    pub(super) fn read(last: &[u8], bytes: &'b [u8], mended: &'k mut Vec<u8>) -> Option<Self> {
+        let (mut block, stored) = Self::parse(bytes)?;
+        if stored != checksum(block.keys.as_flattened()) {
+            let mut buffer = Vec::new();
+            let claimed = |(key, stored): Entry<'_>| {
+                let record = record::unpack(stored, &mut buffer).unwrap_or(stored);
+                let claimed = record::claimed_key(record).filter(|claimed| record::verify(claimed, record).is_ok());
+                (claimed.map_or(*key, |claimed| claimed.0), claimed.is_some())
+            };
+            let (keys, are_verified): (Vec<BlockKey>, Vec<bool>) = block.entries().map(claimed).unzip();
+            *mended = keys.into_flattened();
+            block.keys = mended.as_chunks().0;
+            // The checksum may be what is damaged.
+            let is_whole = block.keys.is_sorted_by(|left, right| left < right) && !are_verified.contains(&false);
+            if stored != checksum(mended) && !is_whole {
+                return None;
+            }
+        }
         (block.keys.last()? == last).then_some(block)
     }
 
-    /// It compares all keys: they lie side by side, and one that is damaged hides no other.
+    fn parse(bytes: &'b [u8]) -> Option<(Self, [u8; 4])> {
+        let (count, rest) = bytes.split_first_chunk().filter(|_| bytes.len() <= BLOCK_BYTES_MAX)?;
+        let (count, (stored, rest)) = (usize::from(u16::from_le_bytes(*count)), rest.split_first_chunk()?);
+        let (keys, rest) = rest.split_at_checked(count * size_of::<BlockKey>())?;
+        let (ends, records) = rest.split_at_checked(count * END_BYTES)?;
+        Some((Self { keys: keys.as_chunks().0, ends: ends.as_chunks().0, records }, *stored))
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
         let key: &BlockKey = key.try_into().ok()?;
         self.keys.iter().position(|other| other == key).map(|at| self.record(at))
     }
 
-    pub(super) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'b>> {
-        self.keys.iter().enumerate().map(move |(at, key)| (key, self.record(at)))
+    /// Its first and its last key.
+    pub(super) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
+        self.keys.first().zip(self.keys.last())
     }
 
-    /// Whether the keys ascend, as they do unless one is damaged.
-    pub(super) fn is_ordered(&self) -> bool {
-        self.keys.is_sorted_by(|left, right| left < right)
+    pub(super) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'k>> {
+        let Self { keys, ends, records } = self;
+        let block = Block { keys, ends, records };
+        keys.iter().enumerate().map(move |(at, key)| (key, block.record(at)))
     }
 
     /// Empty if its place is impossible: no checksum accepts that.
@@ -60,13 +85,13 @@ impl<'b> Block<'b> {
 
 /// The length of one block with these entries.
 pub(super) fn length(entries: &[Entry<'_>]) -> usize {
-    COUNT_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
+    HEAD_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
 }
 
 /// Divides entries among as few blocks as can take them, all about equally full.
 pub(super) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item = &'e [Entry<'b>]> {
-    const ROOM: usize = BLOCK_BYTES_MAX - COUNT_BYTES;
-    let mut left = length(entries) - COUNT_BYTES;
+    const ROOM: usize = BLOCK_BYTES_MAX - HEAD_BYTES;
+    let mut left = length(entries) - HEAD_BYTES;
     std::iter::from_fn(move || {
         let (share, mut bytes) = (left.div_ceil(left.div_ceil(ROOM).max(1)), 0);
         let fits = |entry: &&Entry<'_>| {
@@ -85,7 +110,10 @@ pub(super) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
     debug_assert!(length(entries) <= BLOCK_BYTES_MAX);
     bytes.clear();
     bytes.extend_from_slice(&(entries.len() as u16).to_le_bytes());
+    bytes.resize(HEAD_BYTES, 0);
     entries.iter().for_each(|(key, _)| bytes.extend_from_slice(*key));
+    let checksum = checksum(&bytes[HEAD_BYTES..]);
+    bytes[HEAD_BYTES - checksum.len()..HEAD_BYTES].copy_from_slice(&checksum);
     let mut end = 0;
     for (_, record) in entries {
         end += record.len() as u16;
@@ -94,15 +122,23 @@ pub(super) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
     entries.iter().for_each(|(_, record)| bytes.extend_from_slice(record));
 }
 
+fn checksum(keys: &[u8]) -> [u8; 4] {
+    (xxh3_64(keys) as u32).to_le_bytes()
+}
+
 fn entry_bytes((key, record): &Entry<'_>) -> usize {
     key.len() + END_BYTES + record.len()
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::{collection::vec, prelude::proptest};
+    use proptest::{
+        collection::vec,
+        prelude::{any, proptest},
+    };
 
-    use super::{BLOCK_BYTES_MAX, Block, BlockKey, Entry, divide, encode, length};
+    use super::{BLOCK_BYTES_MAX, Block, BlockKey, Entry, HEAD_BYTES, divide, encode, length};
+    use crate::packing::tests::{key, record_of};
 
     fn records(lengths: &[usize]) -> Vec<(BlockKey, Vec<u8>)> {
         (0..).zip(lengths).map(|(number, length)| ([number; 32], vec![number; *length])).collect()
@@ -115,33 +151,45 @@ mod tests {
     proptest! {
         #[test]
         fn entries_are_divided_among_full_blocks_and_found_there(lengths in vec(0..=512_usize, 0..200)) {
-            let (records, mut bytes) = (records(&lengths), Vec::new());
+            let (records, mut bytes, mut mended) = (records(&lengths), Vec::new(), Vec::new());
             let entries = entries(&records);
             let parts: Vec<_> = divide(&entries).collect();
             assert_eq!(parts.concat(), entries);
             assert!(parts.len() <= 1 + length(&entries) / (BLOCK_BYTES_MAX - 550));
             for part in parts {
                 encode(part, &mut bytes);
-                let block = Block::parse(part[part.len() - 1].0, &bytes).unwrap();
-                assert!(block.is_ordered() && block.entries().eq(part.iter().copied()));
+                let block = Block::read(part[part.len() - 1].0, &bytes, &mut mended).unwrap();
+                assert!(block.entries().eq(part.iter().copied()));
                 assert!(part.iter().all(|(key, record)| block.get(*key) == Some(record)));
                 assert_eq!(block.get(&[255; 32]), None);
             }
         }
+
+        #[test]
+        fn any_bytes_are_a_block_or_none(count in 0..8_u8, rest in vec(any::<u8>(), 0..600)) {
+            let bytes = [&[count, 0], &rest[..]].concat();
+            assert!(Block::read(&[0; 32], &bytes, &mut Vec::new()).is_none());
+        }
     }
 
     #[test]
-    fn a_flipped_bit_is_noticed_or_harms_at_most_two_records() {
-        let (records, mut bytes) = (records(&[90; 20]), Vec::new());
+    fn a_flipped_bit_in_a_key_harms_nothing_and_elsewhere_is_noticed_or_harms_at_most_two_records() {
+        let mut records: Vec<_> = (0..20).map(|number| (key(number), record_of(number))).collect();
+        records.sort();
+        let (last, mut bytes, mut mended) = (records[19].0, Vec::new(), Vec::new());
         encode(&entries(&records), &mut bytes);
-        assert!(Block::parse(&[18; 32], &bytes).is_none(), "in the place of another");
-        assert!(Block::parse(&[0; 32], &[0; 100]).is_none(), "zeros");
+        assert!(Block::read(&records[18].0, &bytes, &mut mended).is_none(), "in the place of another");
+        assert!(Block::read(&[0; 32], &[0; 100], &mut mended).is_none(), "zeros");
         for bit in 0..8 * bytes.len() {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let Some(block) = Block::parse(&[19; 32], &flipped) else { continue };
-            let harmed = records.iter().filter(|(key, record)| block.get(key) != Some(record)).count();
-            assert!((1..=2).contains(&harmed), "bit {bit}: {harmed}");
+            let harmed = Block::read(&last, &flipped, &mut mended)
+                .map(|block| records.iter().filter(|(key, record)| block.get(key) != Some(record)).count());
+            match bit / 8 {
+                0..2 => assert_eq!(harmed, None, "the count, bit {bit}"),
+                at if at < HEAD_BYTES + 20 * 32 => assert_eq!(harmed, Some(0), "bit {bit}"),
+                _ => assert!(matches!(harmed, Some(1..=2)), "bit {bit}: {harmed:?}"),
+            }
         }
     }
 }

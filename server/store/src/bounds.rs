@@ -41,8 +41,8 @@ impl Mapping {
     /// The current bounds. A snapshot that was taken before this call sees only pages within them.
     pub(super) fn bounds(&self, env: &Env<WithoutTls>) -> Bounds {
         let info = env.info();
-        let Some(first) = self.first else { return Bounds { first: 0, end: usize::MAX } };
-        Bounds { first, end: first + (info.last_page_number + 1) * self.page_bytes }
+        let Some(first) = self.first else { return Bounds { first: 0, end: usize::MAX, page_bytes: self.page_bytes } };
+        Bounds { first, end: first + (info.last_page_number + 1) * self.page_bytes, page_bytes: self.page_bytes }
     }
 }
 
@@ -51,9 +51,16 @@ impl Mapping {
 pub(super) struct Bounds {
     first: usize,
     end: usize,
+    page_bytes: usize,
 }
 
 impl Bounds {
+    /// Where in the file a value begins, and the length of a page; `None` if that is unknown, or a transaction has the value in memory.
+    pub(super) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
+        let is_mapped = self.first > 0 && self.contains(value);
+        is_mapped.then(|| ((value.as_ptr() as usize - self.first) as u64, self.page_bytes as u64))
+    }
+
     /// Whether a value from a read transaction lies within the file's pages.
     pub(super) fn contains(&self, value: &[u8]) -> bool {
         let start = value.as_ptr() as usize;

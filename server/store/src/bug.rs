@@ -46,9 +46,9 @@ bugs! {
     KeepCached,
     /// A reader caches what it found, although it may be outdated by then.
     CacheOutdated,
-    /// A record that has become short leaves its long predecessor in the tables.
+    /// A record that has become short goes into a block, where its long predecessor hides it.
     KeepLong,
-    /// A record that has become long leaves its predecessor in a block.
+    /// A record that is removed stays in its block.
     KeepInBlock,
     /// A block whose records were shared with a neighbour stays as well.
     KeepNeighbour,

@@ -216,22 +216,12 @@ fn open_with<T: Journalled, D: Disk>(
     let missing = missing.ok_or_else(|| damaged("a record can't be understood, though its checksum is right"))?;
     if !missing.is_empty() {
         tracing::info!(path = %path.display(), entries = missing.len(), "replaying the journal");
-        store_replayed(tables, &missing, journal.end()).map_err(|error| replay_error(&path, tables, error))?;
+        // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by others.
+        let replayed = store_replayed(tables, &missing, journal.end());
+        replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?;
         journal.release(journal.end()).map_err(OpenError::journal)?;
     }
     Ok(journal)
-}
-
-/// LMDB shows a full disk as another error. The tables have had space for everything in the journal, unless the file
-/// system copies what is overwritten and was filled by others.
-fn replay_error<T: Journalled>(path: &Path, tables: &T, error: heed::Error) -> OpenError {
-    match error {
-        heed::Error::Io(_) if filesystem::available_bytes(tables.file()) < OVERLAY_BYTES_MIN => {
-            let source = io::ErrorKind::StorageFull.into();
-            OpenError::Io { path: path.to_owned(), action: "could not replay the journal", source }
-        }
-        error => OpenError::engine(path, "replay the journal")(error),
-    }
 }
 
 fn settings(identity: [u8; 16]) -> Settings {

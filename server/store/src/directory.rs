@@ -18,10 +18,11 @@
 //! last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a version
 //! that knows only format 2.
 //!
-//! Whatever formats 3 and 4 have stored is valid in format 5, and short records move into blocks when they are written next. Its
-//! number changes first, because replaying a journal writes some.
+//! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they ignore; then the number
+//! changes, and only then are journals replayed, which writes blocks.
 
 use std::{
+    cell::Cell,
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -128,11 +129,7 @@ impl Directory {
         let identity = read_identity(&path, &node)?;
         check_owner(&root, config, &identity)?;
         let ballast = Arc::new(Ballast::take(root.join(BALLAST_FILE)));
-        let directory = Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock };
-        if format == Format::WithoutBlocks {
-            directory.write_format()?;
-        }
-        Ok(directory)
+        Ok(Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock })
     }
 
     /// Whether a store was ever created in a directory, even if it is damaged by now.
@@ -156,13 +153,22 @@ impl Directory {
         read_identity(&path, &node).map(Some)
     }
 
-    /// Opens a shard, and brings into its tables what only its journal has.
-    pub(super) fn open_shard(&self, shard: u8, map_bytes: u64) -> Result<(Tables, Journal), OpenError> {
-        commit_log::with_space(map_bytes, |map_bytes| {
-            let tables = self.open_tables(shard, map_bytes)?;
-            let journal = self.open_journal(&tables, shard)?;
-            Ok((tables, journal))
-        })
+    /// Opens all shards, and brings into their tables what only their journals have.
+    pub(super) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Journal)>, OpenError> {
+        let open = |shard| commit_log::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
+        let opened = (0..self.identity.shards).map(open).collect::<Result<Vec<_>, _>>()?;
+        if self.format == Format::WithoutBlocks {
+            self.write_format()?;
+        }
+        let replay = |(shard, tables)| {
+            let opened = Cell::new(Some(tables));
+            commit_log::with_space(map_bytes, |map_bytes| {
+                let tables = opened.take().map_or_else(|| self.open_tables(shard, map_bytes), Ok)?;
+                let journal = self.open_journal(&tables, shard)?;
+                Ok((tables, journal))
+            })
+        };
+        (0..).zip(opened).map(replay).collect()
     }
 
     /// Opens the journal of a shard or of the hints, and brings into their tables what only the journal has.

@@ -2,6 +2,7 @@
 //! whether anything was changed, and what to do. The store never answers one of them by starting empty.
 
 use std::{
+    fs::File,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -107,6 +108,20 @@ impl OpenError {
                 Self::Io { path, action, source }
             }
             error => Self::Configuration(format!("the journal: {error}")),
+        }
+    }
+
+    /// Converts errors of a transaction that writes to `file` without having reserved space. LMDB shows a full disk as another error.
+    pub(super) fn of_write(path: &Path, file: &File, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
+        /// More than such a transaction takes.
+        const NEEDED_BYTES: u64 = 32 << 20;
+        move |error| match error {
+            heed::Error::Io(_) if filesystem::available_bytes(file) < NEEDED_BYTES => Self::Engine {
+                path: path.to_owned(),
+                action,
+                source: io::Error::from(io::ErrorKind::StorageFull).into(),
+            },
+            error => Self::engine(path, action)(error),
         }
     }
 

@@ -225,8 +225,7 @@ impl Store {
         let mut store =
             Self { shards, readers, cache_counts: CacheCounts::default(), writers, hints, feeds, recent, directory };
         let cache_bytes = config.cache_bytes / u64::from(count);
-        for number in 0..count {
-            let (tables, journal) = store.directory.open_shard(number, config.map_bytes(count))?;
+        for (number, (tables, journal)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
             journals.push(journal);
             store.shards.push(Arc::new(Shard::new(
                 number,

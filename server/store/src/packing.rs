@@ -1,5 +1,6 @@
 //! How the tables hold records. Long ones are entries of the table `records`. Short ones are packed
-//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`super::block`]). A key is in only one of both.
+//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`super::block`]). A key is in only one of both: a
+//! record that was long once, or is of an earlier format, stays where it is, so that deleting it takes no new page.
 //!
 //! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and all
 //! readers know only records, and one table of them.
@@ -85,6 +86,10 @@ impl<S: Source> Ahead<'_, S> {
                 let stored = &self.records[self.at..][..length];
                 self.at += length;
                 self.keys.pop_front();
+                // It was set aside because its block is damaged.
+                if end == Some(&key) {
+                    continue;
+                }
                 if visit(&key, record::unpack(stored, &mut self.unpacked).unwrap_or(stored)).is_break() {
                     return Ok(false);
                 }
@@ -100,10 +105,11 @@ impl<S: Source> Ahead<'_, S> {
         (self.at, self.blocks_at_once) = (0, (2 * left).min(BLOCKS_AT_ONCE_MAX));
         records.clear();
         let walked = source.walk_stored(BLOCKS, Some(from), &mut |last, bytes| {
-            let follows = |block: &Block<'_>| {
-                keys.back().zip(block.entries().next()).is_none_or(|((before, _), (first, _))| before < first)
+            let follows = |block: &Block<'_, '_>| {
+                keys.back().zip(block.range()).is_none_or(|((before, _), (first, _))| before < first)
             };
-            let Some(block) = Block::parse(last, bytes).filter(Block::is_ordered).filter(follows) else {
+            let mut mended = Vec::new();
+            let Some(block) = Block::read(last, bytes, &mut mended).filter(follows) else {
                 *rest = Some(Err(source.damaged_block()));
                 return ControlFlow::Break(());
             };
@@ -143,8 +149,18 @@ pub(super) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
         blocked = counted(stamp);
         ControlFlow::Break(())
     })?;
-    let blocked = blocked.ok_or(PageError::Content("the count of the records in blocks is damaged"))?;
+    let blocked = blocked.map_or_else(|| count_blocked(pages), Ok)?;
     Ok(blocked.saturating_add(pages.table(RECORDS)?.entries))
+}
+
+/// Reads all blocks, for a shard whose count of their records is damaged.
+fn count_blocked(pages: &Pages<'_>) -> Result<u64, PageError> {
+    let mut count = 0;
+    pages.walk_stored(BLOCKS, None, &mut |last, bytes| {
+        count += Block::read(last, bytes, &mut Vec::new()).map_or(0, |block| block.entries().len() as u64);
+        ControlFlow::Continue(())
+    })?;
+    Ok(count)
 }
 
 /// The number of records in blocks; `None` if its stamp is damaged.
@@ -153,4 +169,4 @@ fn counted(stamp: &[u8]) -> Option<u64> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

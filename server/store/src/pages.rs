@@ -181,6 +181,15 @@ impl<'t> Pages<'t> {
     }
 }
 
+/// Whether the value at a place of the file, which fits into a page, either shares one or has one whose head says so.
+pub(super) fn has_sound_head(file: &File, at: u64, page_bytes: u64) -> bool {
+    let (number, mut head) = (at / page_bytes, [0; PAGE_HEAD_BYTES]);
+    at % page_bytes != PAGE_HEAD_BYTES as u64
+        || file.read_exact_at(&mut head, number * page_bytes).is_ok()
+            && (long(&head, 0), half(&head, 10) & PAGE_KINDS) == (number, PAGE_OVERFLOW)
+            && head[12..] == 1_u32.to_ne_bytes()
+}
+
 impl Tree {
     fn parse(bytes: &[u8]) -> Self {
         Self { depth: half(bytes, 6), entries: long(bytes, 32), root: long(bytes, 40) }

@@ -67,9 +67,17 @@ impl<'s> Snapshot<'s> {
         // Neighbouring keys share the pages above them, and a disk reads ahead.
         let mut searched: Vec<usize> = (0..found.len()).filter(|at| matches!(found[*at], Found::NotCached)).collect();
         searched.sort_unstable_by_key(|at| operations[*at].store_key.first_bits());
-        self.cached.1 += searched.len() as u64;
+        let mut before = None;
         for at in searched {
-            found[at] = self.find(&operations[at], &mut buffer);
+            let operation = &operations[at];
+            // Reads of one key share the copy of its record that the first has cached.
+            if before.replace(operation.store_key) == Some(operation.store_key) {
+                found[at] = self.find_at_hand(operation);
+            }
+            if matches!(found[at], Found::NotCached) {
+                self.cached.1 += 1;
+                found[at] = self.find(operation, &mut buffer);
+            }
         }
         let buffer = Bytes::from(buffer);
         let mut views = None;

@@ -157,15 +157,18 @@ impl Tables {
         let path = env.path().join(DATA_FILE);
         let [records, partitions, changes, trees, stamps] =
             open_tables(&env, [RECORDS, PARTITIONS, CHANGES, TREES, STAMPS])?;
-        add_blocks(&env, &stamps).map_err(OpenError::engine(&path, "create the table of blocks"))?;
-        let [blocks] = open_tables(&env, [BLOCKS])?;
         let file = env.try_clone_inner_file().map_err(OpenError::engine(&path, "share the data file"))?;
+        if open_tables(&env, [BLOCKS]).is_err() {
+            add_blocks(&env, &stamps).map_err(OpenError::of_write(&path, &file, "create the table of blocks"))?;
+        }
+        let [blocks] = open_tables(&env, [BLOCKS])?;
         let mapping = Mapping::of(&env, &path, None);
         let file = Arc::new(file);
         Ok(Self { env, records, blocks, partitions, changes, trees, stamps, is_truncated, mapping, file })
     }
 }
 
+/// Does nothing if the stamp shows that the table was lost.
 fn add_blocks(env: &Env<WithoutTls>, stamps: &Table) -> heed::Result<()> {
     let read = env.read_txn()?;
     if stamps.get(&read, STAMP_BLOCKED.as_bytes())?.is_some() {

@@ -130,7 +130,7 @@ impl<T: Journalled> View<'_, T> {
     fn get_from_block(&self, key: &[u8]) -> Result<Option<&[u8]>, ReadError> {
         let found = self.tables.table(BLOCKS).get_greater_than_or_equal_to(&self.transaction, key)?;
         let Some((last, bytes)) = found else { return Ok(None) };
-        Ok(Block::parse(last, self.within(BLOCKS, bytes)?).ok_or(ReadError::Block)?.get(key))
+        Ok(Block::read(last, self.within(BLOCKS, bytes)?, &mut Vec::new()).ok_or(ReadError::Block)?.get(key))
     }
 
     fn within<'v>(&self, table: &'static str, value: &'v [u8]) -> Result<&'v [u8], ReadError> {

@@ -1,6 +1,6 @@
 //! Records in blocks and beside them, compared with a plain map; how full blocks are; and what damage to one does.
 
-use std::{collections::BTreeMap, ops::ControlFlow, path::Path};
+use std::{collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileExt, path::Path};
 
 use bytes::Bytes;
 use dynamo::{
@@ -17,7 +17,8 @@ use crate::{
     error::StorageErrorKind,
     pages::PageError,
     readable::Readable,
-    tables::{RECORDS, Tables},
+    tables::{DATA_FILE, MAP_BYTES, RECORDS, STAMP_BLOCKED, Tables},
+    view::Journalled,
 };
 
 type Model = BTreeMap<BlockKey, Vec<u8>>;
@@ -27,11 +28,11 @@ fn created(directory: &Path) -> Readable<Tables> {
     Readable::new(Tables::create(directory, 1 << 30).unwrap())
 }
 
-fn key(number: u64) -> BlockKey {
+pub(crate) fn key(number: u64) -> BlockKey {
     StoreKey::of(b"b", &number.to_le_bytes()).0
 }
 
-fn record_of(number: u64) -> Vec<u8> {
+pub(crate) fn record_of(number: u64) -> Vec<u8> {
     let (address, mut object) =
         (Address::new("b".into(), Bytes::copy_from_slice(&number.to_le_bytes())), Object::new());
     let dot = Dot { actor: Actor(1), seq: 1 };
@@ -79,7 +80,7 @@ fn short_and_long_records_are_found_and_listed_as_in_a_map() {
         let (removed, most) = (if round / 30 % 2 == 0 { 10 } else { 85 }, *random.choose(&[3, 40, 900]));
         let mut changes = Changes::new();
         for _ in 0..=random.below(most) {
-            let longest = *random.choose(&[60, 200, 600, 5_000]);
+            let longest = *random.choose(&[60, 60, 200, 200, 600, 5_000]);
             let record = (random.below(100) >= removed).then(|| vec![round; random.index(longest)]);
             changes.insert(key(random.below(KEYS)), record);
         }
@@ -142,17 +143,77 @@ fn a_damaged_block_is_an_error_for_its_keys_and_for_no_others() {
     }
     assert_eq!(listed(&tables, &[0], 10).map(|seen| seen.len()), Ok(10));
     assert!(listed(&tables, &[0], 200).is_err());
-    assert!(store(&tables, &Changes::from([(lost[0], Some(vec![1]))])).is_err(), "the damage would be hidden");
+    store(&tables, &Changes::from([(lost[0], Some(vec![1]))])).unwrap();
+    assert_eq!([lost[0], lost[1]].map(|key| get(&tables, &key)), [Ok(Some(vec![1])), Err(StorageErrorKind::Damage)]);
+    assert_eq!(records(&tables.stored_pages().unwrap()), Ok(200));
+}
+
+/// Makes every record longer, a few at a time, so that blocks overflow into their neighbours and pages are used again.
+fn lengthen(tables: &Readable<Tables>, keys: &[BlockKey]) {
+    for some in keys.chunks(3) {
+        store(tables, &some.iter().map(|key| (*key, Some(vec![key[0]; 300]))).collect()).unwrap();
+    }
+    assert!(keys.iter().all(|key| get(tables, key) == Ok(Some(vec![key[0]; 300]))));
+    assert_eq!(listed(tables, &[0], 300).map(|seen| seen.len()), Ok(200));
+    assert_eq!(records(&tables.stored_pages().unwrap()), Ok(200));
 }
 
 #[test]
-fn a_key_that_is_out_of_order_is_noticed_and_stops_no_checkpoint() {
+fn damaged_keys_are_made_anew_from_their_records() {
+    for (at, bit) in [(0, 0x80), (0, 0x20), (5 * 32, 0x80), (5 * 32 + 31, 1)] {
+        let directory = tempfile::tempdir().unwrap();
+        let tables = created(directory.path());
+        let keys = damaged(&tables, |block| block[6 + at] ^= bit);
+        assert!((0..200).all(|number| get(&tables, &key(number)) == Ok(Some(record_of(number)))));
+        lengthen(&tables, &keys[6..]);
+        assert!((0..200).all(|number| get(&tables, &key(number)).is_ok_and(|record| record.is_some())));
+    }
+}
+
+#[test]
+fn a_block_whose_page_claims_its_neighbours_is_never_freed() {
     let directory = tempfile::tempdir().unwrap();
     let tables = created(directory.path());
-    let keys = damaged(&tables, |block| block[2 + 5 * 32] ^= 0x80);
-    assert!(listed(&tables, &[0], 200).is_err());
-    store(&tables, &Changes::from([(keys[7], Some(vec![1]))])).unwrap();
-    assert_eq!(get(&tables, &keys[7]), Ok(Some(vec![1])));
-    assert_eq!(listed(&tables, &[0], 200).map(|seen| seen.len()), Ok(199));
-    assert_eq!(records(&tables.stored_pages().unwrap()), Ok(199), "which is fewer than the rows say");
+    let keys = damaged(&tables, |_| {});
+    let transaction = tables.env.read_txn().unwrap();
+    let block = tables.blocks.get(&transaction, keys.last().unwrap()).unwrap().unwrap();
+    let ((at, _), block) = (tables.bounds().place(block).unwrap(), block.to_vec());
+    drop(transaction);
+    let file = File::options().write(true).open(directory.path().join(DATA_FILE)).unwrap();
+    file.write_all_at(&5_u32.to_ne_bytes(), at - 4).unwrap();
+    lengthen(&tables, &(0..200).map(key).collect::<Vec<_>>());
+    let transaction = tables.env.read_txn().unwrap();
+    assert_eq!(tables.blocks.get(&transaction, keys.last().unwrap()).unwrap(), Some(&block[..]));
+    drop(transaction);
+    store(&tables, &Changes::from([(keys[0], None)])).unwrap();
+    assert_eq!(get(&tables, &keys[0]), Ok(Some(Vec::new())), "damaged, and not as it was in the block");
+}
+
+#[test]
+fn records_are_counted_where_their_count_is_damaged_or_lost() {
+    for stamp in [Some(&b"noise"[..]), None] {
+        let directory = tempfile::tempdir().unwrap();
+        let tables = created(directory.path());
+        damaged(&tables, |_| {});
+        let (mut transaction, name) = (tables.env.write_txn().unwrap(), STAMP_BLOCKED.as_bytes());
+        tables.stamps.delete(&mut transaction, name).unwrap();
+        stamp.iter().for_each(|stamp| tables.stamps.put(&mut transaction, name, stamp).unwrap());
+        transaction.commit().unwrap();
+        drop(tables);
+        let tables = Readable::new(Tables::open(directory.path(), MAP_BYTES).unwrap());
+        store(&tables, &Changes::from([(key(200), Some(record_of(200)))])).unwrap();
+        assert_eq!(records(&tables.stored_pages().unwrap()), Ok(201));
+    }
+}
+
+#[test]
+fn deleting_records_of_an_earlier_format_takes_no_new_pages() {
+    let directory = tempfile::tempdir().unwrap();
+    let tables = created(directory.path());
+    let mut transaction = tables.env.write_txn().unwrap();
+    (0..1_000).for_each(|number| tables.records.put(&mut transaction, &key(number), &[1; 200]).unwrap());
+    transaction.commit().unwrap();
+    store(&tables, &(0..500).map(|number| (key(number), Some(record_of(number)))).collect()).unwrap();
+    assert!(tables.blocks.is_empty(&tables.env.read_txn().unwrap()).unwrap());
+    assert!((0..500).all(|number| get(&tables, &key(number)) == Ok(Some(record_of(number)))));
 }

@@ -5,12 +5,14 @@
 use std::ops::Range;
 
 use dynamo::record;
-use heed::{MdbError, RwTxn};
+use heed::RwTxn;
 
 use super::{SHORT_BYTES_MAX, counted};
 use crate::{
     block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry},
+    bounds::Bounds,
     bug::{self, Bug},
+    pages,
     tables::{BLOCKS, RECORDS, STAMP_BLOCKED, STAMPS, Table, put_stamp, replace},
     view::Journalled,
 };
@@ -19,7 +21,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct RecordChanges {
     /// Those that concern blocks: where `short` has the new record, or `None` if the key is to be in no block.
-    changes: Vec<(BlockKey, Option<Range<usize>>)>,
+    changes: Vec<Change>,
     short: Vec<u8>,
     packed: Vec<u8>,
 }
@@ -28,10 +30,16 @@ pub(crate) struct RecordChanges {
 #[derive(Debug, Default)]
 struct Taken {
     bytes: Vec<u8>,
+    mended: Vec<u8>,
 }
 
+type Change = (BlockKey, Option<Range<usize>>);
+
+/// An entry of the table of blocks.
+type Stored<'t> = (&'t [u8], &'t [u8]);
+
 impl RecordChanges {
-    /// Stores a long record at once, and takes note of what becomes of the blocks.
+    /// Changes the table `records` at once, and takes note of what becomes of the blocks.
     pub(crate) fn add<T: Journalled>(
         &mut self,
         tables: &T,
@@ -40,18 +48,19 @@ impl RecordChanges {
         record: Option<&[u8]>,
     ) -> heed::Result<()> {
         let (table, block_key) = (tables.table(RECORDS), BlockKey::try_from(key).ok());
-        let stored = record.map(|record| record::pack(record, &mut self.packed).unwrap_or(record));
-        let was_long = match (stored, block_key) {
-            (Some(stored), Some(block_key)) if stored.len() <= SHORT_BYTES_MAX => {
-                self.changes.push((block_key, Some(self.short.len()..self.short.len() + stored.len())));
-                self.short.extend_from_slice(stored);
-                return if bug::is_on(Bug::KeepLong) { Ok(()) } else { table.delete(transaction, key).map(drop) };
-            }
-            (Some(stored), _) => replace(&table, transaction, key, stored)?,
-            (None, _) => table.delete(transaction, key)?,
+        let Some(record) = record else {
+            self.changes.extend(block_key.filter(|_| !bug::is_on(Bug::KeepInBlock)).map(|key| (key, None)));
+            return table.delete(transaction, key).map(drop);
         };
-        let is_removed = !was_long && (stored.is_none() || !bug::is_on(Bug::KeepInBlock));
-        self.changes.extend(block_key.filter(|_| is_removed).map(|key| (key, None)));
+        let stored = record::pack(record, &mut self.packed).unwrap_or(record);
+        if let Some(block_key) = block_key.filter(|_| stored.len() <= SHORT_BYTES_MAX)
+            && (table.get(transaction, key)?.is_none() || bug::is_on(Bug::KeepLong))
+        {
+            self.changes.push((block_key, Some(self.short.len()..self.short.len() + stored.len())));
+            self.short.extend_from_slice(stored);
+        } else if !replace(&table, transaction, key, stored)? {
+            self.changes.extend(block_key.map(|key| (key, None)));
+        }
         Ok(())
     }
 
@@ -60,30 +69,35 @@ impl RecordChanges {
         if self.changes.is_empty() {
             return Ok(());
         }
-        let (blocks, mut changes, mut added) = (tables.table(BLOCKS), &self.changes[..], 0);
+        let (blocks, bounds, mut changes, mut added) = (tables.table(BLOCKS), tables.bounds(), &self.changes[..], 0);
+        let is_replaceable = |(_, bytes): &Stored<'_>| is_replaceable(tables, bounds, bytes);
         let (mut own, mut neighbour, mut encoded) = (Taken::default(), Taken::default(), Vec::new());
         while let Some((first, _)) = changes.first() {
             let (found, count) = match blocks.get_greater_than_or_equal_to(transaction, first)? {
                 Some((last, bytes)) => (Some((last, bytes)), changes.partition_point(|(key, _)| key[..] <= *last)),
-                None => (blocks.last(transaction)?, changes.len()),
+                None => (blocks.last(transaction)?.filter(is_readable).filter(is_replaceable), changes.len()),
             };
             let (some, rest) = changes.split_at(count.max(1));
             changes = rest;
-            let block = own.take(found).ok_or(MdbError::Corrupted)?;
+            let block = match (found.as_ref().is_none_or(is_replaceable), own.take(found)) {
+                (true, Some(block)) => block,
+                (_, damaged) => {
+                    added -= self.set_aside(&tables.table(RECORDS), transaction, some, damaged)?;
+                    continue;
+                }
+            };
             if some.iter().all(|(key, record)| record.is_none() && block.get(key).is_none()) {
                 continue;
             }
-            let mut entries = self.merge(readable(block)?, some);
+            let mut entries = self.merge(block.entries().collect(), some);
             added += entries.len() as i64 - block.entries().len() as i64;
-            let mut replaced = [block.entries().last().map(|(last, _)| last), None];
+            let mut replaced = [block.range().map(|(_, last)| last), None];
             let is_balanced = (BLOCK_BYTES_MAX / 2..=BLOCK_BYTES_MAX).contains(&block::length(&entries));
             if let Some(last) = replaced[0].filter(|_| !is_balanced && !entries.is_empty())
-                && let Some(other) = neighbour.take(emptier_neighbour(&blocks, transaction, last)?)
-                && let Some((other_last, _)) = other.entries().last().filter(|_| other.is_ordered())
+                && let Some(other) =
+                    neighbour.take(emptier_neighbour(&blocks, transaction, last)?.filter(is_replaceable))
             {
-                let at = if other_last < last { 0 } else { entries.len() };
-                entries.splice(at..at, other.entries());
-                replaced[1] = Some(other_last).filter(|_| !bug::is_on(Bug::KeepNeighbour));
+                replaced[1] = join(&mut entries, other).filter(|_| !bug::is_on(Bug::KeepNeighbour));
             }
             for part in block::divide(&entries) {
                 let (last, _) = part[part.len() - 1];
@@ -96,8 +110,34 @@ impl RecordChanges {
         count(&tables.table(STAMPS), transaction, added)
     }
 
+    /// Leaves a damaged block as it is, and stores its changes in the table that is read first: an error would keep the node from
+    /// starting with all its other records. Returns how many records of the block that hides. A key that is written is taken to have been
+    /// in an unreadable one, since only the cache can have told the writer of its record.
+    fn set_aside(
+        &self,
+        records: &Table,
+        transaction: &mut RwTxn<'_>,
+        changes: &[Change],
+        block: Option<Block<'_, '_>>,
+    ) -> heed::Result<i64> {
+        let mut hidden = 0;
+        for (key, record) in changes {
+            let was_there = block.map(|block| block.get(key).is_some());
+            match record {
+                Some(record) => records.put(transaction, key, &self.short[record.clone()])?,
+                // What was removed must not be found again. An empty record is a damaged one.
+                None if was_there == Some(true) && records.get(transaction, key)?.is_none() => {
+                    records.put(transaction, key, &[])?;
+                }
+                None => {}
+            }
+            hidden += i64::from(was_there != Some(false));
+        }
+        Ok(hidden)
+    }
+
     /// The entries of a block after changes.
-    fn merge<'e>(&'e self, before: Vec<Entry<'e>>, changes: &'e [(BlockKey, Option<Range<usize>>)]) -> Vec<Entry<'e>> {
+    fn merge<'e>(&'e self, before: Vec<Entry<'e>>, changes: &'e [Change]) -> Vec<Entry<'e>> {
         let (mut merged, mut before) = (Vec::with_capacity(2 * before.len() + changes.len()), &before[..]);
         for (key, record) in changes {
             let (lower, rest) = before.split_at(before.partition_point(|(other, _)| *other < key));
@@ -112,39 +152,46 @@ impl RecordChanges {
 
 impl Taken {
     /// An empty block if none was found; `None` if it is damaged as a whole.
-    fn take(&mut self, found: Option<(&[u8], &[u8])>) -> Option<Block<'_>> {
+    fn take(&mut self, found: Option<Stored<'_>>) -> Option<Block<'_, '_>> {
         let Some((last, bytes)) = found else { return Some(Block::default()) };
-        Block::parse(last, bytes)?;
         self.bytes.clear();
-        self.bytes.extend_from_slice(bytes);
-        Block::parse(last, &self.bytes)
+        self.bytes.extend_from_slice(Some(bytes).filter(|bytes| bytes.len() <= BLOCK_BYTES_MAX)?);
+        Block::read(last, &self.bytes, &mut self.mended)
     }
 }
 
-/// The entries of a block in their order. If damaged keys break that, their records, which no read finds, are left out, and the scrub
-/// reports them as missing: an error here would keep the node from starting with all the rest.
-fn readable(block: Block<'_>) -> heed::Result<Vec<Entry<'_>>> {
-    let mut entries: Vec<Entry<'_>> = block.entries().collect();
-    if block.is_ordered() {
-        return Ok(entries);
+fn is_readable((last, bytes): &Stored<'_>) -> bool {
+    Block::read(last, bytes, &mut Vec::new()).is_some()
+}
+
+/// When LMDB replaces a value that has its own page, it frees the pages that the head of this page names. If that is damaged, those of
+/// other blocks would be overwritten later.
+fn is_replaceable<T: Journalled>(tables: &T, bounds: Bounds, block: &[u8]) -> bool {
+    bounds.place(block).is_none_or(|(at, page_bytes)| pages::has_sound_head(tables.file(), at, page_bytes))
+}
+
+/// Adds the entries of a neighbour, and returns the key under which that is stored; `None` if there is none, or if it overlaps them, as
+/// an old copy may.
+fn join<'e>(entries: &mut Vec<Entry<'e>>, neighbour: Block<'e, 'e>) -> Option<&'e BlockKey> {
+    let (first, last) = neighbour.range()?;
+    let at = entries.partition_point(|(key, _)| *key < first);
+    if at != entries.len() && (at != 0 || entries[0].0 <= last) {
+        return None;
     }
-    let mut buffer = Vec::new();
-    entries.retain(|(key, stored)| {
-        record::claimed_key(record::unpack(stored, &mut buffer).unwrap_or(stored)).is_some_and(|own| own.0 == **key)
-    });
-    if entries.is_sorted_by(|left, right| left.0 < right.0) { Ok(entries) } else { Err(MdbError::Corrupted.into()) }
+    entries.splice(at..at, neighbour.entries());
+    Some(last)
 }
 
 fn emptier_neighbour<'t>(
     blocks: &Table,
     transaction: &'t RwTxn<'_>,
     last: &BlockKey,
-) -> heed::Result<Option<(&'t [u8], &'t [u8])>> {
+) -> heed::Result<Option<Stored<'t>>> {
     let both = [blocks.get_lower_than(transaction, last)?, blocks.get_greater_than(transaction, last)?];
     Ok(both.into_iter().flatten().min_by_key(|(_, bytes)| bytes.len()))
 }
 
-/// A damaged count stays as it is, for the scrub and the next start to find.
+/// A damaged count stays as it is: whoever needs it counts the records.
 fn count(stamps: &Table, transaction: &mut RwTxn<'_>, added: i64) -> heed::Result<()> {
     match stamps.get(transaction, STAMP_BLOCKED.as_bytes())?.and_then(counted) {
         Some(before) if added != 0 => {

@@ -284,6 +284,8 @@ fn a_key_that_was_lost_is_missed_by_the_scrub() {
     let config = one_shard(directory.path());
     let store = open(&config);
     fill(&mut Worker::new(&store), 0..1_000);
+    // The key of a short record would be made anew.
+    assert!(is_stored(&Worker::new(&store).one(put(&name(77), vec![7; 900]))));
     drop(store);
     // In the page, and so in order, it is another key now; a read of the true one finds nothing.
     let lost = address(&name(77)).store_key;
