@@ -82,7 +82,7 @@ fn idle_workers_take_over_reads_of_a_busy_connection_and_miss_no_write() {
             let answers = join_all((0..30).map(|_| client.execute(&gets))).await;
             assert!(answers.iter().all(|replies| replies.iter().map(values).eq(keys.iter().map(|key| [value(key)]))));
             rounds += 1;
-            client.counter("reads_shared").await > 30_000
+            client.counter("reads_shared").await > 10_000
         })
         .await;
         assert_eq!(client.counter("gets_found").await, rounds * 30_000);

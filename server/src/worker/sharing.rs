@@ -29,6 +29,9 @@ const SHARED_FOR: Duration = Duration::from_millis(500);
 /// As many others can do what is left of the reads that one worker decodes and encodes. More would only be colder.
 const HELPERS_MAX: usize = 2;
 
+/// Calls that others have at a time. Their replies count for no limit yet, and a worker that is busy with something else gets no more.
+const UNDER_WAY_MAX: usize = 2 * HELPERS_MAX;
+
 /// A worker is idle after so long without a call of its own.
 const IDLE_MS: u64 = 20;
 
@@ -47,6 +50,7 @@ pub(super) struct Sharing {
     measured: Cell<(Instant, Duration)>,
     shares_until: Cell<Instant>,
     handed_over: Cell<usize>,
+    under_way: Cell<usize>,
 }
 
 impl LastCalls {
@@ -62,7 +66,7 @@ impl LastCalls {
 impl Sharing {
     pub(super) fn new(worker: usize, now: Instant) -> Self {
         let (measured, shares_until) = (Cell::new((now, Duration::ZERO)), Cell::new(now));
-        Self { worker, measured, shares_until, handed_over: Cell::new(0) }
+        Self { worker, measured, shares_until, handed_over: Cell::new(0), under_way: Cell::new(0) }
     }
 
     /// This worker has carried out a long call of reads itself.
@@ -75,16 +79,21 @@ impl Sharing {
         }
     }
 
-    /// The worker that is to carry out the next long call of reads, if it is another one.
+    /// The worker that is to carry out the next long call of reads, if it is another one. Then [`Sharing::ended`] must follow.
     pub(super) fn helper(&self, calls: &LastCalls, now: Instant, tick: Tick) -> Option<usize> {
         let workers = calls.0.len();
-        if workers < WORKERS_MIN || now >= self.shares_until.get() {
+        if workers < WORKERS_MIN || now >= self.shares_until.get() || self.under_way.get() == UNDER_WAY_MAX {
             return None;
         }
         let is_idle = |other: &usize| tick.since(Tick(calls.0[*other].0.load(Ordering::Relaxed))) >= IDLE_MS;
         let idle = (1..workers).map(|distance| (self.worker + distance) % workers).filter(is_idle);
         let turn = self.handed_over.replace(self.handed_over.get().wrapping_add(1));
-        idle.take(1 + turn % HELPERS_MAX).last()
+        idle.take(1 + turn % HELPERS_MAX).last().inspect(|_| self.under_way.update(|calls| calls + 1))
+    }
+
+    /// Another worker has ended a call.
+    pub(super) fn ended(&self) {
+        self.under_way.update(|calls| calls - 1);
     }
 }
 
@@ -111,7 +120,7 @@ mod tests {
     fn a_busy_worker_hands_calls_to_idle_ones_in_turn_for_a_while() {
         let (calls, tick) = (LastCalls::new(4), Tick(1_000));
         let (sharing, now) = after_reads(400);
-        let helpers = || [(); 4].map(|()| sharing.helper(&calls, now, tick));
+        let helpers = || [(); 4].map(|()| sharing.helper(&calls, now, tick).inspect(|_| sharing.ended()));
         assert_eq!(helpers(), [2, 3, 2, 3].map(Some));
         calls.note(2, tick);
         assert_eq!(helpers(), [3, 0, 3, 0].map(Some));
@@ -119,6 +128,15 @@ mod tests {
         assert_eq!(helpers(), [None; 4], "all have calls of their own");
         assert_eq!(sharing.helper(&calls, now + SHARED_FOR, Tick(2_000)), None);
         assert_eq!(sharing.helper(&LastCalls::new(2), now, tick), None);
+    }
+
+    #[test]
+    fn a_worker_whose_helpers_do_not_answer_keeps_further_calls() {
+        let ((sharing, now), calls) = (after_reads(400), LastCalls::new(4));
+        let handed_over = || (0..10).filter_map(|_| sharing.helper(&calls, now, Tick(1_000))).count();
+        assert_eq!(handed_over(), 4);
+        sharing.ended();
+        assert_eq!(handed_over(), 1);
     }
 
     #[test]

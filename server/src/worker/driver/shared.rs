@@ -24,9 +24,10 @@ impl Driver {
         }
         if let Some(helper) = self.sharing.helper(&self.node.last_calls, began, tick) {
             let (answer, answered) = oneshot::channel();
-            let replies = Rc::clone(self).hand_over(helper, operations, terms, began);
+            let driver = Rc::clone(self);
             spawn_local(async move {
-                let replies = replies.await;
+                let replies = driver.hand_over(helper, operations, terms, began).await;
+                driver.sharing.ended();
                 drop(admitted);
                 // The caller may be gone.
                 let _ = replies.map(|replies| answer.send(replies));
@@ -40,7 +41,7 @@ impl Driver {
 
     /// `None` if the node has stopped.
     async fn hand_over(
-        self: Rc<Self>,
+        &self,
         helper: usize,
         operations: Operations,
         terms: Terms,
