@@ -11,7 +11,6 @@
 
 use std::{
     fs, io,
-    path::Path,
     sync::{Arc, atomic::Ordering, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
