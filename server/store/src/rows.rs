@@ -102,8 +102,10 @@ impl<'e> ShardRows<'e> {
 
     /// The committed record of a key, if it was fetched ahead.
     fn take_fetched(&mut self, key: &StoreKey) -> Option<Bytes> {
-        while self.fetched.pop_front_if(|(other, _)| other.first_bits() < key.first_bits()).is_some() {}
-        self.fetched.pop_front_if(|(other, _)| other == key).map(|(_, record)| record)
+        while self.fetched.front()?.0.first_bits() < key.first_bits() {
+            self.fetched.pop_front();
+        }
+        if self.fetched.front()?.0 == *key { self.fetched.pop_front().map(|(_, record)| record) } else { None }
     }
 
     /// Whether changes are recorded for the hash trees from here on.
