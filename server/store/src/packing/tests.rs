@@ -22,6 +22,7 @@ use crate::{
 };
 
 type Model = BTreeMap<BlockKey, Vec<u8>>;
+type Listed = Vec<(Vec<u8>, Vec<u8>)>;
 type Changes = BTreeMap<BlockKey, Option<Vec<u8>>>;
 
 fn created(directory: &Path) -> Readable<Tables> {
@@ -49,7 +50,7 @@ fn store(tables: &Tables, changes: &Changes) -> heed::Result<()> {
     transaction.commit()
 }
 
-fn listed(tables: &Readable<Tables>, from: &[u8], most: usize) -> Result<Vec<(Vec<u8>, Vec<u8>)>, PageError> {
+fn listed(tables: &Readable<Tables>, from: &[u8], most: usize) -> Result<Listed, PageError> {
     let mut seen = Vec::new();
     walk(&tables.stored_pages().unwrap(), RECORDS, Some(from), &mut |key, record| {
         seen.push((key.to_vec(), record.to_vec()));
