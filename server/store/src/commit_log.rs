@@ -275,9 +275,8 @@ fn store_part<'c, T: Journalled>(
     end: Option<Position>,
 ) -> heed::Result<()> {
     let mut transaction = tables.env().write_txn()?;
-    let (mut records, mut count, mut bytes) = (RecordChanges::default(), 0, 0);
+    let mut records = RecordChanges::default();
     for (name, key, changed) in entries {
-        (count, bytes) = (count + 1, bytes + key.len() + changed.as_ref().map_or(0, |value| value.len()));
         match changed {
             _ if name == RECORDS => records.add(tables, &mut transaction, key, changed.as_deref())?,
             Some(value) => drop(replace(&tables.table(name), &mut transaction, key, value)?),
@@ -289,21 +288,7 @@ fn store_part<'c, T: Journalled>(
         let position = encode_stamp(STAMP_JOURNAL, &end.0.to_le_bytes());
         tables.table(STAMPS).put(&mut transaction, STAMP_JOURNAL.as_bytes(), &position)?;
     }
-    lengthen_file(tables, count, bytes as u64)?;
     transaction.commit()
-}
-
-/// Makes the file as long as a transaction with so many entries and bytes can make the tables, which takes no space. LMDB does not write
-/// a page that a transaction has taken and freed again, as happens to blocks. If that is the last one, the file would look truncated.
-fn lengthen_file<T: Journalled>(tables: &T, entries: u64, bytes: u64) -> io::Result<()> {
-    /// The pages that one entry can have copied, and those that any transaction takes.
-    const ENTRY_PAGES: u64 = 12;
-    const AROUND_PAGES: u64 = 32;
-    let (info, page_bytes) = (tables.env().info(), u64::from(tables.env().unnamed_database_stat().page_size));
-    let pages = info.last_page_number as u64 + 1;
-    let copies = (entries * ENTRY_PAGES).min(pages);
-    let end = ((pages + copies + AROUND_PAGES) * page_bytes + 3 * bytes).min(info.map_size as u64);
-    if tables.file().metadata()?.len() < end { tables.file().set_len(end) } else { Ok(()) }
 }
 
 impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {

@@ -18,6 +18,8 @@ pub(super) struct Header {
     pub(super) page_bytes: u64,
     /// The last page according to the header in use.
     pub(super) last_page: u64,
+    /// The number of the page in use: 0 or 1.
+    pub(super) in_use: u64,
 }
 
 impl Header {
@@ -66,7 +68,7 @@ pub(super) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
         return Err(damaged("the newer copy has fewer pages than the older"));
     }
     check_trees(newer_page, newer.last_page).map_err(damaged)?;
-    Ok(Header { page_bytes: newer.page_bytes, last_page: newer.last_page })
+    Ok(Header { page_bytes: newer.page_bytes, last_page: newer.last_page, in_use: u64::from(is_odd_newer) })
 }
 
 /// Makes durable what an earlier process may have left in the kernel's cache, for example by dying within a commit. The

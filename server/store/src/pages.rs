@@ -12,6 +12,8 @@ use std::{fs::File, io, ops::ControlFlow, os::unix::fs::FileExt};
 
 use heed::{Env, RoTxn, WithoutTls};
 
+use super::header::Header;
+
 const PAGE_HEAD_BYTES: usize = 16;
 const NODE_HEAD_BYTES: usize = 8;
 const PAGE_BRANCH: u16 = 0x01;
@@ -25,7 +27,8 @@ const NO_PAGE: u64 = u64::MAX;
 const TREE_BYTES: usize = 48;
 const DEPTH_MAX: u16 = 32;
 
-/// Where a header page describes the table of tables, and where it has the transaction's number.
+/// Where a header page describes the list of free pages and the table of tables, and where it has the transaction's number.
+const FREE_TREE_AT: usize = PAGE_HEAD_BYTES + 24;
 const MAIN_TREE_AT: usize = PAGE_HEAD_BYTES + 72;
 const TRANSACTION_AT: usize = PAGE_HEAD_BYTES + 128;
 
@@ -48,8 +51,8 @@ pub(super) struct Pages<'t> {
     file: &'t File,
     page_bytes: usize,
     main: Tree,
-    /// While it is open, LMDB does not reuse the pages that it sees.
-    _transaction: RoTxn<'t, WithoutTls>,
+    /// While it is open, LMDB does not reuse the pages that it sees. `None` if LMDB does not have the file open.
+    _transaction: Option<RoTxn<'t, WithoutTls>>,
 }
 
 /// Where the pages of a table begin.
@@ -59,6 +62,8 @@ pub(super) struct Tree {
     root: u64,
     /// How many entries the table should have.
     pub(super) entries: u64,
+    /// Whether its keys ascend as bytes. Those of the list of free pages are numbers.
+    is_sorted_by_bytes: bool,
 }
 
 /// Called for each entry.
@@ -81,7 +86,7 @@ impl<'t> Pages<'t> {
             let is_ours = long(&header, TRANSACTION_AT) == transaction.id() as u64;
             if is_ours && env.read_txn()?.id() == transaction.id() {
                 let main = Tree::parse(&header[MAIN_TREE_AT..MAIN_TREE_AT + TREE_BYTES]);
-                return Ok(Self { file, page_bytes, main, _transaction: transaction });
+                return Ok(Self { file, page_bytes, main, _transaction: Some(transaction) });
             }
         }
         Err(io::Error::from(io::ErrorKind::ResourceBusy).into())
@@ -108,20 +113,22 @@ impl<'t> Pages<'t> {
         if tree.depth == 0 || tree.depth > DEPTH_MAX {
             return Err(PageError::Page { page: tree.root, what: "its tree has an impossible height" });
         }
-        let flow = self.walk_page(tree.root, tree.depth, (None, None), from, visit)?;
+        let flow = self.walk_page(tree, (tree.root, tree.depth), (None, None), from, visit)?;
         Ok(flow.is_continue())
     }
 
     fn walk_page(
         &self,
-        number: u64,
-        height: u16,
+        tree: &Tree,
+        (number, height): (u64, u16),
         fence: KeyBounds<'_>,
         from: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<ControlFlow<()>> {
         let page = Page::parse(number, self.read(number)?, if height > 1 { PAGE_BRANCH } else { PAGE_LEAF })?;
-        page.check_order(fence)?;
+        if tree.is_sorted_by_bytes {
+            page.check_order(fence)?;
+        }
         for at in 0..page.count() {
             let node = page.node(at)?;
             let next_key = if at + 1 < page.count() { Some(page.node(at + 1)?.key) } else { fence.1 };
@@ -133,7 +140,7 @@ impl<'t> Pages<'t> {
                     continue;
                 }
                 let first_key = if at == 0 { fence.0 } else { Some(node.key) };
-                self.walk_page(node.child(), height - 1, (first_key, next_key), from, visit)?
+                self.walk_page(tree, (node.child(), height - 1), (first_key, next_key), from, visit)?
             } else if from.is_some_and(|from| node.key < from) {
                 continue;
             } else if node.flags & NODE_LARGE != 0 {
@@ -181,6 +188,28 @@ impl<'t> Pages<'t> {
     }
 }
 
+/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end before its last page,
+/// too: LMDB does not write a page that a transaction has taken and freed again.
+pub(super) fn is_truncated(file: &File, header: &Header, length: u64) -> io::Result<bool> {
+    let missing = length / header.page_bytes..header.last_page + 1;
+    if missing.is_empty() {
+        return Ok(false);
+    }
+    let mut trees = [0; MAIN_TREE_AT + TREE_BYTES];
+    file.read_exact_at(&mut trees, header.in_use * header.page_bytes)?;
+    let free = Tree { is_sorted_by_bytes: false, ..Tree::parse(&trees[FREE_TREE_AT..]) };
+    let (page_bytes, main) = (header.page_bytes as usize, Tree::parse(&trees[MAIN_TREE_AT..]));
+    let mut found = 0;
+    let walked = Pages { file, page_bytes, main, _transaction: None }.walk(&free, None, &mut |_, list| {
+        // A count, and so many numbers of pages.
+        let mut numbers = list.as_chunks().0.iter().map(|number| u64::from_ne_bytes(*number));
+        let count = numbers.next().unwrap_or(0) as usize;
+        found += numbers.take(count).filter(|number| missing.contains(number)).count();
+        ControlFlow::Continue(())
+    });
+    Ok(walked.is_err() || found != missing.count())
+}
+
 /// Whether the value at a place of the file, which fits into a page, either shares one or has one whose head says so.
 pub(super) fn has_sound_head(file: &File, at: u64, page_bytes: u64) -> bool {
     let (number, mut head) = (at / page_bytes, [0; PAGE_HEAD_BYTES]);
@@ -192,7 +221,7 @@ pub(super) fn has_sound_head(file: &File, at: u64, page_bytes: u64) -> bool {
 
 impl Tree {
     fn parse(bytes: &[u8]) -> Self {
-        Self { depth: half(bytes, 6), entries: long(bytes, 32), root: long(bytes, 40) }
+        Self { depth: half(bytes, 6), entries: long(bytes, 32), root: long(bytes, 40), is_sorted_by_bytes: true }
     }
 }
 
@@ -302,8 +331,11 @@ mod tests {
 
     use dynamo::random::Random;
 
-    use super::Pages;
-    use crate::tables::{DATA_FILE, Environment};
+    use super::{Pages, is_truncated};
+    use crate::{
+        header,
+        tables::{DATA_FILE, Environment},
+    };
 
     /// An environment whose table has entries of all kinds, and what they are.
     fn filled(directory: &std::path::Path) -> (Environment, BTreeMap<Vec<u8>, Vec<u8>>) {
@@ -350,6 +382,29 @@ mod tests {
             if count == 10 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         assert_eq!((stopped, count), (Ok(false), 10));
+    }
+
+    #[test]
+    fn a_file_is_truncated_if_it_lacks_a_page_in_use_and_not_if_lmdb_left_free_ones_unwritten() {
+        let directory = tempfile::tempdir().unwrap();
+        let environment = Environment::open(directory.path(), 1 << 28).unwrap();
+        let (path, mut short) = (directory.path().join(DATA_FILE), 0);
+        // From the 256th transaction on, the keys of the list of free pages do not ascend as bytes.
+        for round in 0..260_u32 {
+            let mut transaction = environment.env.write_txn().unwrap();
+            environment.stamps.put(&mut transaction, &round.to_be_bytes(), &[1; 3_000]).unwrap();
+            let longer_than_all_before = 4_000 << round.saturating_sub(250);
+            environment.stamps.put(&mut transaction, b"passing", &vec![1; longer_than_all_before]).unwrap();
+            environment.stamps.delete(&mut transaction, b"passing").unwrap();
+            transaction.commit().unwrap();
+            let (header, file) = (header::read(&path, &environment.file).unwrap(), &*environment.file);
+            let length = file.metadata().unwrap().len();
+            short += usize::from(length < header.end());
+            assert!(!is_truncated(file, &header, length).unwrap(), "round {round}");
+            let root = Pages::of(&environment.env, file).unwrap().table("stamps").unwrap().root;
+            assert!(is_truncated(file, &header, (root + 1) * header.page_bytes - 1).unwrap(), "round {round}");
+        }
+        assert!(short > 5, "LMDB left the last page unwritten only {short} times");
     }
 
     #[test]

@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::xxh3_128_with_seed;
 use super::{
     bounds::{Bounds, Mapping},
     error::OpenError,
-    header,
+    header, pages,
     readable::Reopen,
     reader_table::ReaderTable,
     view::Journalled,
@@ -79,7 +79,7 @@ const STAMP_HEAD_BYTES: usize = 17;
 pub(super) struct Environment {
     pub(super) env: Env<WithoutTls>,
     pub(super) stamps: Table,
-    /// The file was shorter than its header says when it was opened.
+    /// The file lacked pages that are in use when it was opened.
     pub(super) is_truncated: bool,
     /// The data file, for reserving space.
     pub(super) file: Arc<File>,
@@ -360,7 +360,7 @@ fn open_environment(directory: &Path, map_bytes: u64) -> Result<(Env<WithoutTls>
         let header = header::read(&path, &file)?;
         header::make_durable(&file, &header).map_err(io("could not make durable what the data file holds"))?;
         let length = file.metadata().map_err(io("could not inspect the data file"))?.size();
-        is_truncated = length < header.end();
+        is_truncated = pages::is_truncated(&file, &header, length).map_err(io("could not read the data file"))?;
         if length < header.end() + SLACK_BYTES {
             file.set_len(header.end() + SLACK_BYTES).map_err(io("could not extend the data file"))?;
         }

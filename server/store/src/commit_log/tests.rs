@@ -320,20 +320,3 @@ fn an_idle_journal_gives_back_the_segments_of_heavy_writes() {
     drop(open(&**tables, IDENTITY).unwrap());
     assert_eq!(stored(&tables).len(), 22);
 }
-
-#[test]
-fn pages_that_a_checkpoint_takes_and_frees_again_do_not_make_the_file_look_truncated() {
-    let directory = tempfile::tempdir().unwrap();
-    let (tables, mut random) = (created(directory.path()), dynamo::random::Random::new(1));
-    for round in 0..150 {
-        let mut changes = Changeset::default();
-        for _ in 0..=random.below(600) {
-            let key = crate::packing::tests::key(random.below(20_000));
-            changes.put(RECORDS, key[..].into(), Some(vec![1; 50 + random.index(400)].into()));
-        }
-        store(&tables, &changes, Position(0)).unwrap();
-        let end =
-            (tables.env.info().last_page_number as u64 + 1) * u64::from(tables.env.unnamed_database_stat().page_size);
-        assert!(tables.file.metadata().unwrap().len() >= end, "round {round}");
-    }
-}
