@@ -35,7 +35,7 @@ mod packed;
 pub(crate) use decode::read;
 pub use decode::{bucket, claimed_key, decode, newest_clock, outline, summary, verify};
 pub use encode::encode;
-pub use packed::{pack, unpack};
+pub use packed::{pack, unpack, unpacked};
 
 pub const FORMAT: u8 = 1;
 

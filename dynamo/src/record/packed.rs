@@ -106,6 +106,11 @@ pub fn unpack<'r>(stored: &[u8], record: &'r mut Vec<u8>) -> Option<&'r [u8]> {
     Some(record)
 }
 
+/// The record that is stored as these bytes, in `buffer` if they are packed.
+pub fn unpacked<'r>(stored: &'r [u8], buffer: &'r mut Vec<u8>) -> &'r [u8] {
+    unpack(stored, buffer).unwrap_or(stored)
+}
+
 /// A random number and a counter: an entry of the context, or an operation id.
 fn unpack_pair(rest: &mut &[u8], record: &mut Vec<u8>) -> Option<()> {
     record.extend_from_slice(rest.split_off(..size_of::<u64>())?);

@@ -36,7 +36,7 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         if stored != checksum(block.keys.as_flattened()) {
             let mut buffer = Vec::new();
             let claimed = |(key, stored): Entry<'_>| {
-                let record = record::unpack(stored, &mut buffer).unwrap_or(stored);
+                let record = record::unpacked(stored, &mut buffer);
                 let claimed = record::claimed_key(record).filter(|claimed| record::verify(claimed, record).is_ok());
                 (claimed.map_or(*key, |claimed| claimed.0), claimed.is_some())
             };

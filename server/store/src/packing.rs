@@ -12,7 +12,7 @@ use dynamo::record;
 use super::{
     block::{Block, BlockKey},
     pages::{PageError, Pages, Visit},
-    tables::{BLOCKS, RECORDS, STAMP_BLOCKED, STAMPS, stamp_content},
+    tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, stamp_content},
 };
 
 mod writing;
@@ -45,6 +45,8 @@ struct Ahead<'s, S: Source> {
     at: usize,
     /// From which key to read on; `None` at the end. An error counts only when the walk gets there.
     rest: Option<Result<Vec<u8>, S::Error>>,
+    /// The last key of the block that was read last.
+    last: Option<BlockKey>,
     blocks_at_once: usize,
     unpacked: Vec<u8>,
 }
@@ -62,12 +64,11 @@ pub(super) fn walk<S: Source>(
     }
     let (keys, records, unpacked) = Default::default();
     let rest = Some(Ok(from.unwrap_or(&[0]).to_vec()));
-    let mut ahead = Ahead { source, keys, records, at: 0, rest, blocks_at_once: 1, unpacked };
+    let mut ahead = Ahead { source, keys, records, at: 0, rest, last: None, blocks_at_once: 1, unpacked };
     let mut goes_on = Ok(true);
     source.walk_stored(RECORDS, from, &mut |key, stored| {
-        // Format 4 has packed records here.
         let visit_long = |ahead: &mut Ahead<'_, S>, visit: &mut Visit<'_>| {
-            visit(key, record::unpack(stored, &mut ahead.unpacked).unwrap_or(stored)).is_continue()
+            visit(key, record::unpacked(stored, &mut ahead.unpacked)).is_continue()
         };
         goes_on = ahead.visit_before(Some(key), visit).map(|goes_on| goes_on && visit_long(&mut ahead, visit));
         if matches!(goes_on, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -90,7 +91,7 @@ impl<S: Source> Ahead<'_, S> {
                 if end == Some(&key) {
                     continue;
                 }
-                if visit(&key, record::unpack(stored, &mut self.unpacked).unwrap_or(stored)).is_break() {
+                if visit(&key, record::unpacked(stored, &mut self.unpacked)).is_break() {
                     return Ok(false);
                 }
             }
@@ -100,19 +101,18 @@ impl<S: Source> Ahead<'_, S> {
     }
 
     fn read(&mut self, from: &[u8]) {
-        let Self { source, keys, records, rest, .. } = self;
+        let Self { source, keys, records, rest, last: before, .. } = self;
         let mut left = self.blocks_at_once;
         (self.at, self.blocks_at_once) = (0, (2 * left).min(BLOCKS_AT_ONCE_MAX));
         records.clear();
         let walked = source.walk_stored(BLOCKS, Some(from), &mut |last, bytes| {
-            let follows = |block: &Block<'_, '_>| {
-                keys.back().zip(block.range()).is_none_or(|((before, _), (first, _))| before < first)
-            };
+            let follows = |block: &Block<'_, '_>| before.as_ref() < block.range().map(|(first, _)| first);
             let mut mended = Vec::new();
             let Some(block) = Block::read(last, bytes, &mut mended).filter(follows) else {
                 *rest = Some(Err(source.damaged_block()));
                 return ControlFlow::Break(());
             };
+            *before = block.range().map(|(_, last)| *last);
             for (key, stored) in block.entries().filter(|(key, _)| key[..] >= *from) {
                 keys.push_back((*key, stored.len()));
                 records.extend_from_slice(stored);
@@ -144,17 +144,17 @@ impl Source for Pages<'_> {
 
 /// How many records the tables should have.
 pub(super) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
-    let mut blocked = None;
-    pages.walk_stored(STAMPS, Some(STAMP_BLOCKED.as_bytes()), &mut |_, stamp| {
-        blocked = counted(stamp);
+    let mut in_blocks = None;
+    pages.walk_stored(STAMPS, Some(STAMP_IN_BLOCKS.as_bytes()), &mut |_, stamp| {
+        in_blocks = counted(stamp);
         ControlFlow::Break(())
     })?;
-    let blocked = blocked.map_or_else(|| count_blocked(pages), Ok)?;
-    Ok(blocked.saturating_add(pages.table(RECORDS)?.entries))
+    let in_blocks = in_blocks.map_or_else(|| count_in_blocks(pages), Ok)?;
+    Ok(in_blocks.saturating_add(pages.table(RECORDS)?.entries))
 }
 
 /// Reads all blocks, for a shard whose count of their records is damaged.
-fn count_blocked(pages: &Pages<'_>) -> Result<u64, PageError> {
+fn count_in_blocks(pages: &Pages<'_>) -> Result<u64, PageError> {
     let mut count = 0;
     pages.walk_stored(BLOCKS, None, &mut |last, bytes| {
         count += Block::read(last, bytes, &mut Vec::new()).map_or(0, |block| block.entries().len() as u64);
@@ -165,7 +165,7 @@ fn count_blocked(pages: &Pages<'_>) -> Result<u64, PageError> {
 
 /// The number of records in blocks; `None` if its stamp is damaged.
 fn counted(stamp: &[u8]) -> Option<u64> {
-    stamp_content(STAMP_BLOCKED, stamp)?.try_into().ok().map(u64::from_le_bytes)
+    stamp_content(STAMP_IN_BLOCKS, stamp)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub(super) struct SpaceUsage {
     /// Bytes up to the file's last page, including free pages.
     end_bytes: u64,
     page_bytes: u64,
-    /// The pages on the way to a record: one that becomes short or long changes two tables.
+    /// The pages on the ways to a record in both of its tables: one that becomes long leaves its block.
     depth: u64,
     blocks: u64,
     /// What the file may have at most. If the size limit was lowered below what is stored, that is more than the limit.

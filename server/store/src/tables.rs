@@ -58,7 +58,7 @@ const TABLES_MAX: u32 = 8;
 pub(super) const STAMP_CLOSED: &str = "closed";
 
 /// The stamp of a shard with the number of records in its blocks. It is created together with their table.
-pub(super) const STAMP_BLOCKED: &str = "blocked";
+pub(super) const STAMP_IN_BLOCKS: &str = "blocked";
 
 /// A value that shrinks by more than this, an eighth of a page, may leave its page too empty.
 const SHRINK_BYTES: usize = 512;
@@ -171,13 +171,13 @@ impl Tables {
 /// Does nothing if the stamp shows that the table was lost.
 fn add_blocks(env: &Env<WithoutTls>, stamps: &Table) -> heed::Result<()> {
     let read = env.read_txn()?;
-    if stamps.get(&read, STAMP_BLOCKED.as_bytes())?.is_some() {
+    if stamps.get(&read, STAMP_IN_BLOCKS.as_bytes())?.is_some() {
         return Ok(());
     }
     drop(read);
     let created = env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
         opener.create_database::<types::Bytes, types::Bytes>(transaction, Some(BLOCKS))?;
-        put_stamp(stamps, transaction, STAMP_BLOCKED, &0_u64.to_le_bytes())?;
+        put_stamp(stamps, transaction, STAMP_IN_BLOCKS, &0_u64.to_le_bytes())?;
         Ok(CommitOrAbort::<_, ()>::Commit(()))
     });
     created.map(drop)

@@ -13,11 +13,11 @@ use dynamo::{
 
 use super::{RecordChanges, records, walk};
 use crate::{
-    block::{BLOCK_BYTES_MAX, BlockKey},
+    block::{self, BLOCK_BYTES_MAX, BlockKey},
     error::StorageErrorKind,
     pages::PageError,
     readable::Readable,
-    tables::{DATA_FILE, MAP_BYTES, RECORDS, STAMP_BLOCKED, Tables},
+    tables::{DATA_FILE, MAP_BYTES, RECORDS, STAMP_IN_BLOCKS, Tables},
     view::Journalled,
 };
 
@@ -196,7 +196,7 @@ fn records_are_counted_where_their_count_is_damaged_or_lost() {
         let directory = tempfile::tempdir().unwrap();
         let tables = created(directory.path());
         damaged(&tables, |_| {});
-        let (mut transaction, name) = (tables.env.write_txn().unwrap(), STAMP_BLOCKED.as_bytes());
+        let (mut transaction, name) = (tables.env.write_txn().unwrap(), STAMP_IN_BLOCKS.as_bytes());
         tables.stamps.delete(&mut transaction, name).unwrap();
         stamp.iter().for_each(|stamp| tables.stamps.put(&mut transaction, name, stamp).unwrap());
         transaction.commit().unwrap();
@@ -217,4 +217,21 @@ fn deleting_records_of_an_earlier_format_takes_no_new_pages() {
     store(&tables, &(0..500).map(|number| (key(number), Some(record_of(number)))).collect()).unwrap();
     assert!(tables.blocks.is_empty(&tables.env.read_txn().unwrap()).unwrap());
     assert!((0..500).all(|number| get(&tables, &key(number)) == Ok(Some(record_of(number)))));
+}
+
+#[test]
+fn an_old_copy_of_a_block_that_overlaps_its_neighbour_is_not_joined_with_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let (tables, mut keys) = (created(directory.path()), (0..30).map(key).collect::<Vec<_>>());
+    keys.sort_unstable();
+    let (mut transaction, mut bytes) = (tables.env.write_txn().unwrap(), Vec::new());
+    for (some, record) in [(&keys[..20], &b"new"[..]), (&keys[10..], b"old")] {
+        block::encode(&some.iter().map(|key| (key, record)).collect::<Vec<_>>(), &mut bytes);
+        tables.blocks.put(&mut transaction, some.last().unwrap(), &bytes).unwrap();
+    }
+    transaction.commit().unwrap();
+    // Both are less than half full.
+    store(&tables, &Changes::from([(keys[0], None), (keys[29], Some(b"old".to_vec()))])).unwrap();
+    assert!(keys[1..20].iter().all(|key| get(&tables, key) == Ok(Some(b"new".to_vec()))));
+    assert!(listed(&tables, &[0], 100).is_err(), "a scrub reports it");
 }

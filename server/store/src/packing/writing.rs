@@ -13,7 +13,7 @@ use crate::{
     bounds::Bounds,
     bug::{self, Bug},
     pages,
-    tables::{BLOCKS, RECORDS, STAMP_BLOCKED, STAMPS, Table, put_stamp, replace},
+    tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Table, put_stamp, replace},
     view::Journalled,
 };
 
@@ -193,9 +193,9 @@ fn emptier_neighbour<'t>(
 
 /// A damaged count stays as it is: whoever needs it counts the records.
 fn count(stamps: &Table, transaction: &mut RwTxn<'_>, added: i64) -> heed::Result<()> {
-    match stamps.get(transaction, STAMP_BLOCKED.as_bytes())?.and_then(counted) {
+    match stamps.get(transaction, STAMP_IN_BLOCKS.as_bytes())?.and_then(counted) {
         Some(before) if added != 0 => {
-            put_stamp(stamps, transaction, STAMP_BLOCKED, &before.saturating_add_signed(added).to_le_bytes())
+            put_stamp(stamps, transaction, STAMP_IN_BLOCKS, &before.saturating_add_signed(added).to_le_bytes())
         }
         Some(_) | None => Ok(()),
     }
