@@ -17,4 +17,5 @@ mod round_trip;
 mod sizes;
 mod support;
 mod trees;
+mod upgrading;
 mod way;

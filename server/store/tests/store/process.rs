@@ -1,7 +1,7 @@
 //! Parts of tests that run in a process of their own, to be killed or to die there: this binary again, in a role.
 
 use std::{
-    env,
+    env, fs,
     io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -17,6 +17,14 @@ pub(crate) fn command(name: &str, role: &str, directory: &Path) -> Command {
     command.args(["--exact", name, "--nocapture", "--test-threads=1"]).env(ROLE, role).env(DIRECTORY, directory);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::inherit());
     command
+}
+
+/// A library of this C source for `LD_PRELOAD`, if this machine can make it.
+pub(crate) fn preloadable(folder: &Path, text: &str) -> Option<PathBuf> {
+    let (source, library) = (folder.join("preloaded.c"), folder.join("preloaded.so"));
+    fs::write(&source, text).unwrap();
+    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
+    built.is_ok_and(|status| status.success()).then_some(library)
 }
 
 /// The role of this process and its directory, if it is a child.

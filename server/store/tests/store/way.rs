@@ -1,10 +1,10 @@
 //! The way to a store: a directory that a power cut takes out of the folder around it is lost with everything in it. A library that is
 //! loaded before the C library tells which folders were made durable.
 
-use std::{collections::BTreeSet, fs, path::Path, process::Command};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use crate::{
-    process::{Guarded, command, role, said, say},
+    process::{Guarded, command, preloadable, role, said, say},
     support::{config, open},
 };
 
@@ -28,14 +28,6 @@ int fsync(int fd) {
 }
 "#;
 
-/// The library, if this machine can make it.
-fn shim(folder: &Path) -> Option<String> {
-    let (source, library) = (folder.join("synced.c"), folder.join("synced.so"));
-    fs::write(&source, SHIM).unwrap();
-    let built = Command::new("cc").args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl").status();
-    built.is_ok_and(|status| status.success()).then(|| library.display().to_string())
-}
-
 #[test]
 fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
     if let Some((_, directory)) = role() {
@@ -43,7 +35,7 @@ fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
         return say("opened");
     }
     let folder = tempfile::tempdir().unwrap();
-    let Some(library) = shim(folder.path()) else {
+    let Some(library) = preloadable(folder.path(), SHIM) else {
         return crate::support::not_run("which folders are made durable: no C compiler");
     };
     let base = folder.path().canonicalize().unwrap();
