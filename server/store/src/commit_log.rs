@@ -16,6 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dynamo::ident::StoreKey;
 use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
 
 use super::{
@@ -26,6 +27,7 @@ use super::{
     filesystem,
     overlay::Overlay,
     packing::RecordChanges,
+    read_ahead,
     readable::Readable,
     space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
     tables::{RECORDS, STAMPS, encode_stamp, replace, stamp},
@@ -274,6 +276,9 @@ fn store_part<'c, T: Journalled>(
     entries: impl Iterator<Item = (&'static str, &'c Key, &'c Changed)>,
     end: Option<Position>,
 ) -> heed::Result<()> {
+    let entries: Vec<_> = entries.collect();
+    let keys = entries.iter().filter(|(name, ..)| *name == RECORDS).filter_map(|(_, key, _)| key[..].try_into().ok());
+    read_ahead::fetch_if_missing(tables, &keys.map(StoreKey).collect::<Vec<_>>());
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
     for (name, key, changed) in entries {
@@ -291,7 +296,7 @@ fn store_part<'c, T: Journalled>(
     transaction.commit()
 }
 
-impl<T: Journalled + Send + Sync + 'static, D: Disk> CommitLog<T, D> {
+impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
     pub(super) fn new(part: String, tables: Arc<Readable<T>>, journal: Journal<D>) -> io::Result<Self> {
         let checkpointer = Checkpointer::start(&part, Arc::clone(&tables))?;
         Ok(Self {
@@ -525,7 +530,7 @@ fn is_ahead(filled: f64, left: f64) -> bool {
 }
 
 impl Checkpointer {
-    fn start<T: Journalled + Send + Sync + 'static>(part: &str, tables: Arc<Readable<T>>) -> io::Result<Self> {
+    fn start<T: Journalled + Send + 'static>(part: &str, tables: Arc<Readable<T>>) -> io::Result<Self> {
         let (overlays, frozen) = mpsc::channel::<(Arc<Overlay>, Position)>();
         let (results_in, results) = mpsc::channel();
         let name = part.to_owned();

@@ -1,9 +1,9 @@
 //! The file system under a data directory: what kind it is, how much space it has, and making changes durable.
 
-use std::{fs::File, os::unix::fs::MetadataExt, path::Path};
+use std::{fs::File, num::NonZeroU64, ops::Range, os::unix::fs::MetadataExt, path::Path};
 
 use rustix::{
-    fs::{FallocateFlags, IFlags},
+    fs::{Advice, FallocateFlags, IFlags},
     io::Errno,
 };
 
@@ -116,6 +116,16 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
         Ok(()) => Ok(true),
         Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
         Err(errno) => Err(errno),
+    }
+}
+
+/// Has the kernel begin to read a part of a file into its cache, where that lacks it.
+pub(super) fn fetch(file: &File, bytes: Range<u64>) {
+    /// It reads no more at once than it would read ahead, which is this unless configured.
+    const STEP_BYTES: u64 = 128 << 10;
+    for from in bytes.clone().step_by(STEP_BYTES as usize) {
+        // It is only advice.
+        let _ = rustix::fs::fadvise(file, from, NonZeroU64::new(STEP_BYTES.min(bytes.end - from)), Advice::WillNeed);
     }
 }
 

@@ -61,6 +61,7 @@ mod partitions;
 mod polling;
 mod queue;
 mod raw;
+mod read_ahead;
 mod readable;
 mod reader_table;
 mod readers;

@@ -17,6 +17,7 @@ use super::{
     edit::Edit,
     error::StorageErrorKind,
     forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
+    read_ahead::ReadAhead,
     readable::Readable,
     shard::Committed,
     tables::{PARTITIONS, RECORDS, STAMP_CLOSED, STAMPS, TREES, Tables, encode_stamp, node_key, partition_key},
@@ -75,6 +76,9 @@ pub(super) struct ShardRows<'e> {
     read: Option<(StoreKey, Option<Bytes>)>,
     /// Cached records that are about to be read, in the order in which that is expected.
     fetched: VecDeque<(StoreKey, Bytes)>,
+    /// The keys of the others.
+    uncached: VecDeque<StoreKey>,
+    ahead: ReadAhead,
 }
 
 impl<'e> ShardRows<'e> {
@@ -92,12 +96,27 @@ impl<'e> ShardRows<'e> {
             counted: None,
             read: None,
             fetched: VecDeque::new(),
+            uncached: VecDeque::new(),
+            ahead: ReadAhead::default(),
         })
     }
 
     /// Fetches records that will be read in this order, which is that of the first bits of their keys.
     pub(super) fn prefetch(&mut self, keys: &[StoreKey]) {
         self.fetched = self.tables.overlays.prefetch(keys).into();
+        let mut cached = self.fetched.iter().map(|(key, _)| key).peekable();
+        self.uncached = keys.iter().filter(|key| cached.next_if_eq(key).is_none()).copied().collect();
+    }
+
+    /// The committed record of a key that is not cached.
+    fn look_up(&mut self, key: &StoreKey) -> Result<Option<Bytes>, ReadError> {
+        while self.uncached.front().is_some_and(|next| next.first_bits() < key.first_bits()) {
+            self.uncached.pop_front();
+        }
+        let began = self.ahead.begin(self.uncached.iter().map(|key| (self.tables.for_reading(), *key)));
+        let record = self.edit.get(RECORDS, &key.0);
+        self.ahead.end(began);
+        record
     }
 
     /// The committed record of a key, if it was fetched ahead.
@@ -215,7 +234,7 @@ impl Rows for ShardRows<'_> {
             Some(changed) => changed.clone(),
             None => match self.take_fetched(key) {
                 Some(record) => Some(record),
-                None => self.edit.get(RECORDS, &key.0)?,
+                None => self.look_up(key)?,
             },
         };
         self.read = Some((*key, record.clone()));

@@ -16,6 +16,7 @@ use dynamo::{
 use super::{
     Store,
     error::StorageErrorKind,
+    read_ahead::ReadAhead,
     shard::{Shard, row_of, shard_of},
     tables::{RECORDS, Tables},
     view::{ReadError, View},
@@ -29,12 +30,11 @@ pub struct Snapshot<'s> {
     registration: Option<u64>,
     /// How many reads found their record in the cache, and how many did not.
     cached: (u64, u64),
+    ahead: ReadAhead,
 }
 
 /// What was found under a key.
 enum Found {
-    /// The tables have not been searched yet.
-    NotCached,
     Absent,
     Record(Bytes),
     /// A verified record, copied to this range of the batch's buffer.
@@ -48,7 +48,7 @@ enum Found {
 
 impl<'s> Snapshot<'s> {
     pub(super) fn new(store: &'s Store) -> Self {
-        Self { store, open: Vec::new(), registration: None, cached: (0, 0) }
+        Self { store, open: Vec::new(), registration: None, cached: (0, 0), ahead: ReadAhead::default() }
     }
 
     /// Answers one read. For several, [`Snapshot::read_all`] costs less.
@@ -63,22 +63,7 @@ impl<'s> Snapshot<'s> {
     /// buffer. Hints are read as of now, not from this snapshot. A merge is not a read and gets an error.
     pub fn read_all(&mut self, operations: &[ReplicaRequest], results: &mut Vec<ReplicaReply>) {
         let mut buffer = Vec::new();
-        let mut found: Vec<Found> = operations.iter().map(|operation| self.find_at_hand(operation)).collect();
-        // Neighbouring keys share the pages above them, and a disk reads ahead.
-        let mut searched: Vec<usize> = (0..found.len()).filter(|at| matches!(found[*at], Found::NotCached)).collect();
-        searched.sort_unstable_by_key(|at| operations[*at].store_key.first_bits());
-        let mut before = None;
-        for at in searched {
-            let operation = &operations[at];
-            // Reads of one key share the copy of its record that the first has cached.
-            if before.replace(operation.store_key) == Some(operation.store_key) {
-                found[at] = self.find_at_hand(operation);
-            }
-            if matches!(found[at], Found::NotCached) {
-                self.cached.1 += 1;
-                found[at] = self.find(operation, &mut buffer);
-            }
-        }
+        let found = self.find_all(operations, &mut buffer);
         let buffer = Bytes::from(buffer);
         let mut views = None;
         for (operation, found) in operations.iter().zip(found) {
@@ -95,26 +80,51 @@ impl<'s> Snapshot<'s> {
                 (Ok(()), Found::Record(record)) => ReplicaReply::Record(record),
                 (Ok(()), Found::Copied(range)) => ReplicaReply::Record(buffer.slice(range)),
                 (Ok(()), Found::Digest(digest)) => ReplicaReply::Digest(digest),
-                (Ok(()), Found::Corrupt | Found::NotCached) => ReplicaReply::Corrupt,
+                (Ok(()), Found::Corrupt) => ReplicaReply::Corrupt,
                 (Ok(()), Found::Failed(failure)) => ReplicaReply::Failed(failure),
             });
         }
     }
 
+    /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above them.
+    fn find_all(&mut self, operations: &[ReplicaRequest], buffer: &mut Vec<u8>) -> Vec<Found> {
+        let (store, mut searched) = (self.store, Vec::new());
+        let at_hand = |(at, operation)| {
+            self.find_at_hand(operation).unwrap_or_else(|| {
+                searched.push((at, operation));
+                Found::Absent
+            })
+        };
+        let mut found: Vec<Found> = operations.iter().enumerate().map(at_hand).collect();
+        searched.sort_unstable_by_key(|(_, operation)| operation.store_key.first_bits());
+        let lookup = |(_, operation): &(_, &ReplicaRequest)| {
+            (store.shard(store.shard_of(&operation.store_key)).tables.for_reading(), operation.store_key)
+        };
+        let mut before = None;
+        for (number, (at, operation)) in searched.iter().enumerate() {
+            let began = self.ahead.begin(searched[number..].iter().map(lookup));
+            // Reads of one key share the copy of its record that the first has cached.
+            let is_repeated = before.replace(operation.store_key) == Some(operation.store_key);
+            let cached = is_repeated.then(|| self.find_at_hand(operation)).flatten();
+            found[*at] = cached.unwrap_or_else(|| self.find(operation, buffer));
+            self.ahead.end(began);
+        }
+        found
+    }
+
     /// Looks into the cache, or reads hints.
-    fn find_at_hand(&mut self, operation: &ReplicaRequest) -> Found {
+    fn find_at_hand(&mut self, operation: &ReplicaRequest) -> Option<Found> {
         if operation.action == ReplicaAction::ReadHint {
-            return Found::Hints(self.store.hints().read(&operation.view, &operation.store_key));
+            return Some(Found::Hints(self.store.hints().read(&operation.view, &operation.store_key)));
         }
         let number = shard_of(&operation.store_key, self.store.identity().shards);
-        let Some(record) = self.store.shard(number).tables.overlays.cached(&operation.store_key) else {
-            return Found::NotCached;
-        };
+        let record = self.store.shard(number).tables.overlays.cached(&operation.store_key)?;
         self.cached.0 += 1;
-        answer(operation, record::digest(&record), || Found::Record(record))
+        Some(answer(operation, record::digest(&record), || Found::Record(record)))
     }
 
     fn find(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> Found {
+        self.cached.1 += 1;
         let number = shard_of(&operation.store_key, self.store.identity().shards);
         let shard = self.store.shard(number);
         match self.look_up(number, operation, buffer) {

@@ -103,7 +103,7 @@ pub(super) struct Tables {
 impl Environment {
     /// Opens an environment, or creates it in an empty or absent directory, with its table of stamps.
     pub(super) fn open(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
-        let (env, is_truncated) = open_environment(directory, map_bytes)?;
+        let (env, is_truncated) = open_environment(directory, map_bytes, EnvFlags::empty())?;
         let create = || {
             env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
                 Ok(CommitOrAbort::<_, ()>::Commit(opener.create_database(transaction, Some(STAMPS))?))
@@ -148,7 +148,8 @@ impl Tables {
         if !path.exists() {
             return Err(OpenError::Missing { path });
         }
-        let (env, is_truncated) = open_environment(directory, map_bytes)?;
+        // Keys are hashes, so the pages around a missing one would only push others out of memory (`read_ahead` fetches the right ones).
+        let (env, is_truncated) = open_environment(directory, map_bytes, EnvFlags::NO_READ_AHEAD)?;
         Self::new(env, is_truncated)
     }
 
@@ -349,7 +350,7 @@ fn open_tables<const N: usize>(env: &Env<WithoutTls>, names: [&str; N]) -> Resul
 }
 
 /// Checks the file of an environment, restores its length if it was truncated, and lets LMDB map it.
-fn open_environment(directory: &Path, map_bytes: u64) -> Result<(Env<WithoutTls>, bool), OpenError> {
+fn open_environment(directory: &Path, map_bytes: u64, flags: EnvFlags) -> Result<(Env<WithoutTls>, bool), OpenError> {
     fs::create_dir_all(directory).map_err(OpenError::io(directory, "could not create the directory"))?;
     let path = directory.join(DATA_FILE);
     let mut is_truncated = false;
@@ -371,7 +372,7 @@ fn open_environment(directory: &Path, map_bytes: u64) -> Result<(Env<WithoutTls>
     }
     let map_bytes = map_bytes.max(least_map_bytes).next_multiple_of(MAP_ROUND_BYTES);
     let region = ReaderTable::prepare(directory)?;
-    let env = map(directory, map_bytes, EnvFlags::empty()).map_err(OpenError::engine(&path, "open the environment"))?;
+    let env = map(directory, map_bytes, flags).map_err(OpenError::engine(&path, "open the environment"))?;
     drop(region);
     Ok((env, is_truncated))
 }
@@ -393,7 +394,6 @@ fn open_environment(directory: &Path, map_bytes: u64) -> Result<(Env<WithoutTls>
 pub(super) fn map(path: &Path, map_bytes: u64, flags: EnvFlags) -> heed::Result<Env<WithoutTls>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(usize::try_from(map_bytes).unwrap_or(usize::MAX)).max_readers(READERS_MAX).max_dbs(TABLES_MAX);
-    // SAFETY: the conditions above. An environment that is written has no flags, so every commit is synchronous and pages
-    // are never mapped writable.
+    // SAFETY: the conditions above. No flag makes a commit asynchronous or maps pages writable.
     unsafe { options.flags(flags).open(path) }
 }

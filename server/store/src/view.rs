@@ -16,6 +16,7 @@ use super::{
     bug::{self, Bug},
     changeset::{Changed, Key},
     error::StorageErrorKind,
+    filesystem,
     overlay::{Layers, first_of, merge},
     packing::{self, Source},
     pages::{PageError, Pages, Visit},
@@ -23,8 +24,11 @@ use super::{
     tables::{BLOCKS, RECORDS, Table},
 };
 
+/// The pages of a longer value are asked for at once: touching them would fetch one after the other.
+const LONG_VALUE_BYTES: usize = 8 << 10;
+
 /// Tables in front of which there is a journal.
-pub(super) trait Journalled: Reopen {
+pub(super) trait Journalled: Reopen + Sync {
     /// The names of all tables.
     const TABLES: &'static [&'static str];
 
@@ -109,7 +113,13 @@ impl<T: Journalled> Readable<T> {
     }
 }
 
-impl<T: Journalled> View<'_, T> {
+impl<'t, T: Journalled> View<'t, T> {
+    /// The tables alone, which may lack any committed change.
+    pub(super) fn without_overlays(tables: &'t T) -> heed::Result<Self> {
+        let transaction = tables.env().read_txn()?;
+        Ok(Self { layers: Layers::default(), tables, transaction, bounds: tables.bounds() })
+    }
+
     pub(super) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Value<'_>>, ReadError> {
         if let Some(changed) = self.layers.get(table, key) {
             return Ok(changed.map(Value::Owned));
@@ -133,7 +143,13 @@ impl<T: Journalled> View<'_, T> {
         Ok(Block::read(last, self.within(BLOCKS, bytes)?, &mut Vec::new()).ok_or(ReadError::Block)?.get(key))
     }
 
+    /// A value that is about to be read, if it lies within the file.
     fn within<'v>(&self, table: &'static str, value: &'v [u8]) -> Result<&'v [u8], ReadError> {
+        if value.len() > LONG_VALUE_BYTES
+            && let Some((at, _)) = self.bounds.place(value)
+        {
+            filesystem::fetch(self.tables.file(), at..at + value.len() as u64);
+        }
         if self.bounds.contains(value) { Ok(value) } else { Err(ReadError::OutOfBounds(table)) }
     }
 

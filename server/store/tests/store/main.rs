@@ -2,6 +2,7 @@
 
 mod agreed;
 mod bucket_sizes;
+mod cold;
 mod crash;
 mod damage;
 mod failing;
