@@ -27,9 +27,9 @@ fn ours(path: &Path, group: Vec<u8>) -> Outcome<Contender> {
     let mut journal = Journal::create(path, &settings, Position::default())?;
     let append = move |number: u64| {
         if number.is_multiple_of(CHECKPOINT_GROUPS) {
-            journal.release(journal.end())?;
+            journal.release(journal.end());
         }
-        Ok(journal.append_durably(&[&group]).map(drop)?)
+        Ok(journal.append_durably(&group).map(drop)?)
     };
     Ok(("journal", Box::new(append)))
 }

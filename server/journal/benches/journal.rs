@@ -1,4 +1,4 @@
-//! What durable records cost: several lengths, and several to a flush. `TMPDIR` names the disk that is measured.
+//! What durable writes cost: several lengths, and several to a flush. `TMPDIR` names the disk that is measured.
 
 #[path = "../../../bench/timing.rs"]
 #[allow(dead_code, unreachable_pub)]
@@ -19,16 +19,15 @@ fn main() {
     let journal = Journal::create(&folder.path().join("journal"), &SETTINGS, Position(0)).expect("a new journal");
     let journal = RefCell::new(journal);
     for length in LENGTHS {
-        let record = vec![1_u8; length];
-        let records = vec![&record[..]; GROUP_MAX];
+        let group = vec![1_u8; length * GROUP_MAX];
         let write = |count: usize| {
             let mut journal = journal.borrow_mut();
-            let end = journal.append_durably(&records[..count]).expect("records are written");
-            journal.release(end).expect("segments are recycled");
+            let end = journal.append_durably(&group[..length * count]).expect("the group is written");
+            journal.release(end);
             count
         };
         timing::compare(
-            &format!("records of {length} bytes"),
+            &format!("writes of {length} bytes"),
             &mut [
                 ("1 a flush", &mut || write(1)),
                 ("16 a flush", &mut || write(16)),

@@ -38,8 +38,7 @@ pub enum JournalError {
     #[error("journal settings: {0}. Nothing was changed")]
     Settings(&'static str),
     #[error(
-        "a record of {bytes} bytes is longer than the {most} that a journal takes. None of the records that came with \
-         it was stored: divide it",
+        "a record of {bytes} bytes is longer than the {most} that a journal takes. Nothing was stored: divide it",
         most = RECORD_BYTES_MAX
     )]
     TooLong { bytes: usize },

@@ -6,8 +6,8 @@
 //!
 //! Its rules, and the modules that keep them:
 //! * what a segment held before it was recycled is never read as new (`record`, `segments`);
-//! * the end that a crash has torn off is told from damage, and leaves nothing that could follow later records
-//!   (`replay`);
+//! * only the last record may be unflushed; if a crash has torn it, that is told from damage, and leaves nothing that could
+//!   complete a later one (`replay`);
 //! * the space for records is had before they are written, so that a full disk refuses them and harms nothing
 //!   ([`Disk::create`]);
 //! * after a failed write or flush no record is taken until the journal was opened again ([`Journal`]).
@@ -35,9 +35,6 @@ use segments::{PAGE_BYTES, Segments};
 /// With fewer, releasing records would never free a whole segment while another one is written.
 const SEGMENTS_MIN: usize = 2;
 
-/// All segments together: the head of a record has 32 bits for the bytes before it that are not flushed.
-const LOG_BYTES_MAX: u64 = u32::MAX as u64;
-
 /// The memory that is kept for the next append. Few groups of writes are larger.
 const BUFFER_BYTES_KEPT: usize = 4 << 20;
 
@@ -55,7 +52,7 @@ pub struct Settings {
     /// segments are released.
     pub segment_bytes: u64,
     /// The journal has at most so many, and is full when none of them is released. They must have space for several of the
-    /// largest groups of records: one that never fits is refused as if the journal were full.
+    /// largest records: one that never fits is refused as if the journal were full.
     pub segments_max: usize,
 }
 
@@ -65,6 +62,8 @@ pub struct Journal<D: Disk = Folder> {
     segments: Segments<D>,
     segments_max: usize,
     seed: Seed,
+    /// The records before this position are not needed any more.
+    released: u64,
     /// Everything before this position is durable.
     flushed: u64,
     end: u64,
@@ -82,7 +81,7 @@ impl Journal {
     }
 
     /// Opens the journal of a folder, and calls `visit` with each record behind `from` and the position behind it. They
-    /// are all records that were flushed, and perhaps some that were appended after the last flush. Only when this has
+    /// are all records that were flushed, and perhaps one that was appended after the last flush. Only when this has
     /// returned the journal are they durable, and known to be complete. `from` must be a position of this journal, and
     /// nothing behind it may have been released.
     pub fn open(
@@ -123,7 +122,7 @@ impl<D: Disk> Journal<D> {
 
     fn new(segments: Segments<D>, settings: &Settings, end: u64) -> Self {
         let (seed, segments_max) = (Seed::new(&settings.identity), settings.segments_max);
-        Self { segments, segments_max, seed, flushed: end, end, stopped: None, buffer: Vec::new() }
+        Self { segments, segments_max, seed, released: 0, flushed: end, end, stopped: None, buffer: Vec::new() }
     }
 
     /// The position behind the last record.
@@ -131,17 +130,19 @@ impl<D: Disk> Journal<D> {
         Position(self.end)
     }
 
-    /// Bytes that can be appended without allocating a segment. Each record takes up to 31 more than its length.
+    /// Bytes that can be appended without allocating or recycling a segment. Each record takes up to 31 more than its length.
     pub fn free_bytes(&self) -> u64 {
         self.segments.end() - HEAD_BYTES - self.end
     }
 
-    /// Allocates segments until so many bytes are free. [`Journal::append`] does it when it must; whoever calls this in an
-    /// idle moment saves it the wait.
+    /// Recycles or allocates segments until so many bytes are free. [`Journal::append`] does it when it must; whoever calls
+    /// this in an idle moment saves it the wait.
     pub fn reserve(&mut self, bytes: u64) -> Result<(), JournalError> {
         self.check()?;
         // The next head always lies in a file, so that a missing last file is noticed: the log would go on in it.
-        let lacking = self.segments.lacking(self.end.saturating_add(bytes).saturating_add(HEAD_BYTES));
+        let end = self.end.saturating_add(bytes).saturating_add(HEAD_BYTES);
+        self.recycle(end)?;
+        let lacking = self.segments.lacking(end);
         if lacking > self.segments_max.saturating_sub(self.segments.count()) {
             return Err(JournalError::Full { segments_max: self.segments_max });
         }
@@ -151,44 +152,35 @@ impl<D: Disk> Journal<D> {
     /// Deletes one unused segment, if so many bytes are free without it. Returns whether it did.
     pub fn shrink(&mut self, free_bytes: u64) -> Result<bool, JournalError> {
         self.check()?;
+        self.recycle(u64::MAX)?;
         let shrunk = self.segments.shrink(self.end.saturating_add(free_bytes).saturating_add(HEAD_BYTES));
         shrunk.map_err(|error| self.stop(JournalError::unsure("delete an unused segment")(error)))
     }
 
-    /// Appends records, all or none, and returns the position behind them. They are durable after the next
-    /// [`Journal::flush`], and must not be acknowledged before.
-    pub fn append<R: AsRef<[u8]>>(&mut self, records: &[R]) -> Result<Position, JournalError> {
-        self.write(records, Segments::write)
+    /// Flushes the record before, appends this one, and returns the position behind it. It is durable after the next
+    /// [`Journal::flush`], and must not be acknowledged before. If there is no space, nothing of it was stored.
+    pub fn append(&mut self, record: &[u8]) -> Result<Position, JournalError> {
+        self.write(record, Segments::write)
     }
 
-    /// Appends records and makes them durable together with all before them. If it fails because there is no space, none
-    /// of them was stored.
-    pub fn append_durably<R: AsRef<[u8]>>(&mut self, records: &[R]) -> Result<Position, JournalError> {
-        if self.flushed < self.end {
-            self.append(records)?;
-            return self.flush();
-        }
-        // A single call of the system for both.
-        self.write(records, Segments::write_durably)?;
-        self.flushed = self.end;
+    /// Appends and flushes a record, with a single call of the system for both.
+    pub fn append_durably(&mut self, record: &[u8]) -> Result<Position, JournalError> {
+        self.flushed = self.write(record, Segments::write_durably)?.0;
         Ok(Position(self.end))
     }
 
-    fn write<R: AsRef<[u8]>>(
+    fn write(
         &mut self,
-        records: &[R],
+        record: &[u8],
         write: impl FnOnce(&Segments<D>, u64, &[u8]) -> Result<(), FileError>,
     ) -> Result<Position, JournalError> {
-        let lengths = || records.iter().map(|record| record.as_ref().len());
-        if let Some(bytes) = lengths().find(|length| *length > RECORD_BYTES_MAX) {
-            return Err(JournalError::TooLong { bytes });
+        if record.len() > RECORD_BYTES_MAX {
+            return Err(JournalError::TooLong { bytes: record.len() });
         }
-        self.reserve(lengths().map(stored_bytes).sum())?;
-        let mut end = self.end;
-        for record in records {
-            self.seed.encode(&mut self.buffer, end, self.flushed, record.as_ref());
-            end = self.end + self.buffer.len() as u64;
-        }
+        self.flush()?;
+        self.reserve(stored_bytes(record.len()))?;
+        self.seed.encode(&mut self.buffer, self.end, record);
+        let end = self.end + self.buffer.len() as u64;
         // Up to the end of a page: the kernel would have to read the rest of it from the disk first.
         self.buffer.resize((end.next_multiple_of(PAGE_BYTES) - self.end) as usize, 0);
         let written = write(&self.segments, self.end, &self.buffer);
@@ -199,7 +191,7 @@ impl<D: Disk> Journal<D> {
         Ok(Position(end))
     }
 
-    /// Makes all records durable that were appended, and returns the position behind them.
+    /// Makes the last record durable, and returns the position behind it.
     pub fn flush(&mut self) -> Result<Position, JournalError> {
         self.check()?;
         let flushed = self.segments.flush(self.flushed..self.end);
@@ -209,10 +201,16 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Lets the journal overwrite the records before a position. Whoever opens it must name this position or a later one
-    /// from now on, so it must be durable elsewhere already. Records that are not flushed are kept.
-    pub fn release(&mut self, up_to: Position) -> Result<(), JournalError> {
-        self.check()?;
-        let recycled = self.segments.recycle(up_to.0.min(self.flushed));
+    /// from now on, so it must be durable elsewhere already. A record that is not flushed is kept.
+    ///
+    /// Their segments are recycled when they are needed: each takes a flush, and all at once would hold up the writer.
+    pub fn release(&mut self, up_to: Position) {
+        self.released = self.released.max(up_to.0.min(self.flushed));
+    }
+
+    /// Recycles released segments until the files reach a position.
+    fn recycle(&mut self, end: u64) -> Result<(), JournalError> {
+        let recycled = self.segments.recycle(self.released, end);
         recycled.map_err(|error| self.stop(JournalError::unsure("rename a released segment")(error)))
     }
 
@@ -235,10 +233,6 @@ impl Settings {
         }
         if self.segments_max < SEGMENTS_MIN {
             return Err(JournalError::Settings("a journal needs at least two segments"));
-        }
-        let log_bytes = self.segment_bytes.checked_mul(self.segments_max as u64);
-        if log_bytes.is_none_or(|bytes| bytes > LOG_BYTES_MAX) {
-            return Err(JournalError::Settings("all segments together must be shorter than 4 GiB"));
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! length      u32   of the content
-//! unflushed   u32   bytes before this record that had not been flushed when it was written
+//! reserved    u32   0
 //! checksum    u64   of the two numbers above and the record's position
 //! content     u64   checksum of the content
 //! ```
@@ -29,8 +29,6 @@ pub(super) struct Seed(u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
     pub(super) length: usize,
-    /// Everything before this position had been flushed when the record was written.
-    pub(super) flushed: u64,
     checksum: u64,
     content_checksum: u64,
 }
@@ -45,12 +43,11 @@ impl Seed {
         Self(xxh3_64(identity))
     }
 
-    /// Adds a record for a position. At most 4 GiB before it may be unflushed, and it must not be longer than
-    /// [`RECORD_BYTES_MAX`].
-    pub(super) fn encode(self, into: &mut Vec<u8>, position: u64, flushed: u64, content: &[u8]) {
+    /// Adds a record for a position. It must not be longer than [`RECORD_BYTES_MAX`].
+    pub(super) fn encode(self, into: &mut Vec<u8>, position: u64, content: &[u8]) {
         let start = into.len();
         into.extend_from_slice(&(content.len() as u32).to_le_bytes());
-        into.extend_from_slice(&((position - flushed) as u32).to_le_bytes());
+        into.extend_from_slice(&[0; 4]);
         let checksum = self.checksum(position, &into[start..]);
         into.extend_from_slice(&checksum.to_le_bytes());
         into.extend_from_slice(&xxh3_64_with_seed(content, checksum).to_le_bytes());
@@ -67,10 +64,8 @@ impl Seed {
         if checksum == 0 || checksum != self.checksum(position, numbers) {
             return None;
         }
-        let number = |bytes: &[u8]| Some(u32::from_le_bytes(bytes.try_into().ok()?));
         Some(Head {
-            length: number(&numbers[..4])? as usize,
-            flushed: position.checked_sub(number(&numbers[4..])?.into())?,
+            length: u32::from_le_bytes(*numbers.first_chunk()?) as usize,
             checksum,
             content_checksum: u64::from_le_bytes(content_checksum.try_into().ok()?),
         })
@@ -105,11 +100,11 @@ mod tests {
     #[test]
     fn a_record_is_read_only_where_it_was_written_and_by_its_own_journal() {
         let (seed, mut bytes) = (Seed::new(&SEED), vec![0xff; 8]);
-        seed.encode(&mut bytes, 4_096, 4_000, b"content");
+        seed.encode(&mut bytes, 4_096, b"content");
         assert_eq!(bytes.len() as u64, 8 + stored_bytes(7));
         let (head, content) = bytes[8..].split_at(HEAD_BYTES as usize);
         let found = seed.decode(4_096, head).unwrap();
-        assert_eq!((found.length, found.flushed), (7, 4_000));
+        assert_eq!(found.length, 7);
         assert!(found.has_content(&content[..7]));
         assert!(!found.has_content(b"contenT"));
         assert_eq!(seed.decode(4_104, head), None, "another position");
@@ -119,7 +114,7 @@ mod tests {
     #[test]
     fn every_changed_bit_is_noticed() {
         let (seed, mut bytes) = (Seed::new(&SEED), Vec::new());
-        seed.encode(&mut bytes, 64, 0, b"12345678");
+        seed.encode(&mut bytes, 64, b"12345678");
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
             let (head, content) = bytes.split_at(HEAD_BYTES as usize);

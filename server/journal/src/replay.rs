@@ -1,9 +1,10 @@
 //! Reading a journal from a position to its end, and finding out why it ends there.
 //!
-//! A crash may have lost any part of what was not flushed, and kept later parts. So the first record that can't be read
-//! is where the log ends, unless it had been flushed: then it is damaged. Each record says up to where the log had been
-//! flushed when it was written, so any later record shows it. If nothing was written after the last flush, damage in what
-//! it flushed last looks like a crash.
+//! A crash may have lost any part of the last record, and kept other parts. So the first record that can't be read is where
+//! the log ends, unless another one follows it: then it had been flushed, and is damaged. Damage in the last record looks
+//! like a crash.
+
+use std::ops::Range;
 
 use super::{
     Position,
@@ -25,63 +26,49 @@ pub(super) fn replay<D: Disk>(
     mut visit: impl FnMut(Position, &[u8]),
 ) -> Result<u64, JournalError> {
     let mut reader = Reader { segments, start: from, bytes: Vec::new() };
-    let (mut end, mut flushed) = (from, from);
-    while let Some(head) = reader.head(seed, end)? {
-        let next = head.next(end);
+    let mut last = from..from;
+    while let Some(head) = reader.head(seed, last.end)? {
+        let next = head.next(last.end);
         // The space for a record, and for the head behind it, is had before it is written.
         if next + HEAD_BYTES > segments.end() {
             return Err(segments.next_is_missing());
         }
-        let content = reader.read(end + HEAD_BYTES, head.length)?;
+        let content = reader.read(last.end + HEAD_BYTES, head.length)?;
         if !head.has_content(content) {
             break;
         }
         visit(Position(next), content);
-        flushed = flushed.max(head.flushed);
-        end = next;
+        last = last.end..next;
     }
-    let leftovers = find_leftovers(&mut reader, seed, end)?;
-    make_durable(&mut reader, flushed, end, &leftovers)?;
-    Ok(end)
+    check_nothing_follows(&mut reader, seed, last.end)?;
+    make_durable(&mut reader, &last)?;
+    Ok(last.end)
 }
 
-/// The positions of the heads that a crash has left at the end of the log or behind it. Fails if one of them shows that
-/// the end had been flushed.
-fn find_leftovers<D: Disk>(reader: &mut Reader<'_, D>, seed: Seed, end: u64) -> Result<Vec<u64>, JournalError> {
-    let (mut leftovers, mut position) = (Vec::new(), end);
-    while position + HEAD_BYTES <= reader.segments.end() {
-        if let Some(head) = reader.head(seed, position)? {
-            if head.flushed > end {
-                return Err(reader.segments.damaged(end));
-            }
-            leftovers.push(position);
+fn check_nothing_follows<D: Disk>(reader: &mut Reader<'_, D>, seed: Seed, end: u64) -> Result<(), JournalError> {
+    for position in (end + ALIGNMENT..=reader.segments.end() - HEAD_BYTES).step_by(ALIGNMENT as usize) {
+        if reader.head(seed, position)?.is_some() {
+            return Err(reader.segments.damaged(end));
         }
-        position += ALIGNMENT;
     }
-    Ok(leftovers)
+    Ok(())
 }
 
-/// Writes again what may never have been flushed: after a failed flush the kernel shows it, but would not write it any
-/// more. Erases leftovers: a new record could end exactly where one of them begins.
-fn make_durable<D: Disk>(
-    reader: &mut Reader<'_, D>,
-    flushed: u64,
-    end: u64,
-    leftovers: &[u64],
-) -> Result<(), JournalError> {
-    let (segments, mut position) = (reader.segments, flushed);
-    while position < end {
-        let length = usize::try_from(end - position).map_or(READ_BYTES, |left| left.min(READ_BYTES));
+/// Writes the last record again: after a failed flush the kernel shows it, but would not write it any more. Erases what
+/// there is of a head behind it: with the other half of a head that the next crash tears, it would be whole.
+fn make_durable<D: Disk>(reader: &mut Reader<'_, D>, last: &Range<u64>) -> Result<(), JournalError> {
+    const NO_HEAD: [u8; HEAD_BYTES as usize] = [0; HEAD_BYTES as usize];
+    let (segments, mut written) = (reader.segments, last.clone());
+    for position in last.clone().step_by(READ_BYTES) {
+        let length = usize::try_from(last.end - position).map_or(READ_BYTES, |left| left.min(READ_BYTES));
         let bytes = reader.read(position, length)?;
-        segments.write(position, bytes).map_err(JournalError::io("write the last records again"))?;
-        position += length as u64;
+        segments.write(position, bytes).map_err(JournalError::io("write the last record again"))?;
     }
-    for position in leftovers {
-        let erased = segments.write(*position, &[0; HEAD_BYTES as usize]);
-        erased.map_err(JournalError::io("erase what a crash has left"))?;
+    if reader.read(last.end, NO_HEAD.len())? != NO_HEAD {
+        segments.write(last.end, &NO_HEAD).map_err(JournalError::io("erase what a crash has left"))?;
+        written.end += HEAD_BYTES;
     }
-    let written = flushed..leftovers.last().map_or(end, |last| last + HEAD_BYTES);
-    segments.flush(written).map_err(JournalError::io("flush the last records"))
+    segments.flush(written).map_err(JournalError::io("flush the last record"))
 }
 
 /// Reads ahead.

@@ -113,10 +113,10 @@ impl<D: Disk> Segments<D> {
         Ok(true)
     }
 
-    /// Moves files whose positions all are before `start` behind the others. One after the other, so that a crash leaves
-    /// no gap between the files that are needed.
-    pub(super) fn recycle(&mut self, start: u64) -> Result<(), FileError> {
-        while (self.first + 1) * self.content_bytes <= start {
+    /// Moves files whose positions all are before `start` behind the others, until those reach `end`. One after the
+    /// other, so that a crash leaves no gap between the files that are needed.
+    pub(super) fn recycle(&mut self, start: u64, end: u64) -> Result<(), FileError> {
+        while self.end() < end && (self.first + 1) * self.content_bytes <= start {
             self.rename_to_next(self.first)?;
             self.first += 1;
             self.files.rotate_left(1);

@@ -220,7 +220,7 @@ fn open_with<T: Journalled, D: Disk>(
         // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by others.
         let replayed = store_replayed(tables, &missing, journal.end());
         replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?;
-        journal.release(journal.end()).map_err(OpenError::journal)?;
+        journal.release(journal.end());
     }
     Ok(journal)
 }
@@ -382,19 +382,20 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         }
         let end = self.journal.end();
         self.tables.overlays.without_cache(&changes, || store(&**self.tables, &changes, end))?;
-        Ok(self.journal.release(end)?)
+        self.journal.release(end);
+        Ok(())
     }
 
     fn append(&mut self, record: &[u8], changes: &Changeset) -> Result<Position, JournalError> {
         if bug::is_on(Bug::AcknowledgeBeforeFlush) {
-            return self.journal.append(&[record]);
+            return self.journal.append(record);
         }
         if bug::is_on(Bug::ShowBeforeFlush) {
-            self.journal.append(&[record])?;
+            self.journal.append(record)?;
             self.tables.overlays.add(changes.clone());
             return self.journal.flush();
         }
-        self.journal.append_durably(&[record])
+        self.journal.append_durably(record)
     }
 
     /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. It waits while
@@ -463,7 +464,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
             let end = self.journal.end();
             self.running = Some(end);
             if bug::is_on(Bug::ReleaseBeforeCheckpoint) {
-                let _ = self.journal.release(end);
+                self.journal.release(end);
             }
             self.checkpointer.begin(self.tables.overlays.freeze(), end);
         }
@@ -476,7 +477,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         let error = match self.checkpointer.results.recv_timeout(timeout) {
             Ok(Ok(())) => {
                 (self.running, self.frozen, self.retry) = (None, Pending::default(), None);
-                self.journal.release(end)?;
+                self.journal.release(end);
                 return Ok(true);
             }
             Ok(Err(error)) => error.into(),

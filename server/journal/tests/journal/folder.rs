@@ -27,7 +27,7 @@ fn records(path: &Path, from: Position) -> Result<Vec<Vec<u8>>, JournalError> {
 /// Creates a journal with records that were flushed one by one. Returns the positions behind them.
 fn create(path: &Path, records: &[&[u8]]) -> Vec<Position> {
     let mut journal = Journal::create(path, &SETTINGS, Position(0)).unwrap();
-    records.iter().map(|record| journal.append_durably(&[record]).unwrap()).collect()
+    records.iter().map(|record| journal.append_durably(record).unwrap()).collect()
 }
 
 fn flip_a_bit(path: &Path, offset: u64) {
@@ -75,9 +75,28 @@ fn a_torn_last_record_ends_the_log_and_is_overwritten() {
     flip_a_bit(&path.join(FIRST), FIRST_OFFSET + positions[0].0 + 25);
     let mut journal = Journal::open(&path, &SETTINGS, Position(0), |_, _| ()).unwrap();
     assert_eq!(journal.end(), positions[0]);
-    journal.append_durably(&[b"new"]).unwrap();
+    journal.append_durably(b"new").unwrap();
     drop(journal);
     assert_eq!(records(&path, Position(0)).unwrap(), [b"one", b"new"]);
+}
+
+#[test]
+fn halves_of_two_torn_records_make_no_whole_one() {
+    const SECTOR: u64 = 512;
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("journal");
+    // The sector ends within the second head, behind all that does not depend on the content.
+    let end = create(&path, &[&[1; 472], b"old"])[0];
+    assert_eq!(end.0, SECTOR - 16);
+    let file = File::options().read(true).write(true).open(path.join(FIRST)).unwrap();
+    file.write_all_at(&[0; 16], FIRST_OFFSET + end.0).unwrap();
+    let mut journal = Journal::open(&path, &SETTINGS, end, |_, _| panic!("its first sector was lost")).unwrap();
+    let mut second = [0; SECTOR as usize];
+    file.read_exact_at(&mut second, FIRST_OFFSET + SECTOR).unwrap();
+    journal.append(b"new").unwrap();
+    drop(journal);
+    file.write_all_at(&second, FIRST_OFFSET + SECTOR).unwrap();
+    assert_eq!(records(&path, end).unwrap(), [b""; 0], "its second sector was lost");
 }
 
 #[test]
@@ -99,7 +118,7 @@ fn a_full_journal_refuses_records_until_some_are_released() {
     let mut journal = Journal::create(&path, &SETTINGS, Position(0)).unwrap();
     let mut positions = Vec::new();
     let error = loop {
-        match journal.append_durably(&[[3_u8; 1_000]]) {
+        match journal.append_durably(&[3_u8; 1_000]) {
             Ok(position) => positions.push(position),
             Err(error) => break error,
         }
@@ -108,12 +127,13 @@ fn a_full_journal_refuses_records_until_some_are_released() {
     // Three segments with two pages each, less what a record and a head take.
     assert!(positions.len() >= 22, "{} records fit", positions.len());
     let half = positions.len() / 2;
-    journal.release(positions[half]).unwrap();
-    assert_eq!(journal.append_durably(&[b"more"]).unwrap(), journal.end());
+    journal.release(positions[half]);
+    assert!(path.join(FIRST).exists(), "nothing is renamed before it is needed");
+    assert_eq!(journal.append_durably(&[4; 1_000]).unwrap(), journal.end());
     drop(journal);
     let found = records(&path, positions[half]).unwrap();
     assert_eq!(found.len(), positions.len() - half);
-    assert_eq!(found.last().unwrap(), b"more");
+    assert_eq!(found.last().unwrap(), &[4; 1_000]);
     let error = records(&path, Position(0)).unwrap_err();
     assert!(matches!(&error, JournalError::Missing { path } if path.ends_with(FIRST)), "{error}");
 }

@@ -88,7 +88,7 @@ impl Owner {
         for _ in 0..STEPS {
             let Err(error) = self.act(&mut journal) else { continue };
             if matches!(error, JournalError::Unsure { .. }) {
-                let refusals = [journal.append(&[b"more"]), journal.flush()];
+                let refusals = [journal.append(b"more"), journal.flush()];
                 let are_all = refusals.iter().all(|refusal| matches!(refusal, Err(JournalError::Stopped(_))));
                 assert!(are_all, "seed {}: after {error}: {refusals:?}", self.seed);
             }
@@ -107,7 +107,8 @@ impl Owner {
             60..80 => self.flush(journal),
             80..90 => {
                 let count = self.random.below(self.flushed as u64 + 1) as usize;
-                self.release(journal, count)
+                self.release(journal, count);
+                Ok(())
             }
             90..96 => {
                 self.disk.fail_power_in(1 + self.random.below(6));
@@ -125,21 +126,22 @@ impl Owner {
     }
 
     fn append(&mut self, journal: &mut Journal<SimulatedDisk>) -> Result<(), JournalError> {
-        let records: Vec<Vec<u8>> = (0..=self.random.below(4)).map(|_| self.record()).collect();
-        let before = journal.end();
-        let appended = journal.append(&records);
+        let (record, before, is_durable) = (self.record(), journal.end(), self.random.below(3) == 0);
+        let appended = if is_durable { journal.append_durably(&record) } else { journal.append(&record) };
         if appended.as_ref().is_err_and(JournalError::is_full) {
             assert_eq!(journal.end(), before, "seed {}", self.seed);
             self.tally.full += 1;
             self.flush(journal)?;
-            return self.release(journal, self.flushed);
+            self.release(journal, self.flushed);
+            return Ok(());
         }
         // Also after an error they may be stored.
-        self.records.extend(records.into_iter().map(|record| (None, record)));
+        self.records.push((None, record));
         let end = appended?;
         if let Some((position, _)) = self.records.last_mut() {
             *position = Some(end);
         }
+        self.flushed = self.records.len() - usize::from(!is_durable);
         Ok(())
     }
 
@@ -158,14 +160,14 @@ impl Owner {
     }
 
     /// Releases some of the first `count` records.
-    fn release(&mut self, journal: &mut Journal<SimulatedDisk>, count: usize) -> Result<(), JournalError> {
+    fn release(&mut self, journal: &mut Journal<SimulatedDisk>, count: usize) {
         let known =
             self.records[..count].iter().enumerate().rev().find_map(|(at, (position, _))| Some((at, (*position)?)));
-        let Some((last, position)) = known else { return Ok(()) };
+        let Some((last, position)) = known else { return };
         self.released = position;
         self.records.drain(..=last);
         self.flushed -= last + 1;
-        journal.release(position)
+        journal.release(position);
     }
 
     /// Cuts the power, and opens the journal, however often the power fails meanwhile.

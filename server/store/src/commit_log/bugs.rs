@@ -148,6 +148,9 @@ impl Schedule<'_> {
                 }
                 _ => true,
             };
+            // Now and then released segments are used at once, as under heavy writes.
+            let is_going_on =
+                (self.random.below(2) == 0 || engine.log.borrow_mut().journal.shrink(u64::MAX).is_ok()) && is_going_on;
             if is_going_on {
                 self.check(&engine)?;
                 continue;

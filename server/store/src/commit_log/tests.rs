@@ -161,7 +161,7 @@ fn a_power_cut_at_any_byte_leaves_whole_groups_and_replaying_twice_changes_nothi
         Journal::open(&directory.path().join(FOLDER), &settings(IDENTITY), Position(0), |_, _| {}).unwrap();
     let (mut models, mut model, mut ends) = (vec![Model::new()], Model::new(), Vec::new());
     for changes in &groups {
-        ends.push(journal.append_durably(&[changes.encode(&Changeset::default())]).unwrap().0);
+        ends.push(journal.append_durably(&changes.encode(&Changeset::default())).unwrap().0);
         for (key, changed) in changes.table(RECORDS) {
             match changed {
                 Some(value) => drop(model.insert(key.to_vec(), value.to_vec())),
