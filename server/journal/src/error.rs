@@ -43,12 +43,12 @@ pub enum JournalError {
     )]
     TooLong { bytes: usize },
     #[error(
-        "the journal is full: it may have {segments_max} segments, and none is released. None of these records was \
+        "the journal is full: it may have {segments_max} segments, and none is released. The record was not \
          stored: release some after a checkpoint, and try again"
     )]
     Full { segments_max: usize },
     #[error(
-        "{path}: no further segment could be allocated: {source}. None of these records was stored, and the journal goes \
+        "{path}: no further segment could be allocated: {source}. The record was not stored, and the journal goes \
          on: release records after a checkpoint, or free disk space, and try again"
     )]
     NoSpace { path: PathBuf, source: io::Error },
@@ -76,7 +76,7 @@ pub(super) struct FileError {
 }
 
 impl JournalError {
-    /// Whether there was no space for records. None of them was stored, and the journal goes on.
+    /// Whether there was no space for a record. It was not stored, and the journal goes on.
     pub fn is_full(&self) -> bool {
         match self {
             Self::Full { .. } => true,

@@ -141,7 +141,8 @@ impl<D: Disk> Journal<D> {
         self.check()?;
         // The next head always lies in a file, so that a missing last file is noticed: the log would go on in it.
         let end = self.end.saturating_add(bytes).saturating_add(HEAD_BYTES);
-        self.recycle(end)?;
+        let recycled = self.segments.recycle(self.released, end);
+        recycled.map_err(|error| self.stop(JournalError::unsure("rename a released segment")(error)))?;
         let lacking = self.segments.lacking(end);
         if lacking > self.segments_max.saturating_sub(self.segments.count()) {
             return Err(JournalError::Full { segments_max: self.segments_max });
@@ -152,8 +153,8 @@ impl<D: Disk> Journal<D> {
     /// Deletes one unused segment, if so many bytes are free without it. Returns whether it did.
     pub fn shrink(&mut self, free_bytes: u64) -> Result<bool, JournalError> {
         self.check()?;
-        self.recycle(u64::MAX)?;
-        let shrunk = self.segments.shrink(self.end.saturating_add(free_bytes).saturating_add(HEAD_BYTES));
+        let shrunk =
+            self.segments.shrink(self.released, self.end.saturating_add(free_bytes).saturating_add(HEAD_BYTES));
         shrunk.map_err(|error| self.stop(JournalError::unsure("delete an unused segment")(error)))
     }
 
@@ -206,12 +207,6 @@ impl<D: Disk> Journal<D> {
     /// Their segments are recycled when they are needed: each takes a flush, and all at once would hold up the writer.
     pub fn release(&mut self, up_to: Position) {
         self.released = self.released.max(up_to.0.min(self.flushed));
-    }
-
-    /// Recycles released segments until the files reach a position.
-    fn recycle(&mut self, end: u64) -> Result<(), JournalError> {
-        let recycled = self.segments.recycle(self.released, end);
-        recycled.map_err(|error| self.stop(JournalError::unsure("rename a released segment")(error)))
     }
 
     fn check(&self) -> Result<(), JournalError> {

@@ -102,13 +102,21 @@ impl<D: Disk> Segments<D> {
         Ok(())
     }
 
-    /// Deletes the last file if none of its positions is before `end`. Returns whether it did.
-    pub(super) fn shrink(&mut self, end: u64) -> Result<bool, FileError> {
-        if self.end() - self.content_bytes < end {
+    /// Deletes a file if the others reach `end` once those before `start` are recycled: one of those, or else the last. Returns whether
+    /// it did.
+    pub(super) fn shrink(&mut self, start: u64, end: u64) -> Result<bool, FileError> {
+        let released = (start / self.content_bytes).saturating_sub(self.first);
+        if self.end() + released * self.content_bytes - self.content_bytes < end {
             return Ok(false);
         }
-        self.files.pop_back();
-        let name = name(self.next());
+        let name = if released > 0 {
+            self.files.pop_front();
+            self.first += 1;
+            name(self.first - 1)
+        } else {
+            self.files.pop_back();
+            name(self.next())
+        };
         self.disk.remove(&name).map_err(|source| FileError { path: self.disk.path(&name), source })?;
         Ok(true)
     }

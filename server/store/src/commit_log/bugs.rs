@@ -149,8 +149,9 @@ impl Schedule<'_> {
                 _ => true,
             };
             // Now and then released segments are used at once, as under heavy writes.
-            let is_going_on =
-                (self.random.below(2) == 0 || engine.log.borrow_mut().journal.shrink(u64::MAX).is_ok()) && is_going_on;
+            let is_going_on = (self.random.below(2) == 0
+                || engine.log.borrow_mut().journal.reserve(u64::MAX).is_err_and(|error| error.is_full()))
+                && is_going_on;
             if is_going_on {
                 self.check(&engine)?;
                 continue;
