@@ -3,6 +3,8 @@
 //! following ones in advance and discard what they find: only the kernel's cache is different afterwards.
 
 use std::{
+    cell::Cell,
+    fs,
     sync::atomic::{AtomicUsize, Ordering},
     thread,
     time::{Duration, Instant},
@@ -15,8 +17,8 @@ use super::{
     view::{Journalled, View},
 };
 
-/// A lookup that takes longer has waited: for the disk, or for a processor.
-const SLOW: Duration = Duration::from_micros(40);
+/// A lookup that takes longer may have waited for the disk; or for a processor, or its record is long.
+const SLOW: Duration = Duration::from_micros(20);
 
 /// With fewer, it may have been the processor.
 const SLOW_LOOKUPS_MIN: u32 = 2;
@@ -50,7 +52,9 @@ impl ReadAhead {
         lookups: impl ExactSizeIterator<Item = (&'t T, StoreKey)>,
     ) -> Instant {
         let threads = self.threads_for(lookups.len());
-        if threads > 1 {
+        if threads > 1 && !has_waited_for_disk() {
+            *self = Self::default();
+        } else if threads > 1 {
             self.covered = lookups.len();
             in_parallel(&lookups.collect::<Vec<_>>(), threads, |(tables, key)| touch(*tables, key));
         }
@@ -93,6 +97,14 @@ pub(super) fn fetch_if_missing<T: Journalled>(tables: &T, keys: &[StoreKey]) {
         ahead.end(began);
     }
     ahead.begin(keys.iter().map(|key| (tables, *key)));
+}
+
+/// Whether this thread has waited for a mapped page since it last asked (a major fault); `true` where the system does not say.
+fn has_waited_for_disk() -> bool {
+    thread_local!(static FAULTS: Cell<u64> = const { Cell::new(0) });
+    let stat = fs::read_to_string("/proc/thread-self/stat").unwrap_or_default();
+    let faults = stat.rsplit(") ").next().and_then(|fields| fields.split(' ').nth(9)?.parse().ok());
+    faults.is_none_or(|faults| FAULTS.replace(faults) != faults)
 }
 
 /// Brings the pages of a record into memory. The real lookup meets the same errors, and reports them.
@@ -145,15 +157,25 @@ mod tests {
 
     #[test]
     fn no_lookup_is_made_in_advance_twice() {
-        let directory = tempfile::tempdir().unwrap();
-        let tables = Tables::create(directory.path(), 1 << 24).unwrap();
-        let mut ahead = after(&[500, 500]);
-        ahead.begin((0..40).map(|number| (&tables, StoreKey([number; 32]))));
+        let mut ahead = ReadAhead { covered: 40, ..after(&[500, 500]) };
         for left in (1..=40).rev() {
             assert_eq!(ahead.threads_for(left), 0);
             ahead.end(Instant::now());
         }
         assert_eq!(ahead.threads_for(40), THREADS_MAX, "the next part of the batch waits as long");
+    }
+
+    #[test]
+    fn slow_lookups_that_did_not_wait_for_the_disk_start_no_thread() {
+        let directory = tempfile::tempdir().unwrap();
+        let tables = Tables::create(directory.path(), 1 << 24).unwrap();
+        // The first attempts may wait for pages of this program.
+        let is_refused = |_| {
+            let mut ahead = after(&[500, 500]);
+            ahead.begin((0..40).map(|number| (&tables, StoreKey([number; 32]))));
+            ahead.covered == 0
+        };
+        assert!((0..10).any(is_refused));
     }
 
     #[test]

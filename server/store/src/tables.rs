@@ -323,7 +323,7 @@ pub(super) fn reopen<const N: usize>(
     names: [&str; N],
 ) -> Result<(Env<WithoutTls>, [Table; N]), OpenError> {
     let path = env.path().join(DATA_FILE);
-    let flags = EnvFlags::READ_ONLY | EnvFlags::NO_LOCK | EnvFlags::NO_SUB_DIR;
+    let flags = EnvFlags::READ_ONLY | EnvFlags::NO_LOCK | EnvFlags::NO_SUB_DIR | EnvFlags::NO_READ_AHEAD;
     let env = map(&path, env.info().map_size as u64, flags).map_err(OpenError::engine(&path, "open it to be read"))?;
     let tables = open_tables(&env, names)?;
     Ok((env, tables))

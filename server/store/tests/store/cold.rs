@@ -1,6 +1,9 @@
 //! A store whose pages are not in memory, as in one that is larger than that: what it asks of the disk, counted by the kernel.
 
-use std::fs::{self, File};
+use std::{
+    fs::{self, File},
+    time::{Duration, Instant},
+};
 
 use dynamo::replica::ReplicaReply;
 use rustix::fs::{Advice, fadvise};
@@ -63,10 +66,21 @@ fn a_read_fetches_the_pages_of_its_record_and_no_others_and_those_of_a_long_one_
 }
 
 #[test]
-fn batches_find_every_record_and_replace_it() {
+fn other_threads_wait_for_most_pages_of_a_batch_and_every_record_is_found_and_replaced() {
     let (store, _directory) = cold();
     let (reads, mut found) = ((0..500).map(|number| read_of(&name(number))).collect::<Vec<_>>(), Vec::new());
-    store.snapshot().read_all(&reads, &mut found);
+    let took = |number| {
+        let began = Instant::now();
+        store.snapshot().read(&read_of(&name(number)));
+        began.elapsed()
+    };
+    let slow = (KEYS - 20..KEYS).map(took).filter(|took| *took > Duration::from_micros(30)).count();
+    let [faults, _] = counted(|| store.snapshot().read_all(&reads, &mut found));
+    if slow < 18 {
+        not_run("threads that read ahead: this disk is too fast for them to pay");
+    } else {
+        assert!(faults < reads.len() * 9 / 10, "{faults} waits");
+    }
     assert!(found.len() == 500 && found.iter().all(|reply| matches!(reply, ReplicaReply::Record(_))));
     let puts = (500..1_000).map(|number| put(&name(number), "new")).collect();
     assert!(Worker::new(&store).run(puts).iter().all(is_stored));

@@ -84,6 +84,7 @@ fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from
         let format = |directory: &Path| fs::read_to_string(directory.join("data/FORMAT")).unwrap();
         let mut contents = Vec::new();
         for flush in 0.. {
+            assert!(flush < 500, "{archive}: the process never got to its end");
             let copy = tempfile::tempdir().unwrap();
             copy_directory(&original, copy.path());
             let mut child = command(name, "opening", copy.path());
