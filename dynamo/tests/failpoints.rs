@@ -1,16 +1,9 @@
 //! The properties of single machines can fail: each breaks with the failpoints that concern its machine. The simulator
 //! finds the same failpoints with a whole cluster.
 
-#[path = "agreement/world.rs"]
+#[path = "it/agreement/world.rs"]
 mod agreement;
-#[path = "support/hints.rs"]
-mod hints;
-#[path = "support/moves.rs"]
-mod moves;
-#[path = "support/node.rs"]
-mod node;
-#[path = "support/sample.rs"]
-mod sample;
+mod support;
 
 use dynamo::bug::{Bug, switch};
 use proptest::{
@@ -18,6 +11,8 @@ use proptest::{
     strategy::Strategy,
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
+
+use self::support::{hints, moves};
 
 /// The most random cases, or schedules, for one failpoint.
 const CASES: u32 = 2_000;

@@ -1,6 +1,6 @@
 /**
  * What only the Node client has in its calls: its types as arguments, results and errors, defaults of buckets, and resolvers. What every
- * client must do is in the repository's `tests/scenarios/`.
+ * client must do is in the repository's `tests/clients/scenarios/`.
  */
 
 import assert from 'node:assert/strict';
@@ -12,12 +12,14 @@ import * as quorate from 'quorate';
 import { Client, ClientClosedError, Context, Found, InvalidRequestError, QuorateError, Sibling, Stored, TooLargeError, resolvers } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
+import { NODE_SETTINGS, PATIENT } from './world.js';
+
 let cluster: LocalCluster;
 let db: Client;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
-  db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: 10_000 });
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
 });
 
 after(async () => {
@@ -107,7 +109,7 @@ it('knows the ring', () => {
 
 it('settings are taken: several addresses, a name, a zone, I/O threads', async () => {
   const settings = { endpoints: new Set(cluster.endpoints.split(',')), name: 'settled', zone: 'c', ioThreads: 2, inFlight: 4, waiting: 8, level: 'one' } as const;
-  const other = await Client.connect(settings);
+  const other = await Client.connect({ ...settings, ...PATIENT });
   await other.put('settled', 'a', { level: 'all' });
   const found = await other.get('settled');
   assert.deepEqual([found?.receipt.need, found?.receipt.answered], [1, ['n3']]);
@@ -225,7 +227,7 @@ it('every class is exported under the name it shows', () => {
 });
 
 it('every call after close is refused, and close again is not', async () => {
-  const closed = await Client.connect(cluster.endpoints);
+  const closed = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
   const bucket = closed.bucket('closed');
   await Promise.all([closed.close(), closed[Symbol.asyncDispose]()]);
   for (const call of [

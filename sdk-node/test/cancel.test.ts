@@ -9,12 +9,17 @@ import { after, before, it } from 'node:test';
 import { Client, TimeoutError } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
+import { NODE_SETTINGS, PATIENT, scaled } from './world.js';
+
+/** How late a call may end: the machine may be busy, and a call that waits for the client's timeout takes longer. */
+const LATE_MS = PATIENT.timeoutMs / 2;
+
 let cluster: LocalCluster;
 let db: Client;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
-  db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: 5_000, attemptTimeoutMs: 5_000 });
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
   await db.put('key', 'value');
 });
 
@@ -56,12 +61,12 @@ it('a signal ends calls of every kind in the middle, with its reason', async () 
       db.update('key', () => 'never', { signal }),
       db.scan({ signal }).next(),
       db.ping({ signal }),
-      Client.connect({ endpoints: cluster.endpoints, signal }),
+      Client.connect({ endpoints: cluster.endpoints, ...PATIENT, signal }),
     ];
     const began = Date.now();
     setTimeout(() => abort.abort('enough'), 50);
     const ended = await Promise.allSettled(calls);
-    assert.ok(Date.now() - began < 2_000);
+    assert.ok(Date.now() - began < LATE_MS);
     assert.deepEqual(ended.map((each) => each.status === 'rejected' && each.reason), Array(calls.length).fill('enough'));
     assert.equal(getEventListeners(signal, 'abort').length, 0);
   });
@@ -69,7 +74,7 @@ it('a signal ends calls of every kind in the middle, with its reason', async () 
 });
 
 it('what was withdrawn does not come back as the answer of another call', async () => {
-  for (let round = 0; round < 50; round += 1) {
+  for (let round = 0; round < scaled(50, 10); round += 1) {
     const abort = new AbortController();
     const withdrawn = Array.from({ length: 20 }, () => db.get('key', { signal: abort.signal }).catch(() => 'withdrawn'));
     if (round % 2 === 0) await new Promise(setImmediate);
@@ -81,19 +86,21 @@ it('what was withdrawn does not come back as the answer of another call', async 
 });
 
 it('AbortSignal.timeout ends a call as itself, timeoutMs as a TimeoutError of the client', async () => {
+  // The put is sent only if the client has a connection already.
+  await db.ping();
   await whilePaused(async () => {
     await assert.rejects(db.get('key', { signal: AbortSignal.timeout(50) }), (error) => error instanceof DOMException && error.name === 'TimeoutError');
     const began = Date.now();
-    await assert.rejects(db.put('key', 'late', { timeoutMs: 200 }), (error) => {
+    await assert.rejects(db.put('key', 'late', { timeoutMs: 2_000 }), (error) => {
       assert.ok(error instanceof TimeoutError);
       assert.equal(error.code, 'timeout');
       assert.equal(error.maybeApplied, true);
       assert.equal(error.attempts, 1);
       assert.match(String(error.node), /^n[123]$/);
-      assert.ok(error.elapsedMs >= 190 && error.elapsedMs < 5_000);
+      assert.ok(error.elapsedMs >= 1_990 && error.elapsedMs < LATE_MS);
       return true;
     });
-    assert.ok(Date.now() - began < 3_000);
+    assert.ok(Date.now() - began < LATE_MS);
   });
 });
 

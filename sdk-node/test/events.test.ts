@@ -11,7 +11,7 @@ import { Client } from 'quorate';
 import type { LogRecord, NodeEvent, TopologyEvent } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
-import { World } from './world.js';
+import { NODE_SETTINGS, PATIENT, World } from './world.js';
 
 /** How long the client may take to notice that a node is away, or back. */
 const EVENT_MS = 300_000;
@@ -22,8 +22,8 @@ let db: Client;
 const alive = setInterval(() => {}, EVENT_MS);
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
-  db = await Client.connect(cluster.endpoints);
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
 });
 
 after(async () => {
@@ -52,7 +52,7 @@ it('a node that is killed is told as down, and as up when it is back, and nothin
   const [record] = said;
   assert.match(record!.message, /connection/);
   assert.deepEqual([record!.level, record!.target.split('::')[0]], ['debug', 'quorate']);
-  assert.ok(Math.abs(record!.at.getTime() - Date.now()) < 60_000);
+  assert.ok(Math.abs(record!.at.getTime() - Date.now()) < EVENT_MS);
 
   const up = once(db as never, 'nodeUp', { signal: AbortSignal.timeout(EVENT_MS) });
   await cluster.restart(1);
@@ -64,7 +64,7 @@ it('a node that is killed is told as down, and as up when it is back, and nothin
 it('another ring is told with its epoch', async () => {
   const stage = await World.stage(3);
   try {
-    await using staged = await Client.connect(stage.endpoints);
+    await using staged = await Client.connect({ endpoints: stage.endpoints, ...PATIENT });
     assert.equal(staged.ring.epoch, 1n);
     const told = once(staged as never, 'topology', { signal: AbortSignal.timeout(EVENT_MS) });
     await stage.ask({ do: 'publish', epoch: 2, rotate: 1 });

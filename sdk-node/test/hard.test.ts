@@ -15,8 +15,10 @@ import { Worker } from 'node:worker_threads';
 import { Client, ClientClosedError, Context, Found, QuorateError, SiblingsError, resolvers } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
-/** Calls at the same time: ten times as many as a client has under way by default, so that most of them wait. */
-const CALLS = 10_000;
+import { NODE_SETTINGS, PATIENT, scaled } from './world.js';
+
+/** Calls at the same time: several times as many as a client has under way by default, so that most of them wait. */
+const CALLS = scaled(10_000, 2_500);
 
 /** How late a call may end: the machine may be busy, and a call that hangs on a paused node would never end. */
 const LATE_MS = 60_000;
@@ -33,7 +35,7 @@ const TEST_TIMEOUT_MS = 300_000;
 let cluster: LocalCluster;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
 });
 
 after(() => cluster.close());
@@ -75,7 +77,7 @@ async function frozen<T>(run: () => Promise<T>): Promise<T> {
     return await run();
   } finally {
     await cluster.resume(0, 1, 2);
-    await using db = await Client.connect(cluster.endpoints);
+    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
     await until('the nodes serve again', () =>
       db.put('recovered', 'value', { level: 'all' }).then(
         () => true,
@@ -98,7 +100,7 @@ async function ending(call: Promise<unknown>): Promise<{ error: unknown; ms: num
 describe('large values', () => {
   for (const length of [0, 1, 16_384, 16_385, 256 << 10, 1 << 20]) {
     it(`of ${length} bytes come back as they were`, async () => {
-      await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+      await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
       const value = noise(length);
       await db.put(`size ${length}`, value, { level: 'all' });
       for (const level of ['one', 'quorum', 'all'] as const) {
@@ -109,7 +111,7 @@ describe('large values', () => {
       const all = await Promise.all(range(16, (at) => db.get(`size ${length} ${at}`)));
       assert.ok(all.every((found) => found?.value.equals(value)));
       // Values that were returned stay unchanged, whatever arrives in the shared buffers later.
-      await Promise.all(range(100, (at) => db.get(`size ${length} ${at % 16}`)));
+      await Promise.all(range(scaled(100, 32), (at) => db.get(`size ${length} ${at % 16}`)));
       assert.ok(all.every((found) => found?.value.equals(value)));
     });
   }
@@ -117,7 +119,7 @@ describe('large values', () => {
 
 describe('ten thousand calls at once', () => {
   it('are all answered', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     await Promise.all(range(CALLS, (at) => db.put(`many ${at}`, String(at))));
     const found = await Promise.all(range(CALLS, (at) => db.get(`many ${at}`, { level: 'quorum' })));
     assert.ok(found.every((each, at) => each?.value.toString() === String(at)));
@@ -126,8 +128,8 @@ describe('ten thousand calls at once', () => {
 
   it('to nodes that stand still end by their deadline', async () => {
     const timeoutMs = 1_000;
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs });
-    await db.put('frozen', 'value', { level: 'all' });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs, connectTimeoutMs: 10_000 });
+    await db.put('frozen', 'value', { level: 'all', timeoutMs: LONG_MS });
     const ended = await frozen(() =>
       Promise.all(range(CALLS, (at) => ending(at % 2 ? db.put(`frozen ${at}`, 'value') : db.get('frozen', { level: 'quorum' })))),
     );
@@ -144,8 +146,8 @@ describe('ten thousand calls at once', () => {
 
   it('of other kinds too', async () => {
     const timeoutMs = 700;
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs });
-    await db.put('frozen', 'value', { level: 'all' });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs, connectTimeoutMs: 10_000 });
+    await db.put('frozen', 'value', { level: 'all', timeoutMs: LONG_MS });
     const scan = async (): Promise<void> => {
       for await (const key of db.scan()) {
         assert.ok(key);
@@ -170,8 +172,8 @@ describe('ten thousand calls at once', () => {
 
 describe('aborting', () => {
   it('by the thousand leaves nothing', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
-    for (let round = 0; round < 20; round += 1) {
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
+    for (let round = 0; round < scaled(20, 4); round += 1) {
       const controllers = range(1000, () => new AbortController());
       const calls = controllers.map(({ signal }, at) => ending(db.put(`storm ${at % 50}`, String(at), { signal })));
       await sleep(round / 2);
@@ -187,12 +189,12 @@ describe('aborting', () => {
   });
 
   it('with one signal for thousands of calls leaves no listener', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     const warnings: Error[] = [];
     const warn = (warning: Error): unknown => warnings.push(warning);
     process.on('warning', warn);
     const controller = new AbortController();
-    for (let round = 0; round < 5; round += 1) {
+    for (let round = 0; round < scaled(5, 1); round += 1) {
       await Promise.all(range(2000, (at) => db.get(`storm ${at % 50}`, { signal: controller.signal })));
     }
     const calls = range(2000, (at) => ending(db.get(`storm ${at % 50}`, { signal: controller.signal })));
@@ -212,8 +214,8 @@ describe('aborting', () => {
 
 describe('ending in the middle', () => {
   it('closes while no node answers, by the deadline of the calls', async () => {
-    const db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: 800 });
-    await db.put('close', 'value');
+    const db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: 800, connectTimeoutMs: 10_000 });
+    await db.put('close', 'value', { timeoutMs: LONG_MS });
     await frozen(async () => {
       const calls = range(1000, (at) => ending(db.put(`close ${at}`, 'value')));
       const { error, ms } = await ending(db.close());
@@ -232,7 +234,7 @@ describe('ending in the middle', () => {
       const { workerData, parentPort } = require('node:worker_threads');
       const { Client } = require(workerData.quorate);
       (async () => {
-        const db = await Client.connect({ endpoints: workerData.endpoints, timeoutMs: 60_000, attemptTimeoutMs: 60_000 });
+        const db = await Client.connect({ endpoints: workerData.endpoints, timeoutMs: 240_000, attemptTimeoutMs: 240_000, connectTimeoutMs: 10_000 });
         parentPort.postMessage('connected');
         await new Promise((resolve) => parentPort.once('message', resolve));
         for (let at = 0; at < 500; at += 1) db.put('worker' + at, Buffer.alloc(at)).catch(() => {});
@@ -247,17 +249,17 @@ describe('ending in the middle', () => {
       await Promise.all(busy);
       const began = performance.now();
       await Promise.all(workers.map((worker) => worker.terminate()));
-      assert.ok(performance.now() - began < 50_000, 'they waited for their calls');
+      assert.ok(performance.now() - began < LONG_MS, 'they waited for their calls');
     });
     await until('their threads have ended', () => own('task') <= before);
   });
 
   it('gives back threads and descriptors of clients by the hundred', async () => {
-    await (await Client.connect(cluster.endpoints)).close();
+    await (await Client.connect({ endpoints: cluster.endpoints, ...PATIENT })).close();
     const [threads, descriptors] = [own('task'), own('fd')];
-    const rounds = Math.round(100 * Number(process.env['QUORATE_PROOF'] ?? 1));
+    const rounds = scaled(100, 10);
     for (let round = 0; round < rounds; round += 1) {
-      const db = await Client.connect(cluster.endpoints);
+      const db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
       const call = ending(db.put('client', 'value'));
       await (round % 2 ? call : undefined);
       await db.close();
@@ -270,8 +272,8 @@ describe('ending in the middle', () => {
 
 describe('a careless program', () => {
   it('asks for a hundred thousand keys and has them in order', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
-    const keys = range(100_000, (at) => `batch ${at}`);
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
+    const keys = range(scaled(100_000, 5_000), (at) => `batch ${at}`);
     const stored = await db.putMany(keys.map((key) => [key, key] as const), { level: 'quorum' });
     assert.ok(stored.length === keys.length && stored.every((each) => !(each instanceof Error)));
     const found = await db.getMany(keys, { level: 'quorum' });
@@ -279,15 +281,15 @@ describe('a careless program', () => {
   });
 
   it('updates one key hundreds of times at once, and nothing is lost', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
-    const names = range(200, (at) => `member ${at}`);
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
+    const names = range(scaled(200, 40), (at) => `member ${at}`);
     await Promise.all(names.map((name) => db.update('set', (values) => resolvers.unionOfLines([...values, Buffer.from(name)]))));
     await db.update('set', (values) => resolvers.unionOfLines(values), { level: 'quorum' });
     assert.equal((await db.get('set', { level: 'quorum' }))?.value.toString(), names.sort().join('\n'));
   });
 
   it('changes its buffers after the call', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     for (const length of [100, 16_385, 1 << 20]) {
       const [key, value] = [Buffer.from(`changing ${length}`), noise(length)];
       const call = db.put(key, value);
@@ -299,7 +301,7 @@ describe('a careless program', () => {
   });
 
   it('throws in a merge, uses the client in it, or gives no value', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     await db.put('merged', 'before', { level: 'all' });
     const mine = new Error('mine');
     const endless = (): Buffer => endless();
@@ -318,7 +320,7 @@ describe('a careless program', () => {
   });
 
   it('has a resolver that throws', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     const endless = (): Buffer => endless();
     const bucket = db.bucket('hard', { resolver: endless });
     await bucket.put('key', 'one', { context: Context.EMPTY });
@@ -331,7 +333,7 @@ describe('a careless program', () => {
   });
 
   it('gives an iterable that fails', async () => {
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     const mine = new Error('mine');
     function* failing(): Generator<[string, string]> {
       yield ['failing', 'value'];

@@ -14,20 +14,22 @@ import { Worker } from 'node:worker_threads';
 import { Client } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
+import { NODE_SETTINGS, PATIENT } from './world.js';
+
 /** The longest that a child process may take: starting one under load is slow. */
 const CHILD_MS = 300_000;
 
 let cluster: LocalCluster;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
 });
 
 after(() => cluster.close());
 
 /** Runs a script in a process of its own, as `node` in a user's shell would. */
 async function run(script: string, nodeOptions: string[] = []): Promise<{ code: number | null; signal: string | null; output: string }> {
-  const head = `const { Client } = require(${JSON.stringify(require.resolve('quorate'))}); const endpoints = ${JSON.stringify(cluster.endpoints)};`;
+  const head = `const { Client } = require(${JSON.stringify(require.resolve('quorate'))}); const settings = ${JSON.stringify({ endpoints: cluster.endpoints, ...PATIENT })};`;
   const child = spawn(process.execPath, [...nodeOptions, '-e', `${head}\n${script}`], { timeout: CHILD_MS });
   let output = '';
   child.stdout.on('data', (data) => (output += data));
@@ -49,7 +51,7 @@ function ioThreads(): number {
 
 describe('a process', () => {
   it('ends while an idle client is open', async () => {
-    const { code, output } = await run(`Client.connect(endpoints).then(async (db) => {
+    const { code, output } = await run(`Client.connect(settings).then(async (db) => {
       await db.put('idle', 'yes');
       console.log(String((await db.get('idle')).value));
     });`);
@@ -57,7 +59,7 @@ describe('a process', () => {
   });
 
   it('waits for a call that nothing else waits for', async () => {
-    const { code, output } = await run(`Client.connect(endpoints).then((db) => {
+    const { code, output } = await run(`Client.connect(settings).then((db) => {
       db.put('pending', 'a').then((stored) => console.log(stored.siblings));
     });`);
     assert.deepEqual({ code, output }, { code: 0, output: '1' });
@@ -71,7 +73,7 @@ describe('a process', () => {
   it('waits for calls after a collection of garbage has found nothing that refers to their client', async () => {
     const { code, output } = await run(
       `(async () => {
-        const made = (async () => { const db = await Client.connect(endpoints); return db.put('collected', 'a'); })();
+        const made = (async () => { const db = await Client.connect(settings); return db.put('collected', 'a'); })();
         for (let round = 0; round < 5; round += 1) { gc(); await new Promise(setImmediate); }
         console.log((await made).siblings);
       })();`,
@@ -81,7 +83,7 @@ describe('a process', () => {
   });
 
   it('may exit with calls in flight', async () => {
-    const { code, signal, output } = await run(`Client.connect(endpoints).then((db) => {
+    const { code, signal, output } = await run(`Client.connect(settings).then((db) => {
       for (let at = 0; at < 1000; at += 1) db.put('exit' + at, 'x').catch(() => {});
       setTimeout(() => process.exit(7), 2);
     });`);
@@ -91,11 +93,13 @@ describe('a process', () => {
   it('ends the threads of a client that was forgotten', async () => {
     const { code, output } = await run(
       `const { readdirSync, readFileSync } = require('node:fs');
-      const threads = () => readdirSync('/proc/self/task').filter((task) => readFileSync('/proc/self/task/' + task + '/comm', 'utf8').startsWith('quorate')).length;
+      // A thread may end between the listing and the read.
+      const name = (task) => { try { return readFileSync('/proc/self/task/' + task + '/comm', 'utf8'); } catch { return ''; } };
+      const threads = () => readdirSync('/proc/self/task').filter((task) => name(task).startsWith('quorate')).length;
       (async () => {
-        await (async () => { for (let round = 0; round < 3; round += 1) await (await Client.connect(endpoints)).get('a'); })();
+        await (async () => { for (let round = 0; round < 3; round += 1) await (await Client.connect(settings)).get('a'); })();
         console.log(threads());
-        for (let round = 0; round < 200 && threads() > 0; round += 1) { gc(); await new Promise((done) => setTimeout(done, 20)); }
+        for (const deadline = Date.now() + 120_000; threads() > 0 && Date.now() < deadline; ) { gc(); await new Promise((done) => setTimeout(done, 20)); }
         console.log(threads());
       })();`,
       ['--expose-gc'],
@@ -109,7 +113,7 @@ describe('worker threads', () => {
     const { workerData, parentPort } = require('node:worker_threads');
     const { Client } = require(workerData.quorate);
     (async () => {
-      const db = await Client.connect(workerData.endpoints);
+      const db = await Client.connect(workerData.settings);
       parentPort.postMessage('connected');
       for (let at = 0; at < workerData.rounds; at += 1) await db.put(workerData.name + at, String(at));
       const values = await db.getMany(Array.from({ length: workerData.rounds }, (_, at) => workerData.name + at));
@@ -117,7 +121,7 @@ describe('worker threads', () => {
     })();`;
 
   function start(name: string, rounds: number): Worker {
-    const workerData = { quorate: require.resolve('quorate'), endpoints: cluster.endpoints, name, rounds };
+    const workerData = { quorate: require.resolve('quorate'), settings: { endpoints: cluster.endpoints, ...PATIENT }, name, rounds };
     return new Worker(script, { eval: true, workerData });
   }
 
@@ -136,12 +140,12 @@ describe('worker threads', () => {
 
 describe('closing', () => {
   it('lets calls in flight end first', async () => {
-    const db = await Client.connect(cluster.endpoints);
+    const db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     const calls = Array.from({ length: 200 }, (_, at) => db.put(`close${at}`, 'x'));
     await db.close();
     const settled = await Promise.race([Promise.all(calls), sleep(0).then(() => undefined)]);
     assert.equal(settled?.length, 200);
-    for (const deadline = Date.now() + 10_000; ioThreads() > 0; await sleep(10)) {
+    for (const deadline = Date.now() + 120_000; ioThreads() > 0; await sleep(10)) {
       assert.ok(Date.now() < deadline, 'its threads do not end');
     }
   });

@@ -11,14 +11,16 @@ import { after, before, it } from 'node:test';
 import { Client, Found, InternalError, Stored, TimeoutError } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
+import { NODE_SETTINGS, PATIENT } from './world.js';
+
 const KEYS = Array.from({ length: 50 }, (_, at) => `key ${at}`);
 
 let cluster: LocalCluster;
 let db: Client;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3 });
-  db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: 30_000 });
+  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
   await Promise.all(KEYS.map((key) => db.put(key, key, { level: 'all' })));
 });
 
@@ -114,9 +116,9 @@ it('a client is woken again after the addon failed while it looked for an answer
     // A clock that stands still: every answer seems to arrive at once, so the client polls for the next one.
     performance.now = () => 1;
     process.on('uncaughtException', (error) => { if (error.message !== 'mine') throw error; failed += 1; });
-    Client.connect({ endpoints: ${JSON.stringify(cluster.endpoints)}, timeoutMs: 20_000 }).then(async (db) => {
+    Client.connect(${JSON.stringify({ endpoints: cluster.endpoints, ...PATIENT })}).then(async (db) => {
       const { bridge } = db;
-      for (let at = 0; at < 20; at += 1) {
+      for (let at = 0; at < 20 || (failed === 0 && at < 2_000); at += 1) {
         await db.get('key 1');
         const drain = bridge.native.drain;
         bridge.native.drain = (...room) => {
@@ -131,7 +133,7 @@ it('a client is woken again after the addon failed while it looked for an answer
       console.log(failed > 0 ? 'woken' : 'never failed');
       process.exit(0);
     });`;
-  const { stdout, stderr } = spawnSync(process.execPath, ['-e', script], { timeout: 30_000, encoding: 'utf8' });
+  const { stdout, stderr } = spawnSync(process.execPath, ['-e', script], { timeout: 240_000, encoding: 'utf8' });
   assert.equal(stdout.trim(), 'woken', stderr);
 });
 
@@ -143,10 +145,13 @@ it('a merge that never ends ends with its update: as its deadline or its signal 
     return true;
   });
   const took = performance.now() - began;
-  assert.ok(took >= 290 && took < 10_000, `${took} ms`);
+  assert.ok(took >= 290 && took < PATIENT.timeoutMs / 2, `${took} ms`);
   const abort = new AbortController();
-  setTimeout(() => abort.abort('enough'), 50);
-  await assert.rejects(db.update('key 1', never, { signal: abort.signal }), (reason) => reason === 'enough');
+  const aborting = (): Promise<string> => {
+    setImmediate(() => abort.abort('enough'));
+    return never();
+  };
+  await assert.rejects(db.update('key 1', aborting, { signal: abort.signal }), (reason) => reason === 'enough');
   assert.equal(getEventListeners(abort.signal, 'abort').length, 0);
   assert.equal((await db.get('key 1', { level: 'quorum' }))?.value.toString(), 'key 1');
 });

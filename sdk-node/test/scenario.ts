@@ -1,5 +1,5 @@
 /**
- * The scenarios that every client must pass (`tests/scenarios/` of the repository), as the Node client runs them: an interpreter
+ * The scenarios that every client must pass (`tests/clients/scenarios/` of the repository), as the Node client runs them: an interpreter
  * of their small language. Rust's and Python's stand in their tests; all read the same file and must come to the same results.
  *
  * An invalid step fails: a scenario with a typing error must not pass.

@@ -1,5 +1,5 @@
 /**
- * The scenarios of the repository's `tests/scenarios/`, run by the Node client: against real nodes, and against fake ones.
+ * The scenarios of the repository's `tests/clients/scenarios/`, run by the Node client: against real nodes, and against fake ones.
  * `node --test --test-name-pattern='a receipt' test-dist/scenarios.test.js` runs some of them.
  */
 
@@ -19,7 +19,7 @@ interface Entry extends Play {
   readonly fails_with?: string;
 }
 
-const FILE = JSON.parse(readFileSync(join(REPOSITORY, 'tests/scenarios/scenarios.json'), 'utf8')) as { scenarios: Entry[]; wrong: Entry[] };
+const FILE = JSON.parse(readFileSync(join(REPOSITORY, 'tests/clients/scenarios/scenarios.json'), 'utf8')) as { scenarios: Entry[]; wrong: Entry[] };
 
 const NODES = 3;
 

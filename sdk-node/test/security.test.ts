@@ -11,6 +11,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Client, ConnectionError, ForbiddenError, UnauthenticatedError } from 'quorate';
 import { LocalCluster, binary } from 'quorate/testing';
 
+import { NODE_SETTINGS, PATIENT } from './world.js';
+
 /** A node that wants certificates and tokens, and the files of its users. */
 const folder = mkdtempSync(join(tmpdir(), 'quorate-security-'));
 const tlsCa = join(folder, 'ca.crt');
@@ -21,7 +23,8 @@ let endpoints = '';
 function command(arguments_: string[], user = ''): string {
   const token = user === '' ? {} : { QUORATE_TOKEN_FILE: join(folder, user) };
   const env = { ...process.env, QUORATE_ENDPOINTS: endpoints, QUORATE_TLS_CA: tlsCa, ...token };
-  return execFileSync(binary(), arguments_, { env, encoding: 'utf8', timeout: 120_000 });
+  const timeout = arguments_[0] === 'auth' ? ['--timeout', '30s'] : [];
+  return execFileSync(binary(), [...arguments_, ...timeout], { env, encoding: 'utf8', timeout: 120_000 });
 }
 
 before(async () => {
@@ -30,7 +33,7 @@ before(async () => {
   command(['certs', 'create-client', 'reader', '--dir', folder]);
   const files = { 'tls.ca': tlsCa, 'tls.certificate': join(folder, 'node.crt'), 'tls.key': join(folder, 'node.key') };
   // The one who starts the cluster speaks plain TCP.
-  cluster = await LocalCluster.start({ nodes: 1, settings: { ...files, 'tls.optional': true } });
+  cluster = await LocalCluster.start({ nodes: 1, settings: { ...NODE_SETTINGS, ...files, 'tls.optional': true } });
   endpoints = `quorates://${cluster.endpoints}`;
   writeFileSync(join(folder, 'root'), command(['auth', 'add', 'root', '--operator']));
   writeFileSync(join(folder, 'app'), command(['auth', 'add', 'app', '--read', 'own', '--write', 'own'], 'root'));
@@ -45,7 +48,7 @@ after(async () => {
 describe('a cluster with users', () => {
   it('opens to a token what its user may use', async () => {
     const token = readFileSync(join(folder, 'app'), 'utf8').trim();
-    const db = await Client.connect({ endpoints, tlsCa, token });
+    const db = await Client.connect({ endpoints, tlsCa, token, ...PATIENT });
     await db.bucket('own').put('key', 'value');
     assert.equal(String((await db.bucket('own').get('key'))?.value), 'value');
     await assert.rejects(db.bucket('other').put('key', 'value'), ForbiddenError);
@@ -54,7 +57,7 @@ describe('a cluster with users', () => {
 
   it('knows a user by the name in a certificate', async () => {
     const files = { tlsCertificate: join(folder, 'reader.crt'), tlsKey: join(folder, 'reader.key') };
-    const db = await Client.connect({ endpoints, tlsCa, ...files });
+    const db = await Client.connect({ endpoints, tlsCa, ...files, ...PATIENT });
     assert.equal(await db.bucket('any').exists('nothing'), false);
     await assert.rejects(db.bucket('any').put('key', 'value'), ForbiddenError);
     await db.close();
@@ -62,14 +65,14 @@ describe('a cluster with users', () => {
 
   it('tells strangers what is missing', async () => {
     const read = async (credentials: { token?: string }): Promise<void> => {
-      const db = await Client.connect({ endpoints, tlsCa, timeoutMs: 5_000, ...credentials });
+      const db = await Client.connect({ endpoints, tlsCa, timeoutMs: 5_000, connectTimeoutMs: 10_000, ...credentials });
       await db.get('key').finally(() => db.close());
     };
     await assert.rejects(read({}), UnauthenticatedError);
     await assert.rejects(read({ token: 'guessed' }), UnauthenticatedError);
     const other = join(folder, 'other');
     command(['certs', 'create-ca', '--dir', other]);
-    const distrusting = Client.connect({ endpoints, tlsCa: join(other, 'ca.crt'), timeoutMs: 5_000 });
+    const distrusting = Client.connect({ endpoints, tlsCa: join(other, 'ca.crt'), timeoutMs: 5_000, connectTimeoutMs: 10_000 });
     await assert.rejects(distrusting, (error: Error) => error instanceof ConnectionError && error.message.includes('certificate'));
   });
 
@@ -81,7 +84,7 @@ describe('a cluster with users', () => {
       users: { name: string; tokens: { name: string }[] }[];
     };
     const old = users.find((user) => user.name === 'changing')?.tokens[0]?.name ?? '';
-    const db = await Client.connect({ endpoints, tlsCa, tokenFile });
+    const db = await Client.connect({ endpoints, tlsCa, tokenFile, ...PATIENT });
     await db.bucket('own').put('before', 'value');
     writeFileSync(tokenFile, command(['auth', 'token', 'changing'], 'root'));
     // It looks at the file every second.

@@ -14,6 +14,8 @@ import { Client, QuorateError } from 'quorate';
 import type { Level } from 'quorate';
 import { LocalCluster, LocalClusterError, binary } from 'quorate/testing';
 
+import { NODE_SETTINGS } from './world.js';
+
 /** How long an operation on the wrong side of a partition tries: long enough for a first attempt to fail. */
 const TIMEOUT_MS = 800;
 
@@ -38,26 +40,26 @@ function isMissing(error: unknown): boolean {
 }
 
 it('nodes are killed, paused and partitioned, and come back', async () => {
-  await using cluster = await LocalCluster.start({ nodes: 3 });
-  await using db = await cluster.client({ timeoutMs: TIMEOUT_MS });
+  await using cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  await using db = await cluster.client({ timeoutMs: 60_000 });
   await putUntilItSucceeds(db, 'all');
   await cluster.kill(1);
   const killed = (await cluster.status()).nodes[1];
   assert.equal(killed?.state, 'ended');
   assert.match(killed.ended ?? '', /SIGKILL/);
   await db.put('key', 'value', { level: 'quorum' });
-  await assert.rejects(db.put('key', 'value', { level: 'all' }), isMissing);
+  await assert.rejects(db.put('key', 'value', { level: 'all', timeoutMs: TIMEOUT_MS }), isMissing);
   await cluster.restart(1);
   await putUntilItSucceeds(db, 'all');
   assert.ok((await cluster.log(1)).split('serving').length > 2);
 
   await cluster.pause(0, 2);
-  await assert.rejects(db.put('key', 'value', { level: 'quorum' }), isMissing);
+  await assert.rejects(db.put('key', 'value', { level: 'quorum', timeoutMs: TIMEOUT_MS }), isMissing);
   await cluster.resume(0, 2);
   await putUntilItSucceeds(db, 'all');
 
   await cluster.partition([[0], [1, 2]]);
-  await assert.rejects(db.put('key', 'value', { level: 'quorum' }), isMissing);
+  await assert.rejects(db.put('key', 'value', { level: 'quorum', timeoutMs: TIMEOUT_MS }), isMissing);
   await cluster.partition([[0], [1, 2]], { clients: 1 });
   const { groups, clients } = await cluster.status();
   assert.deepEqual({ groups, clients }, { groups: [[0], [1, 2]], clients: 1 });
@@ -68,8 +70,8 @@ it('nodes are killed, paused and partitioned, and come back', async () => {
 });
 
 it('nodes join, leave and are replaced', async () => {
-  await using cluster = await LocalCluster.start({ nodes: 3 });
-  await using db = await cluster.client({ level: 'quorum' });
+  await using cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  await using db = await cluster.client({ level: 'quorum', timeoutMs: 60_000 });
   await db.put('key', 'value');
   assert.equal(await cluster.addNode(), 3);
   await cluster.removeNode(0);

@@ -1,5 +1,5 @@
 /**
- * The golden vectors of the repository's `tests/vectors/`, as the Node client returns them through its public interface.
+ * The golden vectors of the repository's `tests/clients/vectors/`, as the Node client returns them through its public interface.
  */
 
 import assert from 'node:assert/strict';
@@ -14,7 +14,7 @@ import { Scenario } from './scenario.js';
 import type { Step } from './scenario.js';
 import { REPOSITORY, World } from './world.js';
 
-const vectors = (name: string): Record<string, Fields[]> => JSON.parse(readFileSync(join(REPOSITORY, `tests/vectors/${name}.json`), 'utf8')) as Record<string, Fields[]>;
+const vectors = (name: string): Record<string, Fields[]> => JSON.parse(readFileSync(join(REPOSITORY, `tests/clients/vectors/${name}.json`), 'utf8')) as Record<string, Fields[]>;
 
 async function play(steps: Step[], nodes: number): Promise<void> {
   assert.ok(steps.length > 0);

@@ -15,6 +15,17 @@ import type { Fields } from './pattern.js';
 
 export const REPOSITORY = join(__dirname, '..', '..');
 
+/** Timeouts for clients of tests that are not about time, so that they do not depend on how busy the machine is. */
+export const PATIENT = { timeoutMs: 120_000, attemptTimeoutMs: 30_000, connectTimeoutMs: 10_000 };
+
+/** Many tests run side by side. The testkit already gives each node one worker and one shard. */
+export const NODE_SETTINGS = { busy_poll: false };
+
+/** A count of repetitions or a size of load: `full` times QUORATE_PROOF (1 if unset), but at least `least`. */
+export function scaled(full: number, least: number): number {
+  return Math.max(least, Math.round(full * Number(process.env.QUORATE_PROOF ?? 1)));
+}
+
 /** Real nodes (`quorate testkit`), or fake ones that follow a script (`quorate-stage`). */
 export class World {
   endpoints = '';
@@ -31,7 +42,7 @@ export class World {
   static testkit(nodes: number): Promise<World> {
     // For the scenarios of strong buckets.
     const strong = 'buckets={strong={conflict_rule="strong"}}';
-    return World.#start(binary(), ['testkit', '--nodes', String(nodes), '--set', strong]);
+    return World.#start(binary(), ['testkit', '--nodes', String(nodes), '--set', strong, '--set', 'busy_poll=false']);
   }
 
   static stage(nodes: number): Promise<World> {

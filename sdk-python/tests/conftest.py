@@ -17,8 +17,14 @@ T = TypeVar("T")
 
 Run: TypeAlias = Callable[[Callable[[quorate.AsyncClient], Coroutine[Any, Any, T]]], T]
 
-RUN_SECONDS = 60
+RUN_SECONDS = 180
 """Longer than any test takes, so that a hang is a failure."""
+
+PATIENT: dict[str, Any] = {"timeout": 120, "attempt_timeout": 30, "connect_timeout": 10}
+"""Timeouts for clients of tests that are not about time, so that they do not depend on how busy the machine is."""
+
+NODE_SETTINGS: dict[str, str | float] = {"busy_poll": False}
+"""Many tests run side by side. The testkit already gives each node one worker and one shard."""
 
 _numbers = itertools.count()
 
@@ -26,14 +32,14 @@ _numbers = itertools.count()
 @pytest.fixture(scope="session")
 def cluster() -> Iterator[LocalCluster]:
     """Three nodes without faults."""
-    with LocalCluster(nodes=3, settings={"buckets": '{strong={conflict_rule="strong"}}'}) as cluster:
+    with LocalCluster(nodes=3, settings={**NODE_SETTINGS, "buckets": '{strong={conflict_rule="strong"}}'}) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
 def db(cluster: LocalCluster) -> Iterator[quorate.Client]:
     """A blocking client that no test may close. Its timeouts are long, so that tests do not depend on how busy the machine is."""
-    with quorate.connect(cluster.endpoints, timeout=20, attempt_timeout=10) as client:
+    with quorate.connect(cluster.endpoints, **PATIENT) as client:
         yield client
 
 
@@ -49,7 +55,7 @@ def run(cluster: LocalCluster) -> Run[Any]:
 
     def run(main: Callable[[quorate.AsyncClient], Coroutine[Any, Any, T]]) -> T:
         async def with_client() -> T:
-            async with await quorate.connect_async(cluster.endpoints, timeout=20, attempt_timeout=10) as client:
+            async with await quorate.connect_async(cluster.endpoints, **PATIENT) as client:
                 return await asyncio.wait_for(main(client), RUN_SECONDS)
 
         return asyncio.run(with_client())
@@ -57,10 +63,6 @@ def run(cluster: LocalCluster) -> Run[Any]:
     return run
 
 
-def not_run(reason: str) -> None:
-    """Skips the test that calls this, and notes that in the summary of `tests/run`."""
-    path = os.environ.get("QUORATE_NOT_RUN")
-    if path:
-        with open(path, "a", encoding="utf-8") as file:
-            file.write(f"{reason}\n")
-    pytest.skip(reason)
+def scaled(full: int, least: int) -> int:
+    """A count of repetitions or a size of load: `full` times QUORATE_PROOF (1 if unset), but at least `least`."""
+    return max(least, round(full * float(os.environ.get("QUORATE_PROOF", "1"))))

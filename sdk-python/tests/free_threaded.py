@@ -15,7 +15,7 @@ THREADS = 8
 CALLS = 200
 """Calls of each thread, and tasks at the same time."""
 
-PATIENT_SECONDS = 20.0
+PATIENT_SECONDS = 60.0
 """Long, so that the test does not depend on how busy the machine is."""
 
 

@@ -1,4 +1,4 @@
-"""The scenarios that every client must pass (`tests/scenarios/` of the repository), as the Python clients run them: an interpreter
+"""The scenarios that every client must pass (`tests/clients/scenarios/` of the repository), as the Python clients run them: an interpreter
 of their small language. Rust's and Node's stand in their tests; all read the same file and must come to the same results.
 
 A step that is not understood fails: a scenario with a slip of the pen shall not pass.

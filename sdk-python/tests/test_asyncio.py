@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import quorate
-from conftest import Run, not_run
+from conftest import PATIENT, Run, scaled
 from quorate.testing import LocalCluster
 
 
@@ -39,7 +39,7 @@ def builtin_timeout() -> type[BaseException]:
 def test_a_cancelled_task_withdraws_its_operation(cluster: LocalCluster, key: str) -> None:
     async def main() -> None:
         # One operation under way at a time, so that most of them still wait in the client when they are cancelled.
-        async with await quorate.connect_async(cluster.endpoints, in_flight=1, timeout=20, attempt_timeout=10) as db:
+        async with await quorate.connect_async(cluster.endpoints, in_flight=1, **PATIENT) as db:
             tasks = [asyncio.create_task(db.put(f"{key} {index}", "value")) for index in range(2000)]
             await asyncio.sleep(0)
             for task in tasks:
@@ -47,7 +47,7 @@ def test_a_cancelled_task_withdraws_its_operation(cluster: LocalCluster, key: st
             ends = await asyncio.gather(*tasks, return_exceptions=True)
             assert all(isinstance(end, asyncio.CancelledError) for end in ends)
             # The client still works, and its queue is empty.
-            await db.put(f"{key} last", "value", timeout=5)
+            await db.put(f"{key} last", "value")
             stats = await db.stats()
             assert stats.cancelled > 1000 and stats.waiting == 0
             written = [each for each in await db.get_many([f"{key} {index}" for index in range(2000)]) if each]
@@ -70,7 +70,7 @@ def test_calls_of_every_kind_can_be_cancelled(run: Run[None], key: str, call: st
             "stats": db.stats,
             "explain": lambda: db.explain(key),
         }
-        for _ in range(20):
+        for _ in range(scaled(20, 4)):
             task = asyncio.create_task(calls[call]())
             await asyncio.sleep(0)
             task.cancel()
@@ -84,9 +84,11 @@ def test_calls_of_every_kind_can_be_cancelled(run: Run[None], key: str, call: st
 def test_a_merge_that_never_ends_is_cancelled_when_the_time_of_its_update_is_over(run: Run[None], key: str) -> None:
     async def main(db: quorate.AsyncClient) -> None:
         cancelled = 0
+        merging = asyncio.Event()
 
         async def endless(values: list[bytes]) -> bytes:
             nonlocal cancelled
+            merging.set()
             try:
                 await asyncio.Event().wait()
             except asyncio.CancelledError:
@@ -94,11 +96,13 @@ def test_a_merge_that_never_ends_is_cancelled_when_the_time_of_its_update_is_ove
                 raise
             return b"".join(values)
 
+        # The read that precedes the merge must fit in the timeout, so it must not have to connect first.
+        await db.ping()
         began = time.monotonic()
         with pytest.raises(quorate.TimeoutError) as raised:
-            await db.update(key, endless, timeout=1)
-        assert 0.9 < time.monotonic() - began < 60
-        assert raised.value.code == "timeout" and raised.value.elapsed_ms > 900
+            await db.update(key, endless, timeout=3)
+        assert 2.9 < time.monotonic() - began < 60
+        assert raised.value.code == "timeout" and raised.value.elapsed_ms > 2900
         assert not raised.value.maybe_applied and cancelled == 1
         assert await db.get(key) is None
 
@@ -109,8 +113,9 @@ def test_a_merge_that_never_ends_is_cancelled_when_the_time_of_its_update_is_ove
             await db.update(key, impatient)
         assert not isinstance(own.value, quorate.QuorateError)
 
+        merging.clear()
         task = asyncio.create_task(db.update(key, endless))
-        await asyncio.sleep(0.2)
+        await merging.wait()
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
@@ -146,7 +151,7 @@ def test_one_client_serves_several_loops_and_threads(cluster: LocalCluster, key:
     errors: list[BaseException] = []
 
     async def work(name: str) -> None:
-        for index in range(50):
+        for index in range(scaled(50, 5)):
             await asyncio.gather(*(db.put(f"{name} {each}", f"{index} {each}") for each in range(10)))
             found = await db.get(f"{name} 3")
             assert found is not None and found.value == f"{index} 3".encode()
@@ -169,7 +174,7 @@ def test_one_client_serves_several_loops_and_threads(cluster: LocalCluster, key:
 
 async def quorate_connect(cluster: LocalCluster) -> quorate.AsyncClient:
     """A client that outlives the loop it was made in."""
-    return await quorate.connect_async(cluster.endpoints, timeout=20, attempt_timeout=10)
+    return await quorate.connect_async(cluster.endpoints, **PATIENT)
 
 
 def test_a_loop_that_ends_with_calls_under_way_is_freed(cluster: LocalCluster, key: str) -> None:
@@ -206,7 +211,7 @@ class LoopWithoutReaders(asyncio.SelectorEventLoop):
 
 def test_a_loop_that_cannot_watch_descriptors_is_called_instead(cluster: LocalCluster, key: str) -> None:
     async def main() -> None:
-        async with await quorate.connect_async(cluster.endpoints, timeout=20, attempt_timeout=10) as db:
+        async with await quorate.connect_async(cluster.endpoints, **PATIENT) as db:
             await asyncio.gather(*(db.put(f"{key} {index}", "value") for index in range(500)))
             assert all(await db.get_many([f"{key} {index}" for index in range(500)]))
 
@@ -216,11 +221,11 @@ def test_a_loop_that_cannot_watch_descriptors_is_called_instead(cluster: LocalCl
 
 def test_uvloop_serves_as_well(cluster: LocalCluster, key: str) -> None:
     if importlib.util.find_spec("uvloop") is None:
-        not_run("the Python client under uvloop: uvloop is not installed")
+        pytest.skip("uvloop is not installed (pip install -r tests/support/requirements.txt)")
     uvloop: Any = importlib.import_module("uvloop")
 
     async def main() -> None:
-        async with await quorate.connect_async(cluster.endpoints, timeout=20, attempt_timeout=10) as db:
+        async with await quorate.connect_async(cluster.endpoints, **PATIENT) as db:
             await asyncio.gather(*(db.put(f"{key} {index}", "value") for index in range(500)))
             assert all(await db.get_many([f"{key} {index}" for index in range(500)]))
             task = asyncio.create_task(db.get(key))
@@ -236,7 +241,7 @@ def test_uvloop_serves_as_well(cluster: LocalCluster, key: str) -> None:
 
 def test_closing_ends_every_call_under_way(cluster: LocalCluster, key: str) -> None:
     async def main() -> None:
-        db = await quorate.connect_async(cluster.endpoints, in_flight=8, timeout=5)
+        db = await quorate.connect_async(cluster.endpoints, in_flight=8, **PATIENT)
         calls = [asyncio.create_task(db.put(f"{key} {index}", "value")) for index in range(500)]
         await asyncio.sleep(0)
         began = time.monotonic()
@@ -251,7 +256,7 @@ def test_closing_ends_every_call_under_way(cluster: LocalCluster, key: str) -> N
 
 def test_after_closing_every_call_says_so(cluster: LocalCluster, key: str) -> None:
     async def main() -> None:
-        db = await quorate.connect_async(cluster.endpoints)
+        db = await quorate.connect_async(cluster.endpoints, **PATIENT)
         bucket = db.bucket("other")
         pages = db.scan()
         await db.close()

@@ -1,5 +1,5 @@
 """What only the Python clients have in their calls: Python's types as arguments and results, defaults of buckets, resolvers.
-What every client must do is in the repository's `tests/scenarios/`.
+What every client must do is in the repository's `tests/clients/scenarios/`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def test_siblings_say_what_they_are(db: Client, key: str) -> None:
     (sibling,) = found(db.get(key)).siblings
     assert (sibling.value, sibling.value_bytes, sibling.clock) == (b"value", 5, stored.clock)
     assert len(sibling.hash) == 32 and int(sibling.hash, 16) > 0
-    assert abs(sibling.written_at - before) < timedelta(seconds=30)
+    assert before - timedelta(seconds=30) < sibling.written_at < datetime.now(UTC) + timedelta(seconds=30)
 
 
 def test_a_value_says_when_it_expires(db: Client, key: str) -> None:
@@ -73,7 +73,7 @@ def test_entries_of_a_batch_may_have_contexts(db: Client, key: str) -> None:
 
 
 def test_buckets_have_defaults(db: Client, key: str) -> None:
-    bucket = db.bucket("apart", level="all", timeout=5)
+    bucket = db.bucket("apart", level="all", timeout=60)
     bucket.put(key, "value")
     assert found(bucket.get(key)).receipt.need == 3
     assert found(bucket.get(key, level="one")).receipt.need == 1

@@ -1,6 +1,6 @@
 """The client at its limits, against real nodes: large values, ten thousand calls at once, paused nodes, thousands of cancelled
 calls, and hostile or careless programs. Every call ends by its deadline with the right error. What becomes of
-processes and threads is in ``test_hard_process.py``; the same tests for Rust are in ``tests/tests/endurance.rs``.
+processes and threads is in ``test_hard_process.py``; the same tests for Rust are in ``tests/clients/rust/endurance.rs``.
 """
 
 from __future__ import annotations
@@ -18,10 +18,11 @@ import pattern
 import pytest
 
 import quorate
+from conftest import NODE_SETTINGS, PATIENT, scaled
 from quorate.testing import LocalCluster
 
-CALLS = 10_000
-"""Calls at the same time: ten times what a client lets under way at once, so that most of them wait in its queue."""
+CALLS = scaled(10_000, 2_500)
+"""Calls at the same time: several times what a client lets under way at once, so that most of them wait in its queue."""
 
 LATE_SECONDS = 60.0
 """How late a call may end: the machine may be busy, and a call that hangs on a paused node would never end."""
@@ -36,7 +37,7 @@ ENDS = (quorate.TimeoutError, quorate.UnavailableError, quorate.QuorumTimeoutErr
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
     """Three nodes for this file, which pauses them."""
-    with LocalCluster(nodes=3) as cluster:
+    with LocalCluster(nodes=3, settings=NODE_SETTINGS) as cluster:
         yield cluster
 
 
@@ -78,7 +79,7 @@ def frozen(nodes: LocalCluster) -> Generator[None]:
 
 async def until_idle(db: quorate.AsyncClient) -> quorate.Stats:
     """Waits until this client has no operation under way or waiting."""
-    deadline = time.monotonic() + 3000
+    deadline = time.monotonic() + LONG_SECONDS
     while True:
         stats = await db.stats()
         if stats.in_flight + stats.waiting == 0:
@@ -90,14 +91,14 @@ async def until_idle(db: quorate.AsyncClient) -> quorate.Stats:
 @pytest.mark.parametrize("length", [0, 1, 16_384, 16_385, 256 << 10, 1 << 20])
 def test_large_values_come_back_as_they_were(nodes: LocalCluster, length: int) -> None:
     value = noise(length)
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         db.put(f"size {length}", value, level="all")
         for level in ("one", "quorum", "all"):
             found = db.get(f"size {length}", level=level)
             assert found is not None and hashlib.sha256(found.value).digest() == hashlib.sha256(value).digest()
 
     async def main() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
             await asyncio.gather(*(db.put(f"size {length} {at}", value) for at in range(16)))
             found = await asyncio.gather(*(db.get(f"size {length} {at}") for at in range(16)))
             assert all(each is not None and each.value == value for each in found)
@@ -119,13 +120,14 @@ def test_ten_thousand_awaited_calls_are_all_answered(nodes: LocalCluster) -> Non
 
 
 def test_hundreds_of_threads_share_a_client(nodes: LocalCluster) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         before = threading.active_count()
+        threads = scaled(500, 100)
 
         def work(at: int) -> int:
-            return sum(db.put(f"thread {at}", str(number)).siblings == 1 for number in range(CALLS // 500))
+            return sum(db.put(f"thread {at}", str(number)).siblings == 1 for number in range(20))
 
-        assert sum(in_threads(500, work)) == CALLS
+        assert sum(in_threads(threads, work)) == 20 * threads
         assert threading.active_count() == before
         assert db.stats().in_flight == 0
 
@@ -143,8 +145,8 @@ def test_ten_thousand_awaited_calls_to_frozen_nodes_end_by_their_deadline(nodes:
         raise AssertionError("nobody could have answered")
 
     async def main() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=timeout) as db:
-            await db.put("frozen", "value", level="all")
+        async with await quorate.connect_async(nodes.endpoints, timeout=timeout, connect_timeout=10) as db:
+            await db.put("frozen", "value", level="all", timeout=LONG_SECONDS)
             with frozen(nodes):
                 ended = await asyncio.gather(*(call(db, at) for at in range(CALLS)))
             latest = max(seconds for seconds, _ in ended)
@@ -159,8 +161,8 @@ def test_ten_thousand_awaited_calls_to_frozen_nodes_end_by_their_deadline(nodes:
 
 def test_threads_that_wait_for_frozen_nodes_end_by_their_deadline(nodes: LocalCluster) -> None:
     timeout = 0.7
-    with quorate.connect(nodes.endpoints, timeout=timeout) as db:
-        db.put("frozen", "value", level="all")
+    with quorate.connect(nodes.endpoints, timeout=timeout, connect_timeout=10) as db:
+        db.put("frozen", "value", level="all", timeout=LONG_SECONDS)
 
         def work(at: int) -> float:
             began = time.monotonic()
@@ -184,8 +186,8 @@ def test_threads_that_wait_for_frozen_nodes_end_by_their_deadline(nodes: LocalCl
 
 def recover(nodes: LocalCluster) -> None:
     """Waits until the nodes can reach each other again, so that this test does not affect the next one."""
-    with quorate.connect(nodes.endpoints) as db:
-        deadline = time.monotonic() + 30
+    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        deadline = time.monotonic() + LONG_SECONDS
         while True:
             try:
                 db.put("recovered", "value", level="all")
@@ -197,9 +199,9 @@ def recover(nodes: LocalCluster) -> None:
 
 def test_a_storm_of_cancelled_tasks_leaves_nothing(nodes: LocalCluster) -> None:
     async def main() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
             chance = random.Random(7)
-            for number in range(20):
+            for number in range(scaled(20, 4)):
                 tasks = [asyncio.ensure_future(db.put(f"storm {at % 50}", str(at))) for at in range(1000)]
                 await asyncio.sleep(0.0005 * number)
                 for task in tasks:
@@ -215,8 +217,8 @@ def test_a_storm_of_cancelled_tasks_leaves_nothing(nodes: LocalCluster) -> None:
 
 
 def test_a_batch_of_a_hundred_thousand_keys_is_answered_in_order(nodes: LocalCluster) -> None:
-    keys = [f"batch {at}" for at in range(100_000)]
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    keys = [f"batch {at}" for at in range(scaled(100_000, 5_000))]
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         stored = db.put_many(((key, key) for key in keys), level="quorum")
         assert len(stored) == len(keys) and all(isinstance(each, quorate.Stored) for each in stored)
         found = db.get_many(keys, level="quorum")
@@ -224,6 +226,8 @@ def test_a_batch_of_a_hundred_thousand_keys_is_answered_in_order(nodes: LocalClu
 
 
 def test_hundreds_of_updates_of_one_key_at_once_lose_nothing(nodes: LocalCluster) -> None:
+    count = scaled(200, 40)
+
     def written(db: quorate.Client, key: str) -> list[int]:
         db.update(key, lambda seen: pattern.union("0", seen), level="quorum")
         found = db.get(key, level="quorum")
@@ -231,22 +235,22 @@ def test_hundreds_of_updates_of_one_key_at_once_lose_nothing(nodes: LocalCluster
         return sorted(map(int, found.value.split(b",")))
 
     async def in_tasks() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
 
             async def add(at: int) -> quorate.Stored:
                 return await db.update("of tasks", lambda seen: pattern.union(str(at), seen))
 
-            await asyncio.gather(*map(add, range(200)))
+            await asyncio.gather(*map(add, range(count)))
 
     asyncio.run(in_tasks())
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
-        in_threads(200, lambda at: db.update("of threads", lambda seen: pattern.union(str(at), seen)))
-        assert written(db, "of tasks") == written(db, "of threads") == list(range(200))
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
+        in_threads(count, lambda at: db.update("of threads", lambda seen: pattern.union(str(at), seen)))
+        assert written(db, "of tasks") == written(db, "of threads") == list(range(count))
 
 
 def test_a_buffer_that_changes_after_the_call_changes_nothing(nodes: LocalCluster) -> None:
     async def main() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
             for length in (100, 16_385, 1 << 20):
                 key, value = bytearray(b"changing %d" % length), bytearray(noise(length))
                 expected_key, expected = bytes(key), bytes(value)
@@ -272,7 +276,7 @@ def test_what_a_merge_raises_comes_out_and_nothing_is_written(nodes: LocalCluste
     def merge(values: list[bytes]) -> bytes:
         raise raised
 
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         db.put("merged", "before", level="all")
         with pytest.raises(type(raised)) as seen:
             db.update("merged", merge)
@@ -284,7 +288,7 @@ def test_what_a_merge_raises_comes_out_and_nothing_is_written(nodes: LocalCluste
 
 
 def test_a_merge_may_use_the_client_and_may_never_end_by_itself(nodes: LocalCluster) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
 
         def merge(values: list[bytes]) -> bytes:
             db.put("inner", b"x" * len(values))
@@ -299,7 +303,7 @@ def test_a_merge_may_use_the_client_and_may_never_end_by_itself(nodes: LocalClus
             db.update("outer", endless)
 
     async def main() -> None:
-        async with await quorate.connect_async(nodes.endpoints, timeout=LONG_SECONDS) as db:
+        async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
 
             async def merge(values: list[bytes]) -> bytes:
                 await db.put("inner", "value")
@@ -319,12 +323,12 @@ def test_a_merge_may_use_the_client_and_may_never_end_by_itself(nodes: LocalClus
 
 @pytest.mark.parametrize("merged", [None, 7, object(), ["bytes"], "\ud800"])
 def test_a_merge_that_gives_no_value_is_refused(nodes: LocalCluster, merged: Any) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db, pytest.raises((TypeError, ValueError)):
+    with quorate.connect(nodes.endpoints, **PATIENT) as db, pytest.raises((TypeError, ValueError)):
         db.update("merged", lambda values: merged)
 
 
 def test_a_resolver_that_raises_or_recurses_hurts_only_its_own_call(nodes: LocalCluster) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
 
         def endless(values: Any) -> bytes:
             return endless(values)
@@ -341,7 +345,7 @@ def test_a_resolver_that_raises_or_recurses_hurts_only_its_own_call(nodes: Local
 
 
 def test_an_iterable_that_fails_or_calls_back_is_no_trouble(nodes: LocalCluster) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
 
         def failing() -> Iterator[tuple[str, str]]:
             yield "failing", "value"
@@ -362,7 +366,7 @@ def test_an_iterable_that_fails_or_calls_back_is_no_trouble(nodes: LocalCluster)
 
 
 def test_timeouts_of_every_size_are_kept_to(nodes: LocalCluster) -> None:
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         db.put("key", "value", level="all")
         # Longer than any clock can hold, and shorter than it can measure.
         for timeout in (1e3, 1e9, 1e18, 1e300, float("inf")):

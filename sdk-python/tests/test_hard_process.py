@@ -4,27 +4,24 @@ the child fail at once, nothing hangs or crashes, and threads and descriptors ar
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import textwrap
-import time
 from collections.abc import Iterator
 
 import pytest
 
+from conftest import NODE_SETTINGS, PATIENT, scaled
 from quorate.testing import LocalCluster
 
-CHILD_SECONDS = 90
+CHILD_SECONDS = 180
 """Far more than any program here takes; one that hangs is killed and fails."""
-
-TIMES = float(os.environ.get("QUORATE_PROOF", "1"))
 
 
 @pytest.fixture(scope="module")
 def nodes() -> Iterator[LocalCluster]:
     """Three nodes for this file, which pauses them."""
-    with LocalCluster(nodes=3) as cluster:
+    with LocalCluster(nodes=3, settings=NODE_SETTINGS) as cluster:
         yield cluster
 
 
@@ -38,16 +35,19 @@ COMMON = """
         return len(os.listdir(f"/proc/self/{what}"))
 
     def returns(what, before):
-        deadline = time.monotonic() + 300
+        deadline = time.monotonic() + 120
         while own(what) > before:
             assert time.monotonic() < deadline, f"{own(what)} of {what} are left of {before}"
             time.sleep(0.02)
+
+    def is_busy(stats):
+        return stats.in_flight + stats.waiting > 0
 """
 
 
 def ends_well(program: str, nodes: LocalCluster, *arguments: str) -> str:
     """What a program prints that has to end by itself, with nothing on standard error: no traceback, no "Fatal Python error"."""
-    whole = textwrap.dedent(COMMON) + textwrap.dedent(program)
+    whole = f"PATIENT = {PATIENT!r}\n" + textwrap.dedent(COMMON) + textwrap.dedent(program)
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", whole, nodes.endpoints, *arguments]
     ended = subprocess.run(command, capture_output=True, text=True, timeout=CHILD_SECONDS)
     assert ended.returncode == 0 and not ended.stderr, f"{ended.returncode}: {ended.stdout}\n{ended.stderr}"
@@ -56,7 +56,7 @@ def ends_well(program: str, nodes: LocalCluster, *arguments: str) -> str:
 
 def test_a_fork_under_load_hurts_neither_parent_nor_child(nodes: LocalCluster) -> None:
     program = """
-        db = quorate.connect(endpoints, timeout=20)
+        db = quorate.connect(endpoints, **PATIENT)
         db.put("fork", "value")
         stop, made, failed = threading.Event(), [0] * 4, []
 
@@ -71,21 +71,21 @@ def test_a_fork_under_load_hurts_neither_parent_nor_child(nodes: LocalCluster) -
         threads = [threading.Thread(target=load, args=(at,), daemon=True) for at in range(len(made))]
         for thread in threads:
             thread.start()
+        while min(made) <= 5 and not failed:
+            time.sleep(0.01)
         children = []
-        for number in range(20):
+        for number in range(int(sys.argv[2])):
             child = os.fork()
             if child == 0:
                 code = 1
                 try:
-                    began = time.monotonic()
                     for call in (lambda: db.get("fork"), lambda: db.get_many(["fork"] * 10), db.stats, lambda: list(db.scan())):
                         try:
                             call()
                         except quorate.ForkedClientError:
                             continue
                         raise AssertionError("a client from before the fork was not refused")
-                    assert time.monotonic() - began < 5
-                    with quorate.connect(endpoints, timeout=20) as mine:
+                    with quorate.connect(endpoints, **PATIENT) as mine:
                         assert mine.get("fork").value == b"value"
                     if number % 2:
                         db.close()
@@ -99,7 +99,7 @@ def test_a_fork_under_load_hurts_neither_parent_nor_child(nodes: LocalCluster) -
             children.append(child)
             time.sleep(0.05)
         for child in children:
-            deadline = time.monotonic() + 30
+            deadline = time.monotonic() + 120
             while True:
                 ended, status = os.waitpid(child, os.WNOHANG)
                 if ended:
@@ -116,13 +116,13 @@ def test_a_fork_under_load_hurts_neither_parent_nor_child(nodes: LocalCluster) -
         db.close()
         print(sum(made))
     """
-    assert int(ends_well(program, nodes)) > 20
+    assert int(ends_well(program, nodes, str(scaled(20, 4)))) > 20
 
 
 def test_a_fork_in_the_middle_of_awaited_calls_leaves_both_in_order(nodes: LocalCluster) -> None:
     program = """
         async def main():
-            async with await quorate.connect_async(endpoints, timeout=20) as db:
+            async with await quorate.connect_async(endpoints, **PATIENT) as db:
                 await db.put("fork", "value")
                 calls = [asyncio.ensure_future(db.get("fork")) for _ in range(1000)]
                 await asyncio.sleep(0.001)
@@ -170,10 +170,11 @@ def test_a_process_ends_at_once_with_calls_under_way(nodes: LocalCluster, way: s
                 pass
 
         async def main():
-            db = await quorate.connect_async(endpoints, timeout=60, attempt_timeout=60)
+            db = await quorate.connect_async(endpoints, timeout=3600, attempt_timeout=3600, connect_timeout=10)
             freeze()
             calls = [asyncio.ensure_future(db.put("key", "value")) for _ in range(1000)]
-            await asyncio.sleep(0.05)
+            while not is_busy(await db.stats()):
+                await asyncio.sleep(0.01)
             if way == "sys.exit":
                 sys.exit(0)
             if way == "cancelled":
@@ -181,22 +182,22 @@ def test_a_process_ends_at_once_with_calls_under_way(nodes: LocalCluster, way: s
                     call.cancel()
 
         if way == "threads":
-            db = quorate.connect(endpoints, timeout=60, attempt_timeout=60)
+            db = quorate.connect(endpoints, timeout=3600, attempt_timeout=3600, connect_timeout=10)
             freeze()
             for _ in range(50):
                 threading.Thread(target=wait, args=(db,), daemon=True).start()
-            time.sleep(0.2)
+            while not is_busy(db.stats()):
+                time.sleep(0.01)
         else:
             asyncio.run(main())
     """
     processes = " ".join(str(node.process) for node in nodes.status().nodes)
-    began = time.time()
     try:
+        # The calls have an hour, so a process that waits for them is killed and fails.
         ends_well(program, nodes, way, processes)
     finally:
         for node in range(3):
             nodes.resume(node)
-    assert time.time() - began < 20, "the process waited for its calls"
 
 
 def test_loops_that_are_closed_in_the_middle_leave_nothing(nodes: LocalCluster) -> None:
@@ -213,15 +214,18 @@ def test_loops_that_are_closed_in_the_middle_leave_nothing(nodes: LocalCluster) 
             return calls
 
         async def connect():
-            return await quorate.connect_async(endpoints, timeout=20)
+            return await quorate.connect_async(endpoints, **PATIENT)
 
         loop = asyncio.new_event_loop()
         db = loop.run_until_complete(connect())
+        # Count only when the client has all its connections and is idle.
+        loop.run_until_complete(db.ping())
         once(db)
+        while is_busy(loop.run_until_complete(db.stats())):
+            time.sleep(0.01)
         gc.collect()
-        time.sleep(0.5)
         tasks, descriptors = own("task"), own("fd")
-        for _ in range(30):
+        for _ in range(int(sys.argv[2])):
             once(db)
         gc.collect()
         returns("task", tasks)
@@ -233,7 +237,7 @@ def test_loops_that_are_closed_in_the_middle_leave_nothing(nodes: LocalCluster) 
         sys.stderr = open(os.devnull, "w")
         os._exit(0)
     """
-    ends_well(program, nodes)
+    ends_well(program, nodes, str(scaled(30, 8)))
 
 
 def test_clients_that_nobody_closes_give_everything_back(nodes: LocalCluster) -> None:
@@ -241,7 +245,7 @@ def test_clients_that_nobody_closes_give_everything_back(nodes: LocalCluster) ->
         rounds = int(sys.argv[2])
 
         def wait(count):
-            with quorate.connect(endpoints, timeout=20) as db:
+            with quorate.connect(endpoints, **PATIENT) as db:
                 db.put("key", "value")
 
         wait(0)
@@ -251,14 +255,14 @@ def test_clients_that_nobody_closes_give_everything_back(nodes: LocalCluster) ->
 
         async def several():
             for number in range(rounds):
-                db = await quorate.connect_async(endpoints, timeout=20)
+                db = await quorate.connect_async(endpoints, **PATIENT)
                 if number % 2:
                     await db.put("key", "value")
                 if number % 3 == 0:
                     bucket = db.bucket("cycle", resolver=lambda values, db=db: values[0])
 
         for number in range(rounds):
-            db = quorate.connect(endpoints, timeout=20)
+            db = quorate.connect(endpoints, **PATIENT)
             if number % 2:
                 db.put("key", "value")
             if number % 3 == 0:
@@ -270,15 +274,15 @@ def test_clients_that_nobody_closes_give_everything_back(nodes: LocalCluster) ->
         returns("task", tasks)
         returns("fd", descriptors)
     """
-    ends_well(program, nodes, str(round(100 * TIMES)))
+    ends_well(program, nodes, str(scaled(100, 10)))
 
 
 def test_many_clients_at_once_are_closed_from_many_threads(nodes: LocalCluster) -> None:
     program = """
-        with quorate.connect(endpoints) as db:
+        with quorate.connect(endpoints, **PATIENT) as db:
             db.put("key", "value")
         tasks, descriptors = own("task"), own("fd")
-        clients = [quorate.connect(endpoints, timeout=20) for _ in range(100)]
+        clients = [quorate.connect(endpoints, **PATIENT) for _ in range(int(sys.argv[2]))]
         assert own("task") > tasks
         failed = []
 
@@ -294,7 +298,7 @@ def test_many_clients_at_once_are_closed_from_many_threads(nodes: LocalCluster) 
                 if number == 10:
                     db.close()
 
-        threads = [threading.Thread(target=use_and_close, args=(at,)) for at in range(200)]
+        threads = [threading.Thread(target=use_and_close, args=(at,)) for at in range(2 * len(clients))]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -311,4 +315,4 @@ def test_many_clients_at_once_are_closed_from_many_threads(nodes: LocalCluster) 
         returns("task", tasks)
         returns("fd", descriptors)
     """
-    ends_well(program, nodes)
+    ends_well(program, nodes, str(scaled(100, 10)))

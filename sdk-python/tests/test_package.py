@@ -16,13 +16,13 @@ import pytest
 
 import free_threaded
 import quorate
-from conftest import not_run
+from conftest import PATIENT
 from quorate import _async, _sync, resolvers
 from quorate.testing import LocalCluster
 
 ROOM = pathlib.Path(__file__).resolve().parents[1]
 
-TOOL_SECONDS = 300
+TOOL_SECONDS = 900
 
 
 def ended_well(*command: str) -> None:
@@ -71,7 +71,7 @@ def test_everything_public_has_documentation() -> None:
 
 
 def test_the_examples_in_the_documentation_are_true(cluster: LocalCluster) -> None:
-    with quorate.connect(cluster.endpoints, timeout=20, attempt_timeout=10) as db:
+    with quorate.connect(cluster.endpoints, **PATIENT) as db:
         names = {"db": db, "quorate": quorate, "Context": quorate.Context, "endpoints": cluster.endpoints}
         ended = doctest.testmod(_sync, extraglobs=names)
         assert ended.attempted > 30 and ended.failed == 0
@@ -85,7 +85,7 @@ def test_the_strict_type_checker_has_nothing_to_say() -> None:
 
 def test_the_type_checker_of_editors_has_nothing_to_say(monkeypatch: pytest.MonkeyPatch) -> None:
     if shutil.which("node") is None:
-        not_run("what pyright says about the Python package: no node, which it runs in")
+        pytest.skip("pyright needs Node (Debian: apt-get install nodejs)")
     # It must not look for a newer version of itself, and must keep its files with the interpreter that runs it.
     monkeypatch.setenv("PYRIGHT_PYTHON_IGNORE_WARNINGS", "1")
     monkeypatch.setenv("PYRIGHT_PYTHON_CACHE_DIR", str(pathlib.Path(sys.prefix) / "cache"))
@@ -105,7 +105,7 @@ def test_the_package_has_the_version_of_the_workspace() -> None:
 
 def test_the_native_module_needs_no_library_of_python() -> None:
     if shutil.which("readelf") is None:
-        not_run("what the native Python module links: no readelf")
+        pytest.skip("readelf is not installed (Debian: apt-get install binutils)")
     from quorate import _native
 
     path = _native.__file__
@@ -114,6 +114,7 @@ def test_the_native_module_needs_no_library_of_python() -> None:
     assert "NEEDED" in needed and "libpython" not in needed
 
 
+@pytest.mark.long
 def test_a_free_threaded_interpreter_serves_threads_and_tasks(cluster: LocalCluster, tmp_path: pathlib.Path) -> None:
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         assert not free_threaded.has_interpreter_lock()
@@ -123,8 +124,7 @@ def test_a_free_threaded_interpreter_serves_threads_and_tasks(cluster: LocalClus
     names = ("python3.14t", "python3.15t", "python3.13t")
     interpreter = next((found for name in names if (found := shutil.which(name))), None)
     if interpreter is None:
-        not_run(f"the Python client in a free-threaded interpreter: none of {', '.join(names)} was found")
-        return
+        pytest.skip(f"none of {', '.join(names)} is installed (uv python install 3.14t)")
     ended_well(sys.executable, "-m", "maturin", "build", "-i", interpreter, "--out", str(tmp_path))
     (wheel,) = tmp_path.glob("*.whl")
     ended_well(interpreter, "-m", "venv", str(tmp_path / "environment"))

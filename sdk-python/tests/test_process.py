@@ -15,15 +15,16 @@ from collections.abc import Callable
 import pytest
 
 import quorate
+from conftest import PATIENT, scaled
 from quorate import Client
 from quorate.testing import LocalCluster
 
-CHILD_SECONDS = 60
+CHILD_SECONDS = 180
 
 
 def child(program: str, *arguments: str) -> subprocess.Popen[str]:
     """A Python process that runs a program."""
-    command = [sys.executable, "-c", textwrap.dedent(program), *arguments]
+    command = [sys.executable, "-c", f"PATIENT = {PATIENT!r}\n" + textwrap.dedent(program), *arguments]
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
 
 
@@ -41,24 +42,29 @@ def output_of(program: str, *arguments: str) -> str:
 
 
 INTERRUPTED = """
-    import signal, sys, time, quorate
+    import signal, sys, threading, time, quorate
     from quorate.testing import LocalCluster
 
     # Tests that run in the background ignore Ctrl-C, and children inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
-    with LocalCluster(nodes=3) as cluster:
-        db = quorate.connect(cluster.endpoints, timeout=30, attempt_timeout=30)
+    with LocalCluster(nodes=3, settings={"busy_poll": False}) as cluster:
+        db = quorate.connect(cluster.endpoints, timeout=120, attempt_timeout=120, connect_timeout=10)
         for node in range(3):
             cluster.pause(node)
-        print("waits", flush=True)
-        began = time.monotonic()
+
+        def announce():
+            while (stats := db.stats()).in_flight + stats.waiting == 0:
+                time.sleep(0.01)
+            print("waits", flush=True)
+
+        threading.Thread(target=announce, daemon=True).start()
         try:
             db.put("key", "value")
         except KeyboardInterrupt:
-            print(f"interrupted {time.time()}", flush=True)
+            print(f"interrupted {db.stats().failed}", flush=True)
         for node in range(3):
             cluster.resume(node)
-        db.put("key", "other", timeout=20)
+        db.put("key", "other")
         print(db.get("key").value, flush=True)
         assert db.stats().waiting == 0
 """
@@ -69,11 +75,9 @@ def test_ctrl_c_ends_a_call_at_once_and_the_client_goes_on() -> None:
     try:
         assert process.stdout is not None
         assert process.stdout.readline() == "waits\n"
-        time.sleep(0.3)
-        sent = time.time()
         process.send_signal(signal.SIGINT)
-        word, at = process.stdout.readline().split()
-        assert word == "interrupted" and float(at) - sent < 1
+        # No node answers and no call has failed, so the signal ended the call, not its timeout.
+        assert process.stdout.readline() == "interrupted 0\n"
         out, err = process.communicate(timeout=CHILD_SECONDS)
         assert process.returncode == 0, err
         assert out == "b'other'\n"
@@ -84,31 +88,34 @@ def test_ctrl_c_ends_a_call_at_once_and_the_client_goes_on() -> None:
 
 def test_a_handler_of_a_signal_may_make_calls_itself(db: Client, key: str) -> None:
     answers: list[bool] = []
+    signals = scaled(100, 20)
 
     def ask(_: int, __: object) -> None:
         answers.append(db.exists(key))
+        # A periodic timer would nest handlers without end when a call takes longer than its period.
+        if len(answers) < signals:
+            signal.setitimer(signal.ITIMER_REAL, 0.01)
 
     before = signal.signal(signal.SIGALRM, ask)
     try:
-        signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
-        deadline = time.monotonic() + 1
-        while time.monotonic() < deadline:
+        signal.setitimer(signal.ITIMER_REAL, 0.01)
+        while len(answers) < signals:
             assert db.get(key) is None
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
-    assert len(answers) > 5 and not any(answers)
+    assert len(answers) == signals and not any(answers)
 
 
 FORKED = """
     import asyncio, gc, os, sys, quorate
 
     endpoints = sys.argv[1]
-    db = quorate.connect(endpoints, timeout=20, attempt_timeout=10)
+    db = quorate.connect(endpoints, **PATIENT)
     bucket = db.bucket("other")
     db.put("forked", "parent")
     pages = db.scan()
-    aio = asyncio.run(quorate.connect_async(endpoints))
+    aio = asyncio.run(quorate.connect_async(endpoints, **PATIENT))
 
     def refused(call):
         try:
@@ -134,12 +141,12 @@ FORKED = """
             # This does nothing, so that leaving a `with` block is no error.
             db.close()
             asyncio.run(aio.close())
-            mine = quorate.connect(endpoints, timeout=20, attempt_timeout=10)
+            mine = quorate.connect(endpoints, **PATIENT)
             assert mine.get("forked").value == b"parent"
             mine.put("forked", "child")
 
             async def main():
-                async with await quorate.connect_async(endpoints, timeout=20, attempt_timeout=10) as db:
+                async with await quorate.connect_async(endpoints, **PATIENT) as db:
                     return (await db.get("forked")).value
 
             assert asyncio.run(main()) == b"child"
@@ -167,11 +174,11 @@ MULTIPROCESSING = """
     import multiprocessing, sys, quorate
 
     endpoints = sys.argv[1]
-    db = quorate.connect(endpoints, timeout=20, attempt_timeout=10)
+    db = quorate.connect(endpoints, **PATIENT)
     db.put("pool", "value")
 
     def read(_):
-        mine = quorate.connect(endpoints, timeout=20, attempt_timeout=10)
+        mine = quorate.connect(endpoints, **PATIENT)
         return mine.get("pool").context
 
     if __name__ == "__main__":
@@ -199,8 +206,8 @@ LOGGED = """
     logging.getLogger("quorate").addHandler(Handler())
     if sys.argv[1] == "debug":
         logging.getLogger("quorate").setLevel(logging.DEBUG)
-    with LocalCluster(nodes=3) as cluster:
-        db = quorate.connect(cluster.endpoints, timeout=20, attempt_timeout=10)
+    with LocalCluster(nodes=3, settings={"busy_poll": False}) as cluster:
+        db = quorate.connect(cluster.endpoints, **PATIENT)
         db.put("key", "value")
         quiet = len(records)
         # The node that the client has a connection to.
@@ -212,13 +219,13 @@ LOGGED = """
         db.close()
     for record in records:
         assert record.name == "quorate" or record.name.startswith("quorate."), record.name
-        assert record.getMessage() and abs(record.created - time.time()) < 60
+        assert record.getMessage() and abs(record.created - time.time()) < 600
     print(quiet, len(records) - quiet, {record.levelname for record in records})
 """
 
 
 def test_what_the_client_has_to_say_goes_to_logging() -> None:
-    quiet, after, levels = output_of(LOGGED, "debug", "20").split(maxsplit=2)
+    quiet, after, levels = output_of(LOGGED, "debug", "120").split(maxsplit=2)
     assert int(after) > 0 and levels == "{'DEBUG'}\n", (quiet, after, levels)
     quiet, _, levels = output_of(LOGGED, "usual", "1").split(maxsplit=2)
     assert quiet == "0" and "DEBUG" not in levels and "INFO" not in levels
@@ -240,8 +247,8 @@ RAISING = """
     handler.handle = careless
     logging.getLogger("quorate").addHandler(handler)
     sys.unraisablehook = lambda unraisable: told.append(unraisable.exc_value)
-    with LocalCluster(nodes=3) as cluster:
-        db = quorate.connect(cluster.endpoints, timeout=20, attempt_timeout=10)
+    with LocalCluster(nodes=3, settings={"busy_poll": False}) as cluster:
+        db = quorate.connect(cluster.endpoints, **PATIENT)
         coordinator = db.explain("key").write_coordinator
         cluster.kill([node.name for node in db.ring.nodes].index(coordinator))
         for at in range(200):
@@ -262,7 +269,7 @@ def test_logging_that_raises_takes_no_outcome_away() -> None:
 
 
 def test_closing_in_another_thread_ends_every_call(cluster: LocalCluster, key: str) -> None:
-    db = quorate.connect(cluster.endpoints, timeout=20, attempt_timeout=10)
+    db = quorate.connect(cluster.endpoints, **PATIENT)
     ends: list[BaseException] = []
 
     def work() -> None:
@@ -275,11 +282,12 @@ def test_closing_in_another_thread_ends_every_call(cluster: LocalCluster, key: s
     threads = [threading.Thread(target=work) for _ in range(8)]
     for thread in threads:
         thread.start()
-    time.sleep(0.2)
+    while db.stats().succeeded < 100 and not ends:
+        time.sleep(0.01)
     db.close()
     db.close()
     for thread in threads:
-        thread.join(15)
+        thread.join(CHILD_SECONDS)
         assert not thread.is_alive()
     assert len(ends) == 8 and all(isinstance(end, quorate.ClientClosedError) for end in ends), ends
     calls: list[Callable[[], object]] = [

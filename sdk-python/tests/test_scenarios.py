@@ -1,4 +1,4 @@
-"""The scenarios of the repository's `tests/scenarios/`, run by both Python clients: against real nodes, and against fake
+"""The scenarios of the repository's `tests/clients/scenarios/`, run by both Python clients: against real nodes, and against fake
 ones. `pytest -k stage` or `-k "a receipt"` runs some of them."""
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from scenario import Scenario, Slip
 from surface import surface
 from world import REPOSITORY, World
 
-FILE: dict[str, Any] = json.loads((REPOSITORY / "tests/scenarios/scenarios.json").read_text())
+FILE: dict[str, Any] = json.loads((REPOSITORY / "tests/clients/scenarios/scenarios.json").read_text())
 
 NODES = 3
 SCENARIO_SECONDS = 120

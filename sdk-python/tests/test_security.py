@@ -14,6 +14,7 @@ from typing import NamedTuple
 import pytest
 
 import quorate
+from conftest import NODE_SETTINGS, PATIENT
 from quorate.testing import LocalCluster, binary
 
 
@@ -32,6 +33,8 @@ class Guarded(NamedTuple):
         environment = {**os.environ, "QUORATE_ENDPOINTS": self.endpoints, "QUORATE_TLS_CA": str(self.authority)}
         if user:
             environment["QUORATE_TOKEN_FILE"] = str(self.folder / user)
+        if arguments[0] == "auth":
+            arguments = (*arguments, "--timeout", "30s")
         ended = subprocess.run([binary(), *arguments], env=environment, capture_output=True, text=True, timeout=120)
         assert ended.returncode == 0, ended.stderr
         return ended.stdout
@@ -47,7 +50,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
     settings = {"tls.ca": "ca.crt", "tls.certificate": "node.crt", "tls.key": "node.key"}
     files: dict[str, str | float] = {key: str(folder / file) for key, file in settings.items()}
     # The one who starts the cluster speaks plain TCP.
-    with LocalCluster(nodes=1, settings={**files, "tls.optional": True}) as cluster:
+    with LocalCluster(nodes=1, settings={**NODE_SETTINGS, **files, "tls.optional": True}) as cluster:
         guarded = Guarded(f"quorates://{cluster.endpoints}", folder)
         (folder / "root").write_text(guarded.command("auth", "add", "root", "--operator"))
         (folder / "app").write_text(guarded.command("auth", "add", "app", "--read", "own", "--write", "own", user="root"))
@@ -56,7 +59,7 @@ def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
 
 
 def test_a_token_opens_what_its_user_may_use(guarded: Guarded) -> None:
-    with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, token_file=guarded.folder / "app") as db:
+    with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, token_file=guarded.folder / "app", **PATIENT) as db:
         own = db.bucket("own")
         own.put("key", "value")
         found = own.get("key")
@@ -68,7 +71,7 @@ def test_a_token_opens_what_its_user_may_use(guarded: Guarded) -> None:
 def test_asyncio_takes_the_token_itself(guarded: Guarded) -> None:
     async def main() -> None:
         token = (guarded.folder / "app").read_text().strip()
-        async with await quorate.connect_async(guarded.endpoints, tls_ca=guarded.authority, token=token) as db:
+        async with await quorate.connect_async(guarded.endpoints, tls_ca=guarded.authority, token=token, **PATIENT) as db:
             await db.bucket("own").put("async", "value")
             assert await db.bucket("own").exists("async")
 
@@ -78,7 +81,7 @@ def test_asyncio_takes_the_token_itself(guarded: Guarded) -> None:
 def test_a_certificate_names_its_user(guarded: Guarded) -> None:
     certificate, key = guarded.folder / "reader.crt", guarded.folder / "reader.key"
     with quorate.connect(
-        guarded.endpoints, tls_ca=guarded.authority, tls_certificate=certificate, tls_key=key
+        guarded.endpoints, tls_ca=guarded.authority, tls_certificate=certificate, tls_key=key, **PATIENT
     ) as db:
         assert not db.bucket("any").exists("nothing")
         with pytest.raises(quorate.ForbiddenError, match="reader"):
@@ -87,7 +90,7 @@ def test_a_certificate_names_its_user(guarded: Guarded) -> None:
 
 def test_strangers_are_told_what_is_missing(guarded: Guarded, tmp_path: pathlib.Path) -> None:
     def read(token: str | None = None) -> None:
-        with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, timeout=5, token=token) as db:
+        with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, timeout=5, connect_timeout=10, token=token) as db:
             db.get("key")
 
     with pytest.raises(quorate.UnauthenticatedError, match="neither a token nor a certificate"):
@@ -96,7 +99,7 @@ def test_strangers_are_told_what_is_missing(guarded: Guarded, tmp_path: pathlib.
         read("guessed")
     guarded.command("certs", "create-ca", "--dir", str(tmp_path))
     with pytest.raises(quorate.ConnectionError, match="certificate"):
-        quorate.connect(guarded.endpoints, tls_ca=tmp_path / "ca.crt", timeout=5)
+        quorate.connect(guarded.endpoints, tls_ca=tmp_path / "ca.crt", timeout=5, connect_timeout=10)
 
 
 def test_an_open_client_uses_the_new_token_in_its_file(guarded: Guarded) -> None:
@@ -105,7 +108,7 @@ def test_an_open_client_uses_the_new_token_in_its_file(guarded: Guarded) -> None
     file.write_text(guarded.command("auth", "token", "changing", user="root"))
     users = json.loads(guarded.command("auth", "list", "--output", "json", user="root"))["users"]
     old = next(user for user in users if user["name"] == "changing")["tokens"][0]["name"]
-    with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, token_file=file) as db:
+    with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, token_file=file, **PATIENT) as db:
         db.bucket("own").put("before", "value")
         file.write_text(guarded.command("auth", "token", "changing", user="root"))
         time.sleep(2.5)  # It looks at the file every second.

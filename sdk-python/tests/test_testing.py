@@ -16,6 +16,7 @@ from collections.abc import Callable
 import pytest
 
 import quorate
+from conftest import NODE_SETTINGS, PATIENT
 from quorate.testing import LocalCluster, LocalClusterError, binary
 
 TIMEOUT = 0.8
@@ -48,11 +49,11 @@ def put_until_it_succeeds(db: quorate.Client, level: quorate.Level) -> None:
 
 
 def test_nodes_are_killed_paused_and_partitioned_and_come_back() -> None:
-    with LocalCluster(nodes=3) as cluster, cluster.client(timeout=TIMEOUT) as db:
+    with LocalCluster(nodes=3, settings=NODE_SETTINGS) as cluster, cluster.client(timeout=60) as db:
 
         def is_missed(level: quorate.Level) -> None:
             with pytest.raises(MISSING):
-                db.put("key", "value", level=level)
+                db.put("key", "value", level=level, timeout=TIMEOUT)
 
         put_until_it_succeeds(db, "all")
         cluster.kill(1)
@@ -81,7 +82,7 @@ def test_nodes_are_killed_paused_and_partitioned_and_come_back() -> None:
 
 
 def test_nodes_join_leave_and_are_replaced() -> None:
-    with LocalCluster(nodes=3) as cluster, cluster.client(level="quorum") as db:
+    with LocalCluster(nodes=3, settings=NODE_SETTINGS) as cluster, cluster.client(level="quorum", timeout=60) as db:
         db.put("key", "value")
         assert cluster.add_node() == 3
         cluster.remove_node(0)
@@ -101,7 +102,7 @@ def test_nodes_join_leave_and_are_replaced() -> None:
 def test_asyncio_uses_the_same_class() -> None:
     async def main() -> None:
         async with LocalCluster(nodes=1, settings={"deadlines.default_ms": 500}) as cluster:
-            async with await quorate.connect_async(cluster.endpoints) as db:
+            async with await quorate.connect_async(cluster.endpoints, **PATIENT) as db:
                 await db.put("key", "value")
                 cluster.restart(0)
                 found = await db.get("key")
@@ -128,9 +129,9 @@ def test_what_is_asked_in_vain_is_an_error_that_says_why(cluster: LocalCluster) 
 
 def test_a_directory_keeps_the_data_for_the_next_cluster(tmp_path: pathlib.Path) -> None:
     directory = tmp_path / "cluster"
-    with LocalCluster(nodes=1, directory=directory) as cluster, cluster.client() as db:
+    with LocalCluster(nodes=1, directory=directory) as cluster, cluster.client(**PATIENT) as db:
         db.put("key", "kept")
-    with LocalCluster(nodes=1, directory=directory) as cluster, cluster.client() as db:
+    with LocalCluster(nodes=1, directory=directory) as cluster, cluster.client(**PATIENT) as db:
         found = db.get("key")
         assert found is not None and found.value == b"kept"
 
@@ -146,11 +147,13 @@ import json, os, sys, time
 from quorate.testing import LocalCluster
 cluster = LocalCluster(nodes=2)
 cluster.pause(0)
-print(json.dumps([[node.process, str(node.data)] for node in cluster.status().nodes]), flush=True)
+nodes = [[node.process, str(node.data)] for node in cluster.status().nodes]
 if sys.argv[1] == "forked child" and os.fork() == 0:
-    time.sleep(60)      # It holds a copy of the pipe by which the cluster would notice the end.
+    time.sleep(600)      # It holds a copy of the pipe by which the cluster would notice the end.
+    os._exit(0)
+print(json.dumps(nodes), flush=True)
 if sys.argv[1] != "exit":
-    time.sleep(60)
+    time.sleep(600)
 """
 
 
@@ -166,9 +169,11 @@ def test_nothing_is_left_of_a_program_however_it_ends(how: str) -> None:
         else:
             process.kill()
         left = [pathlib.Path(f"/proc/{id}") for id, _ in nodes] + [pathlib.Path(nodes[0][1]).parent]
-        until("nothing is left", lambda: not any(path.exists() for path in left))
-        if how == "forked child":
-            os.killpg(process.pid, signal.SIGKILL)
+        try:
+            until("nothing is left", lambda: not any(path.exists() for path in left))
+        finally:
+            if how == "forked child":
+                os.killpg(process.pid, signal.SIGKILL)
 
 
 def test_the_example_of_the_page_works_as_it_stands_there(tmp_path: pathlib.Path) -> None:

@@ -1,4 +1,4 @@
-"""The golden vectors of the repository's `tests/vectors/`, as both Python clients return them through their public interface."""
+"""The golden vectors of the repository's `tests/clients/vectors/`, as both Python clients return them through their public interface."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SURFACES = ("blocking", "asyncio")
 
 
 def vectors(name: str) -> Any:
-    return json.loads((REPOSITORY / f"tests/vectors/{name}.json").read_text())
+    return json.loads((REPOSITORY / f"tests/clients/vectors/{name}.json").read_text())
 
 
 def play(steps: list[dict[str, Any]], nodes: int, surface: str) -> None:

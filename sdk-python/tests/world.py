@@ -27,7 +27,7 @@ class World:
     def testkit(cls, nodes: int) -> World:
         # For the scenarios of strong buckets.
         strong = 'buckets={strong={conflict_rule="strong"}}'
-        return cls(str(binary()), "testkit", "--nodes", str(nodes), "--set", strong)
+        return cls(str(binary()), "testkit", "--nodes", str(nodes), "--set", strong, "--set", "busy_poll=false")
 
     @classmethod
     def stage(cls, nodes: int) -> World:

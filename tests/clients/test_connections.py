@@ -3,6 +3,7 @@ import asyncio
 import pathlib
 
 import capnp
+import pytest
 
 from cluster import SCHEMA, Cluster
 
@@ -27,9 +28,11 @@ async def hello(port):
     return client, reply.kv
 
 
+@pytest.mark.long
 def test_a_thousand_idle_clients_cost_little_and_all_are_still_served():
-    with Cluster(nodes=1) as cluster:
-        pid, port = cluster.processes[0].pid, cluster.ports[0]
+    # The limits on memory are for the default numbers of workers and shards.
+    with Cluster(nodes=1, settings={"workers": 0, "shards": 0}) as cluster:
+        pid, port = cluster.nodes[0].process.pid, cluster.nodes[0].port
 
         async def main():
             first = await hello(port)

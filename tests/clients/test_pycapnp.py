@@ -23,11 +23,11 @@ def cluster():
 
 
 def against(cluster, scenario):
-    """Runs an asynchronous scenario with one `Kv` per node, within a minute."""
+    """Runs an asynchronous scenario with one `Kv` per node, and fails if it hangs."""
 
     async def main():
-        connections = [await connect(port) for port in cluster.ports]
-        await asyncio.wait_for(scenario(*(kv for _, kv in connections)), timeout=60)
+        connections = [await connect(node.port) for node in cluster.nodes]
+        await asyncio.wait_for(scenario(*(kv for _, kv in connections)), timeout=180)
 
     asyncio.run(capnp.run(main()))
 
@@ -95,7 +95,7 @@ def test_a_reply_is_read_often_from_a_variable_or_with_a_raised_limit(cluster):
         value = (await get(kv, b"large")).found.siblings[0].value
         assert all(value == large for _ in range(200))
 
-        _connection, patient = await connect(cluster.ports[0], traversal_limit_in_words=1 << 30)
+        _connection, patient = await connect(cluster.nodes[0].port, traversal_limit_in_words=1 << 30)
         found = (await get(patient, b"large")).found
         assert all(found.siblings[0].value == large for _ in range(200))
 
@@ -228,7 +228,7 @@ def test_a_wrong_request_is_told_what_is_wrong_and_nothing_is_applied(cluster, r
 
 def test_a_version_nobody_speaks_is_refused_with_the_range_that_is_spoken(cluster):
     async def main():
-        stream = await capnp.AsyncIoStream.create_connection("127.0.0.1", cluster.ports[0])
+        stream = await capnp.AsyncIoStream.create_connection("127.0.0.1", cluster.nodes[0].port)
         connection = capnp.TwoPartyClient(stream)
         node = connection.bootstrap().cast_as(node_schema.Node)
         hello = (await node.hello({"protocolMin": 90, "protocolMax": 99})).reply

@@ -64,7 +64,7 @@ def interrupt(number: int, _frame: object) -> NoReturn:
 
 def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
     found = guests.find(arguments.cassandra, arguments.garage)
-    built = programs.prepare(build=not arguments.no_build, profile="debug" if arguments.debug else "release")
+    built = programs.prepare(build=not arguments.no_build, profile="debug" if arguments.debug else "dist")
     workload = Workload(arguments.keys, arguments.value_bytes, arguments.seed)
     wanted = [row for row in loads.rows(found) if row.name in chosen]
     # People see each row as soon as it is measured.

@@ -31,15 +31,15 @@ class Programs:
         return self.load.parent
 
 
-def prepare(*, build: bool, profile: Literal["release", "debug"] = "release") -> Programs:
+def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Programs:
     """Builds them; without `build`, uses the existing builds of this profile. The node for `debug` is the one that was built for tests."""
     nodes = target_folder()
     # A folder of its own: the load generator has other dependencies, for which shared ones would be built again and again.
     loads = nodes / "peers"
     if build:
-        options = ["--release"] if profile == "release" else []
-        if profile == "release":
-            step("release build of a node", ["cargo", "build", *options, "--locked", "-p", "quorate-server"])
+        options = ["--profile", "dist"] if profile == "dist" else []
+        if profile == "dist":
+            step("dist build of a node", ["cargo", "build", *options, "--locked", "-p", "quorate-server"])
         manifest = ["--manifest-path", str(MANIFEST), "--target-dir", str(loads)]
         step("load generator", ["cargo", "build", *options, "--locked", *manifest])
     return Programs(existing(nodes / profile / "quorate"), existing(loads / profile / "quorate-peers"))

@@ -1,4 +1,4 @@
-"""Where the workers run: a virtual environment and a folder of npm packages under target/, and release builds of the node and of both clients.
+"""Where the workers run: a virtual environment and a folder of npm packages under target/, and dist builds of the node and of both clients.
 
 Everything is made here at the first run and found again at later ones. The versions of the other clients are those of
 `workers/requirements.txt` and `workers/package-lock.json`; where packages come from is the business of pip's and npm's own settings.
@@ -23,13 +23,13 @@ BENCH = Path(__file__).resolve().parent.parent
 ROOT = BENCH.parent.parent
 WORKERS = BENCH / "workers"
 
-# A first release build takes minutes on two cores; what takes longer than this hangs.
+# A first dist build takes minutes on two cores; what takes longer than this hangs.
 STEP_TIMEOUT_S = 3600.0
 
 
 NPM_CI = ["npm", "ci", "--no-audit", "--no-fund", "--loglevel=error"]
 
-# The release build of our addon: QUORATE_NATIVE_PATH makes the package load this one, whatever else was built in the
+# The dist build of our addon: QUORATE_NATIVE_PATH makes the package load this one, whatever else was built in the
 # tree.
 ADDON = "quorate-release.node"
 
@@ -59,7 +59,7 @@ class Environment:
         return self.python.parent if worker == "python" else self.node_folder
 
 
-def prepare(*, build: bool, profile: Literal["release", "debug"] = "release") -> Environment:
+def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Environment:
     """Builds what is missing or out of date; without `build`, uses the existing builds of this profile."""
     target = target_folder()
     python = python_environment(target / "bench-sdk" / "python")
@@ -68,10 +68,10 @@ def prepare(*, build: bool, profile: Literal["release", "debug"] = "release") ->
     if build:
         packages = ["-p", "quorate-server", "-p", "quorate-python", "-p", "quorate-node"]
         variables = {"PYO3_PYTHON": str(python), "PYO3_BUILD_EXTENSION_MODULE": "1"}
-        step("release builds", ["cargo", "build", "--release", "--locked", *packages], **variables)
+        step("dist builds", ["cargo", "build", "--profile", "dist", "--locked", *packages], **variables)
         step("TypeScript", [*NPM_CI, "--ignore-scripts"], ROOT / "sdk-node")
         step("TypeScript", ["npm", "run", "--silent", "build:typescript"], ROOT / "sdk-node")
-    if profile == "release":
+    if profile == "dist":
         modules = built / "lib_native.so", built / "libquorate_node.so"
     else:
         # The builders of the packages for tests put the modules into the source tree, and keep their own state under

@@ -27,7 +27,7 @@ use dynamo::{
 };
 use proptest::prelude::{Just, Strategy, any, prop_oneof};
 
-use crate::node::{Node, address, merge, mint, put, put_beside, value, write};
+use super::node::{Node, address, merge, mint, put, put_beside, value, write};
 
 const ME: NodeIndex = NodeIndex(0);
 
@@ -76,7 +76,7 @@ impl World {
     fn new() -> Self {
         let layout = Arc::new(first());
         let mut node = Node::new(1);
-        node.disk = crate::node::Disk::default();
+        node.disk = super::node::Disk::default();
         let (dots, retired) = (BTreeSet::new(), BTreeSet::new());
         let ring = Ring::new(layout);
         let (source, seen) = (Node::new(2), Seen::default());

@@ -1,4 +1,4 @@
-//! What an application sees without faults, beyond the scenarios of `tests/scenarios`.
+//! What an application sees without faults, beyond the scenarios of `tests/clients/scenarios`.
 
 use std::time::Duration;
 

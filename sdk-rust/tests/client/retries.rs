@@ -1,4 +1,4 @@
-//! Retries over real connections, beyond the scenarios of `tests/scenarios`: how many there are, and where scans go on.
+//! Retries over real connections, beyond the scenarios of `tests/clients/scenarios`: how many there are, and where scans go on.
 
 use std::collections::BTreeSet;
 

@@ -6,6 +6,9 @@ use quorate::{Builder, Client};
 
 pub(crate) use stage::{Act, layout};
 
+/// Longer than any test runs.
+pub(crate) const NEVER: Duration = Duration::from_secs(3600);
+
 /// The fake cluster, with ways to connect to it.
 pub(crate) struct Cluster(stage::Cluster);
 
@@ -17,6 +20,11 @@ impl Cluster {
 
     pub(crate) fn builder(&self) -> Builder {
         Client::builder().endpoints(&self.endpoints())
+    }
+
+    /// A builder whose own timeouts never pass, for tests of other deadlines: a call that ignores those hangs.
+    pub(crate) fn builder_without_timeouts(&self) -> Builder {
+        self.builder().timeout(NEVER).attempt_timeout(NEVER).connect_timeout(NEVER)
     }
 
     pub(crate) async fn client(&self) -> Client {

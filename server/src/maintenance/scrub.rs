@@ -175,6 +175,8 @@ fn rest(driver: &Driver, speed: Speed, took: Duration, records: u64) -> Duration
     let of_share = took * (1_000 / driver.share.get().max(1)).saturating_sub(1);
     match speed {
         Speed::Full => of_share.min(PAUSE_URGENT_MAX),
+        // Counting all records visits every partition, which is too much to do for each empty one.
+        Speed::Within(_) if records == 0 => of_share.min(PAUSE_MAX),
         Speed::Within(period) => {
             let all = driver.node.store.status().records().max(records).max(1);
             let even = period.mul_f64(records as f64 / all as f64);

@@ -42,6 +42,11 @@ impl Store {
         let mut step = ScrubStep::default();
         let shards = self.identity().shards;
         let end = last_key(prefix, bits);
+        let first_shard = shard_of(&first_key(prefix, bits), shards);
+        // Range by range, an empty partition would take hundreds of listings, and a new node has only empty ones.
+        if after.is_none() && first_shard == shard_of(&end, shards) && self.shard(first_shard).is_empty(prefix, bits) {
+            return Ok(step);
+        }
         let mut at = match after.map(|after| TreePath::around(&after, 64).behind()) {
             None => TreePath::around(&first_key(prefix, bits), 64).prefix,
             Some(Some(at)) => at,
@@ -70,6 +75,16 @@ impl Store {
 }
 
 impl Shard {
+    /// Whether the tree, the row and the pages agree that a partition has no records. Any doubt is left to the full scrub.
+    fn is_empty(&self, prefix: u32, bits: u8) -> bool {
+        let partition = (bits, prefix);
+        let total = self.forest().total(partition);
+        total.is_some_and(|total| total.count == 0 && total.sum == 0)
+            && read_row(&self.tables, partition).is_ok_and(|row| row.records == 0)
+            && list_all(&self.tables, &TreePath::of_partition(prefix, bits), 1)
+                .is_ok_and(|listing| listing.keys.is_empty())
+    }
+
     fn scrub(&self, range: &TreePath, partition: (u8, u32), step: &mut ScrubStep) -> Result<(), String> {
         let mut is_doubted = false;
         for _ in 0..ATTEMPTS_MAX {

@@ -1,6 +1,8 @@
 //! Nodes in this process, on loopback ports and temporary directories, and a client made of nothing but the schema.
 
-#[path = "../../../tests/src/ports.rs"]
+#[path = "../../../tests/support/src/harness.rs"]
+mod harness;
+#[path = "../../../tests/support/src/ports.rs"]
 mod ports;
 
 use std::{
@@ -29,8 +31,7 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use wire::{ConnectionHandle, Limits};
 
-/// Nothing in these tests takes longer, unless it hangs.
-const TEST_TIMEOUT: Duration = Duration::from_secs(600);
+use self::harness::TEST_TIMEOUT;
 
 /// How a cluster shall be.
 pub struct Options {

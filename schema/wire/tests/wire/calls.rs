@@ -26,7 +26,9 @@ fn data_of_every_size_comes_back_unchanged() {
         assert_eq!(handle.own_calls_in_flight(), 0);
         assert!(handle.bytes_received() > 8 * MIB as u64 && handle.bytes_sent() > 8 * MIB as u64);
         assert_eq!(handle.bytes_queued(), 0);
-        assert!(handle.last_received_at().elapsed() < Duration::from_secs(5));
+        let before = handle.last_received_at();
+        echo(&client, b"last").await.unwrap();
+        assert!(handle.last_received_at() > before);
     });
 }
 
@@ -35,9 +37,10 @@ fn ten_thousand_pipelined_calls_complete_although_256_run_at_a_time() {
     on_one_thread(async {
         let server = EchoServer::start(admitted());
         let (client, _handle) = server.client().await;
-        let calls = (0..10_000_u32).map(|_| {
+        let calls = (0..10_000_u32).map(|number| {
             let mut request = client.slow_request();
-            request.get().set_millis(1);
+            // The first calls wait until the server has taken as many as it will, however slow the machine is.
+            request.get().set_millis(if number < 300 { 1_000 } else { 1 });
             request.send().promise
         });
         let answers = join_all(calls).await;

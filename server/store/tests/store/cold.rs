@@ -10,7 +10,7 @@ use rustix::fs::{Advice, fadvise};
 use store::{Store, StoreConfig};
 use tempfile::TempDir;
 
-use crate::support::{Worker, config, is_stored, not_run, open, put, read_of, values};
+use crate::support::{Worker, config, is_stored, open, put, read_of, values};
 
 const KEYS: usize = 40_000;
 const LONG_BYTES: usize = 1_000_000;
@@ -58,7 +58,7 @@ fn a_read_fetches_the_pages_of_its_record_and_no_others_and_those_of_a_long_one_
     let (store, _directory) = cold();
     let [_, bytes] = counted(|| (0..20).for_each(|number| assert_eq!(values(&store, &name(number)).unwrap().len(), 1)));
     if bytes == 0 {
-        return not_run("the kernel counts no reads of this file system");
+        return crate::harness::skip("the kernel counts no reads of this file system");
     }
     assert!(bytes <= 20 * 4 * PAGE_BYTES, "{bytes} bytes");
     let [faults, _] = counted(|| assert_eq!(values(&store, "long").unwrap()[0].len(), LONG_BYTES));
@@ -77,7 +77,7 @@ fn other_threads_wait_for_most_pages_of_a_batch_and_every_record_is_found_and_re
     let slow = (KEYS - 20..KEYS).map(took).filter(|took| *took > Duration::from_micros(30)).count();
     let [faults, _] = counted(|| store.snapshot().read_all(&reads, &mut found));
     if slow < 18 {
-        not_run("threads that read ahead: this disk is too fast for them to pay");
+        crate::harness::skip("threads that read ahead: this disk is too fast for them to pay");
     } else {
         assert!(faults < reads.len() * 9 / 10, "{faults} waits");
     }

@@ -125,7 +125,7 @@ fn under_pressure_peers_may_still_replicate_until_only_deletes_are_left() {
 fn a_full_file_system_refuses_and_loses_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 48) else {
-        crate::support::not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
     let root = disk.mounted.join("node");
@@ -136,7 +136,7 @@ fn a_full_file_system_refuses_and_loses_nothing() {
 fn a_disk_filled_by_somebody_else_refuses_and_recovers() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 48) else {
-        crate::support::not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
     let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
@@ -167,7 +167,7 @@ fn a_disk_filled_by_somebody_else_refuses_and_recovers() {
 fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 64) else {
-        crate::support::not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
     let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
@@ -210,7 +210,7 @@ fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
 fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 96) else {
-        crate::support::not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
     let root = disk.mounted.join("node");
@@ -249,7 +249,7 @@ fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
 fn where_every_page_is_written_anew_a_full_disk_ends_no_reader() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount_made(directory.path(), 256, Command::new("mkfs.btrfs").args(["-q", "-f"])) else {
-        crate::support::not_run("a loop-mounted btrfs needs root, btrfs-progs and a kernel that has it");
+        crate::harness::skip("a loop-mounted btrfs needs root, btrfs-progs and a kernel that has it");
         return;
     };
     let config = StoreConfig { shards: Some(1), is_filesystem_forced: false, ..config(&disk.mounted.join("node")) };

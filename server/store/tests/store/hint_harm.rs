@@ -17,7 +17,7 @@ use crate::{
     full::{Disk, fill_file},
     hints::{A, B, delivered, keep, list, object, one, read, record_of, run},
     process::{Guarded, command, role, said, say},
-    support::{Worker, config, not_run, open},
+    support::{Worker, config, open},
 };
 
 const KEYS: usize = 1_200;
@@ -182,7 +182,7 @@ fn a_flipped_bit_sets_one_hint_aside_for_good_and_no_other() {
 fn on_a_full_disk_hints_are_refused_kept_and_delivered_and_a_restart_needs_no_space() {
     let directory = tempfile::tempdir().unwrap();
     let Some(disk) = Disk::mount(directory.path(), 48) else {
-        return not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+        return crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
     };
     let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
     let mut store = open(&config);

@@ -7,6 +7,9 @@ mod crash;
 mod damage;
 mod failing;
 mod full;
+#[path = "../../../../tests/support/src/harness.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
+mod harness;
 mod header;
 mod hint_crash;
 mod hint_harm;

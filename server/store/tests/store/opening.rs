@@ -261,7 +261,7 @@ fn new_folders_around_a_store_are_durable() {
     traced.envs(this.get_envs().filter_map(|(key, value)| Some((key, value?))));
     let traced = traced.output();
     if !traced.as_ref().is_ok_and(|output| output.status.success()) {
-        crate::support::not_run("seeing what is made durable needs strace, and the right to use it");
+        crate::harness::skip("seeing what is made durable needs strace, and the right to use it");
         return;
     }
     let calls = fs::read_to_string(&log).unwrap();
@@ -286,7 +286,7 @@ fn a_directory_of_another_user_is_refused() {
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o700)).unwrap();
     let mut command = command("opening::a_directory_of_another_user_is_refused", "open", directory.path());
     let Ok(child) = command.uid(65_534).gid(65_534).spawn() else {
-        crate::support::not_run("only root can become another user");
+        crate::harness::skip("only root can become another user");
         return;
     };
     let mut child = Guarded(child);
@@ -306,7 +306,7 @@ fn an_overlay_file_system_is_refused_unless_forced() {
     let mount =
         std::process::Command::new("mount").args(["-t", "overlay", "overlay", "-o", &options, &merged]).output();
     if !mount.is_ok_and(|output| output.status.success()) {
-        crate::support::not_run("mounting an overlay needs root and a kernel that has it");
+        crate::harness::skip("mounting an overlay needs root and a kernel that has it");
         return;
     }
     let config = config(&Path::new(&merged).join("node"));

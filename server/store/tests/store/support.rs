@@ -21,12 +21,11 @@ use dynamo::{
 };
 use store::{Completion, CompletionQueue, Progress, Store, StoreConfig, Submission};
 
+use crate::harness::TEST_TIMEOUT;
+
 pub(crate) const BITS: u8 = 6;
 pub(crate) const CLUSTER: u128 = 0xc1;
 pub(crate) const NODE: NodeId = NodeId(0x0d);
-
-/// Longer than any disk takes for a group; a test that waits longer has lost an answer.
-const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The configuration of a test's store, allowed to found one. Temporary directories may lie on an overlay in a container.
 pub(crate) fn config(directory: &Path) -> StoreConfig {
@@ -197,15 +196,4 @@ pub(crate) fn trees_agree(store: &Store, context: &str) {
 /// Whether an outcome is a durable write.
 pub(crate) fn is_stored(outcome: &ReplicaReply) -> bool {
     matches!(outcome, ReplicaReply::Stored | ReplicaReply::Minted(_))
-}
-
-/// Says that a test could not run on this machine, and why: printed, and handed to `tests/run` for its summary.
-pub(crate) fn not_run(reason: &str) {
-    use std::io::Write;
-    println!("NOT RUN: {reason}");
-    if let Ok(path) = std::env::var("QUORATE_NOT_RUN") {
-        let file = std::fs::OpenOptions::new().append(true).create(true).open(&path);
-        let written = file.and_then(|mut file| writeln!(file, "{reason}"));
-        assert!(written.is_ok(), "{path} can't be written: {written:?}");
-    }
 }

@@ -29,8 +29,7 @@ use crate::{
     },
 };
 
-/// Longer than correcting rows takes.
-const TEST_TIMEOUT: Duration = Duration::from_secs(600);
+use crate::harness::TEST_TIMEOUT;
 
 /// Scrubs of a store that is written to.
 const SCRUBS: usize = 5;
@@ -91,6 +90,20 @@ fn wait_sound(store: &Store) {
 fn rebuild(key: &str, record: Option<Bytes>) -> WriteOperation {
     let store_key = address(key).store_key;
     WriteOperation::Rebuild { view: view_of(&store_key), store_key, record }
+}
+
+#[test]
+fn an_empty_partition_is_scrubbed_with_a_few_reads() {
+    let reads = || {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse::<u64>().ok())
+    };
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(&one_shard(directory.path()));
+    let Some(before) = reads() else { return crate::harness::skip("the kernel does not count a thread's reads") };
+    assert_eq!(scrub(&store), ScrubStep::default());
+    let per_partition = (reads().unwrap() - before) >> BITS;
+    assert!(per_partition < 32, "{per_partition} reads for each empty partition");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Directories that earlier versions have written (`tests/directories`) are brought over whole, also by a process that is killed at any of
+//! Directories that earlier versions have written (`tests/compat/directories`) are brought over whole, also by a process that is killed at any of
 //! its flushes, and on a full disk.
 
 use std::{
@@ -14,7 +14,6 @@ use crate::{
     damage::copy_directory,
     full::{Disk, fill_file},
     process::{Guarded, command, preloadable, role, said, say},
-    support::not_run,
 };
 
 const ARCHIVES: [&str; 3] = ["format-2", "format-3", "format-4"];
@@ -36,7 +35,7 @@ int fdatasync(int fd) { return flush("fdatasync", fd); }
 
 /// The directory of the first node of an archive.
 fn unpack(archive: &str, folder: &Path) -> PathBuf {
-    let path = format!("{}/../../tests/directories/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    let path = format!("{}/../../tests/compat/directories/{archive}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     let unpacked = Command::new("tar").args(["--no-same-owner", "-xzf", &path, "-C"]).arg(folder).arg("./n1").status();
     assert!(unpacked.unwrap().success());
     folder.join("n1")
@@ -78,7 +77,9 @@ fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from
     let mut wrote_blocks = false;
     for archive in ARCHIVES {
         let folder = tempfile::tempdir().unwrap();
-        let Some(killer) = preloadable(folder.path(), KILLER) else { return not_run("killed upgrades: no C compiler") };
+        let Some(killer) = preloadable(folder.path(), KILLER) else {
+            return crate::harness::skip("killed upgrades: no C compiler");
+        };
         let original = unpack(archive, folder.path());
         fs::remove_file(original.join("ballast")).unwrap();
         let format = |directory: &Path| fs::read_to_string(directory.join("data/FORMAT")).unwrap();
@@ -116,7 +117,7 @@ fn on_a_full_disk_the_ballast_makes_room_for_a_change_of_format() {
     for archive in ARCHIVES {
         let folder = tempfile::tempdir().unwrap();
         let Some(disk) = Disk::mount(folder.path(), 96) else {
-            return not_run("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
+            return crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         };
         let directory = unpack(archive, &disk.mounted);
         // The archive has it as a hole.

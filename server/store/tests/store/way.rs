@@ -36,7 +36,7 @@ fn a_start_makes_durable_every_folder_on_the_way_to_the_store() {
     }
     let folder = tempfile::tempdir().unwrap();
     let Some(library) = preloadable(folder.path(), SHIM) else {
-        return crate::support::not_run("which folders are made durable: no C compiler");
+        return crate::harness::skip("which folders are made durable: no C compiler");
     };
     let base = folder.path().canonicalize().unwrap();
     let store = base.join("made/with/the store");

@@ -1,0 +1,19 @@
+//! The protocol's machines through their public interface: rules, models and counter-examples.
+
+mod agreement;
+mod answers;
+mod delta;
+mod hints;
+mod layout;
+mod moves;
+mod planner;
+mod protocol;
+mod replica;
+mod replicas;
+mod rows;
+
+#[path = "../../../tests/support/src/harness.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
+mod harness;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,666 @@
+//! One replica, rule by rule: views, dots, retries, limits, damage, rebuilds, reaping.
+
+use bytes::Bytes;
+use dynamo::{
+    hlc,
+    ident::OpId,
+    layout::View,
+    operation::{Address, ErrorCode},
+    record,
+    replica::{
+        MintBasis, PartitionRow, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation, answer_read,
+    },
+    version::{
+        Actor, CausalContext, Content, Dot, Object, SIBLINGS_MAX, Version,
+        put::ReadContext,
+        register::{Ballot, Register},
+    },
+};
+
+use crate::support::node::{
+    Node, address, delete, key_and_node, key_and_two_nodes, merge, mint, named, put, put_beside, put_over, shown,
+    value, view, write,
+};
+
+fn refused(outcome: ReplicaReply) -> ErrorCode {
+    match outcome {
+        ReplicaReply::Failed(failure) => failure.code,
+        other => panic!("not refused: {other:?}"),
+    }
+}
+
+/// A record of one version, which a peer stamped with `clock`.
+fn stamped(address: &Address, clock: u64) -> Bytes {
+    let dot = Dot { actor: Actor(3), seq: 1 };
+    let version = Version { dot, op_id: OpId::NONE, clock, expires: 0, content: value("theirs") };
+    let mut object = Object::new();
+    object.put(&ReadContext::default(), version);
+    record::encode(address, &object).into()
+}
+
+fn under(view: View, operation: WriteOperation) -> WriteOperation {
+    match operation {
+        WriteOperation::Merge { store_key, record, .. } => WriteOperation::Merge { view, store_key, record },
+        WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },
+        WriteOperation::Mint { address, write, .. } => WriteOperation::Mint { view, address, write },
+        WriteOperation::Rebuild { store_key, record, .. } => WriteOperation::Rebuild { view, store_key, record },
+        WriteOperation::Reap { store_key, digest, clock, .. } => {
+            WriteOperation::Reap { view, store_key, digest, clock }
+        }
+        moving @ WriteOperation::Move(_) => moving,
+    }
+}
+
+// ---- views
+
+#[test]
+fn a_write_under_an_older_view_is_refused_at_either_end() {
+    let address = address("k");
+    for (lo, hi, is_stale) in [(5, 6, true), (4, 7, true), (4, 6, true), (5, 7, false)] {
+        for operation in [put(&address, "v"), merge(&address, &Node::new(9).mint(put(&address, "m")).record)] {
+            let mut node = Node::new(1);
+            node.fence(&address, 5, 7);
+            let outcome = node.apply(under(View { lo, hi, ..view(&address) }, operation));
+            let stale = ReplicaReply::Stale(View { lo: 5, hi: 7, ..view(&address) });
+            assert_eq!(outcome == stale, is_stale, "{lo} to {hi}: {outcome:?}");
+            assert_eq!(node.record(&address).is_none(), is_stale);
+        }
+    }
+}
+
+#[test]
+fn a_view_of_another_partition_or_of_more_bits_is_refused() {
+    let address = address("k");
+    let mine = view(&address);
+    let refusals = [
+        (View { prefix: mine.prefix ^ 1, ..mine }, ErrorCode::InvalidRequest),
+        (View { bits: 5, prefix: address.store_key.id().prefix(5), ..mine }, ErrorCode::StaleView),
+        (View { bits: 60, ..mine }, ErrorCode::InvalidRequest),
+        (View { lo: 2, hi: 1, ..mine }, ErrorCode::InvalidRequest),
+    ];
+    for (view, code) in refusals {
+        let mut node = Node::new(1);
+        assert_eq!(refused(node.apply(under(view, put(&address, "v")))), code, "{view:?}");
+        assert!(node.disk.records.is_empty());
+    }
+}
+
+#[test]
+fn a_partition_this_node_does_not_hold_is_refused_for_reads_and_writes() {
+    let (address, mut node) = key_and_node();
+    node.disk.rows.clear();
+    assert_eq!(refused(node.apply(put(&address, "v"))), ErrorCode::StaleView);
+    let read = ReplicaRequest { view: view(&address), store_key: address.store_key, action: ReplicaAction::Read };
+    assert!(matches!(answer_read(&read, None, None), ReplicaReply::Failed(_)));
+}
+
+#[test]
+fn a_read_answers_with_the_record_its_digest_or_what_is_wrong() {
+    let (address, mut node) = key_and_node();
+    let record = node.mint(put(&address, "v")).record;
+    let row = node.row(&address);
+    let ask = |action, record, row| {
+        answer_read(&ReplicaRequest { view: view(&address), store_key: address.store_key, action }, record, row)
+    };
+    assert_eq!(ask(ReplicaAction::Read, Some(&record), Some(&row)), ReplicaReply::Record(record.clone()));
+    let digest = record::verify(&address.store_key, &record).unwrap();
+    assert_eq!(ask(ReplicaAction::Digest, Some(&record), Some(&row)), ReplicaReply::Digest(digest));
+    assert_eq!(ask(ReplicaAction::Digest, None, Some(&row)), ReplicaReply::Absent);
+    let mut damaged = record.to_vec();
+    damaged[40] ^= 1;
+    let damaged = Bytes::from(damaged);
+    assert_eq!(ask(ReplicaAction::Read, Some(&damaged), Some(&row)), ReplicaReply::Corrupt);
+    assert_eq!(ask(ReplicaAction::Digest, Some(&damaged), Some(&row)), ReplicaReply::Corrupt);
+    let newer = PartitionRow::new(View { lo: 2, hi: 2, ..view(&address) });
+    assert_eq!(ask(ReplicaAction::Read, Some(&record), Some(&newer)), ReplicaReply::Stale(newer.view));
+}
+
+// ---- dots and actors
+
+#[test]
+fn counts_run_over_all_keys_of_a_partition_under_one_actor() {
+    let (first, second) = (address("k"), neighbours(&address("k")).next().unwrap());
+    let mut node = Node::new(1);
+    let one = node.mint(put(&first, "1")).dot.unwrap();
+    let two = node.mint(put(&second, "2")).dot.unwrap();
+    assert_eq!((one.seq, two), (1, Dot { actor: one.actor, seq: 2 }));
+    assert_eq!(node.row(&first).last, Some(two), "durable together with the write");
+}
+
+#[test]
+fn every_process_start_and_every_partition_has_its_own_actor() {
+    let (address, mut node) = key_and_node();
+    let before = node.mint(put(&address, "1")).dot.unwrap();
+    node.restart(2);
+    let after = node.mint(put(&address, "2")).dot.unwrap();
+    assert_ne!(before.actor, after.actor);
+    assert_eq!(after.seq, 1);
+    let elsewhere =
+        (0..).map(|at| crate::support::node::address(&format!("{at}"))).find(|other| view(other) != view(&address));
+    assert_ne!(node.mint(put(&elsewhere.unwrap(), "3")).dot.unwrap().actor, after.actor);
+}
+
+#[test]
+fn an_aborted_or_forgotten_batch_gives_up_its_actor() {
+    let (address, mut node) = key_and_node();
+    let kept = node.mint(put(&address, "1")).dot.unwrap();
+    let lost = node.mint_and_abort(put(&address, "2")).dot.unwrap();
+    assert_eq!(lost.actor, kept.actor);
+    let next = node.mint(put(&address, "3")).dot.unwrap();
+    assert_ne!(next.actor, kept.actor);
+    // Staged but never reported as committed: the same.
+    let mut transaction = node.disk.begin();
+    let mut batch = node.replica.begin();
+    let Ok(_) = batch.apply(&mut transaction, put(&address, "4"));
+    let Ok(staged) = batch.stage(&mut transaction);
+    drop(staged);
+    assert_ne!(node.mint(put(&address, "5")).dot.unwrap().actor, next.actor);
+}
+
+#[test]
+fn an_aborted_batch_leaves_no_trace_in_the_row() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "1"));
+    let before = node.row(&address);
+    let _shown = node.mint_and_abort(put(&address, "2"));
+    node.merge(&address, &Node::new(7).mint(put(&address, "3")).record);
+    let row = node.row(&address);
+    assert_eq!((row.records, row.last), (1, before.last));
+    assert_eq!(row.sum, record::verify(&address.store_key, &node.record(&address).unwrap()).unwrap());
+}
+
+#[test]
+fn a_clients_context_that_knows_more_of_the_actor_ends_it() {
+    let (address, mut node) = key_and_node();
+    let first = node.mint(put(&address, "1"));
+    let dot = first.dot.unwrap();
+    // What it minted itself is no sign of anything.
+    let second = node.mint(put_over(&address, "2", &first.seen.unwrap())).dot.unwrap();
+    assert_eq!(second.actor, dot.actor);
+    let context: CausalContext = [Dot { seq: 9, ..dot }].into_iter().collect();
+    let third = node.mint(put_over(&address, "3", &ReadContext { context, spent: vec![] })).dot.unwrap();
+    assert_ne!(third.actor, dot.actor);
+}
+
+#[test]
+fn a_peers_record_that_knows_more_of_the_actor_ends_it() {
+    let (address, mut node, mut peer) = key_and_two_nodes();
+    let first = node.mint(put(&address, "1"));
+    peer.merge(&address, &first.record);
+    peer.merge(&address, &node.mint(put(&address, "2")).record);
+    // The node forgets the key, not the partition: its count goes on, its object starts anew.
+    node.disk.records.clear();
+    let kept = node.mint(put(&neighbours(&address).next().unwrap(), "x")).dot.unwrap();
+    assert_eq!(kept.actor, first.dot.unwrap().actor);
+    node.merge(&address, &peer.record(&address).unwrap());
+    assert_ne!(node.mint(put(&address, "3")).dot.unwrap().actor, kept.actor);
+}
+
+// ---- what a put replaces, and what its reply may say
+
+#[test]
+fn a_put_replaces_what_is_held_nothing_or_what_was_read() {
+    let (address, mut node) = key_and_node();
+    let first = node.mint(put(&address, "a"));
+    let seen = first.seen.unwrap();
+    let second = node.mint(put_beside(&address, "b"));
+    assert_eq!((second.siblings, second.seen), (2, None));
+    let third = node.mint(put_over(&address, "c", &seen));
+    assert_eq!(shown(&node.object(&address)), ["b", "c"]);
+    assert_eq!((third.siblings, third.seen), (2, None));
+    let fourth = node.mint(put(&address, "d"));
+    assert_eq!(shown(&node.object(&address)), ["d"]);
+    assert!(fourth.is_sole());
+    let delete = mint(&address, write(Content::Tombstone, MintBasis::Context(fourth.seen.unwrap())));
+    let deleted = node.mint(delete);
+    assert_eq!((deleted.siblings, shown(&node.object(&address)).len()), (0, 0));
+    assert!(deleted.is_sole());
+    assert_eq!(node.row(&address).deleted, 1);
+    assert!(node.mint(put_beside(&address, "e")).is_sole(), "a tombstone beside it is no sibling");
+    assert_eq!((node.row(&address).deleted, node.row(&address).records), (0, 1));
+}
+
+#[test]
+fn an_expired_sibling_still_keeps_a_put_from_its_context() {
+    let (address, mut node) = key_and_node();
+    let expiring = Write { expires: hlc::clock_of(500), ..write(value("a"), MintBasis::Local) };
+    node.mint(mint(&address, expiring));
+    let second = node.mint(put_beside(&address, "b"));
+    assert_eq!((second.siblings, second.seen), (1, None));
+}
+
+#[test]
+fn clocks_follow_the_object_and_the_client_but_not_into_the_future() {
+    let (address, mut node) = key_and_node();
+    let at =
+        |wall_ms, seen_clock| mint(&address, Write { wall_ms, seen_clock, ..write(value("v"), MintBasis::Beside) });
+    assert_eq!(node.mint(at(1_000, 0)).clock, hlc::clock_of(1_000));
+    assert_eq!(node.mint(at(900, 0)).clock, hlc::clock_of(1_000) + 1);
+    assert_eq!(node.mint(at(900, hlc::clock_of(1_300))).clock, hlc::clock_of(1_300) + 1);
+    assert_eq!(node.mint(at(1_100, hlc::clock_of(1_700))).clock, hlc::clock_of(1_300) + 2);
+    // Nor does a version that a peer stamped an hour ahead pull later writes with it.
+    let ahead = stamped(&address, hlc::clock_of(3_600_000));
+    assert_eq!(node.merge(&address, &ahead), ReplicaReply::Stored);
+    assert_eq!(node.mint(at(2_000, 0)).clock, hlc::clock_of(2_000));
+}
+
+// ---- retries
+
+#[test]
+fn a_retry_mints_nothing_and_returns_what_stands() {
+    let (address, mut node) = key_and_node();
+    let first = node.mint(named(put(&address, "a"), 1));
+    let again = node.mint(named(put(&address, "a"), 1));
+    assert!(again.retried && !first.retried);
+    assert_eq!((again.dot, again.clock, &again.record), (first.dot, first.clock, &first.record));
+    assert_eq!(again.seen, first.seen);
+    node.mint(named(put_beside(&address, "b"), 2));
+    let later = node.mint(named(put(&address, "a"), 1));
+    assert_eq!((later.dot, later.siblings, later.seen), (first.dot, 2, None));
+    assert_eq!(Some(later.record), node.record(&address));
+}
+
+#[test]
+fn a_retry_of_an_overwritten_write_mints_nothing() {
+    let (address, mut node) = key_and_node();
+    node.mint(named(put(&address, "a"), 1));
+    node.mint(named(put(&address, "b"), 2));
+    let again = node.mint(named(put(&address, "a"), 1));
+    assert_eq!((again.retried, again.dot, again.seen), (true, None, None));
+    assert_eq!(shown(&node.object(&address)), ["b"]);
+    // A delete repeated after somebody wrote again must not delete that.
+    let delete = named(delete(&address), 3);
+    node.mint(delete.clone());
+    node.mint(named(put(&address, "c"), 4));
+    assert_eq!(node.mint(delete).dot, None);
+    assert_eq!(shown(&node.object(&address)), ["c"]);
+}
+
+#[test]
+fn a_retry_whose_client_read_its_own_write_in_between_keeps_it() {
+    let (address, mut here, mut there) = key_and_two_nodes();
+    here.mint(named(put(&address, "a"), 1));
+    let seen = here.object(&address).seen();
+    there.mint(named(put_over(&address, "a", &seen), 1));
+    here.merge(&address, &there.record(&address).unwrap());
+    assert_eq!(shown(&here.object(&address)), ["a"]);
+}
+
+#[test]
+fn an_operation_id_used_for_another_write_is_refused() {
+    let (address, mut node) = key_and_node();
+    node.mint(named(put(&address, "a"), 1));
+    assert_eq!(refused(node.apply(named(put(&address, "b"), 1))), ErrorCode::InvalidRequest);
+    let delete = named(delete(&address), 1);
+    assert_eq!(refused(node.apply(delete)), ErrorCode::InvalidRequest);
+    assert_eq!(shown(&node.object(&address)), ["a"]);
+}
+
+#[test]
+fn without_an_operation_id_equal_writes_are_different_writes() {
+    let (address, mut node) = key_and_node();
+    assert_ne!(node.mint(put_beside(&address, "a")).dot, node.mint(put_beside(&address, "a")).dot);
+    assert_eq!(shown(&node.object(&address)), ["a", "a"]);
+}
+
+#[test]
+fn a_retry_on_two_coordinators_is_shown_once() {
+    let (address, mut here, mut there) = key_and_two_nodes();
+    let first = here.mint(named(put(&address, "a"), 1));
+    let twin = there.mint(named(put(&address, "a"), 1));
+    assert_ne!(first.dot, twin.dot);
+    here.merge(&address, &twin.record);
+    assert_eq!(here.object(&address).versions.len(), 2);
+    let again = here.mint(named(put(&address, "a"), 1));
+    assert_eq!((again.siblings, again.is_sole()), (1, true));
+}
+
+// ---- limits
+
+#[test]
+fn a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not() {
+    let (address, mut node) = key_and_node();
+    for at in 0..SIBLINGS_MAX {
+        node.mint(put_beside(&address, &format!("{at}")));
+    }
+    assert_eq!(refused(node.apply(put_beside(&address, "one more"))), ErrorCode::TooManySiblings);
+    let object = node.object(&address);
+    let seen = ReadContext { context: [object.versions[0].dot].into_iter().collect(), spent: vec![] };
+    assert_eq!(node.mint(put_over(&address, "instead of one", &seen)).siblings, 128);
+    // Merging never refuses: another replica brings 128 more, and a put with the context of all ends it.
+    let mut other = Node::new(2);
+    for at in 0..SIBLINGS_MAX {
+        other.mint(put_beside(&address, &format!("{at}")));
+    }
+    assert_eq!(node.merge(&address, &other.record(&address).unwrap()), ReplicaReply::Stored);
+    assert_eq!(node.object(&address).versions.len(), 256);
+    assert_eq!(refused(node.apply(put_beside(&address, "one more"))), ErrorCode::TooManySiblings);
+    let first_of_other = other.object(&address).versions[0].dot;
+    let seen = ReadContext { context: [first_of_other].into_iter().collect(), spent: vec![] };
+    assert_eq!(node.mint(put_over(&address, "instead of one", &seen)).siblings, 256);
+    assert_eq!(node.mint(put(&address, "all")).siblings, 1);
+}
+
+#[test]
+fn live_values_of_one_key_have_a_limit_together() {
+    let (address, mut node) = key_and_node();
+    let long = "x".repeat(1 << 20);
+    for _ in 0..4 {
+        node.mint(put_beside(&address, &long));
+    }
+    assert_eq!(refused(node.apply(put_beside(&address, "y"))), ErrorCode::TooManySiblings);
+    let longer = "x".repeat((1 << 20) + 1);
+    assert_eq!(refused(node.apply(put(&address, &longer))), ErrorCode::TooLarge);
+    assert_eq!(node.mint(put(&address, "short")).siblings, 1);
+}
+
+// ---- damage and foreign records
+
+#[test]
+fn a_damaged_record_is_neither_merged_nor_minted_over_nor_reaped_and_ends_the_actor() {
+    let (address, mut node) = key_and_node();
+    let before = node.mint(delete(&address)).dot.unwrap();
+    let digest = digest(&node, &address);
+    damage(&mut node, &address);
+    let damaged = node.record(&address);
+    let theirs = Node::new(2).mint(put(&address, "b")).record;
+    for operation in [put(&address, "c"), merge(&address, &theirs), reap(&address, digest, 0)] {
+        assert_eq!(node.apply(operation), ReplicaReply::Corrupt);
+        assert_eq!(node.record(&address), damaged);
+    }
+    let after = node.mint(put(&neighbours(&address).next().unwrap(), "d")).dot.unwrap();
+    assert_ne!(after.actor, before.actor);
+}
+
+#[test]
+fn a_record_that_was_damaged_on_its_way_is_refused() {
+    let address = address("k");
+    let record = Node::new(2).mint(put(&address, "a")).record;
+    let mut node = Node::new(1);
+    for at in 0..record.len() {
+        let mut damaged = record.to_vec();
+        damaged[at] ^= 0x10;
+        assert_eq!(refused(node.merge(&address, &Bytes::from(damaged))), ErrorCode::InvalidRequest);
+    }
+    assert!(node.disk.records.is_empty());
+}
+
+#[test]
+fn a_record_of_another_key_is_refused_under_this_one() {
+    // Two names under one store key stand for a collision of MD5 and XXH3, which nobody has at hand.
+    let ours = address("ours");
+    let theirs = Address { key: Bytes::from_static(b"theirs"), ..ours.clone() };
+    let foreign = stamped(&theirs, 1);
+    let mut node = Node::new(1);
+    assert_eq!(
+        refused(node.merge(&ours, &foreign)),
+        ErrorCode::InvalidRequest,
+        "the hashes do not belong to the names"
+    );
+    node.mint(put(&ours, "a"));
+    assert_eq!(refused(node.merge(&ours, &foreign)), ErrorCode::InvalidRequest);
+    assert_eq!(shown(&node.object(&ours)), ["a"]);
+    node.disk.records.insert(ours.store_key, foreign);
+    assert_eq!(refused(node.apply(put(&ours, "b"))), ErrorCode::InvalidRequest);
+    assert_eq!(refused(node.apply(named(put(&ours, "b"), 1))), ErrorCode::InvalidRequest);
+}
+
+// ---- cost and rows
+
+#[test]
+fn a_merge_that_brings_nothing_new_writes_nothing() {
+    let (address, mut node) = key_and_node();
+    let old = node.mint(put(&address, "a")).record;
+    let new = node.mint(put(&address, "b")).record;
+    let mut transaction = node.disk.begin();
+    let mut batch = node.replica.begin();
+    for record in [old, new] {
+        let Ok(_) = batch.apply(&mut transaction, merge(&address, &record));
+    }
+    let Ok(staged) = batch.stage(&mut transaction);
+    assert!(transaction.finish().records.is_empty());
+    assert_eq!(staged.committed(), [ReplicaReply::Stored, ReplicaReply::Stored]);
+}
+
+#[test]
+fn operations_of_one_batch_see_each_other_and_keep_their_order() {
+    let (address, mut node) = key_and_node();
+    let replies = node.apply_batch(["a", "b", "c"].map(|text| put_beside(&address, text)));
+    let siblings = replies.iter().map(|reply| match reply {
+        ReplicaReply::Minted(minted) => minted.siblings,
+        other => panic!("{other:?}"),
+    });
+    assert!(siblings.eq([1_u16, 2, 3]));
+    assert_eq!(shown(&node.object(&address)), ["a", "b", "c"]);
+}
+
+// ---- rebuilding what can't be read, and reaping what nobody shall see again
+
+fn rebuild(address: &Address, record: Option<Bytes>) -> WriteOperation {
+    WriteOperation::Rebuild { view: view(address), store_key: address.store_key, record }
+}
+
+fn reap(address: &Address, digest: u128, clock: u64) -> WriteOperation {
+    WriteOperation::Reap { view: view(address), store_key: address.store_key, digest, clock }
+}
+
+fn digest(node: &Node, address: &Address) -> u128 {
+    record::verify(&address.store_key, &node.record(address).unwrap()).unwrap()
+}
+
+/// Flips a bit of the record under a key.
+fn damage(node: &mut Node, address: &Address) {
+    let mut record = node.record(address).unwrap().to_vec();
+    let at = record.len() - 1;
+    record[at] ^= 1;
+    node.disk.records.insert(address.store_key, Bytes::from(record));
+}
+
+/// Other keys of the same partition.
+fn neighbours(of: &Address) -> impl Iterator<Item = Address> {
+    let place = view(of);
+    (0..).map(|at| address(&format!("neighbour {at}"))).filter(move |other| view(other) == place)
+}
+
+fn counts(row: PartitionRow) -> (u64, u64, u128) {
+    (row.records, row.deleted, row.sum)
+}
+
+#[test]
+fn a_rebuilt_record_is_served_and_merged_again_under_a_new_actor() {
+    let (address, mut node) = key_and_node();
+    let before = node.mint(put(&address, "a")).dot.unwrap();
+    damage(&mut node, &address);
+    let mut peer = Node::new(2);
+    let theirs = peer.mint(put(&address, "b")).record;
+    // Straight from the scrub: no read or write has met the damage yet.
+    assert_eq!(node.apply(rebuild(&address, Some(theirs.clone()))), ReplicaReply::Stored);
+    assert_eq!(node.record(&address), Some(theirs));
+    let after = node.mint(put(&address, "c"));
+    assert_ne!(after.dot.unwrap().actor, before.actor);
+    assert_eq!(shown(&node.object(&address)), ["c"]);
+    assert_eq!(peer.merge(&address, &after.record), ReplicaReply::Stored);
+    assert_eq!(shown(&peer.object(&address)), ["c"]);
+}
+
+#[test]
+fn a_rebuild_takes_a_new_actor_before_anything_else_can_be_minted() {
+    let address = address("k");
+    let other = neighbours(&address).next().unwrap();
+    let mut node = Node::new(1);
+    let before = node.mint(put(&address, "a")).dot.unwrap();
+    damage(&mut node, &address);
+    let theirs = Node::new(2).mint(put(&address, "b")).record;
+    node.apply(rebuild(&address, Some(theirs)));
+    assert_ne!(node.mint(put(&other, "x")).dot.unwrap().actor, before.actor);
+}
+
+#[test]
+fn rebuilding_what_can_be_read_merges_and_what_nobody_holds_removes_nothing() {
+    let (address, mut node) = key_and_node();
+    let actor = node.mint(put(&address, "a")).dot.unwrap().actor;
+    let theirs = Node::new(2).mint(put(&address, "b")).record;
+    assert_eq!(node.apply(rebuild(&address, Some(theirs))), ReplicaReply::Stored);
+    assert_eq!(shown(&node.object(&address)), ["a", "b"]);
+    assert_eq!(node.apply(rebuild(&address, None)), ReplicaReply::Stored);
+    assert_eq!(shown(&node.object(&address)), ["a", "b"]);
+    assert_eq!(node.row(&address).inexact, 0, "nothing was unknown");
+    assert_eq!(node.mint(put(&address, "c")).dot.unwrap().actor, actor);
+    let absent = crate::support::node::address("absent");
+    assert_eq!(node.apply(rebuild(&absent, None)), ReplicaReply::Stored);
+    assert_eq!(node.record(&absent), None);
+}
+
+#[test]
+fn an_unreadable_record_that_no_other_owner_holds_is_removed() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "a"));
+    damage(&mut node, &address);
+    assert_eq!(node.apply(rebuild(&address, None)), ReplicaReply::Stored);
+    assert_eq!(node.record(&address), None);
+    node.recount(&address);
+    assert_eq!(counts(node.row(&address)), (0, 0, 0));
+    assert!(node.disk.has_true_trees());
+}
+
+#[test]
+fn a_rebuild_from_a_damaged_or_a_foreign_record_is_refused() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "a"));
+    damage(&mut node, &address);
+    let stored = node.record(&address);
+    let mut theirs = Node::new(2).mint(put(&address, "b")).record.to_vec();
+    theirs[30] ^= 4;
+    assert_eq!(refused(node.apply(rebuild(&address, Some(theirs.into())))), ErrorCode::InvalidRequest);
+    let other = crate::support::node::address("other");
+    let names = Address { store_key: address.store_key, ..other };
+    let foreign = record::encode(&names, &Node::new(2).object(&address));
+    assert_eq!(refused(node.apply(rebuild(&address, Some(foreign.into())))), ErrorCode::InvalidRequest);
+    assert_eq!(node.record(&address), stored);
+}
+
+#[test]
+fn after_rebuilds_the_tree_is_right_at_once_and_the_row_says_what_it_does_not_know() {
+    let (address, mut node) = key_and_node();
+    let others: Vec<Address> = neighbours(&address).take(40).collect();
+    for other in &others {
+        node.mint(put(other, "v"));
+    }
+    let victims = &others[..3];
+    for (at, victim) in victims.iter().enumerate() {
+        damage(&mut node, victim);
+        let theirs = Node::new(2).mint(delete(victim)).record;
+        assert_eq!(node.apply(rebuild(victim, Some(theirs))), ReplicaReply::Stored);
+        assert!(node.disk.has_true_trees());
+        assert_eq!((node.row(&address).records, node.row(&address).inexact), (40, at as u64 + 1));
+    }
+    let unsure = node.row(&address);
+    node.recount(&address);
+    let sure = node.row(&address);
+    assert_eq!((sure.records, sure.deleted, sure.inexact), (40, 3, 0));
+    assert_ne!(sure.sum, unsure.sum);
+}
+
+#[test]
+fn a_row_is_not_corrected_by_a_count_that_misses_records() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "v"));
+    let row = node.row(&address);
+    let mut transaction = node.disk.begin();
+    let mut batch = node.replica.begin();
+    let view = view(&address);
+    let nothing = dynamo::replica::PartitionCounts::default();
+    assert_eq!(batch.recounted(&mut transaction, view.prefix, view.bits, &nothing), Ok(false));
+    let Ok(staged) = batch.stage(&mut transaction);
+    let changes = transaction.finish();
+    node.disk.apply(&changes);
+    staged.committed();
+    assert_eq!(node.row(&address), row);
+}
+
+#[test]
+fn reaping_removes_exactly_the_tombstone_that_was_looked_at() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "a"));
+    node.mint(delete(&address));
+    let old = digest(&node, &address);
+    node.mint(delete(&address));
+    assert_eq!(refused(node.apply(reap(&address, old, 0))), ErrorCode::InvalidRequest, "it has changed since");
+    let dot = node.object(&address).versions[0].dot;
+    assert_eq!(node.apply(reap(&address, digest(&node, &address), 0)), ReplicaReply::Stored);
+    assert_eq!(node.record(&address), None);
+    assert_eq!(counts(node.row(&address)), (0, 0, 0));
+    assert!(node.disk.has_true_trees());
+    assert_eq!(node.apply(reap(&address, old, 0)), ReplicaReply::Stored, "a repetition");
+    assert_ne!(node.mint(put(&address, "b")).dot.unwrap().actor, dot.actor, "its dots are forgotten");
+}
+
+#[test]
+fn what_acceptors_have_promised_outlives_their_records() {
+    let (address, mut node) = key_and_node();
+    let ballot = Ballot::default().next(7);
+    let vote = |proposal: &Object| {
+        let record = Bytes::from(record::encode(&address, proposal));
+        WriteOperation::Vote { view: view(&address), store_key: address.store_key, record }
+    };
+    let promised = |reply| {
+        let ReplicaReply::Record(record) = reply else { panic!("no record: {reply:?}") };
+        record::decode_of(&address, &record).unwrap().register.unwrap().promised
+    };
+    assert_eq!(promised(node.apply(vote(&Object::prepare(ballot)))), ballot);
+    let open = refused(node.apply(reap(&address, digest(&node, &address), u64::MAX)));
+    assert_eq!(open, ErrorCode::InvalidRequest, "its proposer may go on");
+    let dot = ballot.dot();
+    let version = Version { dot, op_id: OpId::NONE, clock: 9 << 16, expires: 0, content: Content::Tombstone };
+    let register = Register { promised: ballot.next(7), ..Register::default() };
+    let deleted = Object::register_of(Some(version), register);
+    assert_eq!(node.apply(vote(&deleted)), ReplicaReply::Stored);
+    assert_eq!(node.apply(reap(&address, digest(&node, &address), u64::MAX)), ReplicaReply::Stored);
+    assert_eq!((node.record(&address), counts(node.row(&address))), (None, (0, 0, 0)));
+    node.restart(9);
+    for old in [Object::prepare(ballot), deleted] {
+        assert!(promised(node.apply(vote(&old))) > ballot.next(7), "it comes too late");
+        assert_eq!(node.record(&address), None, "a refusal stores nothing");
+    }
+    let next = ballot.next(7).next(7).next(7);
+    let ReplicaReply::Record(shown) = node.apply(vote(&Object::prepare(next))) else { panic!("no promise") };
+    let shown = record::decode_of(&address, &shown).unwrap();
+    assert_eq!(shown.register.as_ref().unwrap().promised, next);
+    assert!(shown.versions[0].clock > 9 << 16 && shown.value_at(0).is_none(), "the next value has a later clock");
+}
+
+#[test]
+fn a_live_version_is_not_reaped_and_an_expired_one_only_by_the_clock_that_is_given() {
+    let (address, mut node) = key_and_node();
+    node.mint(put(&address, "a"));
+    assert_eq!(refused(node.apply(reap(&address, digest(&node, &address), u64::MAX))), ErrorCode::InvalidRequest);
+    let expires = hlc::clock_of(5_000);
+    let expiring = Write { expires, ..write(value("b"), MintBasis::Local) };
+    node.mint(mint(&address, expiring));
+    let digest = digest(&node, &address);
+    for clock in [0, expires - 1] {
+        assert_eq!(refused(node.apply(reap(&address, digest, clock))), ErrorCode::InvalidRequest);
+    }
+    assert_eq!(node.apply(reap(&address, digest, expires)), ReplicaReply::Stored);
+    assert_eq!(node.record(&address), None);
+    assert_eq!(counts(node.row(&address)), (0, 0, 0));
+}
+
+#[test]
+fn an_aborted_rebuild_or_reap_leaves_row_and_tree_as_they_were() {
+    let (address, mut node) = key_and_node();
+    node.mint(delete(&address));
+    let row = node.row(&address);
+    let digest = digest(&node, &address);
+    let mut transaction = node.disk.begin();
+    let mut batch = node.replica.begin();
+    let Ok(_) = batch.apply(&mut transaction, reap(&address, digest, 0));
+    let Ok(staged) = batch.stage(&mut transaction);
+    drop(staged);
+    drop(transaction);
+    assert!(node.record(&address).is_some());
+    assert_eq!(node.row(&address), row);
+    assert!(node.disk.has_true_trees());
+    node.mint(put(&address, "x"));
+    assert_eq!(node.row(&address).records, 1);
+}

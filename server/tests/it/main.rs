@@ -1,0 +1,12 @@
+//! Nodes inside the test process, through their ports.
+
+mod background;
+mod five_nodes;
+mod one_node;
+mod rights;
+mod stand_ins;
+mod three_nodes;
+
+#[path = "../support/cluster.rs"]
+#[allow(dead_code, unreachable_pub)]
+mod cluster;

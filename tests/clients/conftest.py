@@ -1,1 +1,0 @@
-"""Makes `cluster` importable from the tests in this folder."""

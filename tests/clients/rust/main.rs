@@ -1,0 +1,16 @@
+//! The Rust client against the shared scenarios and golden vectors, its examples and its test kit; the Go client; and the
+//! table that compares the clients.
+
+mod examples;
+mod go_client;
+mod parity;
+mod scenarios;
+mod testing_page;
+mod testkit;
+mod vectors;
+mod support {
+    pub(crate) mod conformance;
+    pub(crate) mod golden;
+    pub(crate) mod scenario;
+    pub(crate) mod world;
+}

@@ -1,0 +1,86 @@
+//! The nodes of a scenario: a process that starts them and injects faults, controlled by lines of JSON. `quorate
+//! testkit` has real nodes, `quorate-stage` has fake ones that follow a script. Dropping it ends the process and its
+//! nodes.
+
+use std::{
+    io::{BufRead, BufReader, Lines, Write},
+    path::PathBuf,
+    process::{Child, ChildStdin, ChildStdout, Command, Stdio},
+};
+
+use serde_json::{Value, json};
+
+use quorate_tests::command::binary;
+
+#[derive(Debug)]
+pub(crate) struct World {
+    process: Child,
+    commands: Option<ChildStdin>,
+    answers: Lines<BufReader<ChildStdout>>,
+    asked: u64,
+    /// The addresses of its nodes, separated by commas.
+    pub(crate) endpoints: String,
+}
+
+impl World {
+    /// Real nodes.
+    pub(crate) fn testkit(nodes: u64) -> Self {
+        let mut command = Command::new(binary());
+        // For the scenarios of strong buckets.
+        let strong = "buckets={strong={conflict_rule=\"strong\"}}";
+        command.args(["testkit", "--nodes", &nodes.to_string(), "--set", strong]);
+        Self::start(command)
+    }
+
+    /// Fake nodes.
+    pub(crate) fn stage(nodes: u64) -> Self {
+        let mut command = Command::new(stage());
+        command.arg(nodes.to_string());
+        Self::start(command)
+    }
+
+    pub(crate) fn ask(&mut self, command: &Value) -> Value {
+        self.asked += 1;
+        let mut command = command.clone();
+        command["id"] = json!(self.asked);
+        let commands = self.commands.as_mut().expect("a world that runs has an input");
+        writeln!(commands, "{command}").expect("the world takes commands");
+        let answer = read(&mut self.answers);
+        assert_eq!(answer["id"], command["id"], "{answer} answers another command than {command}");
+        answer
+    }
+
+    fn start(mut command: Command) -> Self {
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the world starts");
+        let mut answers = BufReader::new(process.stdout.take().expect("its output is a pipe")).lines();
+        let ready = read(&mut answers);
+        let endpoints = match &ready["endpoints"] {
+            Value::Array(several) => several.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
+            one => one.as_str().unwrap_or_else(|| panic!("{ready} names no endpoints")).to_owned(),
+        };
+        Self { commands: process.stdin.take(), process, answers, asked: 0, endpoints }
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        // It ends at the end of its input.
+        self.commands = None;
+        let _ = self.process.wait();
+    }
+}
+
+fn read(answers: &mut Lines<BufReader<ChildStdout>>) -> Value {
+    let line = answers.next().expect("the world answers").expect("its answer is text");
+    serde_json::from_str(&line).unwrap_or_else(|error| panic!("{line} is no JSON: {error}"))
+}
+
+/// The binary of the fake cluster: `QUORATE_STAGE`, or the one in the folder of the node's binary.
+fn stage() -> PathBuf {
+    if let Some(path) = std::env::var_os("QUORATE_STAGE") {
+        return path.into();
+    }
+    let path = binary().with_file_name("quorate-stage");
+    assert!(path.is_file(), "{} is missing: cargo build -p quorate-stage", path.display());
+    path
+}

@@ -1,0 +1,215 @@
+//! The data directories of a release can be opened and served, are complete, and accept writes.
+//! `tests/compat/directories/make` has made them with the released binary, from nodes that were killed while they served, with
+//! hints for others. `quorate dev --dir` serves its old directories, too.
+
+use std::{
+    fs,
+    os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixListener},
+    },
+    process::{Child, Command, Output, Stdio},
+    thread::sleep,
+    time::{Duration, Instant, SystemTime},
+};
+
+use quorate_tests::{command::binary, is_in_own_network, repository};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use tempfile::TempDir;
+
+/// A general timeout.
+const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time to live of the value that had the longest one.
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// The exit code of a read that found no value.
+const EXIT_NOT_FOUND: i32 = 3;
+
+/// A cluster whose processes end when this is dropped.
+struct Released {
+    folder: TempDir,
+    count: usize,
+    endpoints: String,
+    processes: Vec<Child>,
+    /// Rings remember addresses, so two clusters that were made alike can't run at the same time.
+    _alone: UnixListener,
+}
+
+impl Released {
+    /// Unpacks the directories of so many nodes.
+    fn unpack(archive: &str, count: usize) -> Self {
+        let addresses = if archive.ends_with("-dev") { "dev" } else { "made" };
+        let name = SocketAddr::from_abstract_name(format!("quorate-tests-directories-{addresses}")).expect("a name");
+        let alone = wait_for("another run has ended", || UnixListener::bind_addr(&name).ok());
+        let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
+        let path = repository::root().join(format!("tests/compat/directories/{archive}.tar.gz"));
+        let unpacked = Command::new("tar").arg("-xzf").arg(path).arg("-C").arg(folder.path()).status();
+        assert!(unpacked.expect("tar runs").success(), "the directories can be unpacked");
+        let listen = |node| {
+            let text = fs::read_to_string(folder.path().join(format!("n{node}.toml"))).expect("each node has a file");
+            let line = text.lines().find_map(|line| line.strip_prefix("listen = \""));
+            line.expect("it says where it listens").trim_end_matches('"').to_owned()
+        };
+        let endpoints = (1..=count).map(listen).collect::<Vec<_>>().join(",");
+        Self { folder, count, endpoints, processes: Vec::new(), _alone: alone }
+    }
+
+    fn serve(mut self) -> Self {
+        for node in 1..=self.count {
+            let configuration = format!("n{node}.toml");
+            self.start(&format!("n{node}"), &["serve", "--until-stdin-closes", "--config", &configuration]);
+        }
+        self
+    }
+
+    fn start(&mut self, name: &str, arguments: &[&str]) {
+        let log = fs::File::create(self.folder.path().join(format!("{name}.log"))).expect("a log");
+        let mut command = self.command(arguments);
+        let process = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log).spawn();
+        self.processes.push(process.expect("the quorate binary starts"));
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(binary());
+        command.args(arguments).current_dir(self.folder.path()).env("QUORATE_ENDPOINTS", &self.endpoints);
+        command
+    }
+
+    fn run(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).stdin(Stdio::null()).output().expect("the quorate binary runs")
+    }
+
+    /// The status of every node, once all of them serve.
+    fn status(&self) -> Vec<Value> {
+        wait_for("every node serves", || {
+            let ran = self.run(&["status", "--output", "json"]);
+            let nodes: Vec<Value> = serde_json::from_slice(&ran.stdout).unwrap_or_default();
+            (ran.status.success() && nodes.len() == self.count).then_some(nodes)
+        })
+    }
+
+    fn get(&self, key: &str) -> Option<String> {
+        let ran = self.run(&["kv", "get", key, "--level", "all"]);
+        match ran.status.code() {
+            Some(0) => Some(String::from_utf8(ran.stdout).expect("the value is text")),
+            Some(EXIT_NOT_FOUND) => None,
+            _ => panic!("{key}: {ran:?}\n{}", self.logs()),
+        }
+    }
+
+    fn logs(&self) -> String {
+        let log = |node| fs::read_to_string(self.folder.path().join(format!("n{node}.log"))).unwrap_or_default();
+        (1..=self.count).map(log).collect::<Vec<_>>().join("\n")
+    }
+}
+
+impl Drop for Released {
+    fn drop(&mut self) {
+        for process in &mut self.processes {
+            // `quorate dev` stops its nodes before it ends. An error means that it has ended already.
+            let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
+            let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
+            let _ = process.wait();
+        }
+    }
+}
+
+fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(found) = look() {
+            return found;
+        }
+        assert!(started.elapsed() < TEST_TIMEOUT, "waited in vain until {what}");
+        sleep(Duration::from_millis(200));
+    }
+}
+
+/// All data is there, and writes are accepted.
+fn check_records(released: &Released) {
+    let verified = released.run(&["kv", "verify", "expected.jsonl", "--level", "all"]);
+    assert!(verified.status.success(), "{verified:?}\n{}", released.logs());
+    let put = released.run(&["kv", "put", "key 1", "written now", "--level", "all"]);
+    assert!(put.status.success(), "{put:?}");
+    assert_eq!(released.get("key 1").as_deref(), Some("written now"));
+}
+
+/// Deleted and expired values are still gone, too.
+fn check(released: &Released) {
+    for gone in ["deleted 1", "deleted 20", "key 200", "expired"] {
+        assert_eq!(released.get(gone), None, "{gone}");
+    }
+    let made = fs::metadata(released.folder.path().join("expected.jsonl")).and_then(|file| file.modified());
+    let is_over = SystemTime::now() > made.expect("a file has a time") + YEAR;
+    assert_eq!(released.get("expires").is_none(), is_over, "a time to live counts on");
+    check_records(released);
+}
+
+#[test]
+fn nodes_that_kept_hints_deliver_them() {
+    let released = Released::unpack("format-2", 4).serve();
+    // Hinted handoff comes first, so that no read of this test repairs anything.
+    wait_for("every hint is delivered", || {
+        let nodes = released.status();
+        let peers = nodes.iter().flat_map(|node| node["peers"].as_array().into_iter().flatten());
+        (peers.map(|peer| peer["hints"].as_u64().expect("a number")).sum::<u64>() == 0).then_some(())
+    });
+    let count = |name: &str| released.status().iter().filter_map(|node| node["counters"][name].as_u64()).sum::<u64>();
+    assert!(count("hints_delivered") > 0 && count("hints_lost") == 0, "{}", released.logs());
+    check(&released);
+}
+
+/// Their nodes were killed with writes that only their journals had.
+#[test]
+fn nodes_with_journals_and_without_blocks_serve_on() {
+    for archive in ["format-3", "format-4"] {
+        let released = Released::unpack(archive, 4).serve();
+        released.status();
+        check(&released);
+        let format = fs::read_to_string(released.folder.path().join("n1/data/FORMAT")).expect("it has a format");
+        assert_eq!(format, "quorate data directory, format 5\n");
+    }
+}
+
+/// What a release stored of its partitions and layouts is read anew by a change of the ring: all data of a node moves.
+#[test]
+fn a_ring_that_a_release_founded_can_be_changed() {
+    let released = Released::unpack("format-2", 4).serve();
+    released.status();
+    let ring = |arguments: &[&str]| {
+        let ran = released.run(&[&["ring"][..], arguments, &["--output", "json"]].concat());
+        assert!(ran.status.success(), "ring {arguments:?}: {ran:?}\n{}", released.logs());
+        ran.stdout
+    };
+    ring(&["stage", "leave", "n4"]);
+    let staged: Value = serde_json::from_slice(&ring(&["plan"])).expect("a plan is JSON");
+    let (epoch, hash) = (staged["plan"]["epoch"].to_string(), &staged["plan"]["hash"]);
+    let plan = ["commit", "--epoch", &epoch, "--plan", hash.as_str().expect("a plan has a hash")];
+    ring(&[&plan[..], &["--wait", "--wait-timeout", "10m"]].concat());
+    check(&released);
+}
+
+/// Its addresses are those of every `quorate dev`, so this test runs in a network namespace of its own.
+#[test]
+fn a_directory_of_quorate_dev_serves_on() {
+    if !is_in_own_network("true") {
+        return;
+    }
+    let mut released = Released::unpack("format-2-dev", 4);
+    let here = released.folder.path().to_owned();
+    for node in 1..=4 {
+        let path = here.join(format!("n{node}.toml"));
+        let text = fs::read_to_string(&path).expect("each node has a file");
+        fs::write(path, text.replace("@HERE@", &here.display().to_string())).expect("it can be changed");
+    }
+    released.start("dev", &["dev", "--dir", "."]);
+    // It first demonstrates a failure, and stops a node for that.
+    wait_for("it has shown everything", || {
+        let log = fs::read_to_string(here.join("dev.log")).unwrap_or_default();
+        log.contains("serving until Ctrl-C").then_some(())
+    });
+    released.status();
+    check_records(&released);
+}

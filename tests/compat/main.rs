@@ -1,0 +1,4 @@
+//! What earlier releases offered and stored keeps working.
+
+mod directories;
+mod release;

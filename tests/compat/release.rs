@@ -1,0 +1,68 @@
+//! What the first release offered goes on working: programs and scripts that were written against commit 42c0db0 run unchanged. Each stands
+//! in a file of its own beside this one, in the words of that time. Where a word has changed since, the older one is an alias; a failure here
+//! means that one is missing, or that something else is meant by it.
+
+mod program;
+mod schema;
+
+use std::{path::Path, process::Command};
+
+use quorate_tests::{command::binary, languages, ports::free_addresses, repository};
+
+/// Runs a program of this folder, which ends in success and says "done".
+#[track_caller]
+fn run(command: &mut Command) {
+    // Settings of the tests are none of a user's; the clients find the binary by its variable.
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("QUORATE_")) {
+        command.env_remove(name);
+    }
+    let output =
+        command.env("QUORATE_BINARY", binary()).output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let (text, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success() && text.trim_end().ends_with("done"),
+        "{command:?} ended with {}:\n{text}\n{errors}",
+        output.status
+    );
+}
+
+fn file(name: &str) -> std::path::PathBuf {
+    repository::root().join("tests/compat/release").join(name)
+}
+
+#[test]
+fn a_python_program_runs_unchanged() {
+    let Some(python) = languages::python("the released Python program") else { return };
+    run(Command::new(python).arg(file("program.py")));
+}
+
+#[test]
+fn a_node_program_runs_unchanged() {
+    let Some(package) = languages::node_package("the released Node program") else { return };
+    // Modules find packages beside themselves.
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    languages::link_node_package(&package, folder.path());
+    std::fs::copy(file("program.mjs"), folder.path().join("program.mjs")).expect("the folder can be written");
+    run(Command::new("node").arg(folder.path().join("program.mjs")));
+}
+
+#[test]
+fn a_script_of_every_command_runs_unchanged() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let (tools, work) = (folder.path().join("bin"), folder.path().join("work"));
+    for made in [&tools, &work] {
+        std::fs::create_dir(made).expect("the folder can be written");
+    }
+    std::os::unix::fs::symlink(absolute(&binary()), tools.join("quorate")).expect("a link can be made");
+    let path = format!("{}:{}", tools.display(), std::env::var("PATH").unwrap_or_default());
+    let mut command = Command::new("bash");
+    command.arg(file("commands.sh")).current_dir(&work).env("PATH", path);
+    for (number, address) in (1..).zip(free_addresses(4)) {
+        command.env(format!("ADDRESS_{number}"), address.to_string());
+    }
+    run(&mut command);
+}
+
+fn absolute(path: &Path) -> std::path::PathBuf {
+    std::path::absolute(path).expect("the working directory is there")
+}

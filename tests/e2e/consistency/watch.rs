@@ -1,0 +1,124 @@
+//! Watches on real nodes, through kills and changes of the ring: every watcher sees every change of every key, in the order
+//! of the key.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    thread,
+    time::{Duration, Instant},
+};
+
+use futures_util::{
+    StreamExt,
+    future::{join, join_all},
+};
+use quorate::{Client, Watch};
+use quorate_tests::{
+    cluster::{Cluster, Options},
+    run, times,
+};
+
+const WRITERS: usize = 8;
+
+/// The nodes that are killed; the one that joins and leaves is not.
+const OWNERS: usize = 3;
+
+/// The pause between two writes of a writer, for each watcher: all of them run on a few processors, and one that is
+/// seconds behind when the second of two nodes is killed rightly says that changes may be missing.
+const PAUSE: Duration = Duration::from_millis(1);
+
+/// The last value of every writer.
+const LAST: &str = "last";
+
+async fn client(cluster: &Cluster) -> Client {
+    let builder = Client::builder().endpoints(&cluster.endpoints()).timeout(Duration::from_secs(60)).attempts(10_000);
+    builder.connect().await.expect("the client connects")
+}
+
+/// Reads a watch until every writer has ended; returns the values of each key.
+async fn read(mut watch: Watch) -> BTreeMap<String, Vec<String>> {
+    let (mut seen, mut ended) = (BTreeMap::<String, Vec<String>>::new(), 0);
+    while ended < WRITERS {
+        let change = watch.next().await.expect("a watch is endless").expect("a majority of the nodes is up");
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let value = change.value.as_deref().map_or_else(|| "deleted".to_owned(), text);
+        let values = seen.entry(text(&change.key)).or_default();
+        // Each change is shown at least once: a write that had to be repeated may come twice.
+        if values.last() != Some(&value) {
+            ended += usize::from(value == LAST);
+            values.push(value);
+        }
+    }
+    seen
+}
+
+/// Writes the keys of one writer, one value after the other, until told to end. Returns what was written to each.
+async fn write(
+    client: &Client,
+    (bucket, pause): (&str, Duration),
+    writer: usize,
+    is_over: &AtomicBool,
+) -> BTreeMap<String, Vec<String>> {
+    let (bucket, mut written) = (client.bucket(bucket).level(quorate::Level::Quorum), BTreeMap::new());
+    for number in 0.. {
+        let is_last = is_over.load(Ordering::Relaxed);
+        let key = if is_last { format!("{writer}-end") } else { format!("{writer}-{}", number % 5) };
+        let value = if is_last { LAST.to_owned() } else { number.to_string() };
+        bucket.put(key.clone(), value.clone()).await.expect("a write ends well within a minute");
+        written.entry(key).or_insert_with(Vec::new).push(value);
+        if is_last {
+            break;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    written
+}
+
+#[test]
+fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
+    let watchers = if times() < 2.0 { 20 } else { 100 };
+    let mut cluster = Cluster::start_with(
+        &Options { nodes: OWNERS, ..Options::default() }.set(&["buckets={strong={conflict_rule=\"strong\"}}"]),
+    );
+    let (writer, reader) = (run(client(&cluster)), run(client(&cluster)));
+    let (is_over, faults) = (AtomicBool::new(false), AtomicU64::new(0));
+    for bucket in ["default", "strong"] {
+        is_over.store(false, Ordering::Relaxed);
+        let mut watches: Vec<Watch> = (0..watchers).map(|_| reader.bucket(bucket).watch()).collect();
+        run(join_all(watches.iter_mut().map(Watch::start))).into_iter().for_each(|begun| begun.expect("it begins"));
+        let (seen, written) = thread::scope(|scope| {
+            scope.spawn(|| {
+                let joined = cluster.join(0, "");
+                cluster.change_ring();
+                for is_last in [false, true] {
+                    let until = Instant::now() + Duration::from_secs(4).mul_f64(times());
+                    while Instant::now() < until {
+                        let node = faults.fetch_add(1, Ordering::Relaxed) as usize % OWNERS;
+                        cluster.kill(node);
+                        thread::sleep(Duration::from_millis(300));
+                        cluster.restart(node);
+                        thread::sleep(Duration::from_millis(2_500));
+                    }
+                    if !is_last {
+                        cluster.ask(&["ring", "stage", "leave", &format!("n{}", joined + 1)]);
+                        cluster.change_ring();
+                    }
+                }
+                is_over.store(true, Ordering::Relaxed);
+            });
+            run(async {
+                let writers = (0..WRITERS).map(|number| write(&writer, (bucket, PAUSE * watchers), number, &is_over));
+                join(join_all(watches.into_iter().map(read)), join_all(writers)).await
+            })
+        });
+        let written: BTreeMap<String, Vec<String>> = written.into_iter().flatten().collect();
+        let count: usize = written.values().map(Vec::len).sum();
+        println!("{bucket}: {count} changes, {watchers} watchers, {} kills", faults.load(Ordering::Relaxed));
+        assert!(count > 100, "too few to prove anything");
+        for watcher in seen {
+            for (key, values) in &written {
+                assert_eq!(watcher.get(key), Some(values), "{bucket}: {key}");
+            }
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! End-to-end tests on real processes: the command, consistency guarantees, faults, HTTP and changes of the ring.
+
+mod cli {
+    mod arguments;
+    mod bucket;
+    mod dev;
+    mod files;
+    mod kv;
+    pub(crate) mod local;
+    mod operations_page;
+    mod operators;
+    mod ring;
+    mod rotation;
+    mod security_page;
+    mod serve;
+    mod status;
+    mod testkit;
+}
+mod consistency {
+    mod scans;
+    mod sessions;
+    mod strong;
+    mod watch;
+}
+mod faults {
+    mod amnesia;
+    mod clocks;
+    mod detection;
+    mod failures;
+    mod hostile;
+    mod losses;
+    mod networks;
+    mod packet_loss;
+    mod slow_disk;
+}
+mod http;
+mod ring {
+    mod founding;
+    mod growing;
+    mod pulling;
+    mod replacing;
+}
+
+/// Nodes inside the test's process, with a client made of nothing but the schema.
+#[path = "../../server/tests/support/cluster.rs"]
+#[allow(dead_code, unreachable_pub, reason = "the tests of the node use the rest")]
+mod in_process;

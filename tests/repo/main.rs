@@ -1,0 +1,7 @@
+//! The repository's own rules, and the code in its documents.
+
+mod documents;
+mod markdown;
+mod skins;
+mod tidy;
+mod version;

@@ -1,0 +1,18 @@
+//! The pages with code that runs. The build script uses this file, too, so it depends on the file system only.
+
+use std::path::{Path, PathBuf};
+
+/// Pages whose code in Rust, Python and JavaScript runs, relative to the repository's root.
+pub const RUNNABLE: &[&str] = &[
+    "README.md",
+    "sdk-rust/README.md",
+    "sdk-python/README.md",
+    "sdk-node/README.md",
+    "docs/cookbook.md",
+    "docs/testing.md",
+];
+
+pub fn root() -> PathBuf {
+    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+    here.ancestors().nth(3).expect("the crate stands three folders deep").to_path_buf()
+}

@@ -1,0 +1,9 @@
+//! The simulator as tests: seeds, scripted maintenance, and its store against the real one.
+
+mod maintenance;
+mod refinement;
+mod runs;
+
+#[path = "../../../support/src/harness.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
+mod harness;

@@ -1,0 +1,232 @@
+//! Runs of the simulator as tests: the same seed is the same run, a few hundred seeds break no invariant, and seeds
+//! that have found a bug are kept under the name of that bug.
+
+use std::collections::BTreeSet;
+
+use sim::{
+    campaign,
+    options::Options,
+    plan::{Fault, Faults, Plan},
+    report,
+    runs::{self, Run},
+};
+
+use crate::harness::scaled;
+
+/// The number of seeds in this test. `quorate-sim` runs more; these take every branch dozens of times within a minute
+/// or two.
+const SEEDS: u64 = 500;
+
+/// Runs a plan that must not break an invariant.
+fn sound(plan: Plan) -> Run {
+    let seed = plan.seed;
+    let run = runs::run(plan, false);
+    assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
+    run
+}
+
+fn options() -> Options {
+    Options::parse(std::iter::empty()).expect("no arguments are fine")
+}
+
+#[test]
+fn no_seed_breaks_an_invariant_and_every_branch_is_taken() {
+    let count = std::env::var("QUORATE_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(scaled(SEEDS));
+    let campaign = campaign::run(0..count, &options());
+    println!("{}", report::table(&campaign));
+    let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+    assert!(broken.is_empty(), "replay with `quorate-sim --seed SEED --trace`:\n{}", broken.join("\n"));
+    assert!(campaign.branches_missed().is_empty(), "nothing tests {:?} any more", campaign.branches_missed());
+}
+
+/// The number of seeds with rings that change. `QUORATE_RING_SEEDS` sets another one: 2,000 are the long test.
+const RING_SEEDS: u64 = 100;
+
+#[test]
+fn no_seed_whose_ring_changes_while_it_serves_breaks_an_invariant() {
+    let count =
+        std::env::var("QUORATE_RING_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(scaled(RING_SEEDS));
+    let campaign = campaign::run(0..count, &Options { is_ring: true, ..options() });
+    println!("{}", report::table(&campaign));
+    let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+    assert!(broken.is_empty(), "replay with `quorate-sim --ring --seed SEED --trace`:\n{}", broken.join("\n"));
+    for fault in Fault::RING {
+        assert!(campaign.total.struck[fault as usize] > 0, "{} never happens", fault.name());
+    }
+}
+
+/// The number of seeds with a strong bucket, for a fixed ring and for one that changes. `QUORATE_STRONG_SEEDS` sets
+/// another one: 2,000 are the long test.
+const STRONG_SEEDS: u64 = 150;
+
+#[test]
+fn no_seed_breaks_the_order_of_a_strong_bucket() {
+    let count =
+        std::env::var("QUORATE_STRONG_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(scaled(STRONG_SEEDS));
+    for is_ring in [false, true] {
+        let campaign = campaign::run(0..count, &Options { is_strong: true, is_ring, ..options() });
+        println!("{}", report::table(&campaign));
+        let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+        assert!(broken.is_empty(), "each line names the command that replays it:\n{}", broken.join("\n"));
+    }
+}
+
+#[test]
+fn the_same_seed_is_the_same_run_to_the_last_event() {
+    let mut hashes = BTreeSet::new();
+    for seed in 10_000..10_000 + scaled(50) {
+        let (first, second) = (sound(Plan::new(seed)), sound(Plan::new(seed)));
+        assert_eq!(first.hash, second.hash, "seed {seed}");
+        assert_eq!(first.figures.events, second.figures.events, "seed {seed}");
+        assert!(first.figures.operations > 0, "seed {seed}");
+        hashes.insert(first.hash);
+    }
+    assert_eq!(hashes.len() as u64, scaled(50), "each seed is a run of its own");
+}
+
+#[test]
+fn runs_of_which_every_fault_was_taken_away_meet_none() {
+    for seed in 0..10 {
+        let run = sound(Plan { faults: Faults::NONE, ..Plan::new(seed) });
+        assert_eq!(run.figures.faults, 0);
+        assert!(run.figures.succeeded > 0);
+    }
+}
+
+#[test]
+fn faults_have_names_that_are_understood() {
+    for fault in Fault::ALL {
+        assert_eq!(Fault::named(&fault.name()), Some(fault));
+    }
+    assert!(Options::parse(["--without".to_owned(), "bit-rot,crash".to_owned()].into_iter()).is_ok());
+    assert!(Options::parse(["--without".to_owned(), "rain".to_owned()].into_iter()).is_err());
+}
+
+/// A node with a damaged hint must not loop: hinted handoff finds that hint, can't read it, and has to pause before it
+/// looks for hints again.
+#[test]
+fn a_hint_that_cannot_be_read_does_not_keep_maintenance_busy() {
+    let mut damaged = 0;
+    for seed in 0..40 {
+        let mut plan = Plan { faults: Faults::NONE, ..Plan::new(seed) };
+        plan.faults.set(Fault::Isolate, 3_000);
+        plan.faults.set(Fault::BitRot, 300);
+        let run = sound(plan);
+        damaged += run.figures.sometimes.rotten_hints;
+    }
+    assert!(damaged > 10, "only {damaged} hints were damaged");
+}
+
+/// A plan without force-removals.
+fn without_losses(seed: u64) -> Plan {
+    let mut plan = Plan::changing(seed);
+    plan.faults.set(Fault::ForceRemove, 0);
+    plan
+}
+
+/// Something rare happens in one of these plans, and none of them breaks an invariant. What a seed meets changes with
+/// the machines, so it is looked for where it happens often.
+fn assert_happens(plan: impl Fn(u64) -> Plan, has_happened: impl Fn(&Run) -> bool) {
+    assert!((0..400).any(|seed| has_happened(&sound(plan(seed)))), "it happens no more");
+}
+
+/// A record that can't be read must not look absent in a Merkle tree: a new owner would count as in sync without it, and
+/// a quorum read would miss an acknowledged write.
+#[test]
+fn a_newcomer_is_not_full_by_an_owner_whose_record_it_could_not_read() {
+    sound(without_losses(780));
+    assert_happens(without_losses, |run| run.figures.sometimes.synced_beside_damage > 0);
+}
+
+/// Configurations have to be retired while a node is down or lost. Otherwise they accumulate until even the replacement of
+/// that node is refused. A lost node that leaves the ring must not be waited for.
+#[test]
+fn a_node_that_is_lost_never_keeps_a_ring_from_being_changed() {
+    for seed in [156, 195, 234, 293, 322, 391, 413, 414, 456, 461, 478, 736, 753, 769, 809] {
+        sound(without_losses(seed));
+    }
+}
+
+/// When fallbacks acknowledge a write, it may be counted under several views. Which nodes are fallbacks depends on the view
+/// of the operation: under an earlier one, a node that keeps a hint may have been an owner.
+#[test]
+fn fallbacks_are_judged_under_the_view_of_the_operation() {
+    sound(without_losses(1_233));
+    assert_happens(without_losses, |run| run.figures.sometimes.ambiguous_fallbacks > 0);
+}
+
+/// What has to hold after a node was force-removed, with the seed that tests it:
+/// * when it returns, it does not bring back records that were deleted and reaped (39);
+/// * a write that it stored and handed over is not reported as not applied (52);
+/// * a partition that lost all its owners is filled again (104);
+/// * it does not act as a fallback where it still owns partitions (400), nor deliver hints once it has no node index
+///   (1310);
+/// * if it began a write as an owner, it does not count itself as a fallback (10722);
+/// * the new node that gets its node index is not taken for it (933).
+///
+/// The oracle allows that a node retires a configuration before it has learned of the removal (896), and that a partition
+/// passes through several views in one transaction (904).
+#[test]
+fn a_force_removed_node_counts_for_nothing_and_holds_nothing_up() {
+    let (mut force_removed, mut forsaken) = (0, 0);
+    for seed in [39, 52, 104, 208, 263, 400, 896, 904, 933, 1_031, 1_047, 1_310, 10_722] {
+        let run = sound(Plan::changing(seed));
+        force_removed += run.figures.sometimes.force_removed;
+        forsaken += run.figures.sometimes.forsaken;
+    }
+    assert!(
+        force_removed > 20 && forsaken > 20,
+        "{force_removed} nodes were force-removed, {forsaken} writes forsaken"
+    );
+}
+
+/// Two nodes are left, one of them is the only acceptor, and it is destroyed: the ring can't be changed any more. The other
+/// guarantees are still checked.
+#[test]
+fn a_ring_whose_acceptors_are_destroyed_stays_as_it_is() {
+    sound(Plan::changing(10_588));
+}
+
+/// The last copy of a record is damaged, and no other replica can confirm what it was: its owner is the only one of the
+/// oldest configuration, or the others left or were force-removed before the damage was found. Until an operator accepts
+/// the loss, the partition does not become stable, and a ring of one node can't grow.
+#[test]
+fn a_ring_whose_last_copy_of_a_record_is_damaged_comes_to_rest_once_the_loss_is_accepted() {
+    for seed in [3_884, 6_398, 175_221_012, 175_221_315, 30_001_308, 30_002_241] {
+        sound(Plan::changing(seed));
+    }
+    let alone = |seed| {
+        let mut plan = Plan::changing(seed);
+        plan.replicas = 1;
+        plan.faults.set(Fault::BitRot, 1_000);
+        plan
+    };
+    assert_happens(alone, |run| run.figures.sometimes.losses_accepted > 0);
+}
+
+/// One of two owners is destroyed. The plan that force-removes it must not report a loss, since every quorum write is at
+/// the other owner, too: an operator who accepts no loss would wait for ever.
+#[test]
+fn half_of_two_owners_is_force_removed_by_an_operator_who_accepts_no_loss() {
+    sound(Plan::changing(5_160));
+    let two = |seed| {
+        let mut plan = Plan::changing(seed);
+        (plan.replicas, plan.accepts_loss) = (2, false);
+        plan.faults.set(Fault::ForceRemove, 4_000);
+        plan
+    };
+    assert_happens(two, |run| run.figures.sometimes.force_removed > 0);
+}
+
+/// A write uses two of three owners, and the newest layout replaces the third one, which the partition's configurations
+/// don't show yet. That owner must store the record itself, not a hint as a fallback would.
+#[test]
+fn an_owner_that_an_operation_does_not_use_is_no_fallback() {
+    sound(Plan::changing(40_000_662));
+    let fewer_owners = |seed| {
+        let mut plan = Plan::changing(seed);
+        plan.levels.explicit = 40;
+        plan
+    };
+    assert_happens(fewer_owners, |run| run.figures.sometimes.replaced_unused_owners > 0);
+}

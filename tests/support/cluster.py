@@ -1,0 +1,211 @@
+"""Real nodes for tests in Python: processes of the `quorate` binary on loopback ports, which end with the test.
+
+It needs only the standard library, not the Python SDK. Nodes can be killed and restarted; tests that pause or partition
+them use `quorate.testing`.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Self
+from urllib.request import HTTPSHandler, ProxyHandler, build_opener
+
+ROOT = Path(__file__).resolve().parents[2]
+SCHEMA = ROOT / "schema"
+
+# Only a node that hangs takes this long to start or to stop.
+WAIT_SECONDS = 120
+
+# The range of `src/ports.rs`: below the ports that the system assigns to connections.
+PORTS = range(10_000, 32_000)
+
+# Many tests run side by side, so a node uses little CPU, and a request without a timeout gets the longest one.
+SETTINGS: Mapping[str, object] = {
+    "workers": 1,
+    "shards": 1,
+    "busy_poll": False,
+    "deadlines.default_ms": 30_000,
+    "any_filesystem": True,
+    "cluster.secret": "only for tests, long enough",
+}
+
+_reservations: list[socket.socket] = []
+
+
+class Cluster:
+    """Nodes n1, n2, ... that serve inside a `with` block. Those that the test did not end must still run at its end.
+
+    `settings` has keys of the configuration file, and overrides `SETTINGS`. `weights` is by node name. With `tls`, the
+    CA is `ca.crt` in `folder`.
+    """
+
+    def __init__(
+        self,
+        nodes: int,
+        settings: Mapping[str, object] | None = None,
+        *,
+        weights: Mapping[str, int] | None = None,
+        tls: bool = False,
+    ) -> None:
+        self._directory = tempfile.TemporaryDirectory(prefix="quorate-test-", ignore_cleanup_errors=True)
+        self.folder = Path(self._directory.name)
+        self.nodes = [Node(f"n{number + 1}", self.folder, tls=tls) for number in range(nodes)]
+        members = [
+            {"name": node.name, "address": node.address, "weight": (weights or {}).get(node.name, 100)}
+            for node in self.nodes
+        ]
+        if tls:
+            self._certs("create-ca")
+        for node in self.nodes:
+            own: dict[str, object] = {
+                "name": node.name,
+                "data": node.name,
+                "listen": node.address,
+                "http.listen": node.http_address,
+                "cluster.members": members,
+            }
+            if tls:
+                self._certs("create-node", node.name, "127.0.0.1")
+                own["tls"] = {"ca": "ca.crt", "certificate": f"{node.name}.crt", "key": f"{node.name}.key"}
+            merged = {**SETTINGS, **own, **(settings or {})}
+            node.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in merged.items()))
+
+    def __enter__(self) -> Self:
+        try:
+            for node in self.nodes:
+                node.start()
+            for node in self.nodes:
+                node.wait()
+        except BaseException:
+            self._close()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        crashed = [f"{node.name} ended:\n{node.log()}" for node in self.nodes if node.process and not node.is_running()]
+        self._close()
+        assert not crashed, "\n".join(crashed)
+
+    @property
+    def endpoints(self) -> str:
+        """The addresses of all nodes, as `QUORATE_ENDPOINTS` takes them."""
+        return ",".join(node.address for node in self.nodes)
+
+    def _certs(self, *arguments: str) -> None:
+        subprocess.run([binary(), "certs", *arguments, "--dir", self.folder], check=True, stdout=subprocess.DEVNULL)
+
+    def _close(self) -> None:
+        for node in self.nodes:
+            node.kill()
+        self._directory.cleanup()
+
+
+class Node:
+    """One node. It keeps its ports and its data across restarts."""
+
+    def __init__(self, name: str, folder: Path, *, tls: bool) -> None:
+        self.name = name
+        self.port, self.http_port = free_port(), free_port()
+        self.address = f"127.0.0.1:{self.port}"
+        self.http_address = f"127.0.0.1:{self.http_port}"
+        self.url = f"{'https' if tls else 'http'}://{self.http_address}"
+        self.configuration = folder / f"{name}.toml"
+        self.process: subprocess.Popen[bytes] | None = None
+        self._log = folder / f"{name}.log"
+        self._ca = folder / "ca.crt" if tls else None
+
+    def start(self, *options: str, **variables: str) -> None:
+        """Starts the node with further options and environment variables, after killing it if it runs."""
+        self.kill()
+        # A node would take these variables as settings.
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+        command = [binary(), "serve", "--config", str(self.configuration), "--until-stdin-closes", *options]
+        with self._log.open("ab") as log:
+            self.process = subprocess.Popen(
+                command, env=inherited | variables, stdin=subprocess.PIPE, stdout=log, stderr=log
+            )
+
+    def wait(self) -> None:
+        """Waits until the node is ready."""
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        if self._ca:
+            context.load_verify_locations(self._ca)
+        opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
+        deadline = time.monotonic() + WAIT_SECONDS
+        while True:
+            try:
+                opener.open(f"{self.url}/health/ready", timeout=WAIT_SECONDS).close()
+            except OSError:
+                assert self.is_running(), f"{self.name} ended:\n{self.log()}"
+                assert time.monotonic() < deadline, f"{self.name} is not ready:\n{self.log()}"
+                time.sleep(0.05)
+            else:
+                return
+
+    def kill(self) -> None:
+        """Ends the node with SIGKILL, if it runs."""
+        if self.process:
+            self.process.kill()
+            self.process.communicate()
+            self.process = None
+
+    def stop(self) -> None:
+        """Shuts the node down gracefully, by closing its standard input."""
+        assert self.process, f"{self.name} does not run"
+        self.process.communicate(timeout=WAIT_SECONDS)
+        assert self.process.returncode == 0, self.log()
+        self.process = None
+
+    def is_running(self) -> bool:
+        return self.process is not None and self.process.poll() is None
+
+    def log(self) -> str:
+        """Everything that the node has logged, across restarts."""
+        return self._log.read_text(errors="replace")
+
+
+def binary() -> str:
+    """The `quorate` binary: QUORATE_BINARY, or the newest one in the target folder."""
+    if named := os.environ.get("QUORATE_BINARY"):
+        return named
+    built = [path for path in (ROOT / "target/debug/quorate", ROOT / "target/release/quorate") if path.exists()]
+    if not built:
+        raise FileNotFoundError("no quorate binary: run `cargo build`, or set QUORATE_BINARY")
+    return str(max(built, key=lambda path: path.stat().st_mtime))
+
+
+def free_port() -> int:
+    """A loopback port that is free, and that no other test uses while this process runs.
+
+    It is reserved by the same name in the kernel's abstract socket namespace as in `src/ports.rs`, which says why.
+    """
+    first = random.SystemRandom().randrange(len(PORTS))
+    for offset in range(len(PORTS)):
+        port = PORTS[(first + offset) % len(PORTS)]
+        reservation = socket.socket(socket.AF_UNIX)
+        try:
+            reservation.bind(f"\0quorate-local-127.0.0.1:{port}")
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            reservation.close()
+        else:
+            _reservations.append(reservation)
+            return port
+    raise OSError(f"there is no free port from {PORTS[0]} to {PORTS[-1]}")
+
+
+def _toml(value: object) -> str:
+    if isinstance(value, dict):
+        return "{ " + ", ".join(f"{key} = {_toml(each)}" for key, each in value.items()) + " }"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(_toml, value)) + "]"
+    return json.dumps(value)

@@ -1,0 +1,126 @@
+"""The command line of `tests/run`, and the order of a run."""
+
+import argparse
+import json
+import math
+import os
+import resource
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterable, Sequence
+from contextlib import closing
+from pathlib import Path
+
+from . import tools
+from .job import ROOT, Job, Lane, Outcome
+from .plan import ALONE, PARITY, Plan
+from .pool import Finished, Pool
+from .report import Report, durations
+
+# The scale of sizes and repetitions in the default tier. `--all` runs at 1.
+DEFAULT_SCALE = 0.1
+
+# Cluster tests mostly wait, so several share a core.
+CLUSTER_JOBS_PER_CORE = 3
+
+# Tests detect their own hangs sooner. This ends what they miss, and leaves room for a cold build on a slow machine.
+JOB_TIMEOUT_SECONDS = 1800
+
+
+def main(arguments: Sequence[str]) -> int:
+    options = parse(arguments)
+    # A thousand connections need more descriptors than most shells allow by default.
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
+    # An exception lets the pool kill its jobs.
+    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda number, _frame: sys.exit(128 + number))
+    try:
+        if (options.all or options.install) and not options.list:
+            tools.install(tools.ALL if options.all else tools.DEFAULT_TIER)
+    except tools.InstallError as error:
+        print(f"tests/run: {error}", file=sys.stderr)
+        return 1
+    with tempfile.TemporaryDirectory(prefix="quorate-run-") as scratch:
+        return run(options, Path(scratch))
+
+
+def parse(arguments: Sequence[str]) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="tests/run",
+        description="Builds the workspace and tests every feature once, in Rust, Python and Node.",
+        epilog=f"QUORATE_PROOF scales sizes and repetitions: {DEFAULT_SCALE} by default, 1 with --all.",
+    )
+    parser.add_argument("words", nargs="*", metavar="WORD", help="run only the jobs whose name contains one of these")
+    parser.add_argument("--all", action="store_true", help="add the long tests, at full size; implies --install")
+    parser.add_argument("--install", action="store_true", help="install missing system packages, or fail")
+    parser.add_argument("--list", action="store_true", help="build, and print the names of the jobs")
+    options = parser.parse_intermixed_args(arguments)
+    try:
+        options.scale = float(os.environ.get("QUORATE_PROOF") or (1 if options.all else DEFAULT_SCALE))
+    except ValueError:
+        options.scale = math.nan
+    if not 0 < options.scale < math.inf:
+        parser.error("QUORATE_PROOF must be a positive number")
+    return options
+
+
+def run(options: argparse.Namespace, scratch: Path) -> int:
+    command = "tests/run --all" if options.all else "tests/run"
+    report = Report(f"QUORATE_PROOF={options.scale:g} {command}" if os.environ.get("QUORATE_PROOF") else command)
+    metadata = ["cargo", "metadata", "--format-version", "1", "--no-deps", "--locked"]
+    target = Path(json.loads(subprocess.check_output(metadata, cwd=ROOT))["target_directory"])
+    records = target / "tests" / ("all.json" if options.all else "default.json")
+    plan = Plan(target, scratch, is_all=options.all)
+    os.environ.update(plan.environment(), QUORATE_PROOF=f"{options.scale:g}", CARGO_TERM_COLOR="never")
+    os.environ["QUORATE_CONFORMANCE"] = str(scratch / "conformance")
+    cores = len(os.sched_getaffinity(0))
+    slots = {Lane.CLUSTER: CLUSTER_JOBS_PER_CORE * cores, Lane.CPU: cores, Lane.CARGO: 1}
+    pool = Pool(scratch, slots, JOB_TIMEOUT_SECONDS * max(1.0, options.scale))
+
+    def stage(jobs: Iterable[Job]) -> list[Finished]:
+        finished = []
+        with closing(pool.run(list(jobs))) as running:
+            for one in running:
+                report.add(one)
+                finished.append(one)
+        return finished
+
+    checks, builds, packages = select(plan.checks(), options.words), list(plan.builds()), list(plan.packages())
+    print("building", file=sys.stderr, flush=True)
+    built = [one for one in stage(builds if options.list else [*checks, *builds]) if one.job in builds]
+    note = "no test ran, because a build failed"
+    if not any(one.has_failed for one in built) and not any(one.has_failed for one in stage(packages)):
+        matching = select(plan.tests(), options.words)
+        jobs = [job for job in matching if options.all or not job.is_long]
+        if options.list:
+            print(*sorted(job.name for job in [*checks, *jobs]), sep="\n")
+            return 0
+        left = len(matching) - len(jobs)
+        note = f"tests/run --all adds {left} long jobs, pytest's long tests, and full sizes" if left else ""
+        if not jobs and not checks and not select([*builds, *packages], options.words):
+            print(f"tests/run: no job of this tier matches {' or '.join(options.words)}. {note}", file=sys.stderr)
+            return 2
+        print(f"running {len(jobs)} jobs", flush=True)
+        # The longest first, so that none of them is left to run alone at the end.
+        recorded = durations(records)
+        jobs.sort(key=lambda job: -recorded.get(job.name, math.inf))
+        try:
+            stage(job for job in jobs if job.name not in ALONE)
+            for name in ALONE:
+                stage(job for job in jobs if job.name == name)
+        finally:
+            report.save(records)
+    print(report.summary(note), flush=True)
+    return 1 if report.results(Outcome.FAILED) else 0
+
+
+def select(jobs: Iterable[Job], words: Sequence[str]) -> list[Job]:
+    """The jobs whose name contains one of the words, or all without words."""
+    every = list(jobs)
+    if any(job.name == PARITY for job in every) and any(word in PARITY for word in words):
+        # The table of clients is made from the results of their scenarios.
+        words = [*words, "scenarios"]
+    return [job for job in every if not words or any(word in job.name for word in words)]

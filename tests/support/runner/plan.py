@@ -1,0 +1,184 @@
+"""Which jobs there are, in the stages in which they run: checks, builds, packages, tests."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from .job import REPORT, ROOT, Format, Job, Lane
+from .tools import works
+
+# The Rust packages whose tests start no node, open no connection and don't wait for the disk.
+PURE = ("dynamo", "schema", "server/records", "tests/sim", "tests/support/history")
+
+# The rows of the proof in the default tier. The others are large, or repeat a fault of these rows or of tests/e2e.
+DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "reconfigure", "reshape", "rolling-restart")
+
+# The folders with pytest files.
+PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/e2e", "tests/repo/lint", "tests/support/runner")
+
+# It compares what the tests of all clients have recorded, so it runs after them.
+PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
+
+# These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
+ALONE = ("tests/proof row hostile", PARITY)
+
+CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")
+
+
+class Plan:
+    def __init__(self, target: Path, scratch: Path, *, is_all: bool) -> None:
+        self._target = target
+        self._is_all = is_all
+        self._messages = scratch / "cargo.json"
+        self._python = target / "python/bin/python"
+        has_venv = works(sys.executable, "-c", "import ensurepip, venv")
+        self._no_python = None if has_venv else "Python has no venv (Debian: apt-get install python3-venv)"
+        is_recent = "process.exit(Number(process.versions.node.split('.')[0]) < 20 ? 1 : 0)"
+        has_node = works("node", "-e", is_recent) and shutil.which("npm")
+        self._no_node = None if has_node else "no Node 20 or later with npm (Debian: apt-get install nodejs npm)"
+
+    def environment(self) -> dict[str, str]:
+        """The variables through which tests find what was built."""
+        variables = {
+            "QUORATE_BINARY": str(self._target / "debug/quorate"),
+            # The addon's macros write its types here while it is compiled.
+            "NAPI_TYPE_DEF_TMP_FOLDER": str(self._target / "napi"),
+            "PATH": f"{os.environ['PATH']}{os.pathsep}{self._target / 'tools/bin'}",
+            # The plugins of installed tools would add seconds to each start of pytest.
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTHON": os.environ.get("PYTHON", sys.executable),
+        }
+        if not self._no_python:
+            variables["QUORATE_PYTHON"] = str(self._python)
+        if not self._no_node:
+            variables["QUORATE_NODE_PACKAGE"] = str(ROOT / "sdk-node")
+        return variables
+
+    def checks(self) -> Iterator[Job]:
+        """Formatters, linters and type checkers. They take seconds and need no build."""
+        lint = "tests/repo/lint/run"
+        for check in subprocess.check_output([ROOT / lint, "--list"], text=True).split():
+            yield Job(f"lint: {check}", [lint, check])
+        yield Job("lint: rustfmt", ["cargo", "fmt", "--all", "--check"], missing=lacks_component("fmt", "rustfmt"))
+
+    def builds(self) -> Iterator[Job]:
+        """One Cargo build makes everything, the SDKs' native modules too: maturin and napi would each compile half of
+        the crates again, with other features. Downloads run beside it."""
+        types = self._target / "napi"
+        if not any(types.glob("*")):
+            types.mkdir(parents=True, exist_ok=True)
+            (ROOT / "sdk-node/native/lib.rs").touch()
+        targets = "--lib --bins --tests --example quickstart --example conflicts --example bulk"
+        script = f'exec cargo build --workspace {targets} --locked --message-format=json-render-diagnostics > "$0"'
+        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP)
+        if not self._no_python:
+            yield Job("build: Python tools", ["tests/support/build-python", "--tools"], format=Format.STEP)
+        if not self._no_node:
+            yield Job("build: Node tools", ["tests/support/build-node", "--tools"], format=Format.STEP)
+        if self._is_all:
+            yield Job("build: capnpc-rust", ["schema/install-plugin", self._target / "tools"], format=Format.STEP)
+
+    def packages(self) -> Iterator[Job]:
+        if not self._no_python:
+            yield Job("build: Python package", ["tests/support/build-python", "--built"], format=Format.STEP)
+        if not self._no_node:
+            script = "tests/support/build-node --built && cd sdk-node && exec npm run --silent build:tests"
+            yield Job("build: Node package", ["sh", "-c", script], format=Format.STEP)
+
+    def tests(self) -> Iterator[Job]:
+        """Every test of both tiers. Without recorded durations they start in this order, the slow kinds first."""
+        yield from self._proof_rows()
+        yield from self._pytest_files()
+        yield from self._node_files()
+        yield from self._compilations()
+        yield from self._rust_tests()
+
+    def _proof_rows(self) -> Iterator[Job]:
+        program = self._target / "debug/quorate-proof"
+        # The published figures have five minutes of faults in turn and a million calls of each client.
+        times = float(os.environ["QUORATE_PROOF"])
+        size = ["--seconds", str(max(5, round(20 * times))), "--calls", str(round(100_000 * times))]
+        for row in subprocess.check_output([program, "--list"], text=True).split():
+            # These two rows measure an optimised simulator. The simulator's own tests check the same.
+            if row not in ("simulation", "bugs"):
+                command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
+                yield Job(f"tests/proof row {row}", command, is_long=row not in DEFAULT_ROWS)
+
+    def _pytest_files(self) -> Iterator[Job]:
+        tier = [] if self._is_all else ["-m", "not long"]
+        for file in sorted(file for folder in PYTEST_FOLDERS for file in (ROOT / folder).rglob("test_*.py")):
+            name = str(file.relative_to(ROOT))
+            if "node_modules" not in file.parts:
+                options = ["-q", "-p", "no:cacheprovider", f"--junitxml={REPORT}", *tier]
+                command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
+                folder = ROOT / name.split("/")[0]
+                yield Job(name, command, format=Format.JUNIT, folder=folder, missing=self._no_python)
+
+    def _node_files(self) -> Iterator[Job]:
+        test = ["node", "--test", "--test-timeout=300000", "--test-reporter=spec", "--test-reporter-destination=stdout"]
+        test += ["--test-reporter=junit", f"--test-reporter-destination={REPORT}"]
+        node = Job("", test, format=Format.JUNIT, folder=ROOT / "sdk-node", missing=self._no_node)
+        for file in sorted((ROOT / "sdk-node/test").glob("*.test.*ts")):
+            built = f"test-dist/{file.name.removesuffix('ts')}js"
+            yield replace(node, name=str(file.relative_to(ROOT)), command=[*test, built])
+        console = ["sh", "-c", 'npm ci --silent --no-audit --no-fund && exec "$@"', "sh", *test]
+        yield replace(node, name="tests/e2e/console", command=console, folder=ROOT / "tests/e2e/console")
+        generated = ["git", "diff", "--exit-code", "--", "sdk-node/native.js", "sdk-node/native.d.ts"]
+        yield Job("sdk-node: generated files are up to date", generated, missing=self._no_node)
+        yield Job("install: npm package", ["tests/clients/install", "--package", "npm"], missing=self._no_node)
+
+    def _compilations(self) -> Iterator[Job]:
+        """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
+        clippy = ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
+        yield Job("lint: clippy", clippy, Lane.CARGO, missing=lacks_component("clippy", "clippy"))
+        yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
+        # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
+        # compiled again with fewer features.
+        failpoints = [*CARGO_TEST, "--features", "quorate-sim/bugs", "--test", "failpoints"]
+        yield Job("failpoints", failpoints, Lane.CARGO, Format.LIBTEST, is_long=True)
+        for way, missing in (("pip", self._no_python), ("cargo", None), ("npm", self._no_node)):
+            install = ["tests/clients/install", "--url", way]
+            yield Job(f"install: {way} from a Git URL", install, Lane.CARGO, is_long=True, missing=missing)
+        seconds = str(max(1, round(3 * float(os.environ["QUORATE_PROOF"]))))
+        yield Job("tests/fuzz with libFuzzer", ["tests/fuzz/run", "--light", seconds], Lane.CPU, is_long=True)
+        # These show that every row of the benchmarks runs. They measure nothing.
+        sdk = ["bench/sdk/run", "--quick", "--debug"]
+        yield Job("bench/sdk, every row once", sdk, is_long=True, missing=self._no_python or self._no_node)
+        yield Job("bench/peers, every row once", ["bench/peers/run", "--quick", "--debug"], is_long=True)
+
+    def _rust_tests(self) -> Iterator[Job]:
+        """A job for each test, so that each has its own process, timeout and result."""
+        for line in self._messages.read_text().splitlines():
+            message = json.loads(line) if line.startswith("{") else {}
+            if message.get("reason") != "compiler-artifact" or not message["profile"]["test"]:
+                continue
+            program, folder, target = message["executable"], Path(message["manifest_path"]).parent, message["target"]
+            package = str(folder.relative_to(ROOT))
+            is_main = target["kind"] != ["test"] or target["name"] in ("it", folder.name)
+            prefix = package if is_main else f"{package}/{target['name']}"
+            long = list_tests(program, "--ignored")
+            for test in list_tests(program):
+                yield Job(
+                    f"{prefix}::{test}",
+                    [program, test, "--exact", "--include-ignored", "--nocapture"],
+                    Lane.CPU if package in PURE else Lane.CLUSTER,
+                    Format.LIBTEST,
+                    folder,
+                    {"CARGO_MANIFEST_DIR": str(folder)},
+                    is_long=test in long and f"{prefix}::{test}" != PARITY,
+                    missing=(self._no_python or self._no_node) if f"{prefix}::{test}" == PARITY else None,
+                )
+
+
+def list_tests(program: str, *options: str) -> list[str]:
+    lines = subprocess.check_output([program, "--list", "--format", "terse", *options], text=True).splitlines()
+    return [line.removesuffix(": test") for line in lines if line.endswith(": test")]
+
+
+def lacks_component(subcommand: str, component: str) -> str | None:
+    return None if works("cargo", subcommand, "--version") else f"no {component} (rustup component add {component})"

@@ -1,0 +1,89 @@
+"""What a run prints and records: progress, failures with the command that reproduces them, and the summary."""
+
+import json
+import shlex
+import shutil
+import tempfile
+import time
+from pathlib import Path
+
+from .job import ROOT, Outcome, Result
+from .pool import Finished
+
+# Jobs that take less than this and pass are only counted.
+SHOWN_SECONDS = 5
+
+SLOWEST_SHOWN = 10
+
+# Nodes and builds need more free space than this.
+FREE_BYTES_MIN = 2 << 30
+
+
+class Report:
+    def __init__(self, command: str) -> None:
+        """`command` runs this tier at this scale; a job's name after it runs that job."""
+        self._command = command
+        self._started = time.monotonic()
+        self._finished: list[Finished] = []
+
+    def add(self, finished: Finished) -> None:
+        self._finished.append(finished)
+        if finished.has_failed:
+            print(f"FAILED {finished.job.name}\n{finished.output}\nreproduce: {self._reproduce(finished)}", flush=True)
+        elif finished.seconds >= SHOWN_SECONDS:
+            print(f"{time.monotonic() - self._started:4.0f} s  {timing(finished)}", flush=True)
+
+    def results(self, outcome: Outcome) -> list[Result]:
+        return [result for finished in self._finished for result in finished.results if result.outcome is outcome]
+
+    def save(self, file: Path) -> None:
+        """Records every job's time and results. Jobs that did not run keep their last record."""
+        records = load(file)
+        for finished in self._finished:
+            records[finished.job.name] = {
+                "seconds": round(finished.seconds, 2),
+                "cpu_seconds": round(finished.cpu_seconds, 2),
+                "tests": {result.test: result.outcome.value for result in finished.results},
+            }
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(json.dumps(records, indent=1, sort_keys=True))
+
+    def summary(self, note: str) -> str:
+        slowest = sorted(self._finished, key=lambda finished: -finished.seconds)[:SLOWEST_SHOWN]
+        lines = ["", "slowest:", *(f"  {timing(finished)}" for finished in slowest), *filter(None, [note])]
+        lines += [f"skipped: {result.test}: {result.reason}" for result in self.results(Outcome.SKIPPED)]
+        for finished in (finished for finished in self._finished if finished.has_failed):
+            failed = (result for result in finished.results if result.outcome is Outcome.FAILED)
+            lines += [f"failed: {result.test}{result.reason and f' ({result.reason})'}" for result in failed]
+            lines.append(f"  reproduce: {self._reproduce(finished)}")
+        if self.results(Outcome.FAILED):
+            # A full disk fails tests in ways that look like anything else.
+            for folder in (ROOT, tempfile.gettempdir()):
+                if (free := shutil.disk_usage(folder).free) < FREE_BYTES_MIN:
+                    lines.append(f"only {free >> 20} MiB are free in {folder}")
+        cpu_seconds = sum(finished.cpu_seconds for finished in self._finished)
+        lines.append(f"took {time.monotonic() - self._started:.0f} s, {cpu_seconds:.0f} s of CPU time")
+        lines.append(", ".join(f"{len(self.results(outcome))} {outcome.value}" for outcome in Outcome))
+        return "\n".join(lines)
+
+    def _reproduce(self, finished: Finished) -> str:
+        return f"{self._command} {shlex.quote(finished.job.name)}"
+
+
+def timing(finished: Finished) -> str:
+    return f"{finished.seconds:5.1f} s, {finished.cpu_seconds:5.1f} s CPU  {finished.job.name}"
+
+
+def load(file: Path) -> dict[str, dict[str, object]]:
+    """The records of earlier runs; none if the file is missing or damaged."""
+    try:
+        records = json.loads(file.read_text())
+    except (OSError, ValueError):
+        return {}
+    return records if isinstance(records, dict) else {}
+
+
+def durations(file: Path) -> dict[str, float]:
+    """How long each job took when it last ran."""
+    recorded = ((name, record.get("seconds")) for name, record in load(file).items())
+    return {name: seconds for name, seconds in recorded if isinstance(seconds, float)}

@@ -1,0 +1,143 @@
+"""The runner counts honestly: failures stay failures, skips are not passes, and nothing outlives its job."""
+
+import os
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from runner import tools
+from runner.job import REPORT, Format, Job, Lane, Outcome
+from runner.main import main, select
+from runner.plan import PARITY
+from runner.pool import Pool
+from runner.report import Report, durations
+
+SLOTS = {Lane.CLUSTER: 2, Lane.CPU: 1, Lane.CARGO: 1}
+
+
+def run(folder, *jobs, timeout=120):
+    return list(Pool(folder, SLOTS, timeout).run(jobs))
+
+
+def shell(script, format=Format.EXIT_CODE, **options):
+    return Job("job", ["sh", "-c", script], format=format, **options)
+
+
+def outcomes(finished):
+    return [result.outcome.value for one in finished for result in one.results]
+
+
+def wait_until_gone(pid):
+    deadline = time.monotonic() + 120
+    while Path(f"/proc/{pid}/cmdline").exists() and Path(f"/proc/{pid}/cmdline").read_bytes():
+        assert time.monotonic() < deadline, f"{pid} is still running"
+        time.sleep(0.01)
+
+
+@pytest.mark.parametrize(
+    ("script", "format", "expected"),
+    [
+        ("true", Format.EXIT_CODE, ["passed"]),
+        ("true", Format.STEP, []),
+        ("false", Format.STEP, ["failed"]),
+        ("kill -9 $$", Format.EXIT_CODE, ["failed"]),
+        ("echo 'SKIPPED: no tool'", Format.EXIT_CODE, ["skipped"]),
+        ("echo 'SKIPPED: no tool'; false", Format.EXIT_CODE, ["failed"]),
+        ("echo 'test result: ok. 1 passed; 0 failed'", Format.LIBTEST, ["passed"]),
+        ("echo 'test result: ok. 1 passed; 0 failed'; false", Format.LIBTEST, ["failed"]),
+        ("echo 'test result: ok. 0 passed; 0 failed; 9 filtered out'", Format.LIBTEST, ["failed"]),
+        ("echo 'it printed test result: ok. 1 passed'", Format.LIBTEST, ["failed"]),
+        (r"printf '\377\376\ntest result: ok. 1 passed;\n'", Format.LIBTEST, ["passed"]),
+        ("true", Format.JUNIT, ["failed"]),
+        (f"echo '<a/>' > {REPORT}", Format.JUNIT, ["failed"]),
+        (f"echo '<a><testcase/>' > {REPORT}", Format.JUNIT, ["failed"]),
+        (f"echo '<a><testcase/></a>' > {REPORT}; false", Format.JUNIT, ["passed", "failed"]),
+    ],
+)
+def test_only_what_ran_and_succeeded_is_passed(tmp_path, script, format, expected):
+    assert outcomes(run(tmp_path, shell(script, format))) == expected
+
+
+def test_pytest_results_are_counted_one_by_one(tmp_path):
+    file = tmp_path / "test_sample.py"
+    file.write_text("import pytest\ndef test_a(): pass\ndef test_b(): pytest.skip('no tool')\ndef test_c(): assert 0\n")
+    command = [sys.executable, "-m", "pytest", f"--junitxml={REPORT}", file]
+    [finished] = run(tmp_path, Job("sample", command, format=Format.JUNIT, folder=tmp_path))
+    assert [(result.test, result.outcome.value, result.reason) for result in finished.results] == [
+        ("sample::test_a", "passed", ""),
+        ("sample::test_b", "skipped", "no tool"),
+        ("sample::test_c", "failed", ""),
+    ]
+
+
+def test_a_job_that_would_pass_on_a_second_try_fails_and_says_how_to_reproduce_it(tmp_path):
+    flaky = Job("it's flaky", ["sh", "-c", "echo >> runs; test $(wc -l < runs) -gt 1"], folder=tmp_path)
+    report = Report("tests/run --all")
+    for finished in run(tmp_path, flaky, shell("true"), shell("false", missing="no browser"), Job("gone", ["/gone"])):
+        report.add(finished)
+    assert (tmp_path / "runs").read_text() == "\n"
+    summary = report.summary("")
+    assert summary.splitlines()[-1] == "1 passed, 2 failed, 1 skipped"
+    assert "skipped: job: no browser" in summary
+    assert """reproduce: tests/run --all 'it'"'"'s flaky'""" in summary
+
+
+def test_a_job_past_its_timeout_fails_and_the_others_still_run(tmp_path):
+    hang, after = shell("exec sleep 600", lane=Lane.CARGO), shell("true", missing="-", lane=Lane.CARGO)
+    finished = run(tmp_path, hang, after, timeout=0.1)
+    assert outcomes(finished) == ["failed", "skipped"]
+    assert "killed after" in finished[0].results[0].reason
+
+
+def test_processes_that_a_job_leaves_behind_are_killed(tmp_path):
+    [finished] = run(tmp_path, shell("sleep 600 & echo $!"))
+    wait_until_gone(int(finished.output))
+
+
+def test_an_interrupted_run_kills_its_jobs(tmp_path):
+    hang = shell("echo $$ > new; mv new pid; exec sleep 600", folder=tmp_path)
+    running = Pool(tmp_path, SLOTS, 120).run([hang, shell("until test -e pid; do sleep 0.01; done", folder=tmp_path)])
+    next(running)
+    running.close()
+    wait_until_gone(int((tmp_path / "pid").read_text()))
+
+
+def test_a_lane_runs_as_many_jobs_at_once_as_it_has_slots(tmp_path):
+    alone = shell("mkdir lock && sleep 0.05 && rmdir lock", lane=Lane.CARGO, folder=tmp_path)
+    meet = [shell(f"touch {a}; until test -e {b}; do sleep 0.01; done", folder=tmp_path) for a, b in ("xy", "yx")]
+    assert outcomes(run(tmp_path, alone, alone, alone, *meet)) == ["passed"] * 5
+
+
+def test_durations_are_kept_and_a_damaged_record_is_ignored(tmp_path):
+    file = tmp_path / "default.json"
+    file.write_text('{"job": ')
+    assert durations(file) == {}
+    report = Report("tests/run")
+    report.add(*run(tmp_path, shell("sleep 0.1")))
+    report.save(file)
+    Report("tests/run").save(file)
+    assert durations(file)["job"] >= 0.1
+    assert report.results(Outcome.PASSED)
+
+
+def test_the_table_of_clients_is_selected_with_the_scenarios_that_it_needs():
+    jobs = [Job(name, []) for name in (PARITY, "sdk-python/tests/test_scenarios.py", "other")]
+    assert select(jobs, [PARITY]) == jobs[:2]
+    assert select(jobs, ["other"]) == jobs[2:]
+
+
+def test_tools_that_cannot_be_installed_fail_with_the_command_that_installs_them(monkeypatch):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    tools.install({"sh": "dash"})
+    with pytest.raises(tools.InstallError, match=r"sudo apt-get install --yes --no-install-recommends absent$"):
+        tools.install({"sh": "dash", "no-such-program": "absent"})
+
+
+@pytest.mark.parametrize("scale", ["0", "-1", "many", "nan"])
+def test_a_bad_scale_is_refused(monkeypatch, capsys, scale):
+    monkeypatch.setenv("QUORATE_PROOF", scale)
+    with pytest.raises(SystemExit):
+        main([])
+    assert "positive number" in capsys.readouterr().err

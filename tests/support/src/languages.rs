@@ -1,0 +1,71 @@
+//! Python and Node with the packages of this tree, for tests that run programs in these languages: those that `tests/run` has built, or
+//! built now. If this machine lacks a language, the summary says what was not run.
+
+use std::{
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use crate::{repository, skip};
+
+/// The newest version that a `go.mod` of this tree asks for.
+const GO_MINOR_MIN: u32 = 23;
+
+/// A Python with the package: that of `QUORATE_PYTHON`, or the one that `tests/support/build-python` builds. `what` is what needs it.
+pub fn python(what: &str) -> Option<PathBuf> {
+    if !succeeds("python3", &["-c", "import sys, venv; assert sys.version_info >= (3, 11)"]) {
+        skip(&format!("{what}: no Python >= 3.11 with venv on this machine"));
+        return None;
+    }
+    Some(std::env::var_os("QUORATE_PYTHON").map_or_else(|| built("tests/support/build-python"), PathBuf::from))
+}
+
+/// The folder of the built Node package: that of `QUORATE_NODE_PACKAGE`, or the one that `tests/support/build-node` builds. `what` is what needs it.
+pub fn node_package(what: &str) -> Option<PathBuf> {
+    let is_recent = "process.exit(Number(process.versions.node.split('.')[0]) < 20 ? 1 : 0)";
+    if !succeeds("node", &["-e", is_recent]) || !succeeds("npm", &["--version"]) {
+        skip(&format!("{what}: no Node >= 20 with npm on this machine"));
+        return None;
+    }
+    Some(std::env::var_os("QUORATE_NODE_PACKAGE").map_or_else(|| built("tests/support/build-node"), PathBuf::from))
+}
+
+/// Go in `folder`, without downloads of another version and without changes to files. `what` is what needs it.
+pub fn go(what: &str, folder: &Path) -> Option<impl Fn() -> Command + use<>> {
+    let version =
+        Command::new("go").args(["env", "GOVERSION"]).output().map(|output| output.stdout).unwrap_or_default();
+    let minor = String::from_utf8_lossy(&version).trim().split('.').nth(1).and_then(|minor| minor.parse::<u32>().ok());
+    if minor.is_none_or(|minor| minor < GO_MINOR_MIN) {
+        skip(&format!("{what}: no Go 1.{GO_MINOR_MIN} or later (https://go.dev/doc/install)"));
+        return None;
+    }
+    let folder = folder.to_owned();
+    Some(move || {
+        let mut command = Command::new("go");
+        command.current_dir(&folder).env("GOTOOLCHAIN", "local").env("GOFLAGS", "-mod=readonly").env("GOWORK", "off");
+        command
+    })
+}
+
+/// Lets JavaScript modules in a folder import the package.
+pub fn link_node_package(package: &Path, folder: &Path) {
+    std::fs::create_dir(folder.join("node_modules")).expect("the folder can be written");
+    std::os::unix::fs::symlink(package, folder.join("node_modules/quorate")).expect("a link can be made");
+}
+
+fn succeeds(program: &str, arguments: &[&str]) -> bool {
+    let quiet = || Stdio::null();
+    Command::new(program).args(arguments).stdout(quiet()).stderr(quiet()).status().is_ok_and(|status| status.success())
+}
+
+/// The path that a build script prints last.
+fn built(script: &str) -> PathBuf {
+    let output =
+        Command::new(repository::root().join(script)).output().unwrap_or_else(|error| panic!("{script}: {error}"));
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{script} failed:\n{errors}");
+    let path = String::from_utf8_lossy(&output.stdout).lines().last().map(PathBuf::from);
+    let path = path.unwrap_or_else(|| panic!("{script} names no path:\n{errors}"));
+    assert!(path.exists(), "{script} names {}, which is not there", path.display());
+    path
+}
