@@ -13,13 +13,10 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use quorate_tests::{command::binary, is_in_own_network, repository};
+use quorate_tests::{TEST_TIMEOUT, command::binary, is_in_own_network, repository};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
-
-/// A general timeout.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time to live of the value that had the longest one.
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);

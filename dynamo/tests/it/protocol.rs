@@ -9,6 +9,7 @@ mod world;
 
 use std::time::Instant;
 
+use crate::harness::scaled;
 use mistake::Mistake;
 use world::{Met, World};
 
@@ -37,7 +38,7 @@ fn run(seed: u64, mistake: Option<Mistake>, met: Met) -> (Met, Option<String>) {
 /// How many schedules break something, of how many.
 fn search(run: impl Fn(u64) -> (Met, Option<String>)) -> (u64, u64) {
     let (mut found, mut schedules) = (0, 0);
-    while found < FOUND_ENOUGH && schedules < SCHEDULES_MAX {
+    while found < scaled(FOUND_ENOUGH) && schedules < SCHEDULES_MAX {
         found += u64::from(run(schedules).1.is_some());
         schedules += 1;
     }

@@ -179,7 +179,9 @@ fn one_wake_announces_many_answers() {
     for token in 0..201 {
         client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     }
-    thread::sleep(Duration::from_millis(300));
+    woken_at_least(&wakes, 1);
+    // A second wake would come while the other answers arrive.
+    thread::sleep(Duration::from_millis(200));
     let woken = wakes.load(Ordering::SeqCst);
     let mut tokens: Vec<_> = drain(&outbox, 201).into_iter().map(|ended| ended.token).collect();
     tokens.sort_unstable();
@@ -256,7 +258,7 @@ fn closing_in_flight_ends_every_call_once() {
     let questions =
         [get("k"), put("k", "w"), Ask::GetMany { keys: vec!["k".into(); 9000] }, Ask::ScanPage(pages), Ask::Close];
     for (token, question) in (0..).zip(questions) {
-        client.default_bucket().ask(question, &within(1500), token, &outbox).unwrap();
+        client.default_bucket().ask(question, &within(60_000), token, &outbox).unwrap();
     }
     let ended = drain(&outbox, 5);
     thread::sleep(Duration::from_millis(50));

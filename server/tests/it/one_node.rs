@@ -240,8 +240,17 @@ fn more_connections_than_allowed_are_closed_at_once() {
         assert!(node.ping_request().send().promise.await.is_err());
         connection.close();
         clients.pop();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        assert_eq!(cluster.client(0).await.counter("connections_refused").await, 1);
+        assert_eq!(clients[0].counter("connections_refused").await, 1);
+        let admitted_again = async {
+            loop {
+                let (node, _connection) = open(cluster.addresses[0]).await;
+                if node.ping_request().send().promise.await.is_ok() {
+                    break;
+                }
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(120), admitted_again).await.expect("the closed one's slot is freed");
     });
 }
 

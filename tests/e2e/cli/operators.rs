@@ -149,7 +149,7 @@ fn what_deletes_leave_fills_a_store_and_reaping_makes_room() {
     let nodes = Cluster::found(&["--set", "max_bytes=2097152"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = Client::builder().endpoints(&nodes.endpoints()).connect().await.unwrap();
+        let client = nodes.client_without_retries().await;
         // Short values: what a delete leaves is as long as what it deletes. Together they find less room than one after the other.
         let mut together = 256;
         for round in 0..10_000 {

@@ -92,6 +92,17 @@ impl Guarded {
         run_with(command, b"")
     }
 
+    /// Replaces a file of secrets, and waits until every node has read it.
+    fn replace_secrets(&self, file: &str, text: &str) {
+        let reloads = |node: &Node| node.log().matches("secrets have changed").count();
+        let before: Vec<usize> = self.nodes.iter().map(reloads).collect();
+        fs::write(self.path("new"), text).unwrap();
+        fs::rename(self.path("new"), self.path(file)).unwrap();
+        for (node, before) in self.nodes.iter().zip(before) {
+            wait_until("the node has read the secrets", || reloads(node) > before);
+        }
+    }
+
     fn as_root(&self, arguments: &[&str]) -> Ran {
         self.run(arguments, Some(&self.path("token"))).expect(0)
     }
@@ -123,6 +134,7 @@ impl Load {
                     Ok(_) => _ = count.fetch_add(1, Ordering::Relaxed),
                     Err(error) => failed.push(error.to_string()),
                 }
+                quorate_tests::think().await;
             }
             failed
         };
@@ -142,8 +154,11 @@ impl Load {
     }
 }
 
-/// Longer than nodes and clients take to notice a changed file.
-const NOTICED: Duration = Duration::from_millis(2_500);
+/// Longer than a client takes to notice a new token.
+const TOKEN_NOTICED: Duration = Duration::from_millis(2_500);
+
+/// Certificates are cached for a second, so a handshake after this uses the new files.
+const CERTIFICATES_CACHED: Duration = Duration::from_millis(1_100);
 
 #[test]
 fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
@@ -161,7 +176,7 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
     let is_app = |user: &&serde_json::Value| user["name"] == "app";
     let old = listed["users"].as_array().unwrap().iter().find(is_app).unwrap()["tokens"][0]["name"].clone();
     fs::write(&file, cluster.as_root(&["auth", "token", "app"]).out).unwrap();
-    thread::sleep(NOTICED);
+    thread::sleep(TOKEN_NOTICED);
     cluster.as_root(&["auth", "remove-token", "app", old.as_str().unwrap()]);
     load.goes_on();
 
@@ -170,25 +185,22 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
     run(&["certs", "create-ca", "--renew", "--dir", &folder]).expect(0);
     let new_ca = fs::read_to_string(cluster.path("certs/ca.crt")).unwrap();
     fs::write(&trusted, format!("{old_ca}{new_ca}")).unwrap();
-    thread::sleep(NOTICED);
+    thread::sleep(CERTIFICATES_CACHED);
     for node in &cluster.nodes {
         run(&["certs", "create-node", &node.name, "127.0.0.1", "--renew", "--dir", &folder]).expect(0);
     }
-    thread::sleep(NOTICED);
+    thread::sleep(CERTIFICATES_CACHED);
     fs::write(&trusted, &new_ca).unwrap();
-    thread::sleep(NOTICED);
+    thread::sleep(CERTIFICATES_CACHED);
     cluster.as_root(&["clients", "--end-user", "app"]);
     load.goes_on();
 
     // The secret: first accepted, then used, then alone.
     let second = "the second secret of the cluster";
-    fs::write(cluster.path("accepted"), format!("the first secret of the cluster\n{second}\n")).unwrap();
-    thread::sleep(NOTICED);
-    fs::write(cluster.path("secret"), second).unwrap();
-    thread::sleep(NOTICED);
+    cluster.replace_secrets("accepted", &format!("the first secret of the cluster\n{second}\n"));
+    cluster.replace_secrets("secret", second);
     load.goes_on();
-    fs::write(cluster.path("accepted"), "").unwrap();
-    thread::sleep(NOTICED);
+    cluster.replace_secrets("accepted", "");
     load.goes_on();
     let status = cluster.as_root(&["status", "--output", "json"]).text().to_owned();
     assert!(!status.contains("can't be used") && !status.contains("not running"), "{status}");

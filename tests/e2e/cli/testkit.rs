@@ -135,7 +135,7 @@ fn nodes_are_killed_frozen_and_started_again_as_the_lines_say() {
     assert!(killed["nodes"][0]["ended"].as_str().unwrap().contains("SIGKILL"));
     assert!(testkit.refused(json!({"id": "again", "do": "kill", "node": 0})).contains("n1 does not run"));
     assert_eq!(testkit.run(&["kv", "get", "key", "--level", "quorum"]), 0);
-    assert_eq!(testkit.run(&["kv", "get", "key", "--level", "all"]), 6);
+    assert_eq!(testkit.run(&["kv", "get", "key", "--level", "all", "--timeout", "700ms"]), 6);
 
     let paused = testkit.done(json!({"do": "pause", "node": "n2"}));
     assert!(stands_still(&paused["nodes"][0]["process"]), "it is answered when the node stands");

@@ -4,6 +4,7 @@
 use std::{
     collections::VecDeque,
     io::Write,
+    panic::{self, AssertUnwindSafe},
     process::{Command, Stdio},
     sync::{
         Arc, Mutex,
@@ -21,7 +22,7 @@ use quorate::{
 use quorate_tests::{
     cluster::{Cluster, Options},
     command::binary,
-    languages, repository, run, times,
+    languages, repository, run, scaled, think, times,
 };
 use serde_json::{Value, json};
 
@@ -33,9 +34,6 @@ const CHANGES_MAX: usize = 3;
 
 /// Longer than any outage in these tests, so that hardly an operation ends without a clear result.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Long enough for two kills and a pause.
-const STORM_MIN: Duration = Duration::from_secs(4);
 
 fn cluster() -> Cluster {
     Cluster::start_with(
@@ -51,32 +49,52 @@ async fn clients(endpoints: &str) -> Vec<Client> {
     join_all((0..CLIENTS).map(|_| connect())).await
 }
 
-/// Does `work` while one node after the other is killed or frozen for a moment; returns its result and how many were.
-fn in_a_storm<T: Send>(mut cluster: Cluster, work: impl Future<Output = T> + Send) -> (T, u64) {
-    let is_over = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let storm = scope.spawn(|| {
-            let mut struck = 0;
-            while !is_over.load(Ordering::Relaxed) {
-                let node = (struck % NODES as u64) as usize;
-                struck += 1;
-                if struck % 3 == 0 {
-                    cluster.pause(node);
-                    thread::sleep(Duration::from_millis(700));
-                    cluster.resume(node);
-                } else {
-                    cluster.kill(node);
-                    thread::sleep(Duration::from_millis(300));
-                    cluster.restart(node);
+/// Kills or freezes one node after the other for a moment.
+#[derive(Default)]
+struct Storm {
+    struck: AtomicU64,
+    is_over: AtomicBool,
+}
+
+impl Storm {
+    /// At least two kills and a pause.
+    fn has_struck_enough(&self) -> bool {
+        self.struck() >= 3
+    }
+
+    /// Counts from 0 to `least`, and on until the storm has struck enough.
+    fn steps(&self, least: u64) -> impl Iterator<Item = u64> {
+        (0..).take_while(move |step| *step < least || !self.has_struck_enough())
+    }
+
+    fn struck(&self) -> u64 {
+        self.struck.load(Ordering::Relaxed)
+    }
+
+    fn during<T>(&self, mut cluster: Cluster, work: impl Future<Output = T>) -> T {
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                while !self.is_over.load(Ordering::Relaxed) {
+                    let node = self.struck() as usize % NODES;
+                    if self.struck() % 3 == 2 {
+                        cluster.pause(node);
+                        thread::sleep(Duration::from_millis(700));
+                        cluster.resume(node);
+                    } else {
+                        cluster.kill(node);
+                        thread::sleep(Duration::from_millis(300));
+                        cluster.restart(node);
+                    }
+                    self.struck.fetch_add(1, Ordering::Relaxed);
+                    thread::sleep(Duration::from_millis(500));
                 }
-                thread::sleep(Duration::from_millis(500));
-            }
-            struck
-        });
-        let result = run(work);
-        is_over.store(true, Ordering::Relaxed);
-        (result, storm.join().expect("the nodes restart"))
-    })
+            });
+            // The scope waits for the storm, so it has to end when the work fails, too.
+            let result = panic::catch_unwind(AssertUnwindSafe(|| run(work)));
+            self.is_over.store(true, Ordering::Relaxed);
+            result.unwrap_or_else(|failure| panic::resume_unwind(failure))
+        })
+    }
 }
 
 /// Does `work` while nodes are cut off, killed, frozen and replaced, and others join and leave, each at least once. Sets
@@ -172,11 +190,14 @@ fn outcome<T>(written: &Result<T, Error>) -> Option<&'static str> {
 /// One client: reads, conditional and unconditional writes and deletes of a few keys.
 async fn work(strong: &Bucket, recorder: &Recorder, is_over: impl Fn() -> bool) {
     let mut draws = Draws(recorder.client as u64 + 77);
+    // A light load needs fewer keys to meet conflicts.
+    let keys = scaled(30).clamp(5, 30);
     for number in 0_u64.. {
         if is_over() {
             return;
         }
-        let (key, new) = (format!("k{}", draws.below(30)), format!("{}-{number}", recorder.client));
+        think().await;
+        let (key, new) = (format!("k{}", draws.below(keys)), format!("{}-{number}", recorder.client));
         let call = recorder.now();
         let Ok(found) = strong.get(key.as_str()).lookup().await else { continue };
         let value = found.siblings().first().map(|sibling| String::from_utf8_lossy(&sibling.value).into_owned());
@@ -221,10 +242,10 @@ fn all_operations_have_one_order_while_nodes_are_killed_and_frozen() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
     let history = History::default();
-    let until = Instant::now() + Duration::from_secs(15).mul_f64(times()).max(STORM_MIN);
-    let is_over = || Instant::now() > until && history.is_long_enough();
-    let ((), struck) = in_a_storm(cluster, work_together(&clients, &history, is_over));
-    judge(&checker, &history, struck);
+    let (storm, until) = (Storm::default(), Instant::now() + Duration::from_secs(15).mul_f64(times()));
+    let is_over = || Instant::now() > until && storm.has_struck_enough() && history.is_long_enough();
+    storm.during(cluster, work_together(&clients, &history, is_over));
+    judge(&checker, &history, storm.struck());
 }
 
 #[test]
@@ -293,10 +314,10 @@ impl Checker {
 fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let names = (400.0 * times()) as usize;
-    let (winners, struck) = in_a_storm(cluster, async {
+    let storm = Storm::default();
+    let winners = storm.during(cluster, async {
         let mut winners = Vec::new();
-        for name in 0..names {
+        for name in storm.steps(scaled(400)) {
             let race = clients.iter().enumerate().map(|(at, client)| async move {
                 let key = format!("name {name}");
                 client.bucket("strong").put(key, at.to_string()).if_absent().await
@@ -312,7 +333,7 @@ fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
         winners
     });
     let unclear = winners.iter().filter(|(won, ..)| won.is_empty()).count();
-    println!("{names} names, {struck} faults, {unclear} winners who were not told");
+    println!("{} names, {} faults, {unclear} winners who were not told", winners.len(), storm.struck());
     for (name, (won, unclear, holder)) in winners.iter().enumerate() {
         // Who was told nothing for certain may have won; who was told that it has lost has lost.
         let may_have_won = if won.is_empty() { unclear } else { won };
@@ -328,13 +349,14 @@ fn of_many_writers_of_a_new_key_exactly_one_wins_while_nodes_die() {
 fn a_lock_has_one_holder_at_a_time_and_higher_tokens_each_time_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let turns = (10.0 * times()) as usize;
+    let storm = Storm::default();
     let (holders, last_token) = (AtomicU64::new(0), AtomicU64::new(0));
-    let ((), struck) = in_a_storm(cluster, async {
+    storm.during(cluster, async {
         let take_turns = |client: &Client| {
             let (strong, holders, last_token) = (client.bucket("strong"), &holders, &last_token);
+            let turns = storm.steps(scaled(10));
             async move {
-                for _ in 0..turns {
+                for _ in turns {
                     let lock = strong.lock("report", Duration::from_secs(600)).wait(Duration::from_secs(300));
                     let lock = lock.await.expect("everybody gets it in time");
                     assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two have the lock");
@@ -348,20 +370,20 @@ fn a_lock_has_one_holder_at_a_time_and_higher_tokens_each_time_while_nodes_die()
         };
         join_all(clients.iter().map(take_turns)).await;
     });
-    println!("{} turns, {struck} faults", turns * CLIENTS);
 }
 
 #[test]
 fn no_increment_is_lost_or_made_twice_while_nodes_die() {
     let cluster = cluster();
     let clients = run(clients(&cluster.endpoints()));
-    let each = (250.0 * times()) as usize;
-    let (found, struck) = in_a_storm(cluster, async {
+    let (storm, made) = (Storm::default(), AtomicU64::new(0));
+    let found = storm.during(cluster, async {
         let count = |client: &Client| {
-            let strong = client.bucket("strong");
+            let (strong, steps, made) = (client.bucket("strong"), storm.steps(scaled(250)), &made);
             async move {
-                for _ in 0..each {
+                for _ in steps {
                     strong.increment("counter", 1).await.expect("an increment ends well within half a minute");
+                    made.fetch_add(1, Ordering::Relaxed);
                 }
             }
         };
@@ -369,6 +391,5 @@ fn no_increment_is_lost_or_made_twice_while_nodes_die() {
         let found = clients[0].bucket("strong").get("counter").await.expect("it can be read").expect("it is there");
         String::from_utf8_lossy(found.value().expect("one value")).into_owned()
     });
-    println!("{} increments, {struck} faults", each * CLIENTS);
-    assert_eq!(found, (each * CLIENTS).to_string());
+    assert_eq!(found, made.into_inner().to_string(), "after {} faults", storm.struck());
 }

@@ -15,7 +15,7 @@ use futures_util::{
 use quorate::{Client, Watch};
 use quorate_tests::{
     cluster::{Cluster, Options},
-    run, times,
+    run, scaled, times,
 };
 
 const WRITERS: usize = 8;
@@ -52,6 +52,9 @@ async fn read(mut watch: Watch) -> BTreeMap<String, Vec<String>> {
     seen
 }
 
+/// On a slow machine, writers go on until they have made this many changes.
+const CHANGES_MIN: usize = 100;
+
 /// Writes the keys of one writer, one value after the other, until told to end. Returns what was written to each.
 async fn write(
     client: &Client,
@@ -61,7 +64,7 @@ async fn write(
 ) -> BTreeMap<String, Vec<String>> {
     let (bucket, mut written) = (client.bucket(bucket).level(quorate::Level::Quorum), BTreeMap::new());
     for number in 0.. {
-        let is_last = is_over.load(Ordering::Relaxed);
+        let is_last = is_over.load(Ordering::Relaxed) && number > CHANGES_MIN / WRITERS;
         let key = if is_last { format!("{writer}-end") } else { format!("{writer}-{}", number % 5) };
         let value = if is_last { LAST.to_owned() } else { number.to_string() };
         bucket.put(key.clone(), value.clone()).await.expect("a write ends well within a minute");
@@ -70,13 +73,14 @@ async fn write(
             break;
         }
         tokio::time::sleep(pause).await;
+        quorate_tests::think().await;
     }
     written
 }
 
 #[test]
 fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
-    let watchers = if times() < 2.0 { 20 } else { 100 };
+    let watchers = scaled(20).clamp(4, 100) as u32;
     let mut cluster = Cluster::start_with(
         &Options { nodes: OWNERS, ..Options::default() }.set(&["buckets={strong={conflict_rule=\"strong\"}}"]),
     );
@@ -107,14 +111,14 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                 is_over.store(true, Ordering::Relaxed);
             });
             run(async {
-                let writers = (0..WRITERS).map(|number| write(&writer, (bucket, PAUSE * watchers), number, &is_over));
+                let writers =
+                    (0..WRITERS).map(|number| write(&writer, (bucket, PAUSE * watchers.max(20)), number, &is_over));
                 join(join_all(watches.into_iter().map(read)), join_all(writers)).await
             })
         });
         let written: BTreeMap<String, Vec<String>> = written.into_iter().flatten().collect();
         let count: usize = written.values().map(Vec::len).sum();
         println!("{bucket}: {count} changes, {watchers} watchers, {} kills", faults.load(Ordering::Relaxed));
-        assert!(count > 100, "too few to prove anything");
         for watcher in seen {
             for (key, values) in &written {
                 assert_eq!(watcher.get(key), Some(values), "{bucket}: {key}");

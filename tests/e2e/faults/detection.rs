@@ -97,9 +97,9 @@ fn a_frozen_node_is_noticed_and_welcomed_back() {
         let sent = async || counted(&db, 0, "peer_operations_out").await + counted(&db, 1, "peer_operations_out").await;
         let before = sent().await;
         let after = slowest_write(&db, 100).await;
-        // One for each write would be for the other running node, and a second one for the frozen node.
+        // Each put reads from the other running node and writes to it. Asking the frozen node would double that.
         let sent = sent().await - before;
-        assert!(sent < 150, "100 writes were sent to {sent} replicas: the frozen node is still asked");
+        assert!(sent < 300, "100 puts made {sent} requests: the frozen node is still asked");
         println!(
             "frozen: slowest of the first writes {slowest:?}, then noticed after {noticed:?}, slowest write after that {after:?}"
         );

@@ -68,10 +68,11 @@ fn quorum_goes_on_without_a_killed_node_and_read_repair_brings_it_level() {
         put_all(&db, 0..KEYS / 2, 2).await;
         put_all(&db, KEYS..KEYS + 500, 1).await;
 
-        let refused = db.put("needs-all", "x").level(Level::All).await.expect_err("one of three nodes is down");
+        let once = cluster.client_without_retries().await;
+        let refused = once.put("needs-all", "x").level(Level::All).await.expect_err("one of three nodes is down");
         assert!(matches!(refused, Error::Unavailable(_)), "{refused:?}");
         assert!(refused.retryable() && refused.need_and_got() == Some((3, 2)), "{refused:?}");
-        let unread = db.get(key(1)).level(Level::All).await.expect_err("one of three nodes is down");
+        let unread = once.get(key(1)).level(Level::All).await.expect_err("one of three nodes is down");
         assert!(matches!(unread, Error::Unavailable(_)) && !unread.maybe_applied(), "{unread:?}");
 
         cluster.restart(0);
@@ -226,7 +227,8 @@ fn an_emptied_directory_does_not_come_back_as_the_old_owner() {
         let logs = || (0..3).map(|node| cluster.log(node)).collect::<String>();
         wait_until("a log names the reason", || logs().contains("it ran on data directory"));
         assert_all(&db, (0..200).map(|at| (at, 1)), Level::Quorum).await;
-        let error = db.put("needs-all", "x").level(Level::All).await.expect_err("the emptied node counts for nothing");
+        let needs_all = db.put("needs-all", "x").level(Level::All).timeout(Duration::from_secs(3));
+        let error = needs_all.await.expect_err("the emptied node counts for nothing");
         assert!(matches!(error, Error::Unavailable(_) | Error::Timeout(_) | Error::QuorumTimeout(_)), "{error:?}");
         // It does not even answer reads from a single node: they would find the keys absent.
         for at in 0..200 {
@@ -241,7 +243,7 @@ fn an_emptied_directory_does_not_come_back_as_the_old_owner() {
 fn a_full_store_refuses_writes_and_goes_on_reading() {
     run(async {
         let cluster = Cluster::start_with(&Options { nodes: 1, ..Options::default() }.set(&["max_bytes=16777216"]));
-        let db = cluster.client().await;
+        let db = cluster.client_without_retries().await;
         let block = vec![7u8; 100 << 10];
         let mut stored = 0;
         let error = loop {

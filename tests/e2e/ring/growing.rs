@@ -100,6 +100,7 @@ fn write(endpoints: String) -> Busy {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
             written += 1;
+            quorate_tests::think().await;
         }
         client.close().await;
         written
@@ -159,6 +160,9 @@ fn survey(endpoints: String) -> Busy {
                 assert_eq!(names.collect::<BTreeSet<_>>(), keys);
             }
             rounds += 1;
+            if quorate_tests::times() < 1.0 {
+                tokio::time::sleep(Duration::from_millis(500)).await;
+            }
         }
         client.close().await;
         rounds

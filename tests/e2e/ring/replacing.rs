@@ -52,17 +52,18 @@ fn more_owners_under_load_leave_no_siblings() {
     run(async {
         let cluster = Cluster::start_with(&Options { replicas: 2, ..Options::default() });
         let (ended, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let mut writers = Vec::new();
+        let (mut writers, keys) = (Vec::new(), quorate_tests::scaled(400) as usize);
         for writer in 0..8 {
             let (db, ended, written) = (client(&cluster).await, Arc::clone(&ended), Arc::clone(&written));
             // Each writer has keys of its own, so that two puts of one key never overlap.
             writers.push(tokio::spawn(async move {
                 let mut round = 0_usize;
                 while !ended.load(Ordering::Relaxed) {
-                    let key = format!("{writer}-{}", round % 400);
+                    let key = format!("{writer}-{}", round % keys);
                     db.put(&key, format!("{round}")).level(Level::Quorum).await.expect("no put fails for a change");
                     written.fetch_add(1, Ordering::Relaxed);
                     round += 1;
+                    quorate_tests::think().await;
                 }
             }));
         }
@@ -79,7 +80,7 @@ fn more_owners_under_load_leave_no_siblings() {
         }
         let db = client(&cluster).await;
         let rounds = written.load(Ordering::Relaxed);
-        let keys = (0..8).flat_map(|writer| (0..400).map(move |at| format!("{writer}-{at}")));
+        let keys = (0..8).flat_map(|writer| (0..keys).map(move |at| format!("{writer}-{at}")));
         let found = db.get_many(keys).level(Level::Quorum).await;
         let found: Vec<_> = found.into_iter().filter_map(|found| found.expect("a read")).collect();
         let conflicts = found.iter().filter(|found| found.is_conflict()).count();

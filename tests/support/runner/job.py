@@ -34,6 +34,7 @@ class Format(enum.Enum):
     EXIT_CODE = "one test"
     LIBTEST = "Rust's harness, which must report at least one test"
     JUNIT = "a report at REPORT"
+    JUNIT_DESELECTING = "the same from pytest, which may have deselected every test of the file"
 
 
 class Outcome(enum.Enum):
@@ -67,9 +68,9 @@ class Result:
 
 def results(job: Job, code: int, output: str, report: Path) -> list[Result]:
     """The tests of a job that has exited with `code`. Output never turns a failing exit code into a success."""
-    if job.format is Format.JUNIT:
+    if job.format in (Format.JUNIT, Format.JUNIT_DESELECTING):
         found = junit_results(job, report)
-        if found == [] and code == PYTEST_NO_TESTS:
+        if found == [] and code == PYTEST_NO_TESTS and job.format is Format.JUNIT_DESELECTING:
             return []
         if code != 0 and not any(result.outcome is Outcome.FAILED for result in found or []):
             return [*(found or []), Result(job.name, Outcome.FAILED, f"exit code {code}")]

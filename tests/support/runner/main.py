@@ -37,7 +37,11 @@ def main(arguments: Sequence[str]) -> int:
     # An exception lets the pool kill its jobs.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda number, _frame: sys.exit(128 + number))
+    # Debian has mkfs, tc and haproxy there, but puts these folders only on root's PATH.
+    os.environ["PATH"] = os.pathsep.join([os.environ["PATH"], "/usr/sbin", "/sbin"])
     try:
+        if options.all and not options.list:
+            tools.require_toolchains()
         if (options.all or options.install) and not options.list:
             tools.install(tools.ALL if options.all else tools.DEFAULT_TIER)
     except tools.InstallError as error:
@@ -100,7 +104,7 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
             return 0
         left = len(matching) - len(jobs)
         note = f"tests/run --all adds {left} long jobs, pytest's long tests, and full sizes" if left else ""
-        if not jobs and not checks and not select([*builds, *packages], options.words):
+        if not jobs and not checks and not any(job.name in options.words for job in [*builds, *packages]):
             print(f"tests/run: no job of this tier matches {' or '.join(options.words)}. {note}", file=sys.stderr)
             return 2
         print(f"running {len(jobs)} jobs", flush=True)

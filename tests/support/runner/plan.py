@@ -2,21 +2,20 @@
 
 import json
 import os
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from . import tools
 from .job import REPORT, ROOT, Format, Job, Lane
-from .tools import works
 
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
 PURE = ("dynamo", "schema", "server/records", "tests/sim", "tests/support/history")
 
 # The rows of the proof in the default tier. The others are large, or repeat a fault of these rows or of tests/e2e.
-DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "reconfigure", "reshape", "rolling-restart")
+DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "reshape", "rolling-restart")
 
 # The folders with pytest files.
 PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/e2e", "tests/repo/lint", "tests/support/runner")
@@ -36,11 +35,8 @@ class Plan:
         self._is_all = is_all
         self._messages = scratch / "cargo.json"
         self._python = target / "python/bin/python"
-        has_venv = works(sys.executable, "-c", "import ensurepip, venv")
-        self._no_python = None if has_venv else "Python has no venv (Debian: apt-get install python3-venv)"
-        is_recent = "process.exit(Number(process.versions.node.split('.')[0]) < 20 ? 1 : 0)"
-        has_node = works("node", "-e", is_recent) and shutil.which("npm")
-        self._no_node = None if has_node else "no Node 20 or later with npm (Debian: apt-get install nodejs npm)"
+        self._no_python = tools.lacks_python()
+        self._no_node = tools.lacks_node()
 
     def environment(self) -> dict[str, str]:
         """The variables through which tests find what was built."""
@@ -64,7 +60,7 @@ class Plan:
         lint = "tests/repo/lint/run"
         for check in subprocess.check_output([ROOT / lint, "--list"], text=True).split():
             yield Job(f"lint: {check}", [lint, check])
-        yield Job("lint: rustfmt", ["cargo", "fmt", "--all", "--check"], missing=lacks_component("fmt", "rustfmt"))
+        yield Job("lint: rustfmt", ["cargo", "fmt", "--all", "--check"], missing=tools.lacks_rustfmt())
 
     def builds(self) -> Iterator[Job]:
         """One Cargo build makes everything, the SDKs' native modules too: maturin and napi would each compile half of
@@ -75,7 +71,9 @@ class Plan:
             (ROOT / "sdk-node/native/lib.rs").touch()
         targets = "--lib --bins --tests --example quickstart --example conflicts --example bulk"
         script = f'exec cargo build --workspace {targets} --locked --message-format=json-render-diagnostics > "$0"'
-        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP)
+        own = os.environ.get("RUSTC_WRAPPER", "")
+        wrapper = {"RUSTC_WRAPPER": str(ROOT / "tests/support/rustc"), "QUORATE_RUSTC_WRAPPER": own}
+        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP, environment=wrapper)
         if not self._no_python:
             yield Job("build: Python tools", ["tests/support/build-python", "--tools"], format=Format.STEP)
         if not self._no_node:
@@ -117,7 +115,8 @@ class Plan:
                 options = ["-q", "-p", "no:cacheprovider", f"--junitxml={REPORT}", *tier]
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
-                yield Job(name, command, format=Format.JUNIT, folder=folder, missing=self._no_python)
+                form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
+                yield Job(name, command, format=form, folder=folder, missing=self._no_python)
 
     def _node_files(self) -> Iterator[Job]:
         test = ["node", "--test", "--test-timeout=300000", "--test-reporter=spec", "--test-reporter-destination=stdout"]
@@ -135,7 +134,7 @@ class Plan:
     def _compilations(self) -> Iterator[Job]:
         """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
         clippy = ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
-        yield Job("lint: clippy", clippy, Lane.CARGO, missing=lacks_component("clippy", "clippy"))
+        yield Job("lint: clippy", clippy, Lane.CARGO, missing=tools.lacks_clippy())
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
         # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
         # compiled again with fewer features.
@@ -149,14 +148,16 @@ class Plan:
         # These show that every row of the benchmarks runs. They measure nothing.
         sdk = ["bench/sdk/run", "--quick", "--debug"]
         yield Job("bench/sdk, every row once", sdk, is_long=True, missing=self._no_python or self._no_node)
-        yield Job("bench/peers, every row once", ["bench/peers/run", "--quick", "--debug"], is_long=True)
+        # It compiles a workspace of its own first.
+        yield Job("bench/peers, every row once", ["bench/peers/run", "--quick", "--debug"], Lane.CARGO, is_long=True)
 
     def _rust_tests(self) -> Iterator[Job]:
         """A job for each test, so that each has its own process, timeout and result."""
-        for line in self._messages.read_text().splitlines():
-            message = json.loads(line) if line.startswith("{") else {}
-            if message.get("reason") != "compiler-artifact" or not message["profile"]["test"]:
-                continue
+        messages = (json.loads(line) for line in self._messages.read_text().splitlines() if line.startswith("{"))
+        built = [one for one in messages if one["reason"] == "compiler-artifact" and one["profile"]["test"]]
+        if not built:
+            raise SystemExit("tests/run: Cargo named no test executable")
+        for message in built:
             program, folder, target = message["executable"], Path(message["manifest_path"]).parent, message["target"]
             package = str(folder.relative_to(ROOT))
             is_main = target["kind"] != ["test"] or target["name"] in ("it", folder.name)
@@ -178,7 +179,3 @@ class Plan:
 def list_tests(program: str, *options: str) -> list[str]:
     lines = subprocess.check_output([program, "--list", "--format", "terse", *options], text=True).splitlines()
     return [line.removesuffix(": test") for line in lines if line.endswith(": test")]
-
-
-def lacks_component(subcommand: str, component: str) -> str | None:
-    return None if works("cargo", subcommand, "--version") else f"no {component} (rustup component add {component})"

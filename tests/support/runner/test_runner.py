@@ -52,6 +52,8 @@ def wait_until_gone(pid):
         (r"printf '\377\376\ntest result: ok. 1 passed;\n'", Format.LIBTEST, ["passed"]),
         ("true", Format.JUNIT, ["failed"]),
         (f"echo '<a/>' > {REPORT}", Format.JUNIT, ["failed"]),
+        (f"echo '<a/>' > {REPORT}; exit 5", Format.JUNIT, ["failed"]),
+        (f"echo '<a/>' > {REPORT}; exit 5", Format.JUNIT_DESELECTING, []),
         (f"echo '<a><testcase/>' > {REPORT}", Format.JUNIT, ["failed"]),
         (f"echo '<a><testcase/></a>' > {REPORT}; false", Format.JUNIT, ["passed", "failed"]),
     ],
@@ -133,6 +135,16 @@ def test_tools_that_cannot_be_installed_fail_with_the_command_that_installs_them
     tools.install({"sh": "dash"})
     with pytest.raises(tools.InstallError, match=r"sudo apt-get install --yes --no-install-recommends absent$"):
         tools.install({"sh": "dash", "no-such-program": "absent"})
+
+
+@pytest.mark.parametrize(("version", "is_enough"), [("1.19.8", False), ("1.23.0", True), ("1.100.1", True)])
+def test_a_toolchain_that_is_too_old_counts_as_missing(monkeypatch, tmp_path, version, is_enough):
+    (tmp_path / "go").write_text(f"#!/bin/sh\necho go version go{version} linux/amd64\n")
+    (tmp_path / "go").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(tools.InstallError, match="no Node 20") as raised:
+        tools.require_toolchains()
+    assert ("https://go.dev" not in str(raised.value)) == is_enough
 
 
 @pytest.mark.parametrize("scale", ["0", "-1", "many", "nan"])

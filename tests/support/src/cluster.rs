@@ -16,6 +16,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    TEST_TIMEOUT,
     command::{self, Ran, quorate_at, run_with},
     node::{Node, addresses},
     wait_until,
@@ -162,6 +163,13 @@ impl Cluster {
     /// may miss more than three attempts.
     pub async fn patient_client(&self, timeout: Duration) -> Client {
         let builder = Client::builder().endpoints(&self.running()).timeout(timeout).attempts(100);
+        builder.connect().await.expect("the client connects")
+    }
+
+    /// A client that reports the first error, for operations that are expected to fail.
+    pub async fn client_without_retries(&self) -> Client {
+        let builder = Client::builder().endpoints(&self.running()).attempts(1).fail_fast(true);
+        let builder = builder.timeout(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT);
         builder.connect().await.expect("the client connects")
     }
 

@@ -18,6 +18,14 @@ use std::{
 
 pub use self::harness::{TEST_TIMEOUT, scaled, skip, times};
 
+/// Pauses a client in a closed loop. At a small scale, its load must not take the CPU from other tests for as long as its
+/// scenario waits for nodes.
+pub async fn think() {
+    if times() < 1.0 {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// How often a condition is checked while a test waits for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

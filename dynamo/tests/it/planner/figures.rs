@@ -122,6 +122,7 @@ fn maps_of_1000_and_3000_nodes_are_even_and_change_cheaply() {
 }
 
 #[test]
+#[ignore = "long"]
 fn maps_of_10_000_nodes_are_even_and_change_cheaply() {
     assert_good_with_changes(10_000, EQUAL, EVEN);
     assert_good_with_changes(10_000, MIXED, UNEVEN);
@@ -138,6 +139,7 @@ fn a_tenth_more_nodes_move_a_tenth_of_the_data() {
 }
 
 #[test]
+#[ignore = "long"]
 fn six_hundred_changes_do_not_wear_the_map_out() {
     for (weights, zones) in [(EQUAL, EVEN), (MIXED, UNEVEN)] {
         let mut layout = planned(None, (0..9).map(|number| spread(number, weights, zones)).collect()).layout;

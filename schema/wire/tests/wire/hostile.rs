@@ -98,19 +98,20 @@ fn dripping_bytes_do_not_extend_the_time_of_a_frame() {
 #[test]
 fn an_idle_connection_and_slow_whole_frames_are_not_cut() {
     on_one_thread(async {
-        let server = EchoServer::start(Limits { frame_timeout: SOON, ..admitted() });
+        let frame_timeout = Duration::from_secs(2);
+        let server = EchoServer::start(Limits { frame_timeout, ..admitted() });
         let mut socket = TcpStream::connect(server.address).await.unwrap();
-        for question in 0..4 {
-            // Each frame takes most of its time, all of them much more than the time of one.
+        for question in 0..12 {
+            // Each frame takes a tenth of the timeout, so together they take longer than it.
             let frame = bootstrap(question);
             let (start, rest) = frame.split_at(5);
             socket.write_all(start).await.unwrap();
-            sleep(SOON / 2).await;
+            sleep(frame_timeout / 10).await;
             socket.write_all(rest).await.unwrap();
             let mut answer = [0; 8];
             socket.read_exact(&mut answer).await.unwrap();
         }
-        sleep(SOON * 2).await;
+        sleep(frame_timeout + SOON).await;
         assert_eq!(*server.reasons.borrow(), []);
     });
 }

@@ -104,6 +104,8 @@ fn a_page_survives_an_owner_that_does_not_answer_and_ends_in_time_when_none_does
         keys += page.len();
     }
     assert_eq!(keys, 100);
+    *cluster.node(0).control.silent.lock().unwrap() = false;
+    let client = run(cluster.builder_without_timeouts().connect()).unwrap();
     cluster.nodes.iter().for_each(|node| *node.control.silent.lock().unwrap() = true);
     let pages =
         client.default_bucket().scan_pages(&ScanOptions { timeout: Some(Duration::from_millis(300)), ..options });

@@ -35,6 +35,9 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         } else if entry.file_name() != "LOCK" && entry.file_name() != "lock.mdb" {
             let mut content = fs::read(entry.path()).unwrap();
             // A file may be made longer, so that no offset in it leads behind its end.
+            while content.ends_with(&[0; 4096]) {
+                content.truncate(content.len() - 4096);
+            }
             content.truncate(content.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
             contents.insert(entry.path(), content);
         }

@@ -61,7 +61,7 @@ fn foreign(key: &str, number: u64, content: Content) -> WriteOperation {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 40, max_shrink_iters: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: crate::harness::scaled(40).max(8) as u32, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
     fn a_store_holds_what_a_map_would_hold(steps in steps(), shards in prop_oneof![Just(1_u8), Just(4)]) {

@@ -75,7 +75,7 @@ fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from
     let name =
         "upgrading::a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from_the_version_before";
     let mut wrote_blocks = false;
-    for archive in ARCHIVES {
+    for (number, archive) in ARCHIVES.into_iter().enumerate() {
         let folder = tempfile::tempdir().unwrap();
         let Some(killer) = preloadable(folder.path(), KILLER) else {
             return crate::harness::skip("killed upgrades: no C compiler");
@@ -84,7 +84,9 @@ fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from
         fs::remove_file(original.join("ballast")).unwrap();
         let format = |directory: &Path| fs::read_to_string(directory.join("data/FORMAT")).unwrap();
         let mut contents = Vec::new();
-        for flush in 0.. {
+        // A small run is killed at every tenth flush, and at other ones in each archive.
+        let step = (1.0 / crate::harness::times()).ceil().min(10.0) as usize;
+        for flush in (3 * number % step..).step_by(step) {
             assert!(flush < 500, "{archive}: the process never got to its end");
             let copy = tempfile::tempdir().unwrap();
             copy_directory(&original, copy.path());

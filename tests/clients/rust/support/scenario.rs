@@ -4,8 +4,8 @@
 //!
 //! An invalid step fails: a scenario with a typing error must not pass.
 
-pub mod pattern;
-pub mod results;
+pub(crate) mod pattern;
+pub(crate) mod results;
 
 mod calls;
 

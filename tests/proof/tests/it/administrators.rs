@@ -14,7 +14,7 @@ use quorate_proof::{
     changing::{Ran, Running, start},
     proxied::Proxied,
 };
-use quorate_tests::cluster::Options;
+use quorate_tests::{TEST_TIMEOUT, cluster::Options};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -29,9 +29,6 @@ const DELAY: Duration = Duration::from_millis(100);
 /// Collecting what is staged waits for a paused node, and the second administrator does that twice; a proposal has five
 /// seconds. On a machine so busy that they pass, the first one's commit is not decided, and the test is repeated.
 const MEETINGS_MAX: usize = 4;
-
-/// A general timeout, so that a test that hangs fails.
-const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The exit code of a command that the cluster refused.
 const EXIT_REFUSED: i32 = 8;

@@ -8,12 +8,10 @@ use std::{
 };
 
 use cli::local::links::{LinkEnd, Links};
+use quorate_tests::TEST_TIMEOUT;
 
 /// Long enough for anything on loopback to arrive, short enough to wait for nothing.
 const MOMENT: Duration = Duration::from_millis(300);
-
-/// Long enough for what has to arrive, on a machine that may be busy.
-const TEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 const HERE: LinkEnd = LinkEnd::Clients;
 const THERE: LinkEnd = LinkEnd::Node(0);

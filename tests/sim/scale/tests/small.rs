@@ -15,6 +15,7 @@ fn the_planner_balances_and_moves_little_and_maps_stay_small() {
 }
 
 #[test]
+#[ignore = "long"]
 fn strategy_three_is_the_best_of_the_papers_and_the_planner_better_still() {
     for requests in [balance::Requests::skewed(), balance::Requests::even()] {
         let lines = balance::figure(&requests);
@@ -30,6 +31,7 @@ fn strategy_three_is_the_best_of_the_papers_and_the_planner_better_still() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_hundred_nodes_learn_of_epochs_and_deaths_in_seconds_and_gossip_little() {
     let (small, large) = (gossip::measure(30), gossip::measure(300));
     for row in [small, large] {

@@ -107,14 +107,14 @@ fn faults_have_names_that_are_understood() {
 #[test]
 fn a_hint_that_cannot_be_read_does_not_keep_maintenance_busy() {
     let mut damaged = 0;
-    for seed in 0..40 {
+    for seed in 0..scaled(40).max(10) {
         let mut plan = Plan { faults: Faults::NONE, ..Plan::new(seed) };
         plan.faults.set(Fault::Isolate, 3_000);
         plan.faults.set(Fault::BitRot, 300);
         let run = sound(plan);
         damaged += run.figures.sometimes.rotten_hints;
     }
-    assert!(damaged > 10, "only {damaged} hints were damaged");
+    assert!(damaged > scaled(10), "only {damaged} hints were damaged");
 }
 
 /// A plan without force-removals.

@@ -1,10 +1,11 @@
 //! Finds the process behind a connection, in the tables of Linux. The address that was called does not tell it: all
 //! nodes use the same address for a node, because they must agree on the layout.
 //!
-//! A lookup takes milliseconds, so a thread of its own does it, once for all connections that wait: nodes that connect
+//! A lookup can take milliseconds, so a thread of its own does it, once for all connections that wait: nodes that connect
 //! again after a timeout must not delay the others.
 
 use std::{
+    cell::LazyCell,
     collections::HashMap,
     fs::{self, File},
     io::Read,
@@ -20,8 +21,8 @@ use super::{LinkEnd, Shared};
 /// More than the kernel returns of its table at a time.
 const READ_BYTES: usize = 64 << 10;
 
-/// A question: which end has this address. There is no reply if that side is closed already.
-pub(super) type Question = (SocketAddr, oneshot::Sender<LinkEnd>);
+/// A question: which end connected from the first address to the second. There is no reply if it has closed already.
+pub(super) type Question = (SocketAddr, SocketAddr, oneshot::Sender<LinkEnd>);
 
 /// Answers questions until all senders are dropped.
 pub(super) fn start(shared: &Arc<Shared>) -> std::io::Result<mpsc::Sender<Question>> {
@@ -37,14 +38,48 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
         let Some(shared) = shared.upgrade() else { return };
         let processes = shared.processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
         drop(shared);
-        let (sockets, holders) = (sockets(), holders(&processes));
-        for (caller, answer) in questions {
-            if let Some(inode) = sockets.get(&caller) {
-                // The receiver may have given up.
-                let _ = answer.send(holders.get(inode).map_or(LinkEnd::Clients, |node| LinkEnd::Node(*node)));
-            }
+        // Reading the table takes longer the more sockets the machine has, so it is only the fallback.
+        let table = LazyCell::new(sockets);
+        let open = |(caller, called, answer): Question| {
+            Some((socket_inode(caller, called).or_else(|| table.get(&caller).copied())?, answer))
+        };
+        let open: Vec<_> = questions.into_iter().filter_map(open).collect();
+        let holders = holders(&processes);
+        for (inode, answer) in open {
+            // The receiver may have given up.
+            let _ = answer.send(holders.get(&inode).map_or(LinkEnd::Clients, |node| LinkEnd::Node(*node)));
         }
     }
+}
+
+/// The inode of one connected TCP socket, from `sock_diag(7)`. `None` if it is closed or the kernel lacks that interface.
+#[cfg(target_os = "linux")]
+fn socket_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with};
+
+    const SOCK_DIAG_BY_FAMILY: [u8; 2] = 20u16.to_ne_bytes();
+    let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote) else { return None };
+    let ports = [local.port().to_be_bytes(), remote.port().to_be_bytes()].concat();
+    // nlmsghdr: length, type, NLM_F_REQUEST, sequence number and port.
+    let header = [&72u32.to_ne_bytes()[..], &SOCK_DIAG_BY_FAMILY, &1u16.to_ne_bytes(), &[0; 8]].concat();
+    // inet_diag_req_v2: AF_INET, IPPROTO_TCP, no extensions, every state.
+    let query = [2, 6, 0, 0, 0xff, 0xff, 0xff, 0xff];
+    // inet_diag_sockid: ports, addresses, any interface, no cookie.
+    let id =
+        [&ports[..], &local.ip().octets(), &[0; 12], &remote.ip().octets(), &[0; 12], &[0; 4], &[0xff; 8]].concat();
+    let kernel =
+        socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, Some(netlink::SOCK_DIAG)).ok()?;
+    send(&kernel, &[&header[..], &query, &id].concat(), SendFlags::empty()).ok()?;
+    // The kernel has answered by the time `send` returns: nlmsghdr and inet_diag_msg, or an error.
+    let mut reply = [0; 88];
+    recv(&kernel, &mut reply, RecvFlags::DONTWAIT).ok()?;
+    let inode = u32::from_ne_bytes(*reply.last_chunk()?);
+    (reply[4..6] == SOCK_DIAG_BY_FAMILY && reply[20..24] == ports && inode > 0).then_some(inode.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn socket_inode(_local: SocketAddr, _remote: SocketAddr) -> Option<u64> {
+    None
 }
 
 /// The inodes of all TCP sockets, by their local addresses.
@@ -82,4 +117,27 @@ fn holders(processes: &[Option<u32>]) -> HashMap<u64, usize> {
         }
     }
     holders
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::{
+        net::{TcpListener, TcpStream},
+        os::{fd::AsRawFd, unix::fs::MetadataExt},
+    };
+
+    use super::*;
+
+    #[test]
+    fn both_lookups_find_an_open_socket_and_no_closed_one() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (local, remote) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
+        let inode = fs::metadata(format!("/proc/self/fd/{}", stream.as_raw_fd())).unwrap().ino();
+        assert_eq!(socket_inode(local, remote), Some(inode));
+        assert_eq!(sockets().get(&local), Some(&inode));
+        assert_eq!(socket_inode(remote, remote), None, "a listener is no connection");
+        drop((listener, stream));
+        assert_eq!(socket_inode(local, remote), None);
+    }
 }

@@ -41,10 +41,11 @@ pub(super) async fn accept(
     loop {
         match listener.accept().await {
             Ok((stream, caller)) => {
+                let Ok(called) = stream.local_addr() else { continue };
                 let (sender, origin) = oneshot::channel();
                 let shared = Arc::clone(&shared);
                 // If the thread that answers has ended, the connection is closed.
-                let _ = origins.send((caller, sender));
+                let _ = origins.send((caller, called, sender));
                 tokio::spawn(async move {
                     if let Ok(from) = origin.await {
                         carry(shared, from, node, stream).await;
