@@ -114,7 +114,7 @@ fn several_files_and_pipes_are_loaded_whatever_they_are() {
     // As a shell hands over what a command writes: a pipe with a name in a folder where no file can be made.
     let mut shell = Command::new("bash");
     let load = "\"$0\" kv load --endpoints \"$1\" <(cat \"$2\") <(gzip -c \"$3\")";
-    shell.arg("-c").arg(load).arg(quorate(&[]).get_program()).arg(&cluster.endpoints()).args(&paths[..2]);
+    shell.arg("-c").arg(load).arg(quorate(&[]).get_program()).arg(cluster.endpoints()).args(&paths[..2]);
     let ran = run_with(shell, b"").expect(0);
     assert!(ran.text().contains("4 records") && ran.err.contains("gzip"), "{ran:?}");
 }

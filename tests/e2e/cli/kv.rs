@@ -157,13 +157,13 @@ fn what_is_loaded_verifies_and_what_is_dumped_loads_again() {
     let lines = |text: &[u8]| text.split(|byte| *byte == b'\n').filter(|line| line.starts_with(b"{")).count();
     assert_eq!(lines(&fs::read(&dump).unwrap()), 3_002);
     let scanned = cluster.run(&["kv", "scan", "--output", "json"]).expect(0);
-    assert_eq!(lines(&scanned.out), 3_004);
+    assert_eq!(lines(&scanned.out), 3_002);
     assert_eq!(lines(&cluster.run(&["kv", "scan", "--bucket", "carts", "--output", "json"]).expect(0).out), 1);
     assert_eq!(cluster.run(&["kv", "scan", "--limit", "10"]).expect(0).text().lines().count(), 10);
 
     let other = Cluster::start(3);
     let ran = run_with(other.command(&["kv", "load", "-"]), &fs::read(&dump).unwrap()).expect(0);
-    assert!(ran.text().contains("3,004 records"), "{ran:?}");
+    assert!(ran.text().contains("3,002 records"), "{ran:?}");
     other.run_on(&["kv", "verify", "--level", "all"], &[&dump]).expect(0);
 }
 

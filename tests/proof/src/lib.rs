@@ -8,7 +8,6 @@
 
 pub mod changing;
 pub mod damage;
-pub mod disk;
 pub mod figures;
 pub mod load;
 pub mod nemesis;

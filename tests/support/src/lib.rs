@@ -1,8 +1,10 @@
 //! What the Rust tests share: the cluster launcher (`cluster`, `node`), the `quorate` command (`command`), reserved
-//! ports (`ports`), the repository's files (`repository`), and Python and Node with this tree's packages (`languages`).
+//! ports (`ports`), disks that fill up and lose power (`disk`), the repository's files (`repository`), and Python and
+//! Node with this tree's packages (`languages`).
 
 pub mod cluster;
 pub mod command;
+pub mod disk;
 pub mod harness;
 pub mod languages;
 pub mod node;

@@ -15,7 +15,7 @@ use rustix::process::{Resource, Rlimit, setrlimit};
 use store::{Health, Store};
 
 use crate::{
-    full::Disk,
+    disk::{Disk, cut_power},
     process::{Guarded, command, role, said, say},
     support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
@@ -75,10 +75,6 @@ fn write_beyond_a_limit(directory: &Path) {
     say("done");
 }
 
-/// A file system that stops at once, and forgets what was not flushed, when it is told to: as after a power cut.
-const POWER_CUT: &str = "import fcntl, os, struct, sys
-fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
-
 const CUTS: u64 = 5;
 
 #[test]
@@ -93,14 +89,13 @@ fn what_was_acknowledged_survives_a_power_cut() {
     };
     let (mut numbers, mut acknowledged) = (Random::new(11), BTreeMap::new());
     for cut in 0..CUTS {
-        let root = disk.mounted.join("node");
+        let root = disk.path().join("node");
         let spawned = command("failing::what_was_acknowledged_survives_a_power_cut", "write", &root).spawn();
         let mut child = Guarded(spawned.unwrap());
         let mut lines = said(&mut child.0);
         assert_eq!(lines.next().as_deref(), Some("open"));
         thread::sleep(Duration::from_millis(50 + numbers.below(200)));
-        let cutter = Command::new("python3").args(["-c", POWER_CUT]).arg(&disk.mounted).status();
-        if !cutter.is_ok_and(|status| status.success()) {
+        if !cut_power([&disk]) {
             crate::harness::skip("cutting the power of a file system needs python3 and ext4");
             return;
         }

@@ -4,16 +4,16 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::Write,
-    path::{Path, PathBuf},
     process::Command,
-    time::Duration,
 };
 
 use dynamo::{operation::ErrorCode, replica::ReplicaReply};
 use store::{Health, Pressure, Store, StoreConfig};
 
-use crate::support::{Worker, config, delete, is_stored, open, put, values};
+use crate::{
+    disk::{Disk, fill_file},
+    support::{Worker, config, delete, is_stored, open, put, values},
+};
 
 const VALUE_BYTES: usize = 1_500;
 
@@ -128,7 +128,7 @@ fn a_full_file_system_refuses_and_loses_nothing() {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
-    let root = disk.mounted.join("node");
+    let root = disk.path().join("node");
     fill_and_empty(&StoreConfig { shards: Some(1), is_filesystem_forced: false, ..config(&root) });
 }
 
@@ -139,18 +139,18 @@ fn a_disk_filled_by_somebody_else_refuses_and_recovers() {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
-    let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
+    let config = StoreConfig { shards: Some(1), ..config(&disk.path().join("node")) };
     let store = open(&config);
     let first: Vec<usize> = (0..500).collect();
     let outcomes = Worker::new(&store).run(first.iter().map(|number| put(&name(*number), content(*number))).collect());
     assert!(outcomes.iter().all(is_stored));
-    let hog = disk.mounted.join("hog");
+    let hog = disk.path().join("hog");
     fill_file(&hog);
     let more = fill(&store, 10_000);
     let mut held: BTreeMap<usize, bool> = first.iter().chain(&more).map(|number| (*number, true)).collect();
     check_held(&store, &held);
     // With the disk full to the last byte deletes still work, and a restart needs no space.
-    fill_file(&disk.mounted.join("hog 2"));
+    fill_file(&disk.path().join("hog 2"));
     let outcomes = Worker::new(&store).run(first.iter().map(|number| delete(&name(*number))).collect());
     assert!(outcomes.iter().all(is_stored), "{:?}", outcomes.iter().find(|outcome| !is_stored(outcome)));
     held.extend(first.iter().map(|number| (*number, false)));
@@ -170,7 +170,7 @@ fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
-    let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
+    let config = StoreConfig { shards: Some(1), ..config(&disk.path().join("node")) };
     let store = open(&config);
     let mut worker = Worker::new(&store);
     let short = |number: usize| put(&name(number), vec![1; 900]);
@@ -182,7 +182,7 @@ fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
     for some in shortened.chunks(500) {
         assert!(worker.run(some.iter().map(|number| put(&name(*number), "x")).collect()).iter().all(is_stored));
     }
-    let hog = disk.mounted.join("hog");
+    let hog = disk.path().join("hog");
     fill_file(&hog);
     let long = |number: usize| put(&format!("long {number}"), vec![number as u8; 1_000_000]);
     let mut stored = Vec::new();
@@ -213,7 +213,7 @@ fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };
-    let root = disk.mounted.join("node");
+    let root = disk.path().join("node");
     let config = StoreConfig { shards: Some(2), ..config(&root) };
     let store = open(&config);
     let outcomes = Worker::new(&store).run((0..100).map(|number| put(&name(number), content(number))).collect());
@@ -225,13 +225,13 @@ fn on_a_full_disk_a_node_starts_and_has_room_for_its_readers() {
         region.set_len(0).unwrap();
         region.set_len(131_200).unwrap();
     }
-    fill_file(&disk.mounted.join("hog"));
+    fill_file(&disk.path().join("hog"));
     for start in 0..3_u8 {
         assert!(Store::read_identity(&root).unwrap().is_some());
         let store = open(&config);
         // What every start counts, and what a node that follows its ring may have to remember.
         store.put_known_peers(&[start; 20_000]).unwrap();
-        fill_file(&disk.mounted.join(format!("hog {start}")));
+        fill_file(&disk.path().join(format!("hog {start}")));
         store.put_known_peers(&[start; 20_000]).unwrap();
         // Every open snapshot has a place in the table of readers, 64 to a page: a page without room on disk would end this process.
         let mut snapshots: Vec<_> = (0..500).map(|_| store.snapshot()).collect();
@@ -252,14 +252,14 @@ fn where_every_page_is_written_anew_a_full_disk_ends_no_reader() {
         crate::harness::skip("a loop-mounted btrfs needs root, btrfs-progs and a kernel that has it");
         return;
     };
-    let config = StoreConfig { shards: Some(1), is_filesystem_forced: false, ..config(&disk.mounted.join("node")) };
+    let config = StoreConfig { shards: Some(1), is_filesystem_forced: false, ..config(&disk.path().join("node")) };
     let store = open(&config);
     let mut worker = Worker::new(&store);
     assert!(worker.run((0..100).map(|number| put(&name(number), content(number))).collect()).iter().all(is_stored));
     for round in 0..3 {
-        fill_file(&disk.mounted.join(format!("hog {round}")));
+        fill_file(&disk.path().join(format!("hog {round}")));
         // What is on the disk now must be written to another place when it changes.
-        assert!(Command::new("sync").arg("-f").arg(&disk.mounted).status().unwrap().success());
+        assert!(Command::new("sync").arg("-f").arg(disk.path()).status().unwrap().success());
         let mut snapshots: Vec<_> = (0..500).map(|_| store.snapshot()).collect();
         for (number, snapshot) in snapshots.iter_mut().enumerate() {
             let read = snapshot.read(&crate::support::read_of(&name(number % 100)));
@@ -270,66 +270,8 @@ fn where_every_page_is_written_anew_a_full_disk_ends_no_reader() {
     assert!(is_stored(&deleted), "a delete on a full disk whose files are exempted: {deleted:?}");
     drop(worker);
     drop(store);
-    (0..3).for_each(|round| fs::remove_file(disk.mounted.join(format!("hog {round}"))).unwrap());
+    (0..3).for_each(|round| fs::remove_file(disk.path().join(format!("hog {round}"))).unwrap());
     let store = open(&config);
     assert!(is_stored(&Worker::new(&store).one(put(&name(0), content(0)))));
     (0..100).for_each(|number| assert_eq!(values(&store, &name(number)), Ok(vec![content(number).into()])));
-}
-
-/// Writes until there is no byte left.
-pub(crate) fn fill_file(path: &Path) {
-    let mut file = File::create(path).unwrap();
-    for block in [1 << 20, 4 << 10, 1 << 10, 1] {
-        let bytes = vec![0xab; block];
-        while file.write_all(&bytes).is_ok() {}
-    }
-    let _ = file.sync_all();
-}
-
-/// A small file system in a file, mounted for one test.
-pub(crate) struct Disk {
-    image: PathBuf,
-    pub(crate) mounted: PathBuf,
-}
-
-impl Disk {
-    /// Makes and mounts an ext4, if this machine allows it.
-    pub(crate) fn mount(directory: &Path, mebibytes: u64) -> Option<Self> {
-        Self::mount_made(directory, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F"]))
-    }
-
-    /// Mounts what a command makes of a file.
-    fn mount_made(directory: &Path, mebibytes: u64, make: &mut Command) -> Option<Self> {
-        let disk = Self { image: directory.join("image"), mounted: directory.join("mounted") };
-        File::create(&disk.image).unwrap().set_len(mebibytes << 20).unwrap();
-        fs::create_dir(&disk.mounted).unwrap();
-        let made = make.arg(&disk.image).output();
-        let is_mounted = made.is_ok_and(|output| output.status.success()) && disk.mount_again();
-        is_mounted.then_some(disk)
-    }
-
-    /// Unmounts and mounts: what was not on the disk is gone.
-    pub(crate) fn remount(&mut self) {
-        // A process that another test is starting may hold copies of open files until it runs its own program.
-        let unmount = || Command::new("umount").arg(&self.mounted).output().is_ok_and(|output| output.status.success());
-        let is_unmounted = (0..100).any(|_| {
-            unmount() || {
-                std::thread::sleep(Duration::from_millis(50));
-                false
-            }
-        });
-        assert!(is_unmounted, "somebody still uses the disk");
-        assert!(self.mount_again(), "the disk can't be mounted any more");
-    }
-
-    fn mount_again(&self) -> bool {
-        let mounted = Command::new("mount").args(["-o", "loop"]).args([&self.image, &self.mounted]).output();
-        mounted.is_ok_and(|output| output.status.success())
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = Command::new("umount").arg("-l").arg(&self.mounted).output();
-    }
 }

@@ -14,7 +14,7 @@ use store::{Health, OpenError, Store, StoreConfig};
 
 use crate::{
     damage::{copy_directory, flip_after, harm},
-    full::{Disk, fill_file},
+    disk::{Disk, fill_file},
     hints::{A, B, delivered, keep, list, object, one, read, record_of, run},
     process::{Guarded, command, role, said, say},
     support::{Worker, config, open},
@@ -184,13 +184,13 @@ fn on_a_full_disk_hints_are_refused_kept_and_delivered_and_a_restart_needs_no_sp
     let Some(disk) = Disk::mount(directory.path(), 48) else {
         return crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
     };
-    let config = StoreConfig { shards: Some(1), ..config(&disk.mounted.join("node")) };
+    let config = StoreConfig { shards: Some(1), ..config(&disk.path().join("node")) };
     let mut store = open(&config);
     let value = vec![7; 1_000];
     let filler = |number: usize| keep(A, &format!("filler {number}"), &object(1, value.clone()));
     let outcomes = run(&mut Worker::new(&store), (0..500).map(filler).collect());
     assert!(outcomes.iter().all(|outcome| *outcome == ReplicaReply::Stored));
-    let hog = disk.mounted.join("hog");
+    let hog = disk.path().join("hog");
     fill_file(&hog);
     let (mut kept, mut refused) = (500, 0);
     for round in 0..100 {

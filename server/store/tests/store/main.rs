@@ -5,6 +5,9 @@ mod bucket_sizes;
 mod cold;
 mod crash;
 mod damage;
+#[path = "../../../../tests/support/src/disk.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
+mod disk;
 mod failing;
 mod full;
 #[path = "../../../../tests/support/src/harness.rs"]

@@ -12,7 +12,7 @@ use store::{Store, StoreConfig};
 
 use crate::{
     damage::copy_directory,
-    full::{Disk, fill_file},
+    disk::{Disk, fill_file},
     process::{Guarded, command, preloadable, role, said, say},
 };
 
@@ -121,11 +121,11 @@ fn on_a_full_disk_the_ballast_makes_room_for_a_change_of_format() {
         let Some(disk) = Disk::mount(folder.path(), 96) else {
             return crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         };
-        let directory = unpack(archive, &disk.mounted);
+        let directory = unpack(archive, disk.path());
         // The archive has it as a hole.
         let ballast = directory.join("ballast");
         fs::write(&ballast, fs::read(&ballast).unwrap()).and_then(|()| fs::File::open(&ballast)?.sync_all()).unwrap();
-        fill_file(&disk.mounted.join("hog"));
+        fill_file(&disk.path().join("hog"));
         assert!(content(&directory) == content(&unpack(archive, folder.path())), "{archive}");
     }
 }

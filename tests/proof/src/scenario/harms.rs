@@ -4,13 +4,15 @@
 use std::{path::Path, time::Duration};
 
 use dynamo::random::Random;
-use quorate_tests::cluster::Options;
+use quorate_tests::{
+    cluster::Options,
+    disk::{Disk, Hog},
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::{Settings, finish, power::disks, progress, sloppiest_level};
 use crate::{
-    disk::{Disk, Hog},
     figures::Finding,
     nemesis::Fault,
     proxied::Proxied,

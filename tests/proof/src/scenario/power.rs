@@ -4,13 +4,15 @@
 use std::{path::Path, time::Duration};
 
 use dynamo::random::Random;
-use quorate_tests::cluster::Options;
+use quorate_tests::{
+    cluster::Options,
+    disk::{Disk, cut_power},
+};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
 use super::{Settings, finish, progress, sloppiest_level};
 use crate::{
-    disk::{Disk, cut_power},
     figures::Finding,
     proxied::Proxied,
     workload::{Habits, Workload},

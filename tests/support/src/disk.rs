@@ -1,8 +1,11 @@
 //! Disks that can be filled up and lose power: a small ext4 in a file, mounted through a loop device. That needs root
 //! and loop devices, which not every machine has.
+//!
+//! It depends on `std` alone, so that the store's tests can include it by its path.
 
 use std::{
     fs::{self, File},
+    io::Write,
     path::{Path, PathBuf},
     process::Command,
     thread,
@@ -28,10 +31,15 @@ pub struct Disk {
 impl Disk {
     /// Creates and mounts a disk below `folder`, if this machine allows it.
     pub fn mount(folder: &Path, mebibytes: u64) -> Option<Self> {
+        Self::mount_made(folder, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
+    }
+
+    /// The same with the file system that `make` creates.
+    pub fn mount_made(folder: &Path, mebibytes: u64, make: &mut Command) -> Option<Self> {
         let disk = Self { image: folder.join("image"), mounted: folder.join("mounted") };
         fs::create_dir_all(&disk.mounted).expect("a folder for a disk");
         File::create(&disk.image).and_then(|file| file.set_len(mebibytes << 20)).expect("a file for a disk");
-        let made = Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&disk.image).output();
+        let made = make.arg(&disk.image).output();
         (made.is_ok_and(|output| output.status.success()) && disk.mount_again()).then_some(disk)
     }
 
@@ -49,6 +57,12 @@ impl Disk {
             }
         });
         assert!(is_unmounted, "{} is still in use", self.mounted.display());
+        // A mount namespace that another test has created meanwhile keeps the stopped file system alive, and mounting
+        // the same file would return it. A copy gets a loop device of its own.
+        let copy = self.image.with_extension("copy");
+        let copied = Command::new("cp").arg("--sparse=always").args([&self.image, &copy]).status();
+        assert!(copied.is_ok_and(|status| status.success()), "{} can't be copied", self.image.display());
+        fs::rename(copy, &self.image).expect("the copy replaces the image");
         assert!(self.mount_again(), "{} can't be mounted any more", self.mounted.display());
     }
 
@@ -70,6 +84,17 @@ pub fn cut_power<'d>(disks: impl IntoIterator<Item = &'d Disk>) -> bool {
     Command::new("python3").args(["-c", POWER_CUT]).args(paths).status().is_ok_and(|status| status.success())
 }
 
+/// Writes a file until its disk is full.
+pub fn fill_file(path: &Path) {
+    let mut file = File::create(path).expect("a file needs no room");
+    for block in [1 << 20, 4 << 10, 1 << 10, 1] {
+        let bytes = vec![0xab; block];
+        while file.write_all(&bytes).is_ok() {}
+    }
+    // On a full disk this may fail, too.
+    let _ = file.sync_all();
+}
+
 /// A file that fills a disk, until it is dropped.
 #[derive(Debug)]
 pub struct Hog(PathBuf);
@@ -77,15 +102,8 @@ pub struct Hog(PathBuf);
 impl Hog {
     /// Writes until the disk is full.
     pub fn fill(disk: &Disk) -> Self {
-        use std::io::Write;
         let path = disk.mounted.join("hog");
-        let mut file = File::create(&path).expect("a file needs no room");
-        for block in [1 << 20, 4 << 10, 1 << 10, 1] {
-            let bytes = vec![0xab; block];
-            while file.write_all(&bytes).is_ok() {}
-        }
-        // On a full disk this may fail, too.
-        let _ = file.sync_all();
+        fill_file(&path);
         Self(path)
     }
 }
