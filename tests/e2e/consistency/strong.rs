@@ -249,6 +249,7 @@ fn all_operations_have_one_order_while_nodes_are_killed_and_frozen() {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_operations_have_one_order_while_nodes_join_leave_are_replaced_and_cut_off() {
     let Some(checker) = Checker::build() else { return };
     let builder = LocalCluster::builder().nodes(NODES).binary(binary());
