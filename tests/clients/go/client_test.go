@@ -211,7 +211,7 @@ func TestABatchHasAResultForEachEntryAndAScanFindsThemAll(t *testing.T) {
 	}
 }
 
-// forwarded sums what the nodes count as handed on to an owner.
+// forwarded sums what the nodes count as handed on to an owner, except for writes that avoided a slow disk.
 func forwarded(t *testing.T, ctx context.Context, db *Client) (sum uint64) {
 	t.Helper()
 	for _, session := range db.sessions {
@@ -224,9 +224,12 @@ func forwarded(t *testing.T, ctx context.Context, db *Client) (sum uint64) {
 		counters := must(reply.Counters())(t)
 		known := false
 		for at := range counters.Len() {
-			if must(counters.At(at).Name())(t) == "forwards" {
+			switch must(counters.At(at).Name())(t) {
+			case "forwards":
 				known = true
 				sum += counters.At(at).Value()
+			case "slow_disk_avoided":
+				sum -= counters.At(at).Value()
 			}
 		}
 		if !known {

@@ -31,7 +31,7 @@ pub struct Disk {
 impl Disk {
     /// Creates and mounts a disk below `folder`, if this machine allows it.
     pub fn mount(folder: &Path, mebibytes: u64) -> Option<Self> {
-        Self::mount_made(folder, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]))
+        Self::mount_made(folder, mebibytes, Command::new("mkfs.ext4").args(["-q", "-F"]))
     }
 
     /// The same with the file system that `make` creates.

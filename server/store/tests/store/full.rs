@@ -166,7 +166,7 @@ fn a_disk_filled_by_somebody_else_refuses_and_recovers() {
 #[test]
 fn a_full_disk_without_neighbouring_free_pages_is_full_and_not_broken() {
     let directory = tempfile::tempdir().unwrap();
-    let Some(disk) = Disk::mount(directory.path(), 64) else {
+    let Some(disk) = Disk::mount(directory.path(), 96) else {
         crate::harness::skip("a loop-mounted ext4 needs root, mkfs.ext4 and mount");
         return;
     };

@@ -54,7 +54,9 @@ pub fn forwards(settings: &Settings, operations: u64) -> Finding {
                 let before = count(&watcher).await;
                 let answer = run_apart(&program, "kinds", &cluster, operations).await;
                 let after = count(&watcher).await;
-                let [forwards, received, taken] = [0, 1, 2].map(|at| after[at] - before[at]);
+                let [forwards, received, taken, slow_disk] = [0, 1, 2, 3].map(|at| after[at] - before[at]);
+                // An owner whose disk is slow passes writes to another owner, wherever the client sent them.
+                let [forwards, received] = [forwards, received].map(|count| count.saturating_sub(slow_disk));
                 let is_right = answer["wrong"] == 0 && forwards + received == 0 && taken >= operations;
                 let name = program.name;
                 let what =
@@ -166,12 +168,13 @@ fn together(findings: &[(bool, String)]) -> Finding {
     Finding::new(findings.iter().all(|(is_right, _)| *is_right), seen.join("; "))
 }
 
-/// The operations that all nodes have forwarded, those that were forwarded to them, and those that clients sent them.
-async fn count(client: &Client) -> [u64; 3] {
-    let mut counts = [0; 3];
+/// The operations that all nodes have forwarded, those that were forwarded to them, those that clients sent them, and
+/// those that were forwarded because of a slow disk.
+async fn count(client: &Client) -> [u64; 4] {
+    let mut counts = [0; 4];
     for node in (0..).take(client.ring().members.len()) {
         for counter in client.status(NodeIndex(node)).await.expect("a node tells its status").counters {
-            let names = ["forwards", "forwarded_here", "batch_operations"];
+            let names = ["forwards", "forwarded_here", "batch_operations", "slow_disk_avoided"];
             if let Some(at) = names.iter().position(|name| *name == counter.name) {
                 counts[at] += counter.value;
             }

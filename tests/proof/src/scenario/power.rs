@@ -1,7 +1,7 @@
 //! Row "power": the power of nodes' disks is cut while clients read and write: of one node, or of all at the same
 //! moment. Unflushed writes are lost; acknowledged ones must not be.
 
-use std::{path::Path, time::Duration};
+use std::{path::Path, process::Command, time::Duration};
 
 use dynamo::random::Random;
 use quorate_tests::{
@@ -47,7 +47,11 @@ pub fn power(settings: &Settings, cuts: u64) -> Finding {
 pub(super) fn disks(folder: &Path, nodes: usize) -> Option<Vec<Disk>> {
     (0..nodes)
         .map(|node| {
-            let disk = Disk::mount(&folder.join(format!("disk-{}", node + 1)), DISK_MEBIBYTES)?;
+            let disk = Disk::mount_made(
+                &folder.join(format!("disk-{}", node + 1)),
+                DISK_MEBIBYTES,
+                Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]),
+            )?;
             let data = disk.path().join("data");
             std::fs::create_dir(&data).expect("a folder on a new disk");
             std::os::unix::fs::symlink(data, folder.join(format!("n{}", node + 1))).expect("a link to it");

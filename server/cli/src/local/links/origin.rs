@@ -41,7 +41,7 @@ fn answer(shared: &Weak<Shared>, receiver: &mpsc::Receiver<Question>) {
         // Reading the table takes longer the more sockets the machine has, so it is only the fallback.
         let table = LazyCell::new(sockets);
         let open = |(caller, called, answer): Question| {
-            Some((socket_inode(caller, called).or_else(|| table.get(&caller).copied())?, answer))
+            Some((socket_inode(caller, called).or_else(|| table.get(&(caller, called)).copied())?, answer))
         };
         let open: Vec<_> = questions.into_iter().filter_map(open).collect();
         let holders = holders(&processes);
@@ -82,8 +82,8 @@ fn socket_inode(_local: SocketAddr, _remote: SocketAddr) -> Option<u64> {
     None
 }
 
-/// The inodes of all TCP sockets, by their local addresses.
-fn sockets() -> HashMap<SocketAddr, u64> {
+/// The inodes of all TCP sockets, by their local and remote addresses.
+fn sockets() -> HashMap<(SocketAddr, SocketAddr), u64> {
     let (mut table, mut buffer) = (Vec::new(), vec![0; READ_BYTES]);
     if let Ok(mut file) = File::open("/proc/net/tcp") {
         while let Ok(count @ 1..) = file.read(&mut buffer) {
@@ -95,13 +95,16 @@ fn sockets() -> HashMap<SocketAddr, u64> {
 }
 
 /// A line of the kernel's table.
-fn socket(line: &str) -> Option<(SocketAddr, u64)> {
+fn socket(line: &str) -> Option<((SocketAddr, SocketAddr), u64)> {
+    let address = |field: &str| {
+        let (address, port) = field.split_once(':')?;
+        // The address is a number in native byte order, the port a plain number.
+        let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
+        Some(SocketAddr::from((address, u16::from_str_radix(port, 16).ok()?)))
+    };
     let mut fields = line.split_whitespace();
-    let (address, port) = fields.nth(1)?.split_once(':')?;
-    // The address is a number in native byte order, the port a plain number.
-    let address = Ipv4Addr::from(u32::from_str_radix(address, 16).ok()?.to_ne_bytes());
-    let inode = fields.nth(7)?.parse().ok().filter(|inode| *inode > 0)?;
-    Some(((address, u16::from_str_radix(port, 16).ok()?).into(), inode))
+    let ends = (address(fields.nth(1)?)?, address(fields.next()?)?);
+    Some((ends, fields.nth(6)?.parse().ok().filter(|inode| *inode > 0)?))
 }
 
 /// Which node has a socket open, by the socket's inode.
@@ -134,8 +137,9 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (local, remote) = (stream.local_addr().unwrap(), stream.peer_addr().unwrap());
         let inode = fs::metadata(format!("/proc/self/fd/{}", stream.as_raw_fd())).unwrap().ino();
-        assert_eq!(socket_inode(local, remote), Some(inode));
-        assert_eq!(sockets().get(&local), Some(&inode));
+        assert_eq!(socket_inode(local, remote), Some(inode), "does this kernel have CONFIG_INET_TCP_DIAG?");
+        // The kernel may skip a line of the table while other processes open and close sockets.
+        assert_eq!((0..100).find_map(|_| sockets().get(&(local, remote)).copied()), Some(inode));
         assert_eq!(socket_inode(remote, remote), None, "a listener is no connection");
         drop((listener, stream));
         assert_eq!(socket_inode(local, remote), None);
