@@ -49,6 +49,7 @@ fn a_killed_node_is_missed_at_all_and_not_at_quorum_and_comes_back_with_its_data
 }
 
 #[test]
+#[ignore = "long"]
 fn the_ring_grows_shrinks_and_replaces_a_lost_node_while_a_client_sees_nothing_of_it() {
     let mut cluster = LocalCluster::start(3).expect("a cluster");
     block_on(async {

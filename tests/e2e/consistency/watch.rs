@@ -92,8 +92,11 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
         run(join_all(watches.iter_mut().map(Watch::start))).into_iter().for_each(|begun| begun.expect("it begins"));
         let (seen, written) = thread::scope(|scope| {
             scope.spawn(|| {
-                let joined = cluster.join(0, "");
-                cluster.change_ring();
+                // A small run changes the ring under the first bucket only.
+                let joined = (bucket == "default" || times() >= 1.0).then(|| cluster.join(0, ""));
+                if joined.is_some() {
+                    cluster.change_ring();
+                }
                 for is_last in [false, true] {
                     let until = Instant::now() + Duration::from_secs(4).mul_f64(times());
                     while Instant::now() < until {
@@ -103,7 +106,7 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                         cluster.restart(node);
                         thread::sleep(Duration::from_millis(2_500));
                     }
-                    if !is_last {
+                    if let Some(joined) = joined.filter(|_| !is_last) {
                         cluster.ask(&["ring", "stage", "leave", &format!("n{}", joined + 1)]);
                         cluster.change_ring();
                     }

@@ -170,6 +170,7 @@ fn survey(endpoints: String) -> Busy {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_ring_grows_from_one_node_to_five_while_clients_write_and_scan() {
     let mut ring = Ring(Cluster::found(&TWO));
     let first = ring.0.endpoints();

@@ -65,24 +65,27 @@ fn more_owners_under_load_leave_no_siblings() {
                     round += 1;
                     quorate_tests::think().await;
                 }
+                round.min(keys)
             }));
         }
         tokio::time::sleep(Duration::from_secs(2)).await;
         tokio::task::block_in_place(|| {
-            for count in ["3", "2", "3"] {
-                cluster.ask(&["ring", "stage", "replicas", count]);
+            for [what, count] in [["replicas", "3"], ["replicas", "2"], ["partitions", "512"], ["replicas", "3"]] {
+                cluster.ask(&["ring", "stage", what, count]);
                 cluster.change_ring();
             }
         });
         ended.store(true, Ordering::Relaxed);
+        let mut stored = 0;
         for writer in writers {
-            writer.await.expect("a writer ends well");
+            stored += writer.await.expect("a writer ends well");
         }
         let db = client(&cluster).await;
         let rounds = written.load(Ordering::Relaxed);
         let keys = (0..8).flat_map(|writer| (0..keys).map(move |at| format!("{writer}-{at}")));
         let found = db.get_many(keys).level(Level::Quorum).await;
         let found: Vec<_> = found.into_iter().filter_map(|found| found.expect("a read")).collect();
+        assert_eq!(found.len(), stored, "keys are lost");
         let conflicts = found.iter().filter(|found| found.is_conflict()).count();
         assert_eq!(conflicts, 0, "of {} keys, after {rounds} puts", found.len());
     });

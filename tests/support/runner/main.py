@@ -25,6 +25,9 @@ DEFAULT_SCALE = 0.1
 # Cluster tests mostly wait, so several share a core.
 CLUSTER_JOBS_PER_CORE = 3
 
+# Several times what concurrent tests keep in their temporary folders.
+MEMORY_BYTES_MIN = 3 << 30
+
 # Tests detect their own hangs sooner. This ends what they miss, and leaves room for a cold build on a slow machine.
 JOB_TIMEOUT_SECONDS = 1800
 
@@ -47,8 +50,17 @@ def main(arguments: Sequence[str]) -> int:
     except tools.InstallError as error:
         print(f"tests/run: {error}", file=sys.stderr)
         return 1
-    with tempfile.TemporaryDirectory(prefix="quorate-run-") as scratch:
+    with tempfile.TemporaryDirectory(prefix="quorate-", dir=memory_folder()) as scratch:
         return run(options, Path(scratch))
+
+
+def memory_folder(folder: str = "/dev/shm") -> str | None:
+    """A large tmpfs for the nodes' data, unless the user has chosen TMPDIR. On a shared disk, concurrent tests delay
+    each other's flushes until nodes report a slow disk and route around it."""
+    if os.environ.get("TMPDIR") or not os.access(folder, os.W_OK):
+        return None
+    found = os.statvfs(folder)
+    return folder if found.f_bavail * found.f_frsize >= MEMORY_BYTES_MIN and not found.f_flag & os.ST_NOEXEC else None
 
 
 def parse(arguments: Sequence[str]) -> argparse.Namespace:

@@ -14,8 +14,11 @@ from .job import REPORT, ROOT, Format, Job, Lane
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
 PURE = ("dynamo", "schema", "server/records", "tests/sim", "tests/support/history")
 
+# The Rust packages whose tests are about the disk.
+STORAGE = ("server/journal", "server/store")
+
 # The rows of the proof in the default tier. The others are large, or repeat a fault of these rows or of tests/e2e.
-DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "reshape", "rolling-restart")
+DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart")
 
 # The folders with pytest files.
 PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/e2e", "tests/repo/lint", "tests/support/runner")
@@ -31,6 +34,8 @@ CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")
 
 class Plan:
     def __init__(self, target: Path, scratch: Path, *, is_all: bool) -> None:
+        """`scratch` is the run's temporary folder, which may be in memory."""
+        self._in_scratch = {"TMPDIR": str(scratch)}
         self._target = target
         self._is_all = is_all
         self._messages = scratch / "cargo.json"
@@ -85,14 +90,13 @@ class Plan:
         if not self._no_python:
             yield Job("build: Python package", ["tests/support/build-python", "--built"], format=Format.STEP)
         if not self._no_node:
-            script = "tests/support/build-node --built && cd sdk-node && exec npm run --silent build:tests"
-            yield Job("build: Node package", ["sh", "-c", script], format=Format.STEP)
+            yield Job("build: Node package", ["tests/support/build-node", "--built"], format=Format.STEP)
 
     def tests(self) -> Iterator[Job]:
         """Every test of both tiers. Without recorded durations they start in this order, the slow kinds first."""
         yield from self._proof_rows()
-        yield from self._pytest_files()
-        yield from self._node_files()
+        for job in (*self._pytest_files(), *self._node_files()):
+            yield replace(job, environment=self._in_scratch)
         yield from self._compilations()
         yield from self._rust_tests()
 
@@ -105,7 +109,9 @@ class Plan:
             # These two rows measure an optimised simulator. The simulator's own tests check the same.
             if row not in ("simulation", "bugs"):
                 command: list[str | Path] = [program, "--only", row, "--keep", self._target / "proof", *size]
-                yield Job(f"tests/proof row {row}", command, is_long=row not in DEFAULT_ROWS)
+                # At full size they are the published experiments, on a real disk.
+                place = {} if self._is_all else self._in_scratch
+                yield Job(f"tests/proof row {row}", command, environment=place, is_long=row not in DEFAULT_ROWS)
 
     def _pytest_files(self) -> Iterator[Job]:
         tier = [] if self._is_all else ["-m", "not long"]
@@ -170,7 +176,7 @@ class Plan:
                     Lane.CPU if package in PURE else Lane.CLUSTER,
                     Format.LIBTEST,
                     folder,
-                    {"CARGO_MANIFEST_DIR": str(folder)},
+                    {"CARGO_MANIFEST_DIR": str(folder), **({} if package in STORAGE else self._in_scratch)},
                     is_long=test in long and f"{prefix}::{test}" != PARITY,
                     missing=(self._no_python or self._no_node) if f"{prefix}::{test}" == PARITY else None,
                 )

@@ -15,7 +15,7 @@ from .job import REPORT, Job, Lane, Outcome, Result, results
 # Low enough that nodes with deadlines get the CPU first, high enough that these jobs progress beside them.
 NICENESS = 10
 
-POLL_SECONDS = 0.005
+POLL_SECONDS = 0.01
 
 
 @dataclass(frozen=True)

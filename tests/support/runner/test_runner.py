@@ -4,12 +4,13 @@ import os
 import sys
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from runner import tools
 from runner.job import REPORT, Format, Job, Lane, Outcome
-from runner.main import main, select
+from runner.main import main, memory_folder, select
 from runner.plan import PARITY
 from runner.pool import Pool
 from runner.report import Report, durations
@@ -145,6 +146,17 @@ def test_a_toolchain_that_is_too_old_counts_as_missing(monkeypatch, tmp_path, ve
     with pytest.raises(tools.InstallError, match="no Node 20") as raised:
         tools.require_toolchains()
     assert ("https://go.dev" not in str(raised.value)) == is_enough
+
+
+@pytest.mark.parametrize(
+    ("free", "flags", "chosen", "is_used"),
+    [(3 << 30, 0, "", True), (64 << 20, 0, "", False), (3 << 30, os.ST_NOEXEC, "", False), (3 << 30, 0, "/x", False)],
+)
+def test_data_is_in_memory_only_where_that_is_large_and_allows_programs(monkeypatch, free, flags, chosen, is_used):
+    monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=free, f_frsize=1, f_flag=flags))
+    monkeypatch.setenv("TMPDIR", chosen)
+    assert memory_folder(".") == ("." if is_used else None)
+    assert memory_folder("/no/such/folder") is None
 
 
 @pytest.mark.parametrize("scale", ["0", "-1", "many", "nan"])

@@ -139,18 +139,19 @@ fn damaged_pages_and_cut_files_never_give_a_wrong_byte() {
     let original = tempfile::tempdir().unwrap();
     prepare(original.path());
     let (mut numbers, mut tally) = (Random::new(5), Tally::default());
-    for copy in 0..COPIES {
+    let copies = crate::harness::scaled(COPIES).max(28);
+    for copy in 0..copies {
         let directory = tempfile::tempdir().unwrap();
         copy_directory(original.path(), directory.path());
         let harm = harm(&data_file(directory.path()), copy % 7, &mut numbers);
         judge(directory.path(), &harm, &mut tally);
     }
-    println!("{COPIES} damaged copies: {tally:#?}");
+    println!("{copies} damaged copies: {tally:#?}");
     assert!(
-        tally.noticed_by_reads + tally.refused_at_open > COPIES / 4,
+        tally.noticed_by_reads + tally.refused_at_open > copies / 4,
         "so little was noticed that nothing was harmed"
     );
-    assert!(tally.died.len() as u64 <= COPIES / 20, "reading damage killed the process too often: {:?}", tally.died);
+    assert!(tally.died.len() as u64 <= copies / 20, "reading damage killed the process too often: {:?}", tally.died);
 }
 
 fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
