@@ -35,7 +35,7 @@ const CALLS: Record<string, string[]> = {
   renew: ['lock'],
   release: ['lock'],
   get_many: ['keys'],
-  put_many: ['entries'],
+  put_many: ['entries', 'ttl_ms'],
   delete_many: ['keys'],
   scan: ['values'],
   scan_all: ['values'],
@@ -271,14 +271,15 @@ export class Scenario {
     return { is: 'watching' };
   }
 
-  /** The next changes of a key that a saved watch shows. */
+  /** The next changes that a saved watch shows, of one key if the step names it. */
   async #changes(step: Step): Promise<Fields> {
-    const [watch, key] = [this.#watches.get(String(step.watch)), Buffer.from(pattern.data(step.key))];
+    const watch = this.#watches.get(String(step.watch));
+    const key = step.key === undefined ? undefined : Buffer.from(pattern.data(step.key));
     if (watch === undefined) throw new Slip(`no watch was saved as ${step.watch}`);
     const changes: Fields[] = [];
     while (changes.length < Number(step.count ?? 1)) {
       const { value: change } = await watch.next();
-      if (change?.key.equals(key) === true) changes.push(pattern.change(change));
+      if (change?.key.equals(key ?? change.key) === true) changes.push(pattern.change(change));
     }
     return { is: 'changes', changes };
   }

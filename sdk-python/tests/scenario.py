@@ -39,7 +39,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "renew": ({"lock"}, ()),
     "release": ({"lock"}, ()),
     "get_many": ({"keys"}, READ),
-    "put_many": ({"entries"}, WRITE),
+    "put_many": ({"entries", "ttl_ms"}, (*WRITE, "ttl")),
     "delete_many": ({"keys"}, WRITE),
     "scan": ({"values"}, (*READ, "values")),
     "scan_all": ({"values"}, (*READ, "values")),
@@ -193,12 +193,12 @@ class Scenario:
         return {"is": "session", "short": len(token) < 100}
 
     async def _changes(self, step: dict[str, Any]) -> pattern.Changes:
-        """The next changes of a key that a saved watch shows."""
-        watch, key = self._watches[step["watch"]], pattern.to_bytes(step["key"])
+        """The next changes that a saved watch shows, of one key if the step names it."""
+        watch, key = self._watches[step["watch"]], pattern.to_bytes(step["key"]) if "key" in step else None
         changes: list[quorate.Change] = []
         while len(changes) < step.get("count", 1):
             change = await (asyncio.to_thread(next, watch) if self._blocking else anext(watch))
-            changes += [change] if change.key == key else []
+            changes += [change] if key in (None, change.key) else []
         return pattern.Changes(changes)
 
     def _arguments(self, name: str, step: dict[str, Any]) -> list[Any]:

@@ -212,7 +212,7 @@ impl Scenario<'_> {
     }
 
     async fn many(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["keys", "entries"])?;
+        self.check_call(step, &["keys", "entries", "ttl_ms"])?;
         let layout = client.ring();
         let list = |name: &str| step[name].as_array().ok_or(format!("{name} are a list"));
         let keys = || list("keys")?.iter().map(bytes).collect::<Result<Vec<_>, _>>();
@@ -227,6 +227,7 @@ impl Scenario<'_> {
             "put_many" => {
                 let entry = |entry: &Value| Ok::<_, String>((bytes(&entry[0])?, bytes(&entry[1])?));
                 let entries: Vec<_> = list("entries")?.iter().map(entry).collect::<Result<_, _>>()?;
+                let bucket = milliseconds(step, "ttl_ms").into_iter().fold(bucket.clone(), Bucket::ttl);
                 let stored = with_options!(bucket.put_many(entries), step, w).await.into_iter();
                 stored.map(|result| result.map(|it| results::stored(&it, &layout))).collect()
             }
@@ -271,16 +272,19 @@ impl Scenario<'_> {
         Ok(started.map(|()| json!({ "is": "watching" })))
     }
 
-    /// The next changes of a key that a saved watch shows.
+    /// The next changes that a saved watch shows, of one key if the step names it.
     async fn changes(&self, step: &Value) -> Called {
         self.check_call(step, &["watch", "key", "count"])?;
-        let (name, key) = (step["watch"].as_str().ok_or("a watch has a name")?, bytes(&step["key"])?);
+        let name = step["watch"].as_str().ok_or("a watch has a name")?;
+        let key = step.get("key").map(bytes).transpose()?;
         let watch = self.watches.lock().unwrap().remove(name);
         let mut watch = watch.ok_or_else(|| format!("no watch was saved as {name}"))?;
         let mut changes = Vec::new();
         while changes.len() < step["count"].as_u64().unwrap_or(1) as usize {
             match watch.next().await {
-                Some(Ok(change)) if change.key == key => changes.push(results::change(&change)),
+                Some(Ok(change)) if key.as_ref().is_none_or(|key| change.key == *key) => {
+                    changes.push(results::change(&change))
+                }
                 Some(Ok(_)) => {}
                 Some(Err(error)) => return Ok(Err(error)),
                 None => return Err("the watch has ended".to_owned()),
