@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, poll_immediate};
 use quorate::{Action, Address, Basis, Bytes, Completer, Consistency, Error, OpId, Operation, Reply};
 
 use crate::support::{Act, Cluster, run};
@@ -106,9 +106,20 @@ fn no_more_than_the_limit_are_under_way() {
 fn what_waits_is_bounded_too() {
     let cluster = Cluster::start(1);
     run(async {
-        let db = cluster.builder().in_flight(10).waiting(50).connect().await.unwrap();
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(50)));
-        let results = join_all((0..200).map(|at| db.get(format!("key-{at}")))).await;
+        let db = cluster.builder_without_timeouts().in_flight(10).waiting(50).connect().await.unwrap();
+        // The node answers nothing until every call has been made.
+        let gate = Arc::new(std::sync::Barrier::new(2));
+        let mut held = Some(Arc::clone(&gate));
+        cluster.node(0).script(move |_| {
+            if let Some(gate) = held.take() {
+                gate.wait();
+            }
+            Act::Serve
+        });
+        let mut calls = std::pin::pin!(join_all((0..200).map(|at| db.get(format!("key-{at}")))));
+        assert!(poll_immediate(calls.as_mut()).await.is_none());
+        gate.wait();
+        let results = calls.await;
         let refused = results.iter().filter(|result| matches!(result, Err(Error::Overloaded(_)))).count();
         assert_eq!(refused, 150);
         assert!(results.iter().filter(|result| result.is_ok()).count() == 50);

@@ -29,6 +29,11 @@ PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
 ALONE = ("tests/proof row hostile", PARITY)
 
+WRAPPER = {
+    "RUSTC_WRAPPER": str(ROOT / "tests/support/rustc"),
+    "QUORATE_RUSTC_WRAPPER": os.environ.get("RUSTC_WRAPPER", ""),
+}
+
 CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")
 
 
@@ -76,9 +81,7 @@ class Plan:
             (ROOT / "sdk-node/native/lib.rs").touch()
         targets = "--lib --bins --tests --example quickstart --example conflicts --example bulk"
         script = f'exec cargo build --workspace {targets} --locked --message-format=json-render-diagnostics > "$0"'
-        own = os.environ.get("RUSTC_WRAPPER", "")
-        wrapper = {"RUSTC_WRAPPER": str(ROOT / "tests/support/rustc"), "QUORATE_RUSTC_WRAPPER": own}
-        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP, environment=wrapper)
+        yield Job("build: Rust", ["sh", "-c", script, self._messages], format=Format.STEP, environment=WRAPPER)
         if not self._no_python:
             yield Job("build: Python tools", ["tests/support/build-python", "--tools"], format=Format.STEP)
         if not self._no_node:
@@ -140,7 +143,7 @@ class Plan:
     def _compilations(self) -> Iterator[Job]:
         """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
         clippy = ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
-        yield Job("lint: clippy", clippy, Lane.CARGO, missing=tools.lacks_clippy())
+        yield Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
         # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
         # compiled again with fewer features.
