@@ -101,6 +101,7 @@ impl Guarded {
         for (node, before) in self.nodes.iter().zip(before) {
             wait_until("the node has read the secrets", || reloads(node) > before);
         }
+        thread::sleep(WORKERS_FOLLOW);
     }
 
     fn as_root(&self, arguments: &[&str]) -> Ran {
@@ -156,6 +157,9 @@ impl Load {
 
 /// Longer than a client takes to notice a new token.
 const TOKEN_NOTICED: Duration = Duration::from_millis(2_500);
+
+/// Workers look for their node's new secrets once a second, and nothing shows when they have them.
+const WORKERS_FOLLOW: Duration = Duration::from_millis(2_500);
 
 /// Certificates are cached for a second, so a handshake after this uses the new files.
 const CERTIFICATES_CACHED: Duration = Duration::from_millis(1_100);
