@@ -46,6 +46,10 @@ impl Proxied {
         (0..nodes).for_each(|node| proxied.links.set_process(node, proxied.cluster.process_id(node)));
         // Connections from before the proxies knew the processes are counted as those of clients.
         proxied.links.ends().for_each(|end| proxied.links.break_connections(LinkEnd::Clients, end));
+        if nodes > 1 {
+            (0..nodes).for_each(|node| proxied.cluster.node(node).wait_for_log("disconnected"));
+            proxied.cluster.wait_until_connected();
+        }
         proxied
     }
 

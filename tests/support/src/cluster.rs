@@ -168,6 +168,8 @@ impl Cluster {
 
     /// A client that reports the first error, for operations that are expected to fail.
     pub async fn client_without_retries(&self) -> Client {
+        // A starting node checks its port by listening on it for a moment, so it may not serve yet.
+        self.client().await.close().await;
         let builder = Client::builder().endpoints(&self.running()).attempts(1).fail_fast(true);
         let builder = builder.timeout(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT);
         builder.connect().await.expect("the client connects")
@@ -287,7 +289,8 @@ impl Cluster {
         node.start_with(&["--config", &file].into_iter().chain(settings).collect::<Vec<_>>());
     }
 
-    fn wait_until_connected(&self) {
+    /// Waits until every node sees all others as up.
+    pub fn wait_until_connected(&self) {
         let is_connected = |node: &Value| {
             let peers = node["peers"].as_array().into_iter().flatten();
             peers.filter(|peer| peer["state"] == "up").count() + 1 == self.nodes.len()
