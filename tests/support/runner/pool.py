@@ -72,7 +72,7 @@ class Pool:
     def _start(self, job: Job) -> Running | Finished:
         if job.missing:
             return Finished(job, [Result(job.name, Outcome.SKIPPED, job.missing)])
-        log = next(self._logs)
+        log, started = next(self._logs), time.monotonic()
         command = [str(word).replace(REPORT, str(log.with_suffix(".xml"))) for word in job.command]
         if job.lane is not Lane.CLUSTER:
             command = ["nice", "-n", str(NICENESS), *command]
@@ -90,7 +90,7 @@ class Pool:
                 )
         except OSError as error:
             return Finished(job, [Result(job.name, Outcome.FAILED, f"it did not start: {error}")])
-        return Running(job, process, log, time.monotonic())
+        return Running(job, process, log, started)
 
     def _reap(self, running: Running) -> Finished | None:
         job, seconds = running.job, time.monotonic() - running.started
