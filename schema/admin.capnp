@@ -45,6 +45,19 @@ interface Admin @0xb94f1c8e60d7a253 {
   # requests, and not at all otherwise.
   setBucket @18 (request :SetBucketRequest) -> (reply :CommitReply);
   # Has the properties of one bucket decided at once, unless other changes are staged. For its owners, too.
+  finalizeUpgrade @19 (request :FinalizeRequest) -> (reply :FinalizeReply);
+  # Raises the cluster version to the newest one that the members support, after which no node can go back to an older
+  # release. Every member must reply and support it. Any node of release 0.2.0 or later will do; it may be repeated.
+}
+
+struct FinalizeRequest @0xa3f68c1d92e7b054 { header @0 :Common.RequestHeader; }
+
+struct FinalizeReply @0xc79e40b5d3a8f162 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  # With `maybeApplied`: some members are prepared for the new version and can't go back.
+  version @2 :UInt16;
+  # The cluster version.
 }
 
 struct RefusedCall @0x971ce5d0b2a6f843 { reply @0 :Refusal; }

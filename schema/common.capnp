@@ -23,6 +23,16 @@ struct RequestHeader @0xd6a3b9158c0f7e21 {
   # How often nodes have forwarded the request. Clients send 0; a node does not forward a request with 1 or more.
 }
 
+struct NodeVersions @0xb6e3f49a27c5d810 {
+  # What a node reports for rolling upgrades (docs/upgrading.md). Nodes before release 0.2.0 report none.
+  supported @0 :UInt16;
+  # The newest cluster version that its program supports.
+  prepared @1 :UInt16;
+  # The cluster version that a program must support to open its data directory.
+  cluster @2 :UInt16;
+  # The cluster version, as far as it knows.
+}
+
 struct ReplyHeader @0xa1f47c02d95be863 {
   # Sent with every reply.
   epoch @0 :UInt64;

@@ -395,6 +395,7 @@ struct StatusReply @0xd4a19e6fb8307c52 {
   node @2 :UInt16;
   name @3 :Text;
   version @4 :Text;
+  # The release, and the commit if it is known: "0.2.0" or "0.2.0+1a2b3c4d".
   state @5 :Text;
   # "serving", "read-only" (storage full), "draining" or "failed".
   uptimeSeconds @6 :UInt64;

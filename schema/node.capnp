@@ -25,7 +25,7 @@ struct HelloRequest @0xa8710ec5f3b9d246 {
   protocolMax @1 :UInt16;
   # The versions that the caller speaks. The node replies with one of them, or with an error that names its own range.
   client @2 :Text;
-  # The caller's name and version, for logs: "quorate-rust/0.1.0".
+  # The caller's name and version, for logs: "quorate-rust/0.2.0".
   role @3 :Role;
   credentials @4 :Data;
   # For `peer`: the proof described at PeerIntroduction. For `client`: a token, if it has one.
@@ -61,6 +61,9 @@ struct PeerIntroduction @0x86f9d3a0c5b7e241 {
   # a ring of its own, it has lost its data directory and belongs to the caller's ring: it stops.
   address @8 :Text;
   # The address at which the caller can be reached, host:port.
+  versions @9 :Common.NodeVersions;
+  # A peer refuses a node that does not support the cluster version: with an error `corrupt`, because that stops nodes of
+  # every release, or with `unsupported` if the node has no data directory yet.
 }
 
 struct HelloReply @0xc70d8fb16e3a9254 {
@@ -70,7 +73,7 @@ struct HelloReply @0xc70d8fb16e3a9254 {
   protocol @2 :UInt16;
   # The protocol version of this connection.
   server @3 :Text;
-  # "quorate/0.1.0".
+  # "quorate/" and the `version` of its status.
   cluster @4 :Data;
   node @5 :Data;
   name @6 :Text;
@@ -86,6 +89,7 @@ struct HelloReply @0xc70d8fb16e3a9254 {
   # As in PeerIntroduction; only for peers.
   process @13 :Data;
   # As in PeerIntroduction.
+  versions @14 :Common.NodeVersions;
 }
 
 struct Limits @0xb19c60d7f2e8a453 {

@@ -23,6 +23,24 @@ interface Peer @0xe5a7c42f90d8b163 {
   # Merges the caller's staged changes with the node's; the reply has the result.
   access @7 (request :AccessRequest) -> (reply :AccessReply);
   # Merges the caller's table of users and rights with the node's.
+  settings @8 (request :SettingsRequest) -> (reply :SettingsReply);
+  # Merges the caller's cluster settings with the node's. Since cluster version 3.
+}
+
+struct SettingsRequest @0xd1c7a83e5f2096b4 {
+  header @0 :Common.RequestHeader;
+  table @1 :Data;
+  # The table (dynamo/src/settings.rs).
+  prepare @2 :UInt16;
+  # Not 0: first prepare the data directory for this cluster version, durably.
+}
+
+struct SettingsReply @0xe85b2d97c40fa316 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  table @2 :Data;
+  # The node's table after merging.
+  versions @3 :Common.NodeVersions;
 }
 
 struct AccessRequest @0x83d5ec0aa666e8fa {

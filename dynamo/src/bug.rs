@@ -194,6 +194,16 @@ bugs! {
     RebuiltRegisterForgetsPromise,
     /// A register whose tombstone was removed accepts what it had refused before.
     RemovedRegisterForgetsPromise,
+    /// The cluster version rises although a member was not heard from.
+    FinalizeSkipsAbsentNode,
+    /// A node uses a cluster version before its data directory refuses older programs.
+    EnableBeforeFormat,
+    /// A node talks to a program that does not support the cluster version.
+    OldNodeAdmitted,
+    /// Merging cluster settings drops the entries that a node does not know.
+    UnknownSettingDropped,
+    /// Merging cluster settings takes the cluster version of the table that was written last.
+    VersionMergesByClock,
 }
 
 /// Whether this failpoint is switched on.

@@ -238,4 +238,8 @@ impl Layout {
     pub fn is_strong(&self, name: &str) -> bool {
         self.buckets.get(name).is_some_and(|bucket| bucket.conflict_rule == ConflictRule::Strong)
     }
+
+    pub fn has_strong_bucket(&self) -> bool {
+        self.buckets.values().any(|bucket| bucket.conflict_rule == ConflictRule::Strong)
+    }
 }

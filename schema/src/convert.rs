@@ -23,6 +23,7 @@ mod ring;
 mod status;
 mod trace;
 mod tree;
+mod upgrade;
 
 use std::fmt::Display;
 
@@ -70,6 +71,7 @@ pub use tree::{
     TREE_KEYS_MAX, TREE_QUESTIONS_MAX, decode_tree_answers, decode_tree_questions, encode_tree_answers,
     encode_tree_questions, tree_answer_keys,
 };
+pub use upgrade::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest, decode_finalized, encode_finalized};
 
 /// Most operations of one batch: with more than a thousand, a call does not get cheaper per operation, but it takes
 /// longer.

@@ -7,9 +7,10 @@ use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, StoreKey},
     layout::NodeIndex,
-    operation::Address,
+    operation::{Address, ErrorCode, Failure},
     record,
     staging::Change,
+    upgrade::ClusterVersion,
     version::Object,
 };
 use schema::convert::{
@@ -89,7 +90,7 @@ macro_rules! admin_call {
                 let mut $wire = request.get().init_request();
                 driver.header(budget).encode($wire.reborrow().init_header());
                 $write;
-                let response = request.send().promise.await.map_err(connection_lost)?;
+                let response = request.send().promise.await.map_err(unanswered)?;
                 let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
                 let decode = $decode;
                 decode(reply).map_err(Error::from_failure)
@@ -262,11 +263,26 @@ impl Node {
         admin_call!(self, forget_request => convert::decode_forgotten, |wire| wire.set_node(&node.0.to_be_bytes()))
     }
 
+    /// Finalizes a rolling upgrade, after which no node can go back to the release before, and returns the cluster version. Every
+    /// member must answer and run the new release. It may be repeated.
+    pub async fn finalize_upgrade(&self) -> Result<ClusterVersion, Error> {
+        admin_call!(self, finalize_upgrade_request => convert::decode_finalized)
+    }
+
     pub(crate) fn id(&self) -> Result<NodeId, Error> {
         let layout = self.client.ring();
         let no_node = || Error::invalid(format!("the ring has no node {}", self.index.0));
         Ok(layout.member(self.index).ok_or_else(no_node)?.id)
     }
+}
+
+/// The error of a call without a reply. A node of the first release answers a method that it lacks with an exception.
+fn unanswered(error: capnp::Error) -> Error {
+    if error.kind != capnp::ErrorKind::Unimplemented {
+        return connection_lost(error);
+    }
+    let message = "the node runs a release that does not have this feature; nothing was done, upgrade it";
+    Error::from_failure(Failure { retryable: true, ..Failure::new(ErrorCode::Unsupported, message) })
 }
 
 impl Held {

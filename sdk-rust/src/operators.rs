@@ -6,6 +6,7 @@ pub use dynamo::{
     layout::BucketProperties,
     planner::QuorumCoverage,
     staging::{Change, Subject},
+    upgrade::ClusterVersion,
 };
 pub use schema::convert::{
     ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKey, HotKeys,

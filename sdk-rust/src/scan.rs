@@ -299,7 +299,7 @@ impl Plan {
 
     /// Whether a page may rest on fewer owners than are needed, if no more can be reached.
     fn accepts_fewer_owners(&self) -> bool {
-        let has_strong = || self.layout.buckets.keys().any(|name| self.layout.is_strong(name));
+        let has_strong = || self.layout.has_strong_bucket();
         self.level() == Level::Available && self.consistency.r == 0 && (self.only.is_some() || !has_strong())
     }
 

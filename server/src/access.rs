@@ -7,7 +7,6 @@ mod clients;
 mod delegation;
 mod full_buckets;
 mod rates;
-mod spread;
 
 use std::sync::{
     Arc, Mutex, PoisonError, RwLock,
@@ -28,7 +27,6 @@ pub(crate) use self::{
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
     full_buckets::Stored,
-    spread::spread,
 };
 use self::{clients::Clients, full_buckets::FullBuckets, rates::Rates};
 use crate::{clock::wall_ms, membership::Membership};
@@ -45,7 +43,7 @@ pub(crate) struct Access {
     /// Held while the table is changed and made durable.
     changing: Mutex<()>,
     /// Notified when the other nodes should get a change at once.
-    changed: Notify,
+    pub(crate) changed: Notify,
     pub(crate) clients: Clients,
     rates: Rates,
     full_buckets: FullBuckets,
@@ -103,6 +101,12 @@ impl Access {
     /// Whether there are no users, so that nobody is restricted.
     pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
+    }
+
+    /// Whether there are users or limits.
+    pub(crate) fn is_in_use(&self) -> bool {
+        let snapshot = self.snapshot();
+        !snapshot.is_open || snapshot.has_rates || snapshot.limits_storage
     }
 
     /// Refuses a token that is nobody's.
@@ -180,7 +184,7 @@ impl Access {
         Ok(if xxh3_128(&merged) == hash { Vec::new() } else { merged })
     }
 
-    fn merge(&self, theirs: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn merge(&self, theirs: &[u8]) -> Result<(), Failure> {
         let theirs = AccessTable::decode(theirs).map_err(|error| {
             let message = format!("the other node's users and rights can't be read: {error}; nothing was changed");
             Failure::with_message(ErrorCode::InvalidRequest, message)

@@ -17,7 +17,7 @@ mod variables;
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc};
 
-use dynamo::layout::BucketProperties;
+use dynamo::{layout::BucketProperties, upgrade::ClusterVersion};
 use wire::{Tls, TlsError, TlsFiles};
 
 pub(crate) use self::file::{read_secret, read_secrets};
@@ -97,6 +97,8 @@ pub struct Cluster {
     pub accepted_secrets_file: PathBuf,
     /// N: the number of replicas of each key. With consistency `quorum`, 3 tolerate the failure of one node, 5 of two.
     pub replicas: u8,
+    /// The cluster version of a new ring.
+    pub version: ClusterVersion,
     /// The nodes that found the ring together, sorted by name. If empty, this node founds one alone.
     pub members: Vec<ClusterMember>,
 }
@@ -313,6 +315,7 @@ impl Default for Config {
                 accepted_secrets: Vec::new(),
                 accepted_secrets_file: PathBuf::new(),
                 replicas: 3,
+                version: ClusterVersion::NEWEST,
                 members: Vec::new(),
             },
             join: Join::default(),

@@ -19,13 +19,16 @@ pub mod log;
 mod maintenance;
 mod membership;
 pub mod metrics;
+pub mod name_list;
 mod node;
 mod peer;
 pub mod peer_warnings;
+pub mod release;
 mod rpc;
 pub mod signals;
 mod traces;
 pub mod units;
+pub mod upgrade_state;
 mod worker;
 
 pub use membership::{founding::first_layout, naming::is_later_name, tolerance};

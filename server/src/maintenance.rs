@@ -13,6 +13,7 @@ mod local;
 mod reading;
 mod report;
 mod scrub;
+mod spread;
 mod throttle;
 
 use std::{io, rc::Rc, sync::Arc, thread};
@@ -28,7 +29,7 @@ pub(crate) use self::{
 
 use self::driver::Driver;
 use crate::{
-    access::{self, Access},
+    access::Access,
     clock::Clock,
     config::Config,
     lifecycle::{Lifecycle, NodePhase},
@@ -109,7 +110,7 @@ async fn serve(node: Arc<NodeParts>) {
     tasks.spawn_local(own_changes::announce(Arc::clone(membership), ring_client()));
     tasks.spawn_local(discovery::discover_peers(Arc::clone(connector)));
     tasks.spawn_local(secrets::follow(Arc::clone(membership)));
-    tasks.spawn_local(access::spread(Arc::clone(access), Arc::clone(membership), Arc::clone(connector)));
+    tasks.spawn_local(spread::spread(Arc::clone(access), Arc::clone(membership), Arc::clone(connector)));
     tasks.spawn_local(decommission::report_when_handed_over(Arc::clone(membership), ring_client()));
     let mut stage = node.lifecycle.phase();
     tokio::select! {

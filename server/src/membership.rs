@@ -35,6 +35,8 @@ mod ring_snapshot;
 pub(crate) mod secrets;
 mod staged;
 pub mod tolerance;
+pub(crate) mod upgrading;
+mod versions;
 
 use std::sync::{
     Arc, Mutex,
@@ -67,6 +69,7 @@ use self::{
     acceptor::LocalAcceptor, alive_peers::AlivePeers, decommission::DecommissionState, departed::DepartedNodes,
     encoded_layouts::EncodedLayoutCache, fetching::FetchCounters, known_peers::KnownPeers,
     layout_fetch_queue::LayoutFetchQueue, peer_addresses::PeerAddresses, secrets::Secrets, staged::LocalStagedChanges,
+    versions::Versions,
 };
 
 /// This node as a member of its ring.
@@ -107,6 +110,8 @@ pub(crate) struct Membership {
     pub(crate) decommission: DecommissionState,
     /// What this node has promised and accepted as a Paxos acceptor.
     acceptor: LocalAcceptor,
+    /// The cluster version and settings, and what the members run.
+    versions: Versions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
 }
@@ -142,6 +147,7 @@ impl Membership {
             decommission: DecommissionState::new(departed.of(id)),
             departed,
             acceptor: LocalAcceptor::default(),
+            versions: Versions::recall(&store)?,
             moving_partitions: AtomicU32::new(0),
             config,
             store,
@@ -223,7 +229,7 @@ impl Membership {
     /// The failure for a peer that is rejected.
     pub(crate) fn rejected(&self, peer: NodeId, rejection: &PeerRejection) -> Failure {
         let code = match rejection {
-            // `hello` returns this code only here, and the peer stops when it receives it. If it went on, clients that still take it for the
+            // The peer stops when `hello` returns this code. If it went on, clients that still take it for the
             // old owner would read at consistency `one` that a key does not exist.
             PeerRejection::OtherDirectory { .. } | PeerRejection::OldCopy { .. } | PeerRejection::Superseded { .. } => {
                 ErrorCode::Corrupt
@@ -233,6 +239,15 @@ impl Membership {
         let known = self.ring_snapshot();
         Failure::with_message(code, format!("node {} is rejected: {rejection}", known.name_of(peer)))
     }
+}
+
+/// Runs work that waits for the disk on another thread: this one serves clients.
+pub(crate) async fn unblocked<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
 }
 
 /// The longest record that is accepted from another node: an object that merges the siblings of every owner, each as large as one node

@@ -15,7 +15,8 @@ use crate::{
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    rpc,
+    release, rpc,
+    upgrade_state::Stage,
     worker::{NodeParts, OperationMetrics},
 };
 
@@ -131,7 +132,8 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
         member.id != node.membership.id && known.index_of(member.id).is_some_and(is_down)
     });
     let active = known.layout().members.iter().filter(|member| member.state == MemberState::Active).count();
-    let build = vec![("version", env!("CARGO_PKG_VERSION").to_owned()), ("name", node.config.name.clone())];
+    let build = vec![("version", release::NUMBER.to_owned()), ("name", node.config.name.clone())];
+    let stage = node.membership.upgrade_state(|_| false).stage();
     let mut metrics = vec![
         Metric {
             name: "quorate_build_info",
@@ -145,6 +147,17 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             "1 for the state that this node is in",
             "state",
             ["serving", "read-only", "draining", "failed", "outside"].map(|one| (one, yes(one == state))),
+        ),
+        Metric::gauge(
+            "quorate_cluster_version",
+            "The cluster version",
+            node.membership.own_versions().cluster.0.into(),
+        ),
+        Metric::gauges(
+            "quorate_upgrade_state",
+            "1 for the state of the rolling upgrade, as this node sees it",
+            "state",
+            Stage::ALL.map(|one| (one.word(), yes(one == stage))),
         ),
         Metric::gauge("quorate_ring_epoch", "The newest layout that this node knows", known.ring.epoch() as f64),
         Metric::gauge("quorate_ring_nodes", "Nodes of the ring that are to own data", active as f64),

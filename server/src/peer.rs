@@ -31,9 +31,6 @@ pub(crate) use self::{
     ring_client::RingClient,
 };
 
-/// The name and version of this software.
-pub(crate) const SOFTWARE: &str = concat!("quorate/", env!("CARGO_PKG_VERSION"));
-
 /// What it takes to connect to other nodes in the name of this one.
 pub(crate) struct Connector {
     config: Arc<Config>,

@@ -29,7 +29,9 @@ fn every_crate_of_the_workspace_has_the_version() {
 #[test]
 fn the_binary_says_the_version() {
     let output = Command::new(binary()).arg("--version").output().expect("the binary starts");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), format!("quorate {VERSION}"));
+    let text = String::from_utf8_lossy(&output.stdout);
+    // A release build adds its commit.
+    assert_eq!(text.split(" (").next().map(str::trim), Some(&*format!("quorate {VERSION}")));
 }
 
 #[test]
@@ -49,6 +51,8 @@ fn one_command_sets_the_version_in_all_files() {
         "Cargo.toml",
         "Cargo.lock",
         "tests/fuzz/libfuzzer/Cargo.lock",
+        "bench/peers/Cargo.lock",
+        "bench/libraries/Cargo.lock",
         "package.json",
         "sdk-node/package.json",
         "sdk-node/package-lock.json",

@@ -44,7 +44,7 @@ impl AccessTable {
         writer.count(self.accounts.len());
         for (name, account) in &self.accounts {
             writer.text(name);
-            write_stamp(&mut writer, &account.since);
+            account.since.write(&mut writer);
             write_entry(&mut writer, &account.limits, if has_stored { write_limits } else { write_rates });
             writer.count(account.grants.len());
             for (grant, entry) in &account.grants {
@@ -87,16 +87,11 @@ fn write_entries<T>(writer: &mut Writer, entries: &BTreeMap<String, Entry<T>>, w
 }
 
 fn write_entry<T>(writer: &mut Writer, Entry { stamp, value }: &Entry<T>, write: fn(&mut Writer, &T)) {
-    write_stamp(writer, stamp);
+    stamp.write(writer);
     writer.u8(u8::from(value.is_some()));
     if let Some(value) = value {
         write(writer, value);
     }
-}
-
-fn write_stamp(writer: &mut Writer, stamp: &Stamp) {
-    writer.bytes(&stamp.clock.to_be_bytes());
-    writer.node(stamp.node);
 }
 
 fn write_grant(writer: &mut Writer, grant: &Grant) {
@@ -144,16 +139,12 @@ fn read_entry<T>(
     reader: &mut Reader<'_>,
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<Entry<T>, DecodeError> {
-    let stamp = read_stamp(reader)?;
+    let stamp = Stamp::read(reader)?;
     Ok(Entry { stamp, value: if reader.flag()? { Some(read(reader)?) } else { None } })
 }
 
-fn read_stamp(reader: &mut Reader<'_>) -> Result<Stamp, DecodeError> {
-    Ok(Stamp { clock: read_u64(reader)?, node: reader.node()? })
-}
-
 fn read_account(reader: &mut Reader<'_>, format: u8) -> Result<Account, DecodeError> {
-    let since = read_stamp(reader)?;
+    let since = Stamp::read(reader)?;
     let limits = read_entry(reader, if format == FORMAT { read_limits } else { read_rates })?;
     let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| read_entry(reader, read_u64))?;
     Ok(Account { since, limits, grants })

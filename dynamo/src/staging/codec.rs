@@ -37,12 +37,12 @@ impl StagedChanges {
         writer.u8(STAGED_FORMAT);
         writer.u8(u8::from(self.cleared.is_some()));
         if let Some(cleared) = self.cleared {
-            write_stamp(&mut writer, cleared);
+            cleared.write(&mut writer);
         }
         writer.count(self.entries.len());
         for (key, entry) in &self.entries {
             write_key(&mut writer, key);
-            write_stamp(&mut writer, entry.stamp);
+            entry.stamp.write(&mut writer);
             writer.u8(u8::from(entry.change.is_some()));
             if let Some(change) = &entry.change {
                 write_change(&mut writer, change);
@@ -58,7 +58,7 @@ impl StagedChanges {
         if format != STAGED_FORMAT {
             return Err(StagedDecodeError::Format(format));
         }
-        let cleared = if reader.flag()? { Some(read_stamp(&mut reader)?) } else { None };
+        let cleared = if reader.flag()? { Some(Stamp::read(&mut reader)?) } else { None };
         let count = reader.count(ENTRY_BYTES_MIN)?;
         if count > STAGED_CHANGES_MAX {
             return Err(StagedDecodeError::TooMany(count));
@@ -66,7 +66,7 @@ impl StagedChanges {
         let mut entries = BTreeMap::new();
         for _ in 0..count {
             let key = read_key(&mut reader)?;
-            let stamp = read_stamp(&mut reader)?;
+            let stamp = Stamp::read(&mut reader)?;
             let change = if reader.flag()? { Some(read_change(&mut reader)?) } else { None };
             let is_ordered = entries.last_key_value().is_none_or(|(last, _)| *last < key);
             if !is_ordered || !fits(&key, change.as_ref()) || Some(stamp) <= cleared {
@@ -105,13 +105,15 @@ fn fits(key: &Key, change: Option<&Change>) -> bool {
     is_theirs && change.check().is_ok()
 }
 
-fn write_stamp(writer: &mut Writer, stamp: Stamp) {
-    writer.bytes(&stamp.clock.to_be_bytes());
-    writer.node(stamp.node);
-}
+impl Stamp {
+    pub(crate) fn write(self, writer: &mut Writer) {
+        writer.bytes(&self.clock.to_be_bytes());
+        writer.node(self.node);
+    }
 
-fn read_stamp(reader: &mut Reader<'_>) -> Result<Stamp, StagedDecodeError> {
-    Ok(Stamp { clock: u64::from_be_bytes(reader.array()?), node: reader.node()? })
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self { clock: u64::from_be_bytes(reader.array()?), node: reader.node()? })
+    }
 }
 
 fn write_key(writer: &mut Writer, key: &Key) {

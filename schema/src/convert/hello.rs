@@ -1,11 +1,12 @@
 //! The `hello` call at the beginning of a connection: what both sides say about themselves.
 
 use bytes::Bytes;
-use dynamo::{ident::NodeId, operation::Failure};
+use dynamo::{ident::NodeId, operation::Failure, upgrade::NodeVersions};
 
 use super::{
     ReplyHeader, bounded_data, decode_optional_failure, decode_u128, encode_failure, invalid, lenient_text,
     list_length, malformed, too_large,
+    upgrade::{decode_versions, encode_versions},
 };
 use crate::node_capnp as wire;
 
@@ -60,6 +61,8 @@ pub struct PeerIntroduction {
     pub expected: String,
     /// The address at which the caller itself can be reached; empty if it gives none.
     pub address: String,
+    /// `None` before release 0.2.0.
+    pub versions: Option<NodeVersions>,
 }
 
 /// The limits of a node. A request beyond them gets the error `tooLarge`.
@@ -96,6 +99,8 @@ pub struct HelloReply {
     pub positions: Vec<u64>,
     /// The id of its process; 0 if it gives none.
     pub process: u128,
+    /// `None` before release 0.2.0.
+    pub versions: Option<NodeVersions>,
 }
 
 impl HelloRequest {
@@ -119,6 +124,9 @@ impl HelloRequest {
             introduction.set_process(&peer.process.to_be_bytes());
             introduction.set_expected(&peer.expected);
             introduction.set_address(&peer.address);
+            if let Some(versions) = peer.versions {
+                encode_versions(introduction.reborrow().init_versions(), versions);
+            }
             encode_positions(introduction.init_positions(list_length(peer.positions.len())), &peer.positions);
         }
     }
@@ -156,6 +164,9 @@ impl HelloReply {
         wire.set_directory(&self.directory.to_be_bytes());
         wire.set_process(&self.process.to_be_bytes());
         encode_positions(wire.reborrow().init_positions(list_length(self.positions.len())), &self.positions);
+        if let Some(versions) = self.versions {
+            encode_versions(wire.reborrow().init_versions(), versions);
+        }
         let mut limits = wire.init_limits();
         limits.set_key_bytes_max(self.limits.key_bytes_max);
         limits.set_value_bytes_max(self.limits.value_bytes_max);
@@ -191,6 +202,7 @@ impl HelloReply {
             directory: decode_u128("directory", wire.get_directory())?,
             positions: decode_positions(wire.get_positions())?,
             process: process(wire.has_process(), wire.get_process())?,
+            versions: wire.has_versions().then(|| decode_versions(wire.get_versions())).transpose()?,
         })
     }
 }
@@ -211,6 +223,7 @@ fn introduction(wire: wire::peer_introduction::Reader<'_>) -> Result<PeerIntrodu
         process: process(wire.has_process(), wire.get_process())?,
         expected: lenient_text(wire.get_expected()),
         address: lenient_text(wire.get_address()),
+        versions: wire.has_versions().then(|| decode_versions(wire.get_versions())).transpose()?,
     })
 }
 

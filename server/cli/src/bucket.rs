@@ -2,6 +2,7 @@
 
 mod create;
 mod empty;
+mod old_clients;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -27,17 +27,26 @@ pub mod serve;
 pub mod status;
 pub mod testkit;
 pub mod top;
+pub mod upgrade;
 mod user_session;
 
-use std::process::ExitCode;
+use std::{process::ExitCode, sync::LazyLock};
 
 use clap::{Parser, Subcommand};
 
 use exit::conclude;
 
+/// The commit that this program was built from; empty if it is unknown.
+const COMMIT: &str = env!("BUILD_COMMIT");
+
+static VERSION: LazyLock<String> = LazyLock::new(|| match COMMIT {
+    "" => server::release::NUMBER.to_owned(),
+    commit => format!("{} ({commit})", server::release::NUMBER),
+});
+
 /// A replicated key-value store in the line of Amazon's Dynamo.
 #[derive(Debug, Parser)]
-#[command(name = "quorate", version, arg_required_else_help = true, propagate_version = true, after_help = exit::help())]
+#[command(name = "quorate", version = VERSION.as_str(), arg_required_else_help = true, propagate_version = true, after_help = exit::help())]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,
@@ -81,6 +90,15 @@ pub enum Command {
     #[command(subcommand)]
     Node(node::Node),
     Status(status::Status),
+    /// Show the state of a rolling upgrade, or finalize it.
+    #[command(
+        subcommand,
+        after_help = "The steps of an upgrade: restart one node after the other with the new release, then finalize. Until then, nodes can go back.
+
+  quorate upgrade status
+  quorate upgrade finalize"
+    )]
+    Upgrade(upgrade::Upgrade),
     /// Show the state of repairs, or start them now.
     #[command(subcommand)]
     Repair(repair::Repair),
@@ -92,6 +110,9 @@ pub enum Command {
 
 impl Cli {
     pub fn run(self) -> ExitCode {
+        if !COMMIT.is_empty() {
+            server::release::set_commit(COMMIT);
+        }
         match self.command {
             Command::Serve(serve) => serve.run(),
             Command::Config(config) => config.run(),
@@ -106,6 +127,7 @@ impl Cli {
             Command::Top(top) => conclude(top.run()),
             Command::Node(node) => conclude(node.run()),
             Command::Status(status) => conclude(status.run()),
+            Command::Upgrade(upgrade) => conclude(upgrade.run()),
             Command::Repair(repair) => conclude(repair.run()),
             Command::Reap(reap) => conclude(reap.run()),
             Command::Bench(bench) => conclude(bench.run()),

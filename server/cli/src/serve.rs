@@ -153,7 +153,7 @@ impl Serve {
 fn exit_code(error: &ServeError) -> u8 {
     match error {
         ServeError::Plan(_) | ServeError::Tls(_) | ServeError::Contradiction { .. } => EXIT_CONFIGURATION,
-        ServeError::Store(_) | ServeError::Layout { .. } | ServeError::Adopt(_) => EXIT_DATA,
+        ServeError::Store(_) | ServeError::Layout { .. } | ServeError::Adopt(_) | ServeError::Version(_) => EXIT_DATA,
         ServeError::Listen(_) => EXIT_ADDRESS,
         ServeError::OldCopy(_) | ServeError::OtherRing(_) => EXIT_OLD_COPY,
         ServeError::System(_) | ServeError::Worker | ServeError::Join(_) | ServeError::Stopped => EXIT_FAILED,

@@ -15,6 +15,7 @@ use dynamo::{
 };
 use futures_util::future::join;
 use serde_json::{Value, json};
+use server::upgrade_state::Stage;
 
 use super::{
     arguments::Cluster,
@@ -23,6 +24,7 @@ use super::{
     output::{self, Output},
     repair::unknown_node,
     ring::Names,
+    upgrade,
 };
 use clocks::ClockOffset;
 use health::{Health, OwnerCoverage};
@@ -49,7 +51,7 @@ pub struct Status {
     #[arg(long, value_name = "NAME")]
     node: Vec<String>,
 
-    /// Only whether anything is at risk, the staged changes, and what moves.
+    /// Only whether anything is at risk, an unfinished upgrade, the staged changes, and what moves.
     #[arg(long, conflicts_with_all = ["node", "counters"])]
     summary: bool,
 
@@ -131,6 +133,10 @@ impl Status {
 
     fn print(&self, found: &ClusterReport, judgement: &Health) -> Result<(), CommandError> {
         output::print_line(judgement)?;
+        let upgrade = upgrade::state(&found.nodes);
+        if upgrade.stage() != Stage::Complete {
+            output::say!("upgrade: {}", upgrade.describe())?;
+        }
         moves(found).iter().try_for_each(output::print_line)?;
         if self.summary {
             return Ok(());
@@ -244,5 +250,6 @@ fn summary(found: &ClusterReport, judgement: &Health) -> Value {
     object["moving"] = staging.map(|staging| staging.moving).into();
     let deviations = found.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
+    object["upgrade"] = upgrade::summary(&upgrade::state(&found.nodes));
     object
 }

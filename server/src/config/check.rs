@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, net::SocketAddr};
 use dynamo::{
     ident::is_bucket_name,
     layout::{BUCKETS_MAX, NODES_MAX, REPLICAS_MAX},
+    upgrade::ClusterVersion,
 };
 
 use super::Config;
@@ -117,6 +118,10 @@ fn check_cluster(config: &Config) -> Vec<String> {
     }
     if !(1..=REPLICAS_MAX).contains(&cluster.replicas) {
         errors.push(format!("cluster.replicas: write 1 to {REPLICAS_MAX}"));
+    }
+    let (oldest, newest) = (ClusterVersion::USERS, ClusterVersion::NEWEST);
+    if !(oldest..=newest).contains(&cluster.version) {
+        errors.push(format!("cluster.version: write {oldest} to {newest}, or leave it out"));
     }
     if cluster.members.len() >= NODES_MAX {
         errors.push(format!("cluster.members: fewer than {NODES_MAX} nodes"));

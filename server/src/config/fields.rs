@@ -7,6 +7,7 @@ mod units;
 
 use std::{fmt::Write, net::SocketAddr};
 
+use dynamo::upgrade::ClusterVersion;
 use toml::Value;
 
 use super::{Config, LogFormat, Secret};
@@ -246,6 +247,19 @@ pub(super) static FIELDS: &[Field] = &[
             "Clusters with fewer nodes than N have fewer replicas. Used to found the ring; `quorate ring stage` changes it later.",
         ]
     ),
+    Field {
+        key: "cluster.version",
+        default: None,
+        help: &[
+            "The cluster version that a new ring starts with; without it, the newest. With 2, its nodes can go back to release 0.1.0",
+            "(c68df649) until `quorate upgrade finalize`. Remove the line before they do: that release does not know the key.",
+            "#version = 2",
+        ],
+        read: |config, value| {
+            config.cluster.version = ClusterVersion(number(value).map_err(|error| vec![error])?);
+            Ok(())
+        },
+    },
     Field {
         key: "cluster.members",
         default: None,

@@ -11,6 +11,7 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     staging::{Change, StagedChanges, Subject},
+    upgrade::Feature,
 };
 use schema::convert::{CommitRequest, CommitResult, SetBucket};
 use tokio::time::timeout;
@@ -20,6 +21,7 @@ use super::{
     member_reports::{MemberReports, collect_reports},
     planning::{no_plan, plan_with, planned},
     proposing::propose,
+    upgrading,
 };
 use crate::clock::wall_ms;
 
@@ -117,6 +119,9 @@ async fn decide(
     layout: Arc<Layout>,
     plan: &Plan,
 ) -> Result<CommitResult, Failure> {
+    if plan.layout.buckets.keys().any(|name| plan.layout.is_strong(name) && !layout.is_strong(name)) {
+        upgrading::require(node, peers, Feature::StrongBuckets, layout.has_strong_bucket()).await?;
+    }
     match propose(node, peers, Arc::clone(&layout), &plan.layout).await? {
         ProposalOutcome::Decided(decided) => conclude(node, peers, &decided, false).await,
         // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become

@@ -29,7 +29,7 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 const DEPARTED_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Nodes that are asked at the same time: few enough connections for any node, and a thousand nodes are through in seconds.
-const ASKED_TOGETHER_MAX: usize = 64;
+pub(super) const ASKED_TOGETHER_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemberReports {

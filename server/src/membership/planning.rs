@@ -21,6 +21,7 @@ use super::{
     node_space::Weights,
     tolerance,
 };
+use crate::upgrade_state::STRONG_BUCKET_WARNING;
 
 /// The staged changes of the cluster, and the plan for them.
 pub(crate) async fn staging(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<StagedPlan, Failure> {
@@ -164,6 +165,9 @@ fn warnings(old: &Layout, gathered: &MemberReports, layout: &Layout, unreachable
             zones.len(),
             layout.replicas
         ));
+    }
+    if layout.has_strong_bucket() && !old.has_strong_bucket() {
+        warnings.push(STRONG_BUCKET_WARNING.to_owned());
     }
     let silent = |member: &Member| gathered.is_away(member.id);
     for member in &old.members {

@@ -2,7 +2,7 @@
 //! and sends it.
 
 use dynamo::{acceptor::AcceptorReply, layout::Member, operation::Failure};
-use schema::convert::{BallotRequest, LayoutPiece, LayoutRequest, StageReply};
+use schema::convert::{BallotRequest, LayoutPiece, LayoutRequest, SettingsReply, SettingsRequest, StageReply};
 
 use super::{Membership, fetching::Source};
 
@@ -12,6 +12,9 @@ pub(crate) trait RingCalls {
 
     /// Exchanges staged changes and departures with another node; the reply has the merged ones.
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure>;
+
+    /// Exchanges cluster settings with another node; the reply has the merged ones.
+    async fn settings(&self, to: &Member, request: &SettingsRequest) -> Result<SettingsReply, Failure>;
 
     /// Asks an acceptor for a promise, or to accept a layout.
     async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure>;

@@ -52,13 +52,17 @@ pub enum ServeError {
     /// The store can't take in the partitions that this node owns.
     #[error("the store can't take the node's partitions: {}", .0.message)]
     Adopt(Failure),
+    /// A new data directory can't be prepared for the cluster version.
+    #[error("{}", .0.message)]
+    Version(Failure),
     /// The address can't be listened on.
     #[error("can't listen: {0}. {advice}", advice = listening_advice(.0))]
     Listen(io::Error),
     /// The operating system refused something else.
     #[error("the operating system refused: {0}")]
     System(io::Error),
-    /// A peer rejected this node: it runs on another data directory than before, on an old copy of it, or beside another process on it.
+    /// A peer rejected this node: it runs on another data directory than before, on an old copy of it, or beside another process on it,
+    /// or its release is too old for the cluster.
     #[error("this node stopped because a peer rejected it: {0}")]
     OldCopy(String),
     /// A worker ended in a panic.

@@ -8,6 +8,7 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
@@ -28,7 +29,8 @@ use crate::{
         founding::{cluster_id, drawn_id, peer_proof},
         naming,
     },
-    peer::{SOFTWARE, connecting::Closing, dial},
+    peer::{connecting::Closing, dial},
+    release,
 };
 
 /// How often the log says that the node waits.
@@ -233,7 +235,7 @@ fn introduction(config: &Config, me: NodeId) -> HelloRequest {
     HelloRequest {
         protocol_min: PROTOCOL_VERSION,
         protocol_max: PROTOCOL_VERSION,
-        client: SOFTWARE.to_owned(),
+        client: release::software(),
         role: Role::PeerBulk,
         credentials: bytes::Bytes::copy_from_slice(proof.as_bytes()),
         peer: Some(PeerIntroduction {
@@ -246,6 +248,10 @@ fn introduction(config: &Config, me: NodeId) -> HelloRequest {
             process: 0,
             expected: String::new(),
             address: String::new(),
+            versions: Some(NodeVersions {
+                supported: ClusterVersion::NEWEST,
+                ..NodeVersions::unreported(ClusterVersion::FIRST)
+            }),
         }),
     }
 }

@@ -55,14 +55,22 @@ impl Node {
         resolve_name(&mut config, ring.newest(), id);
         choose_own_address(&mut config, ring.newest().members.iter().find(|member| member.id == id));
         check_name(ring.newest(), id, &config)?;
+        let is_founder = !has_data && ring.newest().index_of(id).is_some();
         if has_data {
             joining::check_ring(&config, tls.as_deref(), ring.newest(), id)?;
-        } else if ring.newest().index_of(id).is_some() {
+        } else if is_founder {
             log_founding(ring.newest(), &config);
         }
         let (config, store, clock) = (Arc::new(config), Arc::new(store), Clock::start());
         let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), clock, (id, ring), random()?)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
+        // The founders of a ring need no way back. It has their version as soon as they have all met.
+        if is_founder {
+            membership.prepare_directory(config.cluster.version).map_err(ServeError::Version)?;
+        }
+        if let Err(failure) = membership.advance_version() {
+            tracing::warn!("{}", failure.message);
+        }
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
         let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership))?);

@@ -7,6 +7,7 @@ use dynamo::{
     layout::{Member, NodeIndex},
     operation::{ErrorCode, Failure},
     peer_health::DisconnectReason,
+    upgrade::ClusterVersion,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
@@ -16,10 +17,11 @@ use schema::{
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::{ConnectionHandle, Limits};
 
-use super::{Connector, LinkOwner, SOFTWARE, fit_records, links::Capabilities, timeouts::answer_within};
+use super::{Connector, LinkOwner, fit_records, links::Capabilities, timeouts::answer_within};
 use crate::{
     clock::jitter,
     membership::{DirectoryState, PeerHealth, ProcessId, founding::peer_proof},
+    release,
 };
 
 /// The time for connecting and introducing this node: many round trips, even across an ocean.
@@ -43,6 +45,10 @@ pub(crate) struct PeerConnection {
     pub(crate) node: node::Client,
     /// The capabilities that the peer gave to this node.
     pub(crate) capabilities: Capabilities,
+    /// What the peer calls itself.
+    pub(super) software: String,
+    /// Whether it runs release 0.2.0 or later.
+    pub(super) reports_versions: bool,
 }
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
@@ -180,16 +186,23 @@ async fn open_at(
             },
         )));
     }
+    let supported = hello.versions.map_or(ClusterVersion::USERS, |versions| versions.supported);
+    membership.check_supported(&member.name, supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
         membership.fetch_layout(hello.header.epoch, Some(hello.node));
     }
     let process = ProcessId(hello.process);
     let claim = DirectoryState { directory: hello.directory, process, positions: &hello.positions };
     membership.meet(hello.node, &claim).map_err(ConnectError::PeerRejected)?;
+    if let Some(versions) = hello.versions {
+        let noted = membership.note_program(hello.node, &hello.server, versions, hello.header.epoch);
+        noted.map_err(ConnectError::PeerRejected)?;
+    }
     membership.peer_addresses.reached(hello.node, reached);
     let capabilities =
         Capabilities { process, kv: reply.get_kv().map_err(lost)?, peer: reply.get_peer().map_err(lost)? };
-    Ok(PeerConnection { connection, node: client, capabilities })
+    let (software, reports_versions) = (hello.server, hello.versions.is_some());
+    Ok(PeerConnection { connection, node: client, capabilities, software, reports_versions })
 }
 
 /// The introduction of this node to the member that it expects at the address.
@@ -201,7 +214,7 @@ fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloReque
     HelloRequest {
         protocol_min: PROTOCOL_VERSION,
         protocol_max: PROTOCOL_VERSION,
-        client: SOFTWARE.to_owned(),
+        client: release::software(),
         role,
         credentials: bytes::Bytes::copy_from_slice(proof.as_bytes()),
         peer: Some(PeerIntroduction {
@@ -214,6 +227,7 @@ fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloReque
             process: membership.known_peers.me().0,
             expected: expected.to_owned(),
             address: config.own_address(),
+            versions: Some(membership.own_versions()),
         }),
     }
 }

@@ -11,7 +11,7 @@ use schema::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{Connector, SOFTWARE, connecting::Closing};
+use super::{Connector, connecting::Closing};
 use crate::membership::{PeerGauge, PeerHealth};
 
 /// The pause between two attempts while a member is unreachable.
@@ -76,7 +76,7 @@ async fn say_hello(client: &node::Client) -> capnp::Result<Result<HelloReply, Fa
     let hello = HelloRequest {
         protocol_min: PROTOCOL_VERSION,
         protocol_max: PROTOCOL_VERSION,
-        client: SOFTWARE.to_owned(),
+        client: crate::release::software(),
         role: Role::Client,
         ..HelloRequest::default()
     };

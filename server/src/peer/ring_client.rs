@@ -8,11 +8,12 @@ use dynamo::{
     ident::NodeId,
     layout::Member,
     operation::{ErrorCode, Failure},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::future::join_all;
 use schema::convert::{
-    BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, StageReply, decode_ballot_answer,
-    decode_optional_failure, encode_stage,
+    BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
+    decode_ballot_answer, decode_optional_failure, encode_stage,
 };
 use tokio::time::timeout;
 
@@ -111,7 +112,29 @@ impl RingCalls for RingClient {
         encode_stage(&self.header(), changes, departures, request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-        StageReply::decode(reply)
+        let reply = StageReply::decode(reply)?;
+        if !connection.reports_versions {
+            // The two releases that report no versions answer `hello` alike, but only the later one sends its time here.
+            let supported = if reply.wall_ms > 0 { ClusterVersion::USERS } else { ClusterVersion::FIRST };
+            let (versions, epoch) = (NodeVersions::unreported(supported), reply.rebalance_report.epoch);
+            self.connector.membership.note_program(to.id, &connection.software, versions, epoch)?;
+        }
+        Ok(reply)
+    }
+
+    async fn settings(&self, to: &Member, question: &SettingsRequest) -> Result<SettingsReply, Failure> {
+        let connection = self.connection(to).await?;
+        if !connection.reports_versions {
+            let message = format!("node {} runs a release without cluster settings; the request was not sent", to.name);
+            return Err(Failure::with_message(ErrorCode::Unsupported, message));
+        }
+        let mut request = connection.capabilities.peer.settings_request();
+        question.encode(&self.header(), request.get().init_request());
+        let reply = self.reply(to, request.send().promise).await?;
+        let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
+        let (header, reply) = SettingsReply::decode(reply)?;
+        self.connector.membership.note_program(to.id, &connection.software, reply.versions, header.epoch)?;
+        Ok(reply)
     }
 
     async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure> {

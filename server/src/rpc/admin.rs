@@ -8,11 +8,13 @@ use std::{rc::Rc, sync::Arc};
 
 use capnp::Error;
 use dynamo::{
+    access::Limits,
     ident::NodeId,
     layout::View,
     operation::{Address, ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
+    upgrade::Feature,
 };
 use schema::{
     admin_capnp::{admin, plan_reply},
@@ -20,7 +22,7 @@ use schema::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
         InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Users,
         UsersRequest, decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, encode_drained,
-        encode_forgotten, encode_history, encode_reapable, encode_reaped,
+        encode_finalized, encode_forgotten, encode_history, encode_reapable, encode_reaped,
     },
 };
 use tokio::sync::Mutex;
@@ -29,7 +31,7 @@ use wire::ConnectionHandle;
 use super::{Arrival, unreadable};
 use crate::{
     access::{Caller, audit, describe, hide_from},
-    membership::{change_descriptions, committing, overview, planning},
+    membership::{change_descriptions, committing, overview, planning, unblocked, upgrading},
     worker::Driver,
 };
 
@@ -82,6 +84,23 @@ impl Admin {
             Err(failure) => self.note(failure.maybe_applied.then(|| format!("setBucket, perhaps: {act}"))),
         }
         decision
+    }
+
+    async fn change_users(&self, request: UsersRequest) -> Result<Users, Failure> {
+        self.check_change(&request)?;
+        let node = &self.driver.node;
+        // What only takes away is never refused, so that a leaked token can always be removed.
+        let adds = match &request {
+            UsersRequest::List => false,
+            UsersRequest::User(change) => !change.only_takes_away(),
+            UsersRequest::Bucket { limits, .. } => *limits != Limits::default(),
+        };
+        if adds {
+            upgrading::require(&node.membership, &node.ring_client(), Feature::Users, node.access.is_in_use()).await?;
+        }
+        let (access, act) = (Arc::clone(&node.access), describe(&request));
+        // Afterwards: only then are the names in it known to be names.
+        unblocked(move || access.users(request)).await.inspect(|_| self.note(act))
     }
 
     /// Checks the caller's rights. And users are of use only in a ring whose nodes know each other by a secret.
@@ -385,6 +404,17 @@ impl admin::Server for Admin {
         Ok(())
     }
 
+    async fn finalize_upgrade(
+        self: Rc<Self>,
+        _: admin::FinalizeUpgradeParams,
+        mut wire: admin::FinalizeUpgradeResults,
+    ) -> Result<(), Error> {
+        let (arrival, node) = (Arrival::now(&self.driver), &self.driver.node);
+        let version = upgrading::finalize(&node.membership, &node.ring_client()).await;
+        encode_finalized(&version, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
+        Ok(())
+    }
+
     async fn history(self: Rc<Self>, _: admin::HistoryParams, mut wire: admin::HistoryResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let history = ring_changes::history(&self.driver.node).await;
@@ -442,12 +472,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let request = UsersRequest::decode(params.get()?.get_request()?);
         drop(params);
-        let mut users = match request.and_then(|request| self.check_change(&request).map(|()| request)) {
-            Ok(request) => {
-                let (access, act) = (Arc::clone(&self.driver.node.access), describe(&request));
-                // Afterwards: only then are the names in it known to be names.
-                ring_changes::unblocked(move || access.users(request)).await.inspect(|_| self.note(act))
-            }
+        let mut users = match request {
+            Ok(request) => self.change_users(request).await,
             Err(failure) => Err(failure),
         };
         if let (Some(caller), Ok(users)) = (&self.caller, &mut users) {

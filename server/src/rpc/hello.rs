@@ -11,6 +11,7 @@ use dynamo::{
     departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use schema::{
     convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role},
@@ -25,7 +26,8 @@ use crate::{
         DirectoryState, PeerRejection, ProcessId, RingSnapshot, forgotten,
         founding::{is_of_name, peer_proof},
     },
-    peer::{LinkOwner, SOFTWARE},
+    peer::LinkOwner,
+    release,
     worker::{AdmissionLimit, ConnectionQuota, Driver, Intake, NodeParts},
 };
 
@@ -126,28 +128,46 @@ impl HelloService {
         if node.membership.departure_of(peer.node) == Some(Departure::Rejected) {
             return Err(forgotten(known.name_of(peer.node)));
         }
+        let versions = versions_of(peer);
+        let name = known.index_of(peer.node).map_or(&*peer.address, |_| known.name_of(peer.node));
+        node.membership.check_supported(name, versions.supported).map_err(|failure| match peer.directory {
+            // A node without a directory takes only this code as final.
+            0 => Failure::with_message(ErrorCode::Unsupported, too_old_to_join(node)),
+            _ => failure,
+        })?;
         self.driver.note_reported_epoch(peer.epoch, Some(peer.node));
         let process = ProcessId(peer.process);
         if known.index_of(peer.node).is_some() {
             node.membership
                 .meet(peer.node, &DirectoryState { directory: peer.directory, process, positions: &peer.positions })?;
         }
+        node.membership.note_program(peer.node, &request.client, versions, peer.epoch)?;
+        if versions.supported < ClusterVersion::NEWEST {
+            // Then it connects again, and is refused.
+            self.close_when(node.membership.outgrown(versions.supported));
+        }
         self.process.set(process);
         Ok(peer.node)
     }
 
     fn recognise_client(&self, request: &HelloRequest) -> Result<Option<Rc<access::Caller>>, Failure> {
-        let Some(connection) = self.connection.borrow().clone() else { return Ok(None) };
+        if self.connection.borrow().is_none() {
+            return Ok(None);
+        }
         let access = &self.driver.node.access;
         let caller = access::Caller::recognise(access, &self.origin, &request.credentials, &request.client)?;
-        let ended = caller.ended();
+        self.close_when(caller.ended());
+        Ok(Some(caller))
+    }
+
+    fn close_when(&self, ended: impl Future<Output = ()> + 'static) {
+        let Some(connection) = self.connection.borrow().clone() else { return };
         tokio::task::spawn_local(async move {
             tokio::select! {
                 () = ended => connection.close(),
                 _ = connection.closed() => {}
             }
         });
-        Ok(Some(caller))
     }
 
     /// Closes the connection of a process if a later process of the same node has connected. As a rule the earlier one is dead. If it is
@@ -279,13 +299,14 @@ fn introduction(node: &NodeParts, header: schema::convert::ReplyHeader, protocol
     HelloReply {
         header,
         protocol,
-        server: SOFTWARE.to_owned(),
+        server: release::software(),
         cluster: node.membership.layout().cluster,
         node: node.membership.id,
         name: node.config.name.clone(),
         directory: node.membership.directory,
         positions: node.membership.positions_at_start.clone(),
         process: node.membership.known_peers.me().0,
+        versions: Some(node.membership.own_versions()),
         limits: NodeLimits {
             key_bytes_max: dynamo::ident::KEY_BYTES_MAX as u32,
             value_bytes_max: node.config.value_bytes_max,
@@ -294,6 +315,25 @@ fn introduction(node: &NodeParts, header: schema::convert::ReplyHeader, protocol
             calls_in_flight_max: Limits::server(node.config.value_bytes_max as usize).calls_in_flight as u32,
         },
     }
+}
+
+/// The versions of a peer. Of the two releases that report none, only the later one sends its address; before they have a data directory
+/// neither does, and the later one is assumed until the peer connects with a directory.
+fn versions_of(peer: &PeerIntroduction) -> NodeVersions {
+    let is_first = peer.address.is_empty() && peer.directory != 0;
+    peer.versions.unwrap_or(NodeVersions::unreported(if is_first {
+        ClusterVersion::FIRST
+    } else {
+        ClusterVersion::USERS
+    }))
+}
+
+fn too_old_to_join(node: &NodeParts) -> String {
+    let version = node.membership.own_versions().cluster;
+    format!(
+        "this release is too old for the cluster, which has version {version}; join with release {}",
+        release::NUMBER
+    )
 }
 
 fn full() -> Failure {

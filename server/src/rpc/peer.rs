@@ -22,17 +22,17 @@ use dynamo::{
 };
 use schema::{
     convert::{
-        BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, RequestHeader, StageReply, TREE_KEYS_MAX,
-        TraceContext, decode_move_questions, decode_peer_operations, decode_stage, decode_tree_questions,
-        encode_ballot_answer, encode_failure, encode_move_answers, encode_peer_results, encode_positions,
-        encode_tree_answers, move_answer_bytes, peer_operation_bytes, tree_answer_keys,
+        BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, RequestHeader, SettingsReply, SettingsRequest,
+        StageReply, TREE_KEYS_MAX, TraceContext, decode_move_questions, decode_peer_operations, decode_stage,
+        decode_tree_questions, encode_ballot_answer, encode_failure, encode_move_answers, encode_peer_results,
+        encode_positions, encode_tree_answers, move_answer_bytes, peer_operation_bytes, tree_answer_keys,
     },
     peer_capnp::{layout_request, move_request, peer, peer_request, tree_request},
 };
 
 use super::{Arrival, list_length, results};
 use crate::{
-    membership::{catch_up, staging_failure},
+    membership::{catch_up, staging_failure, unblocked},
     peer::LinkOwner,
     traces::{Kind, TraceSpan},
     worker::{Admitted, ConnectionQuota, Driver, ReplicaRequests, Results},
@@ -178,12 +178,11 @@ impl Peer {
         self.note_header(&header);
         let theirs = StagedChanges::decode(&changes).map_err(|error| staging_failure("the caller", &error))?;
         let membership = Arc::clone(&self.driver.node.membership);
-        // This waits for the disk if anything is new, and this thread serves clients.
-        let joining = tokio::task::spawn_blocking(move || {
+        unblocked(move || {
             membership.join_departures(&departures)?;
             membership.join_staged(&theirs).map(|staged| membership.stage_reply(&staged))
-        });
-        joining.await.unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
+        })
+        .await
     }
 
     /// Answers questions one by one, and lets other tasks run in between.
@@ -311,15 +310,33 @@ impl peer::Server for Peer {
         let hash = request.get_hash()?.try_into().map_or(0, u128::from_be_bytes);
         let (theirs, access) = (request.get_table()?.to_vec(), Arc::clone(&self.driver.node.access));
         drop(params);
-        // This waits for the disk if anything is new, and this thread serves clients.
-        let joining = tokio::task::spawn_blocking(move || access.join(hash, &theirs)).await;
-        let joined = joining.unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())));
+        let joined = unblocked(move || access.join(hash, &theirs)).await;
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.share.limit()).encode(reply.reborrow().init_header());
         match joined {
             Ok(table) => reply.set_table(&table),
             Err(failure) => encode_failure(reply.init_error(), &failure),
         }
+        Ok(())
+    }
+
+    async fn settings(
+        self: Rc<Self>,
+        params: peer::SettingsParams,
+        mut wire: peer::SettingsResults,
+    ) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.driver);
+        let question = SettingsRequest::decode(params.get()?.get_request()?);
+        drop(params);
+        let membership = Arc::clone(&self.driver.node.membership);
+        let joined = match question {
+            Ok((header, request)) => {
+                self.note_header(&header);
+                unblocked(move || membership.join_settings(&request)).await
+            }
+            Err(failure) => Err(failure),
+        };
+        SettingsReply::encode(&joined, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
         Ok(())
     }
 

@@ -65,6 +65,7 @@ pub(super) const ADMIN: Rules = &[
     ("clients", Rule::Operator),
     ("hotKeys", Rule::Operator),
     ("setBucket", Rule::Owner),
+    ("finalizeUpgrade", Rule::Act),
 ];
 
 /// The gate in front of an interface.

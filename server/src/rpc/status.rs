@@ -7,6 +7,7 @@ use dynamo::{
     hint::HintUsage,
     ident::NodeId,
     layout::{Member, MemberState, NodeIndex},
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use schema::convert::{Counter, PeerStatus, ReplyHeader, Status};
 
@@ -14,7 +15,8 @@ use crate::{
     counters::Counters,
     gossip::Liveness,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    peer_warnings,
+    peer_warnings, release,
+    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED},
     worker::NodeParts,
 };
 use store::{self, Health, HintStatus, Pressure};
@@ -32,11 +34,12 @@ pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
     counters.extend(node.gossip.counters().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(node.membership.fetches.counters().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(background_counters(node));
+    counters.extend(version_counters(node.membership.own_versions()));
     Status {
         header,
         node: node.membership.me().map_or(u16::MAX, |me| me.0),
         name: node.config.name.clone(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: release::version(),
         state: state(node, &store).to_owned(),
         uptime_seconds: node.clock.uptime().as_secs(),
         epoch: known.ring.epoch(),
@@ -177,6 +180,7 @@ fn warnings(
         ),
     }
     warnings.extend(security_warnings(node));
+    warnings.extend(unenforced(node, known));
     if node.config.gossip.enabled && !node.gossip.is_running() {
         warnings.push("gossip is not running: only calls detect nodes that fail or return; see the log".to_owned());
     }
@@ -235,6 +239,15 @@ fn warnings(
         }
     }
     warnings
+}
+
+/// Warns of members that ignore the users or strong buckets that an earlier release let the cluster have.
+fn unenforced(node: &NodeParts, known: &RingSnapshot) -> Option<String> {
+    let is_in_use = node.access.is_in_use() || known.layout().has_strong_bucket();
+    let state = is_in_use.then(|| node.membership.upgrade_state(|_| false))?;
+    let who = state.who_runs_what(|versions| versions.supported < ClusterVersion::USERS);
+    (!who.is_empty())
+        .then(|| format!("{who}, which ignores this cluster's users, limits and strong buckets: upgrade it now"))
 }
 
 /// Warns if a write waits much longer for this node's disk than for another's.
@@ -301,6 +314,18 @@ fn background_counters(node: &NodeParts) -> Vec<Counter> {
             "calls of this node's maintenance to other nodes' replicas",
         ),
         counter("background_object_bytes", traffic.object_bytes, "bytes of those calls, both ways; mostly records"),
+    ]
+}
+
+fn version_counters(NodeVersions { supported, prepared, cluster }: NodeVersions) -> [Counter; 3] {
+    [
+        counter(COUNTER_CLUSTER, cluster.0.into(), "the cluster version"),
+        counter(
+            COUNTER_PREPARED,
+            prepared.0.into(),
+            "the cluster version that a program needs to open this data directory",
+        ),
+        counter(COUNTER_SUPPORTED, supported.0.into(), "the newest cluster version that this program supports"),
     ]
 }
 

@@ -1,8 +1,8 @@
 //! What a node stores of the cluster's state: the layouts by epoch, its promises as a Paxos acceptor, the staged
-//! changes, the nodes that have departed, and the users. All of it is durable before the node tells its peers, because decisions
+//! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node tells its peers, because decisions
 //! rest on what it has promised and reported.
 
-use dynamo::{access::AccessTable, layout::Layout};
+use dynamo::{access::AccessTable, layout::Layout, settings::Settings, upgrade::ClusterVersion};
 
 use super::{
     Store,
@@ -16,6 +16,7 @@ const STAMP_ACCEPTOR: &str = "acceptor";
 const STAMP_STAGED: &str = "staged";
 const STAMP_DEPARTURES: &str = "departures";
 const STAMP_ACCESS: &str = "access";
+const STAMP_SETTINGS: &str = "settings";
 
 impl Store {
     /// The newest layout, encoded.
@@ -115,6 +116,27 @@ impl Store {
     /// Stores them durably.
     pub fn put_access(&self, table: &[u8]) -> Result<(), OpenError> {
         self.directory.put_stamp(STAMP_ACCESS, table)
+    }
+
+    /// The cluster settings; the default if they were never stored. Releases before 0.2.0 ignore and keep them.
+    pub fn settings(&self) -> Result<Settings, OpenError> {
+        let Some(stored) = self.directory.stamp_if_any(STAMP_SETTINGS)? else { return Ok(Settings::default()) };
+        Settings::decode(&stored).map_err(|error| self.directory.damaged(format!("the cluster settings: {error}")))
+    }
+
+    /// Stores the cluster settings durably.
+    pub fn put_settings(&self, settings: &Settings) -> Result<(), OpenError> {
+        self.directory.put_stamp(STAMP_SETTINGS, &settings.encode())
+    }
+
+    /// The cluster version that a program had to support to open the directory, when this one did.
+    pub fn prepared_at_open(&self) -> ClusterVersion {
+        self.directory.prepared_at_open()
+    }
+
+    /// Prepares the directory for [`ClusterVersion::NEWEST`], durably: older releases refuse it from now on.
+    pub fn prepare(&self) -> Result<(), OpenError> {
+        self.directory.prepare()
     }
 
     /// Stores durably which nodes have departed.

@@ -93,6 +93,9 @@ mod tests {
         sleep(Duration::from_millis(60));
         assert!(pace.expected_wait() >= Duration::from_millis(60), "{:?}", pace.expected_wait());
         drop(running);
+        assert!(pace.expected_wait() >= Duration::from_millis(14), "{:?}", pace.expected_wait());
+        let pace = CommitLatency::default();
+        pace.ended_after(60_000);
         assert!((14..50).contains(&pace.expected_wait().as_millis()), "{:?}", pace.expected_wait());
         (0..12).for_each(|_| pace.ended_after(1_000));
         assert!(pace.expected_wait() < Duration::from_millis(3), "{:?}", pace.expected_wait());

@@ -20,6 +20,9 @@
 //!
 //! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they ignore; then the number
 //! changes, and only then are journals replayed, which writes blocks.
+//!
+//! Format 6 is format 5 in a cluster of version 3 ([`dynamo::upgrade`]). Opening a directory never gives it this format, or there
+//! would be no way back to the release before: only [`Directory::prepare`] does.
 
 use std::{
     cell::Cell,
@@ -29,7 +32,7 @@ use std::{
     sync::Arc,
 };
 
-use dynamo::ident::NodeId;
+use dynamo::{ident::NodeId, upgrade::ClusterVersion};
 use heed::RwTxn;
 use journal::Journal;
 
@@ -44,8 +47,11 @@ use super::{
     view::Journalled,
 };
 
-/// The format of the directory as a whole: names, tables, stamps.
+/// The format of the directory as a whole: names, tables, stamps. New directories have it, and older ones are migrated to it.
 const FORMAT_LINE: &str = "quorate data directory, format 5";
+
+/// The format of a directory that is prepared for [`ClusterVersion::SETTINGS`].
+const FORMAT_LINE_6: &str = "quorate data directory, format 6";
 
 /// The format without blocks of records.
 const FORMAT_LINE_4: &str = "quorate data directory, format 4";
@@ -186,6 +192,24 @@ impl Directory {
             self.write_format()?;
         }
         Ok(())
+    }
+
+    /// The cluster version that the directory was prepared for when it was opened.
+    pub(super) fn prepared_at_open(&self) -> ClusterVersion {
+        match self.format {
+            Format::Prepared => ClusterVersion::SETTINGS,
+            Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::USERS,
+        }
+    }
+
+    /// Durably makes programs refuse the directory that don't support [`ClusterVersion::NEWEST`]. On a full disk the ballast makes
+    /// room for that.
+    pub(super) fn prepare(&self) -> Result<(), OpenError> {
+        let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE_6}\n"));
+        match write() {
+            Err(OpenError::Io { source, .. }) if filesystem::is_full(&source) && self.ballast.release() => write(),
+            written => written,
+        }
     }
 
     fn write_format(&self) -> Result<(), OpenError> {
@@ -391,6 +415,7 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
 /// The formats that can be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
+    Prepared,
     Current,
     WithoutBlocks,
     WithoutJournals,
@@ -406,13 +431,14 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
         Err(error) => return Err(OpenError::io(path, "could not read the format")(error)),
     };
     match text.lines().next().unwrap_or_default() {
+        FORMAT_LINE_6 => Ok(Format::Prepared),
         FORMAT_LINE => Ok(Format::Current),
         FORMAT_LINE_3 | FORMAT_LINE_4 => Ok(Format::WithoutBlocks),
         FORMAT_LINE_2 => Ok(Format::WithoutJournals),
         found => Err(OpenError::OtherFormat {
             path: path.to_owned(),
             found: format!("{found:?}"),
-            known: format!("{FORMAT_LINE:?}"),
+            known: format!("{FORMAT_LINE_6:?}"),
         }),
     }
 }

@@ -179,6 +179,7 @@ fn hello_refuses_other_versions_other_clusters_and_false_nodes() {
             process: 0,
             expected: String::new(),
             address: String::new(),
+            versions: None,
         };
         let hello = |peer: PeerIntroduction| HelloRequest { role: Role::Peer, peer: Some(peer), ..versions(1, 1) };
         let failure = Client::introduce(address, &hello(peer.clone())).await.err().unwrap();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use dynamo::layout::{BucketProperties, ConflictRule};
 
-use super::{count, show};
+use super::{count, old_clients, show};
 use crate::{
     arguments::{self, Cluster},
     auth::LimitArguments,
@@ -155,12 +155,21 @@ pub(super) async fn set_properties(
 ) -> Result<CommitResult, CommandError> {
     let mut attempts = 1;
     loop {
-        let before = session.layout().bucket(name);
+        let layout = session.layout();
+        let before = layout.bucket(name);
         let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
         let error = match session.ask_in_turn(async |node| node.set_bucket(wanted.clone()).await).await {
-            Ok(decision) => return Ok(decision),
+            Ok(decision) => {
+                if wanted.properties.conflict_rule == ConflictRule::Strong && !layout.has_strong_bucket() {
+                    old_clients::warn(session).await;
+                }
+                return Ok(decision);
+            }
             Err(failed) => CommandError::from(failed),
         };
+        if error.code == "unsupported" {
+            return Err(error);
+        }
         if error.code != "conflict" || attempts == ATTEMPTS {
             return Err(error.next(format!("quorate bucket describe {name}")));
         }

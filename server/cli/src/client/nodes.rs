@@ -70,6 +70,11 @@ impl Session {
         self.client.node(index)
     }
 
+    /// One node, for a request that it passes on to all others.
+    pub fn patient_node(&self, index: NodeIndex) -> quorate::Node {
+        self.client.node(index).timeout(self.timeout.max(TIMEOUT_MIN))
+    }
+
     /// Asks all of these nodes at once.
     pub async fn ask<T>(
         &self,
@@ -209,7 +214,7 @@ impl Session {
         let (mut waiting, mut asked) = (self.asked().into_iter(), FuturesUnordered::new());
         loop {
             match waiting.next() {
-                Some(index) => asked.push(question(self.client.node(index).timeout(self.timeout.max(TIMEOUT_MIN)))),
+                Some(index) => asked.push(question(self.patient_node(index))),
                 None if asked.is_empty() => return None,
                 None => {}
             }
@@ -228,7 +233,7 @@ impl Session {
     ) -> Result<T, RingRequestError> {
         let (mut last, mut maybe_applied) = (None, false);
         for index in self.asked() {
-            let error = match question(self.client.node(index).timeout(self.timeout.max(TIMEOUT_MIN))).await {
+            let error = match question(self.patient_node(index)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };

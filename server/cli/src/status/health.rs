@@ -11,6 +11,7 @@ use dynamo::{
     staging::Change,
 };
 use serde_json::{Value, json};
+use server::name_list::list;
 
 use super::isolation::Isolation;
 use crate::{
@@ -318,21 +319,9 @@ fn describe_healthy(layout: &Layout) -> String {
     text
 }
 
-/// "n1", "n1 and n2", "n1, n2 and 7 others".
-pub(super) fn list(names: &[String]) -> String {
-    /// More names are in the table below.
-    const NAMED_MAX: usize = 5;
-    match names {
-        [] => "no node".to_owned(),
-        [name] => name.clone(),
-        [names @ .., last] if names.len() < NAMED_MAX => format!("{} and {last}", names.join(", ")),
-        _ => format!("{} and {} others", names[..NAMED_MAX].join(", "), names.len() - NAMED_MAX),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{Health, OwnerCoverage, QuorumCoverage, list};
+    use super::{Health, OwnerCoverage, QuorumCoverage};
     use crate::client::{Error, NodeStatus};
     use dynamo::{
         ident::NodeId,
@@ -389,14 +378,5 @@ mod tests {
             "{failed}"
         );
         assert!(say("serving", OwnerCoverage::default()).starts_with("OK: 1 node, 256 partitions"));
-    }
-
-    #[test]
-    fn many_names_are_counted() {
-        let names: Vec<String> = (1..10).map(|number| format!("n{number}")).collect();
-        assert_eq!(
-            [list(&names[..1]), list(&names[..3]), list(&names)],
-            ["n1", "n1, n2 and n3", "n1, n2, n3, n4, n5 and 4 others"]
-        );
     }
 }

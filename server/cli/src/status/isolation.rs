@@ -8,7 +8,8 @@ use dynamo::{
     quorum::majority,
 };
 
-use super::health::list;
+use server::name_list::list;
+
 use crate::client::NodeStatus;
 
 /// After this time the check is repeated: nodes that have just started are about to find each other.

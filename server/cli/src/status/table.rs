@@ -2,6 +2,7 @@
 
 use dynamo::layout::Layout;
 use serde_json::{Value, json};
+use server::release;
 
 use crate::{
     client::NodeStatus,
@@ -87,7 +88,8 @@ pub(super) fn as_json(node: &NodeStatus) -> Value {
             "name": node.name,
             "address": node.address,
             "state": answer.state,
-            "version": answer.version,
+            "version": release::split(&answer.version).0,
+            "commit": release::split(&answer.version).1,
             "uptime_seconds": answer.uptime_seconds,
             "epoch": answer.epoch,
             "partitions": answer.partitions,

@@ -1,7 +1,7 @@
 //! The warnings of nodes. One that several nodes report is printed once, with their names.
 
-use crate::{client::NodeStatus, output, status::health::list};
-use server::peer_warnings;
+use crate::{client::NodeStatus, output};
+use server::{name_list::list, peer_warnings};
 
 pub(super) fn of(nodes: &[NodeStatus]) -> Vec<String> {
     let mut texts: Vec<(String, Vec<String>)> = Vec::new();

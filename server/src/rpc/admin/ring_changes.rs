@@ -6,14 +6,15 @@ use std::sync::Arc;
 use dynamo::{
     departures::Departure,
     ident::NodeId,
-    layout::Layout,
+    layout::{ConflictRule, Layout},
     operation::{ErrorCode, Failure},
     staging::{Change, Subject, changes_to_revert},
+    upgrade::Feature,
 };
 use schema::convert::{HistoryEntry, StagedPlan, TRANSFERS_MAX, Transfer, Transfers};
 
 use crate::{
-    membership::{PeerHealth, change_descriptions, planning},
+    membership::{PeerHealth, change_descriptions, planning, unblocked, upgrading},
     worker::NodeParts,
 };
 
@@ -21,6 +22,12 @@ use crate::{
 pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result<StagedPlan, Failure> {
     let layout = node.membership.layout();
     changes.iter().try_for_each(|change| check(node, &layout, change))?;
+    // Not only at the commit: a member that does not know the conflict rule could not read the staged changes.
+    let is_strong = |change: &Change| matches!(change, Change::Bucket { properties, .. } if properties.conflict_rule == ConflictRule::Strong);
+    if changes.iter().any(is_strong) {
+        upgrading::require(&node.membership, &node.ring_client(), Feature::StrongBuckets, layout.has_strong_bucket())
+            .await?;
+    }
     let taker = Arc::clone(node);
     unblocked(move || taker.membership.stage_changes(changes)).await?;
     let staged = planning::staging(&node.membership, &node.ring_client()).await;
@@ -201,15 +208,6 @@ fn not_here(message: String) -> Failure {
 
 fn unreadable(problem: &dyn std::fmt::Display) -> Failure {
     Failure::with_message(ErrorCode::Internal, format!("the layouts stored here can't be read: {problem}"))
-}
-
-/// Runs work that waits for the disk on another thread: this one serves clients.
-pub(super) async fn unblocked<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
-) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
 }
 
 #[cfg(test)]

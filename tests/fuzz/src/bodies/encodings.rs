@@ -10,6 +10,7 @@ use dynamo::{
     operation::Address,
     record,
     replica::PartitionRow,
+    settings::Settings,
     staging::StagedChanges,
     token::{self, TokenKey},
 };
@@ -105,6 +106,9 @@ pub fn hints(bytes: &[u8]) {
 pub fn layouts(bytes: &[u8]) {
     if let Ok(staged) = StagedChanges::decode(bytes) {
         assert_eq!(staged.encode(), bytes, "staged changes have these bytes and no others");
+    }
+    if let Ok(settings) = Settings::decode(bytes) {
+        assert_eq!(settings.encode(), bytes, "cluster settings have these bytes and no others");
     }
     for bytes in [bytes.to_vec(), with_sum(bytes)] {
         if let Ok(promises) = Acceptor::decode(&bytes) {

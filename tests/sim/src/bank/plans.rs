@@ -17,6 +17,9 @@ const REMOVED_ON_THE_WAY: &str = "a partition's new owners must be force-removed
 /// Random schedules hardly ever reach it.
 const COPIED_IN_BETWEEN: &str = "a majority must change or be repaired between two messages of one proposer";
 
+/// All nodes here run one program.
+const UPGRADES: &str = "upgrades have a simulation of their own, beside their rules";
+
 /// Failpoints that break no invariant here, and why. The unit tests of the machine that makes the mistake notice them.
 const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::ExchangeOnlyPulls, COSTS),
@@ -32,6 +35,11 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterConflictWithoutAgreement, COPIED_IN_BETWEEN),
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
     (Bug::ViewWithoutBits, "a child has a configuration of its parent's name only while it has the same owners"),
+    (Bug::FinalizeSkipsAbsentNode, UPGRADES),
+    (Bug::EnableBeforeFormat, UPGRADES),
+    (Bug::OldNodeAdmitted, UPGRADES),
+    (Bug::UnknownSettingDropped, UPGRADES),
+    (Bug::VersionMergesByClock, UPGRADES),
 ];
 
 /// Runs these unit tests.

@@ -176,6 +176,7 @@ impl node::Server for Service {
             process: 0,
             name: member.name.clone(),
             limits,
+            versions: None,
         };
         let mut reply = results.get().init_reply();
         hello.encode(reply.reborrow());

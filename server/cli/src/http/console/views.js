@@ -119,7 +119,7 @@ function clockWarning({ node, ahead_ms: ahead }) {
   return `The clock of ${node} is ${off} ${where} the others: values with a time to live expire too ${when} there. Correct it (NTP).`;
 }
 
-function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, epoch, partitions }, isOld) {
+function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, upgrade, epoch, partitions }, isOld) {
   const known = STATES[state] ?? { word: state, kind: 'warning' };
   // What was true is no answer to whether data is at risk now.
   const { word, kind } = isOld ? { word: 'Unknown', kind: 'pending' } : known;
@@ -128,6 +128,7 @@ function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff
   const lines = [
     changes && ['pending', changes, joining, el('a', { href: '#changes' }, 'Look at the plan')],
     moving > 0 && ['moving', `Moving: ${several(moving, 'partition')} at one node. `, el('a', { href: '#ring' }, 'Follow the moves')],
+    upgrade && upgrade.state !== 'complete' && ['pending', 'Upgrade: ', prose(sentence(upgrade.says))],
     ...(clocksOff ?? []).map((one) => ['warning', clockWarning(one)]),
   ].filter(Boolean);
   return el(`section.state.${kind}`, {},
@@ -207,6 +208,7 @@ function nodesTable({ feeds, rates }) {
     ['Records', ifAnswers((node) => count(node.keys)), 'number'],
     ['Disk', ifAnswers(disk), 'number'],
     ['Memory', ifAnswers((node) => bytes(node.resident_bytes)), 'number'],
+    ['Version', ifAnswers((node) => [node.version, node.commit && el('small', {}, ` ${node.commit}`)])],
     ['Up for', ifAnswers((node) => duration(node.uptime_seconds)), 'number'],
     ['Peers', ifAnswers((node) => peersOf(node, names))],
     ['Hints', ifAnswers((node) => hintsOf(node, names))],

@@ -1,0 +1,203 @@
+//! Cluster settings: a small table that every node stores and passes on, for state that has no place in the frozen formats
+//! of layouts, gossip and contexts.
+//!
+//! Merging is commutative, associative and idempotent. Of each entry the later write wins; the cluster version merges by
+//! maximum, so that no clock can lower it. Values are opaque here, so a node keeps and passes on entries that it does not know.
+//!
+//! ```text
+//! format u8 = 1 | version u16 | count u32, { name text, clock u64, node u128, length u32, value }, ascending by name
+//! ```
+
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use core::fmt;
+
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    ident::NodeId,
+    layout::codec::{DecodeError, Reader, Writer},
+    staging::Stamp,
+    upgrade::ClusterVersion,
+};
+
+/// The format, as the first byte. New state goes into new entries, never into a new format.
+const FORMAT: u8 = 1;
+
+/// The fewest bytes of an entry: an empty name, a stamp and an empty value.
+const ENTRY_BYTES_MIN: usize = 4 + 8 + 16 + 4;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Settings {
+    version: ClusterVersion,
+    entries: BTreeMap<String, Entry>,
+}
+
+/// Ordered by the stamp; the value breaks a tie, so that merging stays commutative for any input.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    stamp: Stamp,
+    value: Vec<u8>,
+}
+
+/// Why bytes are not a table of settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SettingsDecodeError {
+    /// The first byte names a format that this program does not know.
+    Format(u8),
+    Damaged,
+}
+
+impl Settings {
+    pub fn version(&self) -> ClusterVersion {
+        self.version
+    }
+
+    /// Raises the cluster version, unless it is higher already.
+    pub fn raise(&mut self, version: ClusterVersion) {
+        self.version = self.version.max(version);
+    }
+
+    pub fn get(&self, name: &str) -> Option<&[u8]> {
+        self.entries.get(name).map(|entry| &*entry.value)
+    }
+
+    /// Writes an entry. It replaces the one that is here, even if the clock of that one's writer was ahead.
+    pub fn set(&mut self, name: &str, value: &[u8], wall_ms: u64, node: NodeId) {
+        let above = self.entries.get(name).map_or(0, |entry| entry.stamp.clock.saturating_add(1));
+        let stamp = Stamp { clock: hlc::clock_of(wall_ms).max(above), node };
+        self.entries.insert(name.into(), Entry { stamp, value: value.to_vec() });
+    }
+
+    /// Merges the table of another node.
+    pub fn join(&mut self, other: &Self) {
+        match bug::is_on(Bug::VersionMergesByClock) {
+            true if other.latest() > self.latest() => self.version = other.version,
+            true | false => self.raise(other.version),
+        }
+        for (name, theirs) in &other.entries {
+            match self.entries.get(name) {
+                Some(ours) if ours >= theirs => {}
+                None if bug::is_on(Bug::UnknownSettingDropped) => {}
+                Some(_) | None => drop(self.entries.insert(name.clone(), theirs.clone())),
+            }
+        }
+    }
+
+    fn latest(&self) -> Option<Stamp> {
+        self.entries.values().map(|entry| entry.stamp).max()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut writer = Writer(Vec::new());
+        writer.u8(FORMAT);
+        writer.bytes(&self.version.0.to_be_bytes());
+        writer.count(self.entries.len());
+        for (name, Entry { stamp, value }) in &self.entries {
+            writer.text(name);
+            stamp.write(&mut writer);
+            writer.count(value.len());
+            writer.bytes(value);
+        }
+        writer.0
+    }
+
+    /// The table that `bytes` stand for. Total: any bytes give a table or an error.
+    pub fn decode(bytes: &[u8]) -> Result<Self, SettingsDecodeError> {
+        let mut reader = Reader(bytes);
+        match reader.u8()? {
+            FORMAT => {}
+            format => return Err(SettingsDecodeError::Format(format)),
+        }
+        let mut settings = Self { version: ClusterVersion(reader.u16()?), entries: BTreeMap::new() };
+        for _ in 0..reader.count(ENTRY_BYTES_MIN)? {
+            let (name, stamp, length) = (reader.text()?, Stamp::read(&mut reader)?, reader.count(1)?);
+            if settings.entries.last_key_value().is_some_and(|(last, _)| *last >= name) {
+                return Err(SettingsDecodeError::Damaged);
+            }
+            settings.entries.insert(name, Entry { stamp, value: reader.take(length)?.to_vec() });
+        }
+        let is_whole = reader.0.is_empty() && settings.version >= ClusterVersion::FIRST;
+        if is_whole { Ok(settings) } else { Err(SettingsDecodeError::Damaged) }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { version: ClusterVersion::FIRST, entries: BTreeMap::new() }
+    }
+}
+
+impl From<DecodeError> for SettingsDecodeError {
+    fn from(_: DecodeError) -> Self {
+        Self::Damaged
+    }
+}
+
+impl fmt::Display for SettingsDecodeError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Format(format) => write!(formatter, "they have format {format}, and this program knows {FORMAT}"),
+            Self::Damaged => formatter.write_str("they are damaged"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec::Vec;
+
+    use super::{Settings, SettingsDecodeError};
+    use crate::{ident::NodeId, random::Random, upgrade::ClusterVersion};
+
+    fn table(random: &mut Random) -> Settings {
+        let mut settings = Settings::default();
+        settings.raise(ClusterVersion(random.below(5) as u16));
+        for _ in 0..random.below(4) {
+            let (name, length) = (*random.choose(&["a", "b", "c"]), random.index(3));
+            settings.set(name, &random.bytes(length), random.below(2), NodeId(random.below(2).into()));
+        }
+        settings
+    }
+
+    fn joined(one: &Settings, other: &Settings) -> Settings {
+        let mut both = one.clone();
+        both.join(other);
+        both
+    }
+
+    #[test]
+    fn merging_is_commutative_associative_and_idempotent() {
+        let mut random = Random::new(1);
+        for _ in 0..2_000 {
+            let [a, b, c] = [(); 3].map(|()| table(&mut random));
+            assert_eq!(joined(&a, &b), joined(&b, &a));
+            assert_eq!(joined(&joined(&a, &b), &c), joined(&a, &joined(&b, &c)));
+            assert_eq!(joined(&a, &a), a);
+            assert_eq!(Settings::decode(&a.encode()), Ok(a));
+        }
+    }
+
+    #[test]
+    fn a_write_replaces_one_from_a_clock_that_was_ahead() {
+        let mut ahead = Settings::default();
+        ahead.set("name", b"first", 2_000_000_000_000, NodeId(9));
+        let mut later = ahead.clone();
+        later.set("name", b"second", 1_000_000_000_000, NodeId(1));
+        assert_eq!(joined(&ahead, &later).get("name"), Some(&b"second"[..]));
+    }
+
+    #[test]
+    fn the_format_is_frozen_and_damage_is_refused() {
+        let entry = |name: u8| [&[0, 0, 0, 1, name][..], &[7; 8], &[9; 16], &[0, 0, 0, 2], b"on"].concat();
+        let with = |first, second| [&[1, 0, 3, 0, 0, 0, 2][..], &entry(first), &entry(second)].concat();
+        let bytes: Vec<u8> = with(b'a', b'b');
+        let settings = Settings::decode(&bytes).unwrap();
+        assert_eq!((settings.version(), settings.get("b")), (ClusterVersion(3), Some(&b"on"[..])));
+        assert_eq!(settings.encode(), bytes);
+        let damaged = [with(b'b', b'a'), with(b'a', b'a'), [&bytes[..], &[0]].concat(), [1, 0, 0, 0, 0, 0, 0].to_vec()];
+        for bytes in damaged.into_iter().chain((0..bytes.len()).map(|length| bytes[..length].to_vec())) {
+            assert_eq!(Settings::decode(&bytes), Err(SettingsDecodeError::Damaged), "{bytes:?}");
+        }
+        assert_eq!(Settings::decode(&[2]), Err(SettingsDecodeError::Format(2)));
+    }
+}

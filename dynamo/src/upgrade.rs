@@ -1,0 +1,158 @@
+//! Rolling upgrades. One cluster version says what nodes may store and send; a node that does not support it is refused.
+//!
+//! Each node *supports* versions up to that of its program, and its data directory is *prepared* for one of them: programs
+//! that lack this version refuse the directory. The cluster version is the lowest that the members are prepared for. It
+//! rises as soon as a node has heard from all of them, and never falls. Starting a newer program prepares nothing, so
+//! there is a way back until an operator finalizes the upgrade, which asks every member to prepare.
+//!
+//! This module has the rules. It keeps no state: the version is in [`crate::settings`].
+
+#[cfg(test)]
+mod simulation;
+
+use alloc::vec::Vec;
+use core::fmt;
+
+use crate::bug::{self, Bug};
+
+/// What all nodes of a cluster understand. `docs/upgrading.md` lists the versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterVersion(pub u16);
+
+/// What only clusters of some version can do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    StrongBuckets,
+    /// Users, their rights, and the limits of users and buckets.
+    Users,
+}
+
+/// What a node reports about itself: `cluster <= prepared <= supported`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NodeVersions {
+    /// The newest version that its program supports.
+    pub supported: ClusterVersion,
+    /// The version that a program must support to open its data directory. It never falls.
+    pub prepared: ClusterVersion,
+    /// The cluster version, as far as the node knows.
+    pub cluster: ClusterVersion,
+}
+
+/// One durable write of a node that raises its cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RaiseStep {
+    PrepareDirectory,
+    StoreSettings,
+}
+
+/// Why a cluster can't have a version, with the members that are the reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle<Member> {
+    /// Their programs don't support it.
+    TooOld(Vec<Member>),
+    /// What they support is unknown.
+    Absent(Vec<Member>),
+    /// They support it, but their directories are not prepared: the upgrade is not finalized.
+    Unprepared(Vec<Member>),
+}
+
+impl ClusterVersion {
+    /// Release 42c0db0. Also the version of a cluster of which nothing is known yet.
+    pub const FIRST: Self = Self(1);
+    /// Release c68df649: strong buckets and users. Later programs prepare every directory for it when they open it.
+    pub const USERS: Self = Self(2);
+    /// Release 0.2.0: cluster settings, and nodes that report their versions.
+    pub const SETTINGS: Self = Self(3);
+    /// The newest that this program supports.
+    pub const NEWEST: Self = Self::SETTINGS;
+
+    /// Whether a node of a cluster with this version talks to a program that supports versions up to `supported`.
+    pub fn admits(self, supported: Self) -> bool {
+        supported >= self || bug::is_on(Bug::OldNodeAdmitted)
+    }
+}
+
+impl Feature {
+    /// The version that brings it.
+    pub fn since(self) -> ClusterVersion {
+        match self {
+            Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
+        }
+    }
+}
+
+impl NodeVersions {
+    /// The versions of a node from before [`ClusterVersion::SETTINGS`], which reports none.
+    pub fn unreported(supported: ClusterVersion) -> Self {
+        Self { supported, prepared: supported, cluster: ClusterVersion::FIRST }
+    }
+
+    /// The writes that raise the node's cluster version, in their order. A crash between them must not leave a node that
+    /// uses a version in a directory that an older program opens.
+    pub fn steps_to(self, version: ClusterVersion) -> &'static [RaiseStep] {
+        match version > self.prepared {
+            true if bug::is_on(Bug::EnableBeforeFormat) => &[RaiseStep::StoreSettings, RaiseStep::PrepareDirectory],
+            true => &[RaiseStep::PrepareDirectory, RaiseStep::StoreSettings],
+            false => &[RaiseStep::StoreSettings],
+        }
+    }
+}
+
+/// The version that all members are prepared for; `None` stands for a member that was not heard from.
+pub fn agreed(members: impl IntoIterator<Item = Option<NodeVersions>>) -> ClusterVersion {
+    let counted = members.into_iter().filter(|member| member.is_some() || !bug::is_on(Bug::FinalizeSkipsAbsentNode));
+    let prepared = counted.map(|member| member.map_or(ClusterVersion::FIRST, |versions| versions.prepared));
+    prepared.min().unwrap_or(ClusterVersion::FIRST)
+}
+
+/// What keeps these members from a version; the obstacle that an operator must remove first.
+pub fn obstacle<Member: Clone>(
+    version: ClusterVersion,
+    members: &[(Member, Option<NodeVersions>)],
+) -> Option<Obstacle<Member>> {
+    let those = |is_one: &dyn Fn(Option<NodeVersions>) -> bool| {
+        let found = members.iter().filter(|(_, versions)| is_one(*versions));
+        Some(found.map(|(member, _)| member.clone()).collect::<Vec<_>>()).filter(|found| !found.is_empty())
+    };
+    (those(&|versions| versions.is_some_and(|versions| versions.supported < version)).map(Obstacle::TooOld))
+        .or_else(|| those(&|versions| versions.is_none()).map(Obstacle::Absent))
+        .or_else(|| those(&|versions| versions.is_some_and(|known| known.prepared < version)).map(Obstacle::Unprepared))
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(formatter)
+    }
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::StrongBuckets => "strong buckets",
+            Self::Users => "users and limits",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use alloc::vec;
+
+    use super::{ClusterVersion, NodeVersions, Obstacle, obstacle};
+
+    fn node(supported: u16, prepared: u16) -> Option<NodeVersions> {
+        let [supported, prepared] = [supported, prepared].map(ClusterVersion);
+        Some(NodeVersions { supported, prepared, cluster: ClusterVersion::FIRST })
+    }
+
+    #[test]
+    fn old_programs_are_named_first_then_absent_nodes_then_unprepared_ones() {
+        let members = [("a", node(2, 2)), ("b", node(1, 1)), ("c", None), ("d", node(3, 2)), ("e", node(4, 3))];
+        let from = |first: usize| obstacle(ClusterVersion(3), &members[first..]);
+        assert_eq!(from(0), Some(Obstacle::TooOld(vec!["a", "b"])));
+        assert_eq!(from(2), Some(Obstacle::Absent(vec!["c"])));
+        assert_eq!(from(3), Some(Obstacle::Unprepared(vec!["d"])));
+        assert_eq!(from(4), None);
+        assert_eq!(obstacle(ClusterVersion(2), &members), Some(Obstacle::TooOld(vec!["b"])));
+    }
+}

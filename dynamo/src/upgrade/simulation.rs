@@ -1,0 +1,180 @@
+//! Random schedules of a rolling upgrade: nodes stop and start with the old or the new program, greet each other, write
+//! settings, and crash between two durable writes, while an operator finalizes and newcomers connect.
+
+use alloc::{collections::BTreeMap, format, vec::Vec};
+
+use super::{ClusterVersion, NodeVersions, Obstacle, RaiseStep, agreed, obstacle};
+use crate::{
+    bug::{Bug, assert_noticed},
+    ident::NodeId,
+    random::Random,
+    settings::Settings,
+};
+
+const OLD: ClusterVersion = ClusterVersion::USERS;
+const NEW: ClusterVersion = ClusterVersion::SETTINGS;
+
+/// The first nodes are members; the others wait to join.
+const MEMBERS: usize = 3;
+const NODES: usize = 5;
+
+#[derive(Clone)]
+struct Node {
+    /// What the running program supports; `None` while the node is down.
+    program: Option<ClusterVersion>,
+    prepared: ClusterVersion,
+    settings: Settings,
+    /// The newest version whose data the directory has.
+    data: ClusterVersion,
+    /// What the process has heard from other nodes.
+    heard: BTreeMap<usize, NodeVersions>,
+}
+
+struct World {
+    random: Random,
+    nodes: Vec<Node>,
+    has_crashes: bool,
+    is_finalizing: bool,
+}
+
+impl Node {
+    fn versions(&self) -> Option<NodeVersions> {
+        match self.program? {
+            OLD => Some(NodeVersions::unreported(OLD)),
+            supported => Some(NodeVersions { supported, prepared: self.prepared, cluster: self.settings.version() }),
+        }
+    }
+
+    fn start(&mut self, program: ClusterVersion) {
+        self.program = Some(program).filter(|program| *program >= self.prepared);
+        self.heard.clear();
+    }
+}
+
+impl World {
+    fn new(seed: u64) -> Self {
+        let (settings, heard) = (Settings::default(), BTreeMap::new());
+        let node = Node { program: Some(OLD), prepared: OLD, settings, data: OLD, heard };
+        Self { random: Random::new(seed), nodes: alloc::vec![node; NODES], has_crashes: true, is_finalizing: false }
+    }
+
+    fn step(&mut self) {
+        let before: Vec<ClusterVersion> = self.nodes.iter().map(|node| node.settings.version()).collect();
+        let (at, other) = (self.random.index(NODES), self.random.index(NODES));
+        match self.random.below(16) {
+            0 => self.nodes[at].program = None,
+            1 => self.nodes[at].start(OLD),
+            2..=4 => self.nodes[at].start(NEW),
+            5 => self.finalize(),
+            6 if self.nodes[at].program == Some(NEW) => {
+                let (name, wall_ms) = (format!("entry {other}"), 1_800_000_000_000 + self.random.below(1_000));
+                self.nodes[at].settings.set(&name, &self.random.bytes(1), wall_ms, NodeId(at as u128));
+            }
+            _ => self.connect(at, other),
+        }
+        for (at, node) in self.nodes.iter().enumerate() {
+            assert!(node.data <= node.prepared, "an old program may open data that it can't read");
+            assert!(node.settings.version() >= before[at], "the version fell");
+            assert!(self.is_finalizing || node.prepared == OLD, "the way back closed by itself");
+            let is_prepared = |member: &Node| member.prepared >= node.settings.version();
+            assert!(self.nodes[..MEMBERS].iter().all(is_prepared), "a member can still go back");
+        }
+    }
+
+    /// The handshake in both directions, then an exchange of settings and data.
+    fn connect(&mut self, one: usize, other: usize) {
+        for (to, from) in [(one, other), (other, one)] {
+            let (Some(ours), Some(theirs)) = (self.nodes[to].versions(), self.nodes[from].versions()) else { return };
+            if !ours.cluster.admits(theirs.supported) {
+                self.nodes[from].program = None;
+                return;
+            }
+            if ours.supported == NEW {
+                self.nodes[to].heard.insert(from, theirs);
+                let mut merged = self.nodes[to].settings.clone();
+                if theirs.supported == NEW {
+                    merged.join(&self.nodes[from].settings);
+                }
+                let heard = |member| if member == to { Some(ours) } else { self.nodes[to].heard.get(&member).copied() };
+                merged.raise(agreed((0..MEMBERS).map(heard)));
+                self.store(to, ours, &merged);
+            }
+        }
+        for (to, from) in [(one, other), (other, one)] {
+            let (Some(ours), Some(theirs)) = (self.nodes[to].versions(), self.nodes[from].versions()) else { return };
+            if !theirs.cluster.admits(ours.supported) {
+                return;
+            }
+            self.nodes[to].data = self.nodes[to].data.max(self.nodes[from].data).max(theirs.cluster);
+        }
+    }
+
+    fn store(&mut self, at: usize, versions: NodeVersions, settings: &Settings) {
+        for step in versions.steps_to(settings.version()) {
+            if self.crashes(at) {
+                return;
+            }
+            let node = &mut self.nodes[at];
+            match step {
+                RaiseStep::PrepareDirectory => node.prepared = settings.version(),
+                RaiseStep::StoreSettings => {
+                    node.settings = settings.clone();
+                    node.data = node.data.max(settings.version());
+                }
+            }
+        }
+    }
+
+    fn finalize(&mut self) {
+        let members: Vec<_> = (0..MEMBERS).map(|at| (at, self.nodes[at].versions())).collect();
+        if let Some(Obstacle::Unprepared(unprepared)) = obstacle(NEW, &members) {
+            self.is_finalizing = true;
+            for at in unprepared {
+                if !self.crashes(at) {
+                    self.nodes[at].prepared = NEW;
+                }
+            }
+        }
+    }
+
+    fn crashes(&mut self, at: usize) -> bool {
+        let crashes = self.has_crashes && self.random.below(5) == 0;
+        if crashes {
+            self.nodes[at].program = None;
+        }
+        crashes
+    }
+
+    /// Without faults, finalizing again completes the upgrade, and all nodes get the same settings.
+    fn settle(&mut self) {
+        self.has_crashes = false;
+        self.nodes.iter_mut().for_each(|node| node.start(NEW));
+        self.finalize();
+        for pair in 0..2 * NODES * NODES {
+            self.connect(pair / NODES % NODES, pair % NODES);
+        }
+        assert_eq!(self.nodes[0].settings.version(), NEW);
+        assert!(self.nodes.iter().all(|node| node.settings == self.nodes[0].settings && node.prepared == NEW));
+    }
+}
+
+fn simulate() {
+    for seed in 0..300 {
+        let mut world = World::new(seed);
+        (0..seed).for_each(|_| world.step());
+        world.settle();
+    }
+}
+
+#[test]
+fn no_schedule_breaks_an_upgrade_and_every_mistake_is_noticed() {
+    for bug in [
+        Bug::FinalizeSkipsAbsentNode,
+        Bug::EnableBeforeFormat,
+        Bug::OldNodeAdmitted,
+        Bug::UnknownSettingDropped,
+        Bug::VersionMergesByClock,
+    ] {
+        assert_noticed(bug, simulate);
+    }
+}

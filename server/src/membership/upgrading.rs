@@ -1,0 +1,134 @@
+//! What an operator's requests have to do with the cluster version: finalizing an upgrade, and refusing a feature that a member lacks.
+
+use std::sync::Arc;
+
+use dynamo::{
+    layout::Member,
+    operation::{ErrorCode, Failure},
+    upgrade::{ClusterVersion, Feature, Obstacle},
+};
+use futures_util::{StreamExt, stream};
+use schema::convert::SettingsRequest;
+
+use super::{
+    Membership, RingCalls,
+    member_reports::{ASKED_TOGETHER_MAX, collect_reports},
+    unblocked,
+};
+use crate::{
+    name_list::{list, subject},
+    upgrade_state::UpgradeState,
+};
+
+/// Raises the cluster version to the newest that the members support. It may be repeated, and goes on where it was interrupted.
+pub(crate) async fn finalize(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<ClusterVersion, Failure> {
+    let gathered = collect_reports(node, peers).await?;
+    let state = node.upgrade_state(|member| gathered.is_away(member));
+    let target = state.target();
+    if node.own_versions().cluster < target {
+        match state.obstacle(target) {
+            Some(Obstacle::TooOld(_)) => return Err(too_old(&state, "the upgrade can't be finalized", target)),
+            Some(Obstacle::Absent(names)) => return Err(absent(&names, "the upgrade can't be finalized")),
+            Some(Obstacle::Unprepared(_)) | None => {}
+        }
+        let failures = exchange_with_all(node, peers, Some(target)).await;
+        let advancing = Arc::clone(node);
+        let advanced = unblocked(move || advancing.advance_version()).await;
+        if node.own_versions().cluster < target {
+            return Err(interrupted(failures.first().or(advanced.err().as_ref())));
+        }
+    }
+    // A member that misses this hears of the version in its next handshake.
+    exchange_with_all(node, peers, None).await;
+    Ok(target)
+}
+
+/// Fails unless the cluster version has a feature. `is_in_use`: the cluster has used it since before it had a version.
+pub(crate) async fn require(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    feature: Feature,
+    is_in_use: bool,
+) -> Result<(), Failure> {
+    let version = feature.since();
+    if node.own_versions().cluster >= version {
+        return Ok(());
+    }
+    collect_reports(node, peers).await?;
+    let (state, own) = (node.upgrade_state(|_| false), node.own_versions());
+    let what = format!("{feature} need cluster version {version}");
+    // No member has to prepare for this version. Where nothing suggests a member that lacks it, as in a ring that this release has
+    // founded, an absent one does not block; if it lacks the version after all, it is refused when it returns.
+    let is_presumed = version == ClusterVersion::USERS && (is_in_use || own.prepared > version);
+    match state.obstacle(version).filter(|_| own.cluster < version) {
+        Some(Obstacle::TooOld(_)) => Err(too_old(&state, &what, version)),
+        Some(Obstacle::Absent(names)) if !is_presumed => Err(absent(&names, &what)),
+        Some(Obstacle::Unprepared(names)) => {
+            let who = subject(&names, "is", "are");
+            let message =
+                format!("{what}, and {who} not prepared for it; nothing was changed, finalize the upgrade first");
+            Err(Failure::with_message(ErrorCode::Unsupported, message))
+        }
+        Some(Obstacle::Absent(_)) | None => {
+            let raising = Arc::clone(node);
+            unblocked(move || raising.raise_version(version)).await
+        }
+    }
+}
+
+/// Sends this node's settings to a member and merges the reply. A member of a release without settings is sent nothing.
+pub(crate) async fn exchange_settings(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    member: &Member,
+    prepare: Option<ClusterVersion>,
+) -> Result<(), Failure> {
+    let reading = Arc::clone(node);
+    let settings = unblocked(move || Ok(reading.settings())).await?;
+    let request = SettingsRequest { settings, prepare };
+    let request = match member.id == node.id {
+        true => request,
+        false => SettingsRequest { settings: peers.settings(member, &request).await?.settings, prepare: None },
+    };
+    let merging = Arc::clone(node);
+    unblocked(move || merging.join_settings(&request).map(drop)).await
+}
+
+/// Returns the failures.
+async fn exchange_with_all(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    prepare: Option<ClusterVersion>,
+) -> Vec<Failure> {
+    let layout = node.layout();
+    let exchanges =
+        stream::iter(node.counted_members(&layout)).map(|member| exchange_settings(node, peers, member, prepare));
+    exchanges.buffer_unordered(ASKED_TOGETHER_MAX).filter_map(async |exchanged| exchanged.err()).collect().await
+}
+
+fn too_old(state: &UpgradeState, what: &str, version: ClusterVersion) -> Failure {
+    let who = state.who_runs_what(|versions| versions.supported < version);
+    Failure::with_message(
+        ErrorCode::Unsupported,
+        format!("{what}, but {who}; nothing was changed, upgrade every node first"),
+    )
+}
+
+fn absent(names: &[String], what: &str) -> Failure {
+    let message = format!(
+        "{what}, and {} not answer and may run an older release; nothing was changed. Start {}, or replace or force-remove nodes that are \
+         gone for good",
+        subject(names, "does", "do"),
+        list(names)
+    );
+    Failure::with_message(ErrorCode::Unavailable, message)
+}
+
+fn interrupted(cause: Option<&Failure>) -> Failure {
+    let why = cause.map_or("the ring changed meanwhile", |failure| &failure.message);
+    let message = format!(
+        "finalization was interrupted ({why}). No data is lost, but some nodes can't go back to the release before; finalize again when \
+         every node runs"
+    );
+    Failure { maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+}

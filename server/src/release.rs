@@ -1,0 +1,28 @@
+//! The name of this program's release, for people and for other nodes.
+
+use std::sync::OnceLock;
+
+/// The version number of this release.
+pub const NUMBER: &str = env!("CARGO_PKG_VERSION");
+
+static COMMIT: OnceLock<&'static str> = OnceLock::new();
+
+/// Sets the commit that the program was built from. The executable passes it in, so that a commit does not rebuild this crate.
+pub fn set_commit(commit: &'static str) {
+    COMMIT.get_or_init(|| commit);
+}
+
+/// The version number, and the commit as build metadata if it is known: `0.2.0+1a2b3c4d`.
+pub fn version() -> String {
+    COMMIT.get().map_or_else(|| NUMBER.to_owned(), |commit| format!("{NUMBER}+{commit}"))
+}
+
+/// The version number and the commit in what [`version`] returned on some node.
+pub fn split(version: &str) -> (&str, Option<&str>) {
+    version.split_once('+').map_or((version, None), |(number, commit)| (number, Some(commit)))
+}
+
+/// What this node calls itself in the handshake.
+pub(crate) fn software() -> String {
+    format!("quorate/{}", version())
+}
