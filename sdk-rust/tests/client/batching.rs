@@ -11,9 +11,18 @@ use std::{
 };
 
 use futures_util::future::{join_all, poll_immediate};
-use quorate::{Action, Address, Basis, Bytes, Completer, Consistency, Error, OpId, Operation, Reply};
+use quorate::{Action, Basis, Bytes, Client, Completer, Error, OpId, Operation, Reply};
 
-use crate::support::{Act, Cluster, run};
+use crate::support::{Act, Cluster, block_io_thread, get_operation as get, run, wait_until_idle};
+
+/// Starts operations while the I/O thread is blocked, so that it finds them all at once, and waits for their results.
+async fn at_once<T>(db: &Client, operations: impl IntoFuture<Output = T>) -> T {
+    let gate = block_io_thread(db);
+    let mut operations = std::pin::pin!(operations.into_future());
+    assert!(poll_immediate(operations.as_mut()).await.is_none());
+    drop(gate);
+    operations.await
+}
 
 #[test]
 fn a_single_operation_leaves_at_once() {
@@ -37,29 +46,19 @@ fn a_single_operation_leaves_at_once() {
 fn a_batch_has_at_most_256_operations_and_4_mib() {
     let cluster = Cluster::start(1);
     run(async {
-        // This shows how much goes into a call, not how fast: on a busy machine 24 MB take a while.
-        let unhurried = cluster.builder().in_flight(20_000).timeout(Duration::from_secs(120));
-        let db = unhurried.connect().await.unwrap();
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(20)));
+        let db = cluster.builder().in_flight(20_000).connect().await.unwrap();
         let keys: Vec<String> = (0..5000).map(|at| format!("key-{at}")).collect();
-        assert!(db.get_many(&keys).await.iter().all(Result::is_ok));
+        assert!(at_once(&db, db.get_many(&keys)).await.iter().all(Result::is_ok));
+        // Large operations share a call too, up to the limit of bytes under way.
         let value = Bytes::from(vec![7; 600_000]);
+        let entries = (0..40).map(|at| (format!("large-{at}"), value.clone()));
+        assert!(at_once(&db, db.put_many(entries)).await.iter().all(Result::is_ok));
         let mut calls: BTreeMap<usize, (usize, usize)> = BTreeMap::new();
-        // Large operations share a call too, up to the limit of bytes under way. On a busy machine they may arrive one
-        // by one for a while.
-        for _ in 0..50 {
-            let entries = (0..40).map(|at| (format!("large-{at}"), value.clone()));
-            assert!(db.put_many(entries).await.iter().all(Result::is_ok));
-            calls.clear();
-            for seen in cluster.seen() {
-                let call = calls.entry(seen.call).or_default();
-                call.0 += 1;
-                if let Action::Put { value, .. } = &seen.operation.action {
-                    call.1 += value.len();
-                }
-            }
-            if calls.values().any(|(_, bytes)| *bytes > 1 << 20) {
-                break;
+        for seen in cluster.seen() {
+            let call = calls.entry(seen.call).or_default();
+            call.0 += 1;
+            if let Action::Put { value, .. } = &seen.operation.action {
+                call.1 += value.len();
             }
         }
         assert!(calls.values().all(|(operations, bytes)| *operations <= 256 && *bytes <= 4 << 20), "{calls:?}");
@@ -76,8 +75,7 @@ fn values_that_do_not_fit_into_one_reply_are_asked_for_again() {
         let value = Bytes::from(vec![7; 1 << 20]);
         let keys: Vec<String> = (0..12).map(|at| format!("key-{at}")).collect();
         assert!(db.put_many(keys.iter().map(|key| (key, value.clone()))).await.iter().all(Result::is_ok));
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(20)));
-        let found = db.get_many(&keys).await;
+        let found = at_once(&db, db.get_many(&keys)).await;
         for found in found {
             assert_eq!(found.unwrap().unwrap().into_value().unwrap(), value);
         }
@@ -96,7 +94,7 @@ fn no_more_than_the_limit_are_under_way() {
             Act::ServeAfter(Duration::from_millis(3))
         });
         let keys: Vec<String> = (0..2000).map(|at| format!("key-{at}")).collect();
-        assert!(db.get_many(&keys).await.iter().all(Result::is_ok));
+        assert!(at_once(&db, db.get_many(&keys)).await.iter().all(Result::is_ok));
         assert!(most.load(Ordering::SeqCst) <= 100);
         assert!(most.load(Ordering::SeqCst) > 10);
     });
@@ -108,17 +106,10 @@ fn what_waits_is_bounded_too() {
     run(async {
         let db = cluster.builder_without_timeouts().in_flight(10).waiting(50).connect().await.unwrap();
         // The node answers nothing until every call has been made.
-        let gate = Arc::new(std::sync::Barrier::new(2));
-        let mut held = Some(Arc::clone(&gate));
-        cluster.node(0).script(move |_| {
-            if let Some(gate) = held.take() {
-                gate.wait();
-            }
-            Act::Serve
-        });
+        let gate = cluster.block_node(0);
         let mut calls = std::pin::pin!(join_all((0..200).map(|at| db.get(format!("key-{at}")))));
         assert!(poll_immediate(calls.as_mut()).await.is_none());
-        gate.wait();
+        drop(gate);
         let results = calls.await;
         let refused = results.iter().filter(|result| matches!(result, Err(Error::Overloaded(_)))).count();
         assert_eq!(refused, 150);
@@ -156,30 +147,18 @@ fn what_was_dropped_before_it_was_sent_is_not_sent() {
     let cluster = Cluster::start(1);
     run(async {
         let db = cluster.client().await;
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(50)));
-        let first = db.put("first", "v");
-        let mut first = std::pin::pin!(first);
-        let poll = |future: std::pin::Pin<&mut quorate::Put>| {
-            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-            assert!(future.poll(&mut context).is_pending());
-        };
-        poll(first.as_mut());
-        while cluster.seen().is_empty() {
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        // One call is under way, so these wait, and are dropped before they are sent; unless this thread is held up.
+        let gate = block_io_thread(&db);
+        let mut first = db.put("first", "v");
+        assert!(poll_immediate(&mut first).await.is_none());
         for _ in 0..20 {
-            let mut second = Box::pin(db.put("second", "v"));
-            poll(second.as_mut());
-            drop(second);
+            assert!(poll_immediate(db.put("second", "v")).await.is_none());
         }
+        drop(gate);
         first.await.unwrap();
         db.put("third", "v").await.unwrap();
         let keys: Vec<_> = cluster.seen().into_iter().map(|seen| seen.operation.address.key).collect();
-        let sent = keys.iter().filter(|key| key[..] == b"second"[..]).count();
-        assert!(sent < 20, "all were sent");
-        assert_eq!(keys.len(), 2 + sent);
-        assert_eq!(db.stats().await.unwrap().cancelled as usize, 20 - sent);
+        assert_eq!(keys, ["gate", "first", "third"]);
+        assert_eq!(db.stats().await.unwrap().cancelled, 20);
     });
 }
 
@@ -194,20 +173,12 @@ impl Completer for Told {
     }
 }
 
-fn get(key: &'static str) -> Operation {
-    Operation {
-        address: Address::new(Bytes::from_static(b"default"), Bytes::from_static(key.as_bytes())),
-        consistency: Consistency::default(),
-        action: Action::Get { without_values: false },
-    }
-}
-
 #[test]
 fn the_core_tells_completers_and_a_cancelled_operation_tells_nobody() {
     let cluster = Cluster::start(1);
     run(async {
         let db = cluster.client().await;
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(100)));
+        let gate = cluster.block_node(0);
         let told = Arc::new(Told::default());
         let deadline = Instant::now() + Duration::from_secs(60);
         let submit = |token| db.submit(get("k"), deadline, token, told.clone()).unwrap();
@@ -215,8 +186,11 @@ fn the_core_tells_completers_and_a_cancelled_operation_tells_nobody() {
         let cancelled: OpId = submit(10);
         submit(100);
         db.cancel(cancelled);
+        // The I/O thread has handled the cancellation when it reports its statistics.
+        assert_eq!(db.stats().await.unwrap().cancelled, 1);
+        drop(gate);
         db.get("later").await.unwrap();
-        db.get("later still").await.unwrap();
+        wait_until_idle(&db).await;
         assert_eq!(told.0.load(Ordering::SeqCst), 101);
     });
 }
@@ -265,13 +239,15 @@ fn a_completer_that_panics_harms_only_itself() {
     let cluster = Cluster::start(1);
     run(async {
         let db = cluster.client().await;
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(10)));
+        let gate = block_io_thread(&db);
         let deadline = Instant::now() + Duration::from_secs(60);
         let told = Arc::new(Told::default());
         db.submit(get("k"), deadline, 1, told.clone()).unwrap();
         db.submit(get("k"), deadline, 1, Arc::new(Panicking)).unwrap();
         db.submit(get("k"), deadline, 1, told.clone()).unwrap();
+        drop(gate);
         db.get("later").await.unwrap();
+        wait_until_idle(&db).await;
         assert_eq!(told.0.load(Ordering::SeqCst), 2);
     });
 }

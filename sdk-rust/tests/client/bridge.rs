@@ -18,7 +18,7 @@ use quorate::{
     bridge::{Answer, Ask, CallOptions, DeleteEntry, Ended, Outbox, PutEntry, ScanOptions, Sink, Ticket, Waiter},
 };
 
-use crate::support::{Act, Cluster, run};
+use crate::support::{Act, Cluster, run, wait_until_idle};
 
 fn far() -> Instant {
     Instant::now() + Duration::from_secs(120)
@@ -43,13 +43,16 @@ fn put(key: &str, value: &str) -> Ask {
 
 /// Makes a call and waits for its answer.
 fn ask(client: &Client, question: Ask) -> Result<Answer, Error> {
-    ask_with(client, question, &CallOptions::default())
+    let waiter = Waiter::new();
+    client.default_bucket().ask(question, &CallOptions::default(), 7, &waiter)?;
+    waiter.wait(far()).expect("every call ends")
 }
 
-fn ask_with(client: &Client, question: Ask, options: &CallOptions) -> Result<Answer, Error> {
-    let waiter = Waiter::new();
-    client.default_bucket().ask(question, options, 7, &waiter)?;
-    waiter.wait(far()).expect("every call ends")
+/// The same for a call that times out. A waiter would answer in the place of an I/O thread that is a little late.
+pub(crate) fn ask_by_outbox(client: &Client, question: Ask, options: &CallOptions) -> Result<Answer, Error> {
+    let (outbox, _) = outbox();
+    client.default_bucket().ask(question, options, 7, &outbox)?;
+    drain(&outbox, 1).remove(0).result
 }
 
 fn read(client: &Client, key: &str) -> Lookup {
@@ -78,7 +81,8 @@ fn drain(outbox: &Outbox, count: usize) -> Vec<Ended> {
     ended
 }
 
-/// How often the outbox has woken its owner, once it was often enough: it does so after the answers can be taken.
+/// How often the outbox has woken its owner, once it was often enough: it does so after the answers can be taken, and
+/// not at all if they were taken first.
 fn woken_at_least(wakes: &AtomicUsize, least: usize) -> usize {
     let until = far();
     while wakes.load(Ordering::SeqCst) < least {
@@ -161,11 +165,12 @@ fn a_batch_of_more_than_a_window_is_one_answer() {
     let client = run(cluster.client());
     let (outbox, wakes) = outbox();
     let entries = (0..10_000).map(|at| entry(&format!("key-{at}"), "v")).collect();
-    client.default_bucket().ask(Ask::PutMany { entries }, &within(15_000), 5, &outbox).unwrap();
+    client.default_bucket().ask(Ask::PutMany { entries }, &CallOptions::default(), 5, &outbox).unwrap();
+    woken_at_least(&wakes, 1);
     let ended = drain(&outbox, 1);
     let [Ended { token: 5, result: Ok(Answer::Writes(written)) }] = &ended[..] else { panic!("{ended:?}") };
     assert_eq!(written.iter().filter(|result| result.is_ok()).count(), 10_000);
-    assert_eq!((cluster.map.writes(), woken_at_least(&wakes, 1)), (10_000, 1));
+    assert_eq!((cluster.map.writes(), wakes.load(Ordering::SeqCst)), (10_000, 1));
 }
 
 #[test]
@@ -174,22 +179,19 @@ fn one_wake_announces_many_answers() {
     let client = run(cluster.client());
     ask(&client, put("k", "v")).unwrap();
     let (outbox, wakes) = outbox();
-    // The first call holds the others back, so that they leave in one batch.
-    cluster.node(0).first([Act::ServeAfter(Duration::from_millis(100))]);
     for token in 0..201 {
         client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     }
-    woken_at_least(&wakes, 1);
     // A second wake would come while the other answers arrive.
-    thread::sleep(Duration::from_millis(200));
+    run(wait_until_idle(&client));
     let woken = wakes.load(Ordering::SeqCst);
     let mut tokens: Vec<_> = drain(&outbox, 201).into_iter().map(|ended| ended.token).collect();
     tokens.sort_unstable();
     assert!(tokens.into_iter().eq(0..201));
     assert_eq!(woken, 1, "the outbox was not drained, so no other wake is needed");
     client.default_bucket().ask(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
-    drain(&outbox, 1);
     assert_eq!(woken_at_least(&wakes, 2), 2, "after draining the next answer wakes again");
+    drain(&outbox, 1);
 }
 
 #[test]
@@ -223,8 +225,6 @@ fn what_is_wrong_from_the_start_is_an_error_at_once_and_not_told() {
 #[test]
 fn every_call_ends_by_its_deadline_when_a_node_hangs() {
     let cluster = Cluster::start(1);
-    let client = run(cluster.builder_without_timeouts().connect()).unwrap();
-    ask(&client, put("k", "v")).unwrap();
     cluster.node(0).script(|_| Act::Hang);
     for (question, writes) in [
         (get("k"), false),
@@ -232,7 +232,9 @@ fn every_call_ends_by_its_deadline_when_a_node_hangs() {
         (Ask::GetMany { keys: vec!["k".into(); 9000] }, false),
         (Ask::PutMany { entries: vec![entry("k", "w"); 3] }, true),
     ] {
-        let result = ask_with(&client, question, &within(150));
+        let client = run(cluster.builder_without_timeouts().connect()).unwrap();
+        // A write is in doubt only if it was sent before its deadline.
+        let result = ask_by_outbox(&client, question, &within(if writes { 4_000 } else { 150 }));
         let errors: Vec<Error> = match result {
             Err(error) => vec![error],
             Ok(Answer::Reads(reads)) => reads.into_iter().map(Result::unwrap_err).collect(),
@@ -253,16 +255,17 @@ fn closing_in_flight_ends_every_call_once() {
     let client = run(cluster.client());
     let (outbox, _) = outbox();
     ask(&client, put("k", "v")).unwrap();
-    cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(100)));
+    let gate = cluster.block_node(0);
     let pages = client.default_bucket().scan_pages(&ScanOptions { values: true, ..ScanOptions::default() });
     let questions =
         [get("k"), put("k", "w"), Ask::GetMany { keys: vec!["k".into(); 9000] }, Ask::ScanPage(pages), Ask::Close];
     for (token, question) in (0..).zip(questions) {
         client.default_bucket().ask(question, &within(60_000), token, &outbox).unwrap();
     }
-    let ended = drain(&outbox, 5);
+    drop(gate);
+    let mut ended = drain(&outbox, 5);
     thread::sleep(Duration::from_millis(50));
-    outbox.drain(&mut Vec::new());
+    outbox.drain(&mut ended);
     assert_eq!(ended.len(), 5);
     assert_eq!(ended.last().map(|ended| ended.token), Some(4), "the closing event comes last");
     for ended in ended {
@@ -284,9 +287,9 @@ fn a_call_that_was_withdrawn_is_not_told_and_not_sent_again() {
     let client = run(cluster.client());
     ask(&client, put("k", "v")).unwrap();
     let (outbox, wakes) = outbox();
-    cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(400)));
+    let gate = cluster.block_node(0);
     client.default_bucket().ask(get("k"), &CallOptions::default(), 0, &outbox).unwrap();
-    thread::sleep(Duration::from_millis(50));
+    gate.wait_until_reached();
     let before = cluster.seen().len();
     let pages = client.default_bucket().scan_pages(&ScanOptions { values: true, ..ScanOptions::default() });
     let questions = [put("k", "w"), Ask::GetMany { keys: vec!["k".into(); 3000] }, Ask::ScanPage(Arc::clone(&pages))];
@@ -297,8 +300,14 @@ fn a_call_that_was_withdrawn_is_not_told_and_not_sent_again() {
         })
         .collect();
     tickets.into_iter().for_each(|ticket| client.withdraw(ticket));
+    // The I/O thread has handled the withdrawals when it reports its statistics.
+    run(client.stats()).unwrap();
+    drop(gate);
+    woken_at_least(&wakes, 1);
     let ended = drain(&outbox, 1);
-    thread::sleep(Duration::from_millis(500));
+    // The node answers this after the calls that were withdrawn.
+    read(&client, "k");
+    run(wait_until_idle(&client));
     let mut more = Vec::new();
     outbox.drain(&mut more);
     assert_eq!((ended[0].token, ended.len(), more.len()), (0, 1, 0));
@@ -314,7 +323,7 @@ fn an_abandoned_outbox_takes_nothing_and_wakes_nobody() {
     let client = run(cluster.client());
     ask(&client, put("k", "v")).unwrap();
     let (outbox, wakes) = outbox();
-    cluster.node(0).first([Act::ServeAfter(Duration::from_millis(100))]);
+    let gate = cluster.block_node(0);
     client.subscribe(9, &outbox);
     for token in 0..100 {
         client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
@@ -322,13 +331,15 @@ fn an_abandoned_outbox_takes_nothing_and_wakes_nobody() {
     client.default_bucket().ask(Ask::Stats, &CallOptions::default(), 100, &outbox).unwrap();
     outbox.abandon();
     outbox.deliver(0, Ok(Answer::Closed));
+    // A wake that began before has ended when the I/O thread reports its statistics.
+    run(client.stats()).unwrap();
     let before = wakes.load(Ordering::SeqCst);
-    thread::sleep(Duration::from_millis(250));
+    drop(gate);
+    run(wait_until_idle(&client));
     let mut ended = Vec::new();
     outbox.drain(&mut ended);
     assert!(ended.is_empty());
     assert_eq!(wakes.load(Ordering::SeqCst), before);
-    assert_eq!(run(client.stats()).unwrap().in_flight, 0);
 }
 
 #[test]
@@ -338,6 +349,7 @@ fn an_outbox_whose_owner_looks_wakes_it_only_when_it_rests() {
     let (outbox, wakes) = outbox();
     outbox.attend();
     client.default_bucket().ask(put("k", "v"), &CallOptions::default(), 1, &outbox).unwrap();
+    run(wait_until_idle(&client));
     assert_eq!(drain(&outbox, 1).len(), 1);
     assert_eq!(wakes.load(Ordering::SeqCst), 0, "its owner saw the answer by itself");
     outbox.rest();
@@ -353,9 +365,10 @@ fn an_outbox_whose_owner_looks_wakes_it_only_when_it_rests() {
 #[test]
 fn a_waiter_gives_up_by_itself_when_nobody_answers() {
     let waiter = Waiter::new();
+    waiter.expect(0, far(), true);
+    assert!(waiter.wait(Instant::now() + Duration::from_millis(20)).is_none(), "asked to look up in between");
     let began = Instant::now();
     waiter.expect(1, began + Duration::from_millis(500), true);
-    assert!(waiter.wait(began + Duration::from_millis(20)).is_none(), "asked to look up in between");
     let Some(Err(error)) = waiter.wait(far()) else { panic!("nobody answered") };
     assert!(matches!(error, Error::Timeout(_)) && error.maybe_applied());
     assert!(began.elapsed() >= Duration::from_millis(500));
@@ -384,7 +397,7 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
     let cluster = Cluster::start(3);
     let client = run(cluster.client());
     ask(&client, put("cart", "a")).unwrap();
-    let update = client.default_bucket().begin_update("cart".into(), &within(5000));
+    let update = client.default_bucket().begin_update("cart".into(), &within(60_000));
     let values = || match ask(&client, Ask::UpdateRead(Arc::clone(&update))) {
         Ok(Answer::Values(values)) => values,
         other => panic!("{other:?}"),
@@ -404,7 +417,7 @@ fn an_update_reads_merges_writes_and_asks_for_another_round_when_another_was_qui
         ask(&client, Ask::UpdateWrite(Arc::clone(&update), "again".into())),
         Err(Error::InvalidRequest(_))
     ));
-    assert!(!update.remaining().is_zero() && update.remaining() < Duration::from_secs(5));
+    assert!(!update.remaining().is_zero() && update.remaining() < Duration::from_secs(60));
     assert!(update.overdue().maybe_applied(), "the first round stored something");
     let late = client.default_bucket().begin_update("cart".into(), &within(30));
     thread::sleep(Duration::from_millis(60));
@@ -425,7 +438,7 @@ fn thousands_of_calls_can_be_withdrawn_at_once() {
     ask(&client, put("k", "v")).unwrap();
     let (outbox, _) = outbox();
     cluster.node(0).script(|_| Act::Hang);
-    let ask_one = |token| client.default_bucket().ask(get("k"), &within(20_000), token, &outbox).unwrap();
+    let ask_one = |token| client.default_bucket().ask(get("k"), &CallOptions::default(), token, &outbox).unwrap();
     let tickets: Vec<Ticket> = (0..20_000).map(ask_one).collect();
     tickets.into_iter().for_each(|ticket| client.withdraw(ticket));
     let stats = run(client.stats()).unwrap();

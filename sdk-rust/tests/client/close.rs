@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::{join, poll_immediate};
 use quorate::Error;
 
 use crate::support::{Act, Cluster, run};
@@ -11,7 +12,7 @@ fn closing_waits_for_what_is_under_way_and_refuses_what_comes_after() {
     let cluster = Cluster::start(1);
     run(async {
         let db = cluster.client().await;
-        cluster.node(0).script(|_| Act::ServeAfter(Duration::from_millis(100)));
+        let gate = cluster.block_node(0);
         let other = db.clone();
         let puts = (0..50).map(|at| other.put(format!("key-{at}"), "v"));
         let mut puts: Vec<_> = puts.collect();
@@ -19,7 +20,11 @@ fn closing_waits_for_what_is_under_way_and_refuses_what_comes_after() {
         for put in &mut puts {
             assert!(std::pin::Pin::new(put).poll(&mut context).is_pending());
         }
-        db.close().await;
+        gate.wait_until_reached();
+        let mut closing = std::pin::pin!(db.close());
+        assert!(poll_immediate(closing.as_mut()).await.is_none());
+        drop(gate);
+        closing.await;
         for put in puts {
             put.await.unwrap();
         }
@@ -33,16 +38,15 @@ fn closing_waits_for_what_is_under_way_and_refuses_what_comes_after() {
 fn closing_does_not_wait_longer_than_the_timeouts() {
     let cluster = Cluster::start(1);
     run(async {
-        let db = cluster.builder().timeout(Duration::from_secs(120)).connect().await.unwrap();
+        let db = cluster.client().await;
         cluster.node(0).script(|_| Act::Hang);
         // Only the timeout of the operation under way lets it end: all other limits are above half a minute.
-        let mut put = db.put("k", "v").timeout(Duration::from_millis(100));
-        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
-        assert!(std::pin::Pin::new(&mut put).poll(&mut context).is_pending());
+        let put = db.put("k", "v").timeout(Duration::from_millis(100));
         let began = Instant::now();
-        db.close().await;
+        // The put is polled first, and so submitted before the client closes.
+        let (put, ()) = join(put, async { db.close().await }).await;
         assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
-        assert!(matches!(put.await, Err(Error::Timeout(_))));
+        assert!(matches!(put, Err(Error::Timeout(_))));
     });
 }
 

@@ -11,7 +11,7 @@ use std::{
 use dynamo::layout::{Layout, NodeIndex};
 use quorate::{Client, Error};
 
-use crate::support::{Cluster, NEVER, layout, run};
+use crate::support::{Cluster, NEVER, free_address, layout, run};
 
 /// A cluster of one node with another identity than that of [`Cluster::start`].
 fn other_cluster() -> Cluster {
@@ -100,17 +100,18 @@ fn a_client_that_lost_all_nodes_does_not_follow_the_cluster_that_has_their_addre
 #[test]
 fn a_node_is_reached_where_it_answered_and_an_error_names_the_address_that_fails() {
     let cluster = Cluster::start(1);
-    let nowhere = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let nowhere = free_address();
     cluster.publish(&layout(std::slice::from_ref(&nowhere), 1));
     run(async {
         let db = cluster.client().await;
         db.put("k", "v").await.unwrap();
         cluster.node(0).kill();
-        let (mut error, began) = (db.get("k").await.unwrap_err(), Instant::now());
+        let get = || db.get("k").timeout(Duration::from_secs(1));
+        let (mut error, began) = (get().await.unwrap_err(), Instant::now());
         // The first operation only learns that the connection was lost.
         while !error.to_string().contains(&nowhere) {
             assert!(began.elapsed() < Duration::from_secs(120), "{error}");
-            error = db.get("k").await.unwrap_err();
+            error = get().await.unwrap_err();
         }
         let error = Client::connect(&nowhere).await.unwrap_err();
         assert!(error.message().contains(&nowhere), "{error}");

@@ -7,7 +7,7 @@ use dynamo::layout::Layout;
 use futures_util::future::join_all;
 use quorate::Client;
 
-use crate::support::{Cluster, layout, run};
+use crate::support::{Cluster, NEVER, layout, run};
 
 fn ring_calls(cluster: &Cluster) -> usize {
     cluster.nodes.iter().map(|node| *node.control.ring_calls.lock().unwrap()).sum()
@@ -25,7 +25,7 @@ async fn wait_for_epoch(db: &Client, epoch: u64) {
 fn a_newer_epoch_is_fetched_once_however_many_replies_show_it() {
     let cluster = Cluster::start(3);
     run(async {
-        let db = cluster.builder().io_threads(2).connect().await.unwrap();
+        let db = cluster.builder().io_threads(2).refresh_interval(NEVER).connect().await.unwrap();
         join_all((0..50).map(|at| db.get(format!("key-{at}")))).await;
         let before = ring_calls(&cluster);
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.address.clone()).collect();

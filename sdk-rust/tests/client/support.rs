@@ -1,25 +1,47 @@
 //! A cluster of fake nodes ([`stage`]) inside the test, clients of it, and an executor.
 
-use std::{ops::Deref, sync::Arc, time::Duration};
+#[path = "../../../tests/support/src/ports.rs"]
+#[allow(dead_code, unreachable_pub)]
+mod ports;
 
-use quorate::{Builder, Client};
+use std::{
+    net::TcpListener,
+    ops::Deref,
+    sync::{Arc, Mutex, mpsc},
+    time::{Duration, Instant},
+};
+
+use quorate::{Action, Address, Builder, Client, Completer, Consistency, Error, NodeIndex, Operation, Reply};
 
 pub(crate) use stage::{Act, layout};
 
 /// Longer than any test runs.
 pub(crate) const NEVER: Duration = Duration::from_secs(3600);
 
+/// How long a test waits for what is expected to happen. It detects hangs and says nothing about speed.
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// The fake cluster, with ways to connect to it.
 pub(crate) struct Cluster(stage::Cluster);
 
 impl Cluster {
-    /// `count` nodes, each in a zone of its own, with three owners for each key.
+    /// `count` nodes, each in a zone of its own, with three owners for each key. Their ports are reserved, so that no other
+    /// test gets that of a killed node.
     pub(crate) fn start(count: u16) -> Self {
-        Self(stage::Cluster::start(count))
+        let addresses: Vec<String> = (0..count).map(|_| free_address()).collect();
+        let map = Arc::default();
+        let start = |(at, address)| {
+            let listener = TcpListener::bind(address).unwrap();
+            stage::Node::start(NodeIndex(at), listener, Arc::clone(&map), layout(&addresses, 1))
+        };
+        let nodes = (0..).zip(&addresses).map(start).collect();
+        Self(stage::Cluster { nodes, map })
     }
 
+    /// A builder whose timeouts only detect hangs: a call that is expected to time out sets its own.
     pub(crate) fn builder(&self) -> Builder {
-        Client::builder().endpoints(&self.endpoints())
+        let builder = Client::builder().endpoints(&self.endpoints());
+        builder.timeout(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT)
     }
 
     /// A builder whose own timeouts never pass, for tests of other deadlines: a call that ignores those hangs.
@@ -30,6 +52,16 @@ impl Cluster {
     pub(crate) async fn client(&self) -> Client {
         self.builder().connect().await.unwrap()
     }
+
+    /// Blocks a node at its next call until the gate is dropped.
+    pub(crate) fn block_node(&self, node: usize) -> Gate {
+        let (gate, obstacle) = gate();
+        self.node(node).script(move |_| {
+            obstacle.block();
+            Act::Serve
+        });
+        gate
+    }
 }
 
 impl Deref for Cluster {
@@ -37,6 +69,78 @@ impl Deref for Cluster {
 
     fn deref(&self) -> &stage::Cluster {
         &self.0
+    }
+}
+
+/// An address at which nothing listens, and which no other test uses.
+pub(crate) fn free_address() -> String {
+    ports::free_addresses(1)[0].to_string()
+}
+
+/// Keeps another thread blocked until it is dropped.
+pub(crate) struct Gate {
+    reached: mpsc::Receiver<()>,
+    _release: mpsc::Sender<()>,
+}
+
+impl Gate {
+    pub(crate) fn wait_until_reached(&self) {
+        self.reached.recv_timeout(TEST_TIMEOUT).expect("the thread reaches the gate");
+    }
+}
+
+/// The blocked thread's side of a [`Gate`].
+struct Obstacle {
+    reached: mpsc::Sender<()>,
+    released: Mutex<mpsc::Receiver<()>>,
+}
+
+impl Obstacle {
+    fn block(&self) {
+        // Both fail at once when the gate is gone.
+        _ = self.reached.send(());
+        _ = self.released.lock().unwrap().recv();
+    }
+}
+
+impl Completer for Obstacle {
+    fn complete(&self, _token: u64, _result: Result<Reply, Error>) {
+        self.block();
+    }
+}
+
+fn gate() -> (Gate, Obstacle) {
+    let ((reach, reached), (release, released)) = (mpsc::channel(), mpsc::channel());
+    (Gate { reached, _release: release }, Obstacle { reached: reach, released: Mutex::new(released) })
+}
+
+/// Blocks the only I/O thread of a client until the gate is dropped; the thread then finds all that was submitted
+/// meanwhile at once. Reads the key `gate` for that.
+pub(crate) fn block_io_thread(client: &Client) -> Gate {
+    let (gate, obstacle) = gate();
+    client.submit(get_operation("gate"), Instant::now() + TEST_TIMEOUT, 0, Arc::new(obstacle)).unwrap();
+    gate.wait_until_reached();
+    gate
+}
+
+pub(crate) fn get_operation(key: &'static str) -> Operation {
+    Operation {
+        address: Address::new("default".into(), key.into()),
+        consistency: Consistency::default(),
+        action: Action::Get { without_values: false },
+    }
+}
+
+/// Waits until every operation that was submitted has ended, and its result is delivered.
+pub(crate) async fn wait_until_idle(client: &Client) {
+    let began = Instant::now();
+    loop {
+        let stats = client.stats().await.unwrap();
+        if stats.in_flight + stats.waiting == 0 {
+            return;
+        }
+        assert!(began.elapsed() < TEST_TIMEOUT, "operations are left: {stats:?}");
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
@@ -51,7 +155,7 @@ pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     let waker = Arc::new(Unpark(std::thread::current())).into();
     let mut context = std::task::Context::from_waker(&waker);
     let mut test = std::pin::pin!(test);
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     loop {
         if let std::task::Poll::Ready(result) = test.as_mut().poll(&mut context) {
             return result;

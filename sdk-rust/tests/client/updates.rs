@@ -10,7 +10,10 @@ use quorate::{
     bridge::{Answer, Ask, CallOptions, Outbox, Waiter},
 };
 
-use crate::support::{Act, Cluster, run};
+use crate::{
+    bridge::ask_by_outbox,
+    support::{Act, Cluster, run},
+};
 
 /// The words of all values and one more, sorted.
 fn with(values: &[Bytes], word: &str) -> String {
@@ -25,7 +28,7 @@ fn with(values: &[Bytes], word: &str) -> String {
 fn hundreds_of_updates_at_once_all_succeed_with_a_few_reads_and_writes() {
     let cluster = Cluster::start(3);
     run(async {
-        let db = cluster.builder().timeout(Duration::from_secs(60)).connect().await.unwrap();
+        let db = cluster.client().await;
         let words: Vec<String> = (0..300).map(|at| format!("word-{at}")).collect();
         let updated = join_all(words.iter().map(|word| db.update("set", |seen| with(seen, word)))).await;
         assert!(updated.iter().all(|stored| stored.as_ref().is_ok_and(|stored| stored.siblings == 1)));
@@ -44,7 +47,7 @@ fn hundreds_of_updates_at_once_all_succeed_with_a_few_reads_and_writes() {
 fn where_merging_is_slow_nobody_waits_for_the_last_of_many() {
     let cluster = Cluster::start(1);
     run(async {
-        let db = cluster.builder().timeout(Duration::from_secs(60)).connect().await.unwrap();
+        let db = cluster.client().await;
         let words: Vec<String> = (0..20).map(|at| format!("word-{at}")).collect();
         let slowly = |seen: &[Bytes], word: &str| {
             thread::sleep(Duration::from_millis(30));
@@ -73,7 +76,7 @@ fn an_update_that_began_later_sees_what_others_wrote_meanwhile() {
 fn an_update_inside_an_update_of_the_same_key_ends() {
     let cluster = Cluster::start(1);
     run(async {
-        let db = cluster.builder().timeout(Duration::from_secs(60)).connect().await.unwrap();
+        let db = cluster.client().await;
         let mut is_first = true;
         db.update("set", |seen| {
             if std::mem::take(&mut is_first) {
@@ -93,12 +96,13 @@ fn an_update_inside_an_update_of_the_same_key_ends() {
 fn updates_that_were_given_up_keep_nobody_waiting() {
     let cluster = Cluster::start(1);
     run(async {
-        let db = cluster.builder().timeout(Duration::from_secs(60)).connect().await.unwrap();
+        let db = cluster.client().await;
         db.put("set", "a").await.unwrap();
-        cluster.node(0).first([Act::ServeAfter(Duration::from_millis(50))]);
+        let gate = cluster.block_node(0);
         let mut waiting = Box::pin(join_all((0..100).map(|_| db.update("set", |_| "never"))));
         assert!(futures_util::poll!(&mut waiting).is_pending());
         drop(waiting);
+        drop(gate);
         db.update("set", |seen| with(seen, "b")).await.unwrap();
         assert_eq!(db.get("set").await.unwrap().unwrap().value().unwrap(), "a b");
     });
@@ -110,11 +114,12 @@ fn one_that_never_came_to_its_turn_says_so() {
     let client = run(cluster.client());
     cluster.node(0).script(|_| Act::Hang);
     let outbox = Outbox::new(|| {});
-    let first = begin(&client, 60_000);
-    client.default_bucket().ask(Ask::UpdateRead(first), &CallOptions::default(), 1, &outbox).unwrap();
-    let waiter = Waiter::new();
-    client.default_bucket().ask(Ask::UpdateRead(begin(&client, 50)), &CallOptions::default(), 2, &waiter).unwrap();
-    let error = waiter.wait(quorate_far()).unwrap().unwrap_err();
+    // An update that takes long is overtaken by the next one; the last is too far back for that.
+    for token in 0..50 {
+        let ahead = Ask::UpdateRead(begin(&client, 60_000));
+        client.default_bucket().ask(ahead, &CallOptions::default(), token, &outbox).unwrap();
+    }
+    let error = ask_by_outbox(&client, Ask::UpdateRead(begin(&client, 50)), &CallOptions::default()).unwrap_err();
     assert!(matches!(error, Error::Timeout(_)) && !error.maybe_applied(), "{error}");
     assert!(error.message().contains("other updates of the key"), "{error}");
 }

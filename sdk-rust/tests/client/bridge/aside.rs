@@ -6,11 +6,11 @@ use std::{
 };
 
 use quorate::{
-    Error,
+    Client, Error,
     bridge::{self, Answer, Ask, Event, ScanOptions, Waiter},
 };
 
-use super::{ask, ask_with, drain, entry, far, outbox, put, within};
+use super::{ask, ask_by_outbox, drain, entry, outbox, put, within};
 use crate::support::{Cluster, run};
 
 #[test]
@@ -18,16 +18,19 @@ fn an_endpoint_that_does_not_answer_is_not_waited_for() {
     let cluster = Cluster::start(1);
     // Accepts connections and never answers.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let builder = || cluster.builder().endpoints(&silent.local_addr().unwrap().to_string());
+    let builder =
+        || Client::builder().endpoints(&cluster.endpoints()).endpoints(&silent.local_addr().unwrap().to_string());
     // Endpoints are tried in random order. A client is connected before its attempt at the silent one would time out.
-    let (timeout, waiters) = (Duration::from_secs(10), [(); 6].map(|()| Waiter::new()));
+    let (timeout, waiters) = (Duration::from_secs(20), [(); 6].map(|()| Waiter::new()));
     let deadline = Instant::now() + timeout;
-    waiters.iter().for_each(|waiter| bridge::connect(builder().connect_timeout(timeout), 0, waiter).unwrap());
+    waiters
+        .iter()
+        .for_each(|waiter| bridge::connect(builder().connect_timeout(timeout).timeout(timeout), 0, waiter).unwrap());
     assert!(waiters.iter().all(|waiter| matches!(waiter.wait(deadline), Some(Ok(Answer::Connected(_))))));
     cluster.node(0).kill();
-    let waiter = Waiter::new();
-    bridge::connect(builder(), 0, &waiter).unwrap();
-    let Some(Err(error)) = waiter.wait(far()) else { panic!("nobody answers") };
+    let (outbox, _) = outbox();
+    bridge::connect(builder(), 0, &outbox).unwrap();
+    let Err(error) = drain(&outbox, 1).remove(0).result else { panic!("nobody answers") };
     assert!(error.message().contains("no answer within") && error.message().contains("refused"), "{error}");
 }
 
@@ -91,7 +94,7 @@ fn a_page_survives_an_owner_that_does_not_answer_and_ends_in_time_when_none_does
     let entries = (0..100).map(|at| entry(&format!("key-{at:03}"), "value")).collect();
     ask(&client, Ask::PutMany { entries }).unwrap();
     *cluster.node(0).control.silent.lock().unwrap() = true;
-    let options = ScanOptions { timeout: Some(Duration::from_millis(1500)), ..ScanOptions::default() };
+    let options = ScanOptions { timeout: Some(Duration::from_secs(10)), ..ScanOptions::default() };
     let pages = client.default_bucket().scan_pages(&options);
     let mut keys = 0;
     loop {
@@ -118,7 +121,9 @@ fn a_ping_tells_of_each_node_also_when_one_is_silent_and_one_is_gone() {
     let client = run(cluster.builder_without_timeouts().connect()).unwrap();
     *cluster.node(1).control.silent.lock().unwrap() = true;
     cluster.node(2).kill();
-    let Ok(Answer::Pings(pings)) = ask_with(&client, Ask::Ping, &within(3_000)) else { panic!("it has an answer") };
+    let Ok(Answer::Pings(pings)) = ask_by_outbox(&client, Ask::Ping, &within(5_000)) else {
+        panic!("it has an answer")
+    };
     assert!(pings[0].took.is_ok());
     assert!(matches!(pings[1].took, Err(Error::Timeout(_))), "{:?}", pings[1].took);
     assert!(matches!(pings[2].took, Err(Error::Connection(_))), "{:?}", pings[2].took);

@@ -1,15 +1,13 @@
 //! Batches that end on several I/O threads at the same time: one answer, with a result for each entry.
 
-use std::sync::{Arc, Mutex, mpsc};
-
 use bytes::Bytes;
 use quorate::{
-    Action, Address, Completer, Consistency, Error, Lookup, Operation, Reply,
+    Error, Lookup,
     bridge::{Answer, Ask, Waiter},
 };
 
 use super::{ask, entry, far, within};
-use crate::support::{Cluster, run};
+use crate::support::{Cluster, block_io_thread, run};
 
 /// Batches of each kind. Every round is another chance for two threads to end a batch at the same moment.
 const ROUNDS: usize = 1500;
@@ -45,39 +43,19 @@ fn a_batch_that_several_threads_end_has_every_result() {
     }
 }
 
-/// A completer that blocks an I/O thread until it is released.
-struct Obstacle {
-    reached: mpsc::Sender<()>,
-    released: Mutex<mpsc::Receiver<()>>,
-}
-
-impl Completer for Obstacle {
-    fn complete(&self, _token: u64, _result: Result<Reply, Error>) {
-        self.reached.send(()).unwrap();
-        _ = self.released.lock().unwrap().recv();
-    }
-}
-
 #[test]
 fn a_batch_that_no_io_thread_answers_in_time_has_a_result_for_each_entry() {
     let cluster = Cluster::start(1);
     let client = run(cluster.client());
-    let ((reached, at_work), (release, released)) = (mpsc::channel(), mpsc::channel());
-    let get = Operation {
-        address: Address::new("default".into(), "k".into()),
-        consistency: Consistency::default(),
-        action: Action::Get { without_values: false },
-    };
-    let obstacle = Arc::new(Obstacle { reached, released: Mutex::new(released) });
-    client.submit(get, far(), 0, obstacle).unwrap();
-    at_work.recv().unwrap();
+    let gate = block_io_thread(&client);
     let waiter = Waiter::new();
     let entries = vec![entry("a", "1"), entry("", "no key"), entry("b", "2")];
-    client.default_bucket().ask(Ask::PutMany { entries }, &within(50), 1, &waiter).unwrap();
+    // Entries are in doubt only if this thread submits them before the deadline.
+    client.default_bucket().ask(Ask::PutMany { entries }, &within(3_000), 1, &waiter).unwrap();
     let Some(Ok(Answer::Writes(written))) = waiter.wait(far()) else { panic!("the batch has no results") };
     let [Err(late), Err(wrong), Err(_)] = &written[..] else { panic!("{written:?}") };
     assert!(matches!(late, Error::Timeout(_)) && late.maybe_applied(), "{late}");
     assert!(matches!(wrong, Error::InvalidRequest(_)), "{wrong}");
-    release.send(()).unwrap();
+    drop(gate);
     assert!(matches!(ask(&client, Ask::Exists { key: "k".into() }), Ok(Answer::Exists(false))), "the client goes on");
 }
