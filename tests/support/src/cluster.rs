@@ -168,8 +168,6 @@ impl Cluster {
 
     /// A client that reports the first error, for operations that are expected to fail.
     pub async fn client_without_retries(&self) -> Client {
-        // A starting node checks its port by listening on it for a moment, so it may not serve yet.
-        self.client().await.close().await;
         let builder = Client::builder().endpoints(&self.running()).attempts(1).fail_fast(true);
         let builder = builder.timeout(TEST_TIMEOUT).attempt_timeout(TEST_TIMEOUT).connect_timeout(TEST_TIMEOUT);
         builder.connect().await.expect("the client connects")

@@ -107,7 +107,8 @@ impl Node {
             if let Some(status) = self.exit_status() {
                 panic!("{} exited with {status}:\n{}", self.name, self.log_end());
             }
-            self.listens()
+            // Before it starts its workers, a node listens for a moment to check that its port is free.
+            self.has_workers() && self.listens()
         });
     }
 
@@ -180,14 +181,22 @@ impl Node {
         self.address = free_addresses(1)[0].to_string();
     }
 
+    fn has_workers(&self) -> bool {
+        self.of_threads("comm").any(|name| name.starts_with("worker"))
+    }
+
     fn is_paused(&self) -> bool {
+        // The state follows the name, which may contain anything but ends with the last parenthesis. A thread that has
+        // ended does not run, either.
+        self.of_threads("stat")
+            .all(|stat| stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 't'])))
+    }
+
+    /// A file in `/proc` of each of its threads; empty for a thread that has ended.
+    fn of_threads(&self, file: &str) -> impl Iterator<Item = String> {
         let tasks = format!("/proc/{}/task", self.process_id().expect("the node runs"));
-        fs::read_dir(tasks).expect("the process has threads").flatten().all(|task| {
-            // The state follows the name, which may contain anything but ends with the last parenthesis. A thread that
-            // has ended does not run, either.
-            let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-            stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['T', 't']))
-        })
+        let tasks = fs::read_dir(tasks).expect("the process has threads").flatten();
+        tasks.map(move |task| fs::read_to_string(task.path().join(file)).unwrap_or_default())
     }
 
     fn signal(&self, which: Signal) {
