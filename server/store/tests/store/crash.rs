@@ -12,7 +12,7 @@ use dynamo::{random::Random, replica::ReplicaReply};
 use store::{Completion, Progress, StoreConfig, Submission};
 
 use crate::{
-    process::{Guarded, command, role, said, say},
+    process::{Guarded, command, read_until, role, said, say},
     support::{Worker, config, open, put, trees_agree, values},
 };
 
@@ -38,9 +38,10 @@ fn what_was_acknowledged_survives_kill_9() {
         let before = total;
         assert_eq!(lines.next().as_deref(), Some("open"), "cycle {cycle}: the lock of the killed process was free");
         // The time runs from the first write on, so that every cycle is killed among writes.
+        let first = read_until(&mut lines, 11, "acknowledged");
         thread::sleep(Duration::from_millis(30 + numbers.below(150)));
         child.0.kill().unwrap();
-        for line in lines {
+        for line in first.into_iter().chain(lines) {
             let words: Vec<u64> = line.split(' ').skip(1).map(|word| word.parse().unwrap()).collect();
             match (line.split(' ').next(), &*words) {
                 (Some("sent"), &[key, count]) => drop(submitted.insert(key, count)),

@@ -16,7 +16,7 @@ use store::{Health, Store};
 
 use crate::{
     disk::{Disk, cut_power},
-    process::{Guarded, command, role, said, say},
+    process::{Guarded, command, read_until, role, said, say},
     support::{Worker, config, is_stored, open, put, trees_agree, values},
 };
 
@@ -94,6 +94,8 @@ fn what_was_acknowledged_survives_a_power_cut() {
         let mut child = Guarded(spawned.unwrap());
         let mut lines = said(&mut child.0);
         assert_eq!(lines.next().as_deref(), Some("open"));
+        // However slow the disk is, every cut comes after some writes.
+        let first = read_until(&mut lines, 40, "");
         thread::sleep(Duration::from_millis(50 + numbers.below(200)));
         if !cut_power([&disk]) {
             crate::harness::skip("cutting the power of a file system needs python3 and ext4");
@@ -103,7 +105,7 @@ fn what_was_acknowledged_survives_a_power_cut() {
         thread::sleep(Duration::from_millis(100));
         child.0.kill().unwrap();
         let before = acknowledged.len();
-        acknowledged.extend(lines.map(|line| {
+        acknowledged.extend(first.into_iter().chain(lines).map(|line| {
             let (key, count) = line.split_once(' ').unwrap();
             (key.parse::<u64>().unwrap(), count.parse::<u64>().unwrap())
         }));

@@ -8,7 +8,7 @@ use store::{Completion, HintSubmission, Progress};
 
 use crate::{
     hints::{A, delivered, keep, list, mint, object},
-    process::{Guarded, command, role, said, say},
+    process::{Guarded, command, read_until, role, said, say},
     support::{Worker, address, config, open, view_of},
 };
 
@@ -32,9 +32,10 @@ fn hints_that_were_acknowledged_survive_kill_9() {
         let mut child = Guarded(command(name, "keep", directory.path()).spawn().unwrap());
         let mut lines = said(&mut child.0);
         assert_eq!(lines.next().as_deref(), Some("open"), "cycle {cycle}");
+        let first = read_until(&mut lines, 11, "kept");
         thread::sleep(Duration::from_millis(30 + numbers.below(150)));
         child.0.kill().unwrap();
-        for line in lines {
+        for line in first.into_iter().chain(lines) {
             let words: Vec<u64> = line.split(' ').skip(1).map(|word| word.parse().unwrap()).collect();
             match (line.split(' ').next(), &*words) {
                 (Some("kept"), &[key, actor, seq]) => {

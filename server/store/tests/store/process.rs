@@ -55,4 +55,15 @@ pub(crate) fn said(child: &mut Child) -> impl Iterator<Item = String> + use<> {
     lines.map_while(Result::ok).filter_map(|line| line.split_once(SAID).map(|(_, said)| said.to_owned()))
 }
 
+/// Reads what a child says up to the `count`th line that begins with `prefix`.
+pub(crate) fn read_until(lines: &mut impl Iterator<Item = String>, count: usize, prefix: &str) -> Vec<String> {
+    let (mut read, mut found) = (Vec::new(), 0);
+    while found < count {
+        let line = lines.next().expect("the child goes on");
+        found += usize::from(line.starts_with(prefix));
+        read.push(line);
+    }
+    read
+}
+
 const SAID: &str = "said: ";
