@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use cluster::{Client, Cluster, get, is_stored, local, put, values};
+use cluster::{Client, Cluster, Options, get, is_stored, local, put, values};
 use dynamo::operation::{Basis, Operation};
 use schema::convert::{RequestHeader, encode_operations};
 
@@ -26,7 +26,9 @@ const GROWTH_BYTES_MAX: u64 = 160 << 20;
 
 #[test]
 fn callers_that_do_not_read_take_bounded_memory_and_others_are_served() {
-    let cluster = Cluster::start(1);
+    // The honest client is served within the deadline of production, not only after the others have left.
+    let settings = vec![("deadlines.default_ms", "2000".to_owned())];
+    let cluster = Cluster::start_with(Options { nodes: 1, replicas: 3, settings });
     let address = cluster.addresses[0];
     let gets: Vec<Operation> = (0..4).map(|at| get(&format!("k{at}"))).collect();
     local(async {

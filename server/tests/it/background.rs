@@ -205,18 +205,16 @@ fn hints_are_delivered_when_their_owner_returns_and_gone_once_it_has_them_on_dis
         until(async || client.status().await.peers.iter().any(|peer| peer.state == "down")).await;
         store(&client, Level::Available, &everything, b"while n4 was away").await;
         let mut kept = 0;
-        for node in 0..4 {
-            kept += cluster
-                .client(node)
-                .await
-                .repairs()
-                .await
-                .hints
-                .iter()
-                .filter(|hint| hint.target.0 == 4)
-                .map(|hint| hint.objects)
-                .sum::<u64>();
-        }
+        // Hints beyond the two copies that are needed may be stored after the reply.
+        until(async || {
+            kept = 0;
+            for node in 0..4 {
+                let hints = cluster.client(node).await.repairs().await.hints;
+                kept += hints.iter().filter(|hint| hint.target.0 == 4).map(|hint| hint.objects).sum::<u64>();
+            }
+            kept >= 180
+        })
+        .await;
         // Three of five nodes own each key, so the one that is away owns three fifths of them.
         assert!((180..=300).contains(&kept), "{kept}");
     });

@@ -76,6 +76,8 @@ fn while_any_two_nodes_can_be_reached_every_put_is_accepted_and_read_back() {
 #[test]
 fn strict_levels_do_without_stand_ins_and_say_what_is_missing() {
     let mut cluster = start();
+    // Otherwise a node that is not connected yet could count as one of the two that are down.
+    local(cluster.settle(0));
     cluster.end_node(3);
     cluster.end_node(4);
     local(async {

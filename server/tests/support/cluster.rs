@@ -96,6 +96,8 @@ impl Cluster {
             .set("listen", self.addresses[node].to_string())
             .set("data", data.to_str().unwrap())
             .set("workers", "2")
+            // The client does not retry, and the default of 2 s is too short on a busy machine.
+            .set("deadlines.default_ms", "30000")
             .set("cluster.secret", "a secret for tests only")
             .set("cluster.replicas", self.options.replicas.to_string())
             .set("cluster.members", format!("[{}]", members.join(", ")));
