@@ -89,6 +89,11 @@ fn workload() -> Workload {
     }
 }
 
+/// A closed loop counts only what ends within its duration, so that must outlast a pause of the test's threads.
+fn closed_loop() -> Workload {
+    Workload { duration: Duration::from_secs(3), ..workload() }
+}
+
 #[test]
 fn a_preload_writes_every_key_once() {
     let (memory, workload, keys) = (Memory::default(), workload(), Keys::new(50));
@@ -98,21 +103,21 @@ fn a_preload_writes_every_key_once() {
 
 #[test]
 fn a_closed_loop_keeps_so_many_in_flight_and_no_more() {
-    let (memory, workload, keys) = (Memory::slow(Duration::from_micros(200)), workload(), Keys::new(50));
+    let (memory, workload, keys) = (Memory::slow(Duration::from_millis(1)), closed_loop(), Keys::new(50));
     preload(&memory, &workload, &keys).unwrap();
     let measured = run(&memory, &workload, &keys);
     assert_eq!(memory.in_flight_most.get(), 8);
     let reads = measured.reads.expect("there were reads");
     assert!(measured.operations > 50 && reads.count == measured.operations, "{reads:?}");
-    // Eight wait for a server that takes 200 µs for each.
-    assert!(reads.p50_us >= 1_500.0, "{reads:?}");
+    // Eight wait for a server that takes 1 ms for each.
+    assert!(reads.p50_us >= 7_500.0, "{reads:?}");
     assert!(measured.errors.is_empty() && measured.wrong.is_empty() && measured.writes.is_none());
 }
 
 #[test]
 fn the_share_of_reads_is_kept() {
-    let (memory, keys) = (Memory::slow(Duration::from_micros(20)), Keys::new(50));
-    let workload = Workload { reads_percent: 75, ..workload() };
+    let (memory, keys) = (Memory::slow(Duration::from_millis(1)), Keys::new(50));
+    let workload = Workload { reads_percent: 75, ..closed_loop() };
     preload(&memory, &workload, &keys).unwrap();
     let measured = run(&memory, &workload, &keys);
     let share = measured.reads.unwrap().count as f64 / measured.operations as f64;
@@ -121,7 +126,7 @@ fn the_share_of_reads_is_kept() {
 
 #[test]
 fn reads_of_what_was_never_written_are_wrong_and_not_fast() {
-    let (memory, workload, keys) = (Memory::slow(Duration::from_micros(20)), workload(), Keys::new(50));
+    let (memory, workload, keys) = (Memory::slow(Duration::from_millis(1)), closed_loop(), Keys::new(50));
     let measured = run(&memory, &workload, &keys);
     assert_eq!(measured.operations, 0);
     assert!(measured.wrong["not_found"] > 0);

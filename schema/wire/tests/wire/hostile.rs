@@ -16,6 +16,9 @@ use crate::service::{EchoServer, MIB, admitted, echo, on_one_thread};
 /// A limit that passes quickly in a test.
 const SOON: Duration = Duration::from_millis(300);
 
+/// A limit that an honest peer must stay within, even on a busy machine.
+const AMPLE: Duration = Duration::from_secs(4);
+
 /// What the server says about a peer that sends these bytes, while another client is served.
 async fn end_of(limits: Limits, bytes: &[u8]) -> CloseReason {
     let server = EchoServer::start(limits);
@@ -98,7 +101,7 @@ fn dripping_bytes_do_not_extend_the_time_of_a_frame() {
 #[test]
 fn an_idle_connection_and_slow_whole_frames_are_not_cut() {
     on_one_thread(async {
-        let frame_timeout = Duration::from_secs(2);
+        let frame_timeout = AMPLE;
         let server = EchoServer::start(Limits { frame_timeout, ..admitted() });
         let mut socket = TcpStream::connect(server.address).await.unwrap();
         for question in 0..12 {
@@ -137,7 +140,7 @@ fn a_stream_that_ends_inside_a_frame_is_told_from_one_that_ends_after_it() {
 #[test]
 fn an_unidentified_peer_has_small_frames_and_little_time_and_an_admitted_peer_has_more() {
     on_one_thread(async {
-        let limits = Limits { hello_timeout: Some(SOON), ..Limits::server(MIB) };
+        let limits = Limits { hello_timeout: Some(AMPLE), ..Limits::server(MIB) };
         let limit_bytes = limits.frame_bytes_before_hello;
         let server = EchoServer::start(limits);
         let (unidentified, _handle) = server.client().await;
@@ -149,7 +152,7 @@ fn an_unidentified_peer_has_small_frames_and_little_time_and_an_admitted_peer_ha
         known.admit_request().send().promise.await.map(|_| ()).unwrap();
         assert_eq!(echo(&known, &[7; 100_000]).await.unwrap(), [7; 100_000]);
         let _silent = TcpStream::connect(server.address).await.unwrap();
-        assert_eq!(server.reasons(2).await[1], CloseReason::HelloTimeout { limit: SOON });
+        assert_eq!(server.reasons(2).await[1], CloseReason::HelloTimeout { limit: AMPLE });
         assert_eq!(echo(&known, b"still welcome").await.unwrap(), b"still welcome");
     });
 }
@@ -209,13 +212,13 @@ fn reading_a_byte_now_and_then_is_not_reading() {
 #[test]
 fn a_slow_but_steady_reader_gets_everything() {
     on_one_thread(async {
-        let server = EchoServer::start(Limits { outgoing_stall: SOON, ..admitted() });
-        let mut socket = unread_answers(&server, 16, MIB).await;
-        let mut read = 0;
+        let server = EchoServer::start(Limits { outgoing_stall: AMPLE, ..admitted() });
+        let mut socket = unread_answers(&server, 64, MIB).await;
         let mut buffer = vec![0; MIB];
-        while read < 16 * MIB {
-            read += socket.read(&mut buffer).await.unwrap();
-            sleep(Duration::from_millis(10)).await;
+        // Answers wait at the server for longer than the limit.
+        for _ in 0..64 {
+            socket.read_exact(&mut buffer).await.unwrap();
+            sleep(AMPLE / 40).await;
         }
         assert_eq!(*server.reasons.borrow(), []);
     });

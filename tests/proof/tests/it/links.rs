@@ -8,9 +8,9 @@ use std::{
 };
 
 use cli::local::links::{LinkEnd, Links};
-use quorate_tests::TEST_TIMEOUT;
+use quorate_tests::{TEST_TIMEOUT, ports::free_addresses};
 
-/// Long enough for anything on loopback to arrive, short enough to wait for nothing.
+/// How long a test waits for what must not arrive.
 const MOMENT: Duration = Duration::from_millis(300);
 
 const HERE: LinkEnd = LinkEnd::Clients;
@@ -18,8 +18,8 @@ const THERE: LinkEnd = LinkEnd::Node(0);
 
 /// A server that echoes, and proxies in both directions.
 fn echo() -> Links {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let listen = listener.local_addr().expect("it has an address");
+    let listen = free_addresses(1)[0];
+    let listener = TcpListener::bind(listen).expect("a port");
     let datagrams = UdpSocket::bind(listen).expect("the same port for datagrams");
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
@@ -124,17 +124,17 @@ fn datagrams_are_relayed_and_lost_when_the_link_is_cut() {
     let listen: Vec<UdpSocket> = (0..2).map(|_| UdpSocket::bind("127.0.0.1:0").expect("a port")).collect();
     let addresses: Vec<SocketAddr> = listen.iter().map(|socket| socket.local_addr().expect("it is bound")).collect();
     let links = Links::new(&addresses).expect("proxies");
-    listen.iter().for_each(|socket| socket.set_read_timeout(Some(MOMENT)).expect("a timeout can be set"));
     let mut buffer = [0; 16];
-    let mut arrives = |word: &[u8]| {
+    let mut arrives = |word: &[u8], within| {
+        listen[1].set_read_timeout(Some(within)).expect("a timeout can be set");
         listen[0].send_to(word, links.advertised()[1]).expect("it is sent");
         // The connection comes from the address by which the sender is known.
         let from = links.advertised()[0];
         listen[1].recv_from(&mut buffer).is_ok_and(|(count, sender)| &buffer[..count] == word && sender == from)
     };
-    assert!(arrives(b"one"));
+    assert!(arrives(b"one", TEST_TIMEOUT));
     links.change(LinkEnd::Node(0), LinkEnd::Node(1), |weather| weather.is_cut = true);
-    assert!(!arrives(b"two"));
+    assert!(!arrives(b"two", MOMENT));
     links.heal();
-    assert!(arrives(b"three"));
+    assert!(arrives(b"three", TEST_TIMEOUT));
 }
