@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use quorate_tests::{TEST_TIMEOUT, command::binary, is_in_own_network, repository};
+use quorate_tests::{TEST_TIMEOUT, command::quorate_at, is_in_own_network, repository};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -69,8 +69,8 @@ impl Released {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(binary());
-        command.args(arguments).current_dir(self.folder.path()).env("QUORATE_ENDPOINTS", &self.endpoints);
+        let mut command = quorate_at(&self.endpoints, arguments);
+        command.current_dir(self.folder.path());
         command
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use quorate_tests::{
-    command::{quorate, run, run_with},
+    command::{quorate_at, run, run_with},
     node::{Node, addresses},
     ports::free_port,
     skip, wait_until,
@@ -151,8 +151,9 @@ fn keys_are_written_read_merged_and_deleted_with_curl() {
 
     curl(&key, &["--request", "DELETE"]).expect(204);
     curl(&key, &[]).expect(404);
-    curl(&format!("{key}?ttl=1s"), &["--request", "PUT", "--data-binary", "soon gone"]).expect(204);
+    curl(&format!("{key}?ttl=1h"), &["--request", "PUT", "--data-binary", "gone later"]).expect(204);
     assert!(curl(&key, &[]).expect(200).header("quorate-expires").is_some());
+    curl(&format!("{key}?ttl=1s"), &["--request", "PUT", "--data-binary", "soon gone"]).expect(204);
     wait_until("the value has expired", || curl(&key, &[]).status == 404);
 }
 
@@ -299,7 +300,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
     let nodes = Nodes::start(1, &["cluster.secret=0123456789abcdef"]);
     let endpoints = addresses(&nodes.nodes);
     let auth = |arguments: &[&str], token: Option<&str>| {
-        let mut command = quorate(&[&["auth"], arguments, &["--endpoints", &endpoints]].concat());
+        let mut command = quorate_at(&endpoints, &[&["auth"], arguments].concat());
         command.envs(token.map(|token| ("QUORATE_TOKEN", token)));
         run_with(command, b"").expect(0).text().trim().to_owned()
     };
@@ -371,9 +372,8 @@ fn certificates_count_over_https_and_http_2_works() {
     assert!(plain.json()["detail"].as_str().unwrap().contains("https://"));
 
     let auth = |arguments: &[&str]| {
-        let own = ["--endpoints", &node.address, "--tls-ca", &ca];
         let identity = ["--tls-certificate", &file("ann.crt"), "--tls-key", &file("ann.key")].map(str::to_owned);
-        let mut command = quorate(&[&["auth"], arguments, &own].concat());
+        let mut command = quorate_at(&node.address, &[&["auth"], arguments, &["--tls-ca", &ca]].concat());
         command.args(identity);
         run_with(command, b"").expect(0)
     };

@@ -10,6 +10,7 @@ use std::{
 };
 
 use dynamo::random::Random;
+use futures_util::future::poll_immediate;
 use quorate::{Client, Error, Level};
 use quorate_tests::{TEST_TIMEOUT, cluster::Cluster};
 
@@ -92,9 +93,10 @@ fn ten_thousand_calls_at_once_are_all_answered() {
 fn ten_thousand_calls_to_nodes_that_stand_still_end_by_their_deadline() {
     run(async {
         let cluster = Cluster::start(3);
-        let timeout = Duration::from_secs(1);
+        // Long enough that some writes are sent before it has passed.
+        let timeout = Duration::from_secs(3);
         let db = cluster.patient_client(timeout).await;
-        db.put("k", "v").level(Level::All).await.expect("it is stored");
+        db.put("k", "v").level(Level::All).timeout(LONG).await.expect("it is stored");
         (0..3).for_each(|node| cluster.pause(node));
         let calls = (0..CALLS).map(|at| {
             let db = db.clone();
@@ -135,7 +137,7 @@ fn closing_in_the_middle_ends_every_call() {
         let timeout = Duration::from_millis(800);
         for is_still in [false, true] {
             let db = cluster.patient_client(timeout).await;
-            db.put("k", "v").await.expect("it is stored");
+            db.put("k", "v").timeout(LONG).await.expect("it is stored");
             if is_still {
                 (0..3).for_each(|node| cluster.pause(node));
             }
@@ -167,10 +169,16 @@ fn calls_that_are_left_in_the_middle_leave_nothing() {
     run(async {
         let cluster = Cluster::start(3);
         let db = cluster.patient_client(LONG).await;
+        let put = |at: usize| db.put(format!("k{}", at % 50), "v").level(Level::Quorum).into_future();
+        // Paused nodes answer none of these before they are dropped.
+        (0..3).for_each(|node| cluster.pause(node));
+        for at in 0..200 {
+            assert!(poll_immediate(put(at)).await.is_none());
+        }
+        assert_is_idle(&db).await;
+        (0..3).for_each(|node| cluster.resume(node));
         for round in 0..20usize {
-            let calls: Vec<_> = (0..2000)
-                .map(|at| tokio::spawn(db.put(format!("k{}", at % 50), "v").level(Level::Quorum).into_future()))
-                .collect();
+            let calls: Vec<_> = (0..2000).map(|at| tokio::spawn(put(at))).collect();
             // Sometimes before anything is sent, sometimes while the call is under way.
             tokio::time::sleep(Duration::from_micros(500 * round as u64)).await;
             calls.iter().for_each(tokio::task::JoinHandle::abort);

@@ -19,14 +19,20 @@ fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(future)
 }
 
+/// A put that is expected to succeed.
 async fn put(db: &Client, level: Level) -> Result<(), Error> {
+    db.put("key", "value").level(level).timeout(TEST_TIMEOUT).await.map(drop)
+}
+
+/// A put that may fail.
+async fn put_briefly(db: &Client, level: Level) -> Result<(), Error> {
     db.put("key", "value").level(level).timeout(TIMEOUT).await.map(drop)
 }
 
 /// Puts until it succeeds: the client needs a while to notice that a node is back.
 async fn put_until_it_succeeds(db: &Client, level: Level) {
     let began = Instant::now();
-    while let Err(error) = put(db, level).await {
+    while let Err(error) = put_briefly(db, level).await {
         assert!(began.elapsed() < TEST_TIMEOUT, "still not whole: {error}");
     }
 }
@@ -40,7 +46,7 @@ fn a_killed_node_is_missed_at_all_and_not_at_quorum_and_comes_back_with_its_data
         cluster.kill(&[1]).expect("it is killed");
         assert!(matches!(&cluster.status().unwrap().nodes[1].state, NodeState::Ended(how) if how.contains("SIGKILL")));
         put(&db, Level::Quorum).await.expect("a majority is there");
-        let missed = put(&db, Level::All).await.expect_err("one owner is missing");
+        let missed = put_briefly(&db, Level::All).await.expect_err("one owner is missing");
         assert!(matches!(missed, Error::Unavailable(_) | Error::QuorumTimeout(_) | Error::Timeout(_)), "{missed:?}");
         cluster.restart(&[1]).expect("it starts again");
         put_until_it_succeeds(&db, Level::All).await;
@@ -90,7 +96,7 @@ fn two_frozen_nodes_of_three_take_the_quorum_away_until_they_go_on() {
         put(&db, Level::Quorum).await.expect("everybody is there");
         cluster.pause(&[0, 2]).expect("they stand still");
         let began = Instant::now();
-        let missed = put(&db, Level::Quorum).await.expect_err("one of three is no majority");
+        let missed = put_briefly(&db, Level::Quorum).await.expect_err("one of three is no majority");
         assert!(missed.retryable(), "{missed:?}");
         println!("refused after {:?} of {TIMEOUT:?}", began.elapsed());
         cluster.resume(&[0, 2]).expect("they go on");
@@ -106,7 +112,7 @@ fn the_smaller_side_of_a_partition_refuses_at_quorum_and_the_larger_goes_on() {
         put(&db, Level::Quorum).await.expect("everybody is there");
         cluster.partition(&[&[0], &[1, 2]], 0).expect("they are separated");
         assert_eq!(cluster.status().unwrap().groups, Some((vec![vec![0], vec![1, 2]], 0)));
-        let missed = put(&db, Level::Quorum).await.expect_err("one of three is no majority");
+        let missed = put_briefly(&db, Level::Quorum).await.expect_err("one of three is no majority");
         assert!(matches!(missed, Error::Unavailable(_) | Error::QuorumTimeout(_) | Error::Timeout(_)), "{missed:?}");
         cluster.partition(&[&[0], &[1, 2]], 1).expect("the clients change sides");
         put_until_it_succeeds(&db, Level::Quorum).await;

@@ -5,6 +5,8 @@ use std::{
     io::{Read, Write},
     path::{Path, PathBuf},
     process::{Child, Stdio},
+    thread,
+    time::Duration,
 };
 
 use quorate_tests::{
@@ -105,8 +107,7 @@ fn refusals_and_missing_nodes_have_exit_codes_of_their_own() {
     run_with(cluster.command(&["kv", "put", "key", "-"]), &large).expect(8);
     cluster.run(&["status"]).expect(0);
 
-    let node = cluster.process_id(0).unwrap();
-    signal(node, Signal::STOP);
+    cluster.pause(0);
     // A node that does not answer: everything needs all three of them, a majority does not.
     let all = cluster.run(&["kv", "put", "key", "value", "--level", "all", "--timeout", "1s"]);
     assert!([6, 7].contains(&all.code) && all.err.contains("next: "), "{all:?}");
@@ -114,7 +115,7 @@ fn refusals_and_missing_nodes_have_exit_codes_of_their_own() {
     let status = cluster.run(&["status", "--output", "json", "--timeout", "5s"]).expect(6).json();
     let states: Vec<&Value> = status.as_array().unwrap().iter().map(|node| &node["state"]).collect();
     assert_eq!(states.iter().filter(|state| **state == "unreachable").count(), 1, "{status}");
-    signal(node, Signal::CONT);
+    cluster.resume(0);
 }
 
 #[test]
@@ -360,16 +361,27 @@ fn a_load_that_was_killed_or_interrupted_goes_on_where_it_was() {
         let state: Option<Value> = fs::read(&state).ok().and_then(|text| serde_json::from_slice(&text).ok());
         state.map_or(0, |state| state["line"].as_u64().unwrap())
     };
+    // The state is saved once a second. The node runs only in short slices, so that no machine loads everything by then.
+    let pause_beyond = |line: u64| {
+        wait_until("a later state is saved", || {
+            cluster.resume(0);
+            thread::sleep(Duration::from_millis(10));
+            cluster.pause(0);
+            thread::sleep(Duration::from_millis(200));
+            reached() > line
+        });
+    };
     let mut killed = spawn(false);
-    wait_until("a state is saved", || reached() > 0);
+    pause_beyond(0);
     killed.kill().unwrap();
     killed.wait().unwrap();
     let after_kill = reached();
     assert!(after_kill < 60_000, "the load was too quick to be cut off");
 
     let interrupted = spawn(true);
-    wait_until("the load has gone on", || reached() > after_kill);
+    pause_beyond(after_kill);
     signal(interrupted.id(), Signal::INT);
+    cluster.resume(0);
     let output = interrupted.wait_with_output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(130), "{said}");

@@ -2,12 +2,12 @@
 
 use std::{
     process::Stdio,
+    thread,
     time::{Duration, Instant},
 };
 
-use quorate::{Client, Level};
-use quorate_tests::{cluster::Cluster, command::signal, wait_until};
-use rustix::process::Signal;
+use quorate::{Level, NodeIndex};
+use quorate_tests::{cluster::Cluster, run, wait_until};
 use serde_json::{Value, json};
 
 /// What `kv inspect` says about a key.
@@ -81,10 +81,9 @@ fn nothing_is_reaped_unless_every_guard_is_satisfied() {
     cluster.run(&["kv", "inspect", "a"]).expect(0);
 
     // A node that is silent might keep a hint, owner or not.
-    let process = cluster.process_id(0).unwrap();
-    signal(process, Signal::STOP);
+    cluster.pause(0);
     let silent = cluster.run(&["reap", "a", "--yes", "--timeout", "1s"]);
-    signal(process, Signal::CONT);
+    cluster.resume(0);
     let silent = silent.expect(5);
     assert!(silent.text().contains("does not answer"), "{silent:?}");
     assert!(inspect(&cluster, "a")["nodes"].as_array().unwrap().iter().any(|node| !node["held"].is_null()));
@@ -117,7 +116,7 @@ fn many_tombstones_are_removed_together_and_what_lives_stays() {
     let key = |number: usize| format!("session {number:05}");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = Client::builder().endpoints(&cluster.endpoints()).connect().await.unwrap();
+        let client = cluster.client_without_retries().await;
         let sessions = client.bucket("sessions");
         for first in (0..TOMBSTONES + 100).step_by(1_000) {
             // On a busy machine some take several attempts; a put and a delete may be repeated.
@@ -170,7 +169,7 @@ fn what_deletes_leave_fills_a_store_and_reaping_makes_room() {
         }
         panic!("it never got full");
     });
-    let full = nodes.run(&["kv", "put", "new", "value", "--timeout", "1s"]);
+    let full = nodes.run(&["kv", "put", "new", "value", "--timeout", "5s"]);
     assert!(full.code != 0 && full.err.contains("quorate reap"), "{full:?}");
     nodes.run(&["reap", "--bucket", "default", "--yes", "--timeout", "1m"]).expect(0);
     wait_until("there is room again", || nodes.run(&["kv", "put", "new", "value"]).code == 0);
@@ -181,8 +180,8 @@ fn a_write_is_taken_while_owners_are_gone_and_kept_for_them_and_not_reaped() {
     let cluster = Cluster::start(5);
     cluster.run(&["kv", "put", "cart", "one", "--level", "all"]).expect(0);
     let owners: Vec<String> = inspect(&cluster, "cart")["owners"].as_array().unwrap().iter().map(name).collect();
-    let gone: Vec<u32> = owners[..2].iter().map(|owner| process(&cluster, owner)).collect();
-    gone.iter().for_each(|process| signal(*process, Signal::STOP));
+    let gone: Vec<usize> = owners[..2].iter().map(|owner| index(&cluster, owner)).collect();
+    gone.iter().for_each(|node| cluster.pause(*node));
     // Two of three owners are silent: a majority of owners is not to be had, two nodes are.
     cluster.run(&["kv", "put", "cart", "two", "--level", "quorum", "--timeout", "1s"]).expect_any(&[6, 7]);
     let stored = cluster.run(&["kv", "put", "cart", "three", "--output", "json", "--timeout", "20s"]).expect(0).json();
@@ -204,34 +203,44 @@ fn a_write_is_taken_while_owners_are_gone_and_kept_for_them_and_not_reaped() {
     assert!(kept >= 1, "{status}");
     let refused = cluster.run(&["reap", "cart", "--yes"]).expect(5);
     assert!(refused.text().contains("hint") && refused.text().contains("does not answer"), "{refused:?}");
-    gone.iter().for_each(|process| signal(*process, Signal::CONT));
+    gone.iter().for_each(|node| cluster.resume(*node));
 }
 
 fn name(value: &Value) -> String {
     value.as_str().unwrap().to_owned()
 }
 
-/// The process of a node by its name.
-fn process(cluster: &Cluster, name: &str) -> u32 {
-    let node = (0..cluster.nodes()).map(|node| cluster.node(node)).find(|node| node.name == name);
-    node.unwrap().process_id().unwrap()
+/// The index of a node by its name.
+fn index(cluster: &Cluster, name: &str) -> usize {
+    (0..cluster.nodes()).find(|node| cluster.node(*node).name == name).unwrap()
 }
 
 #[test]
 fn the_keys_with_most_operations_and_the_largest_are_shown() {
     let cluster = Cluster::start(3);
     cluster.run(&["kv", "put", "large", &"v".repeat(5000)]).expect(0);
-    let top = cluster.command(&["top", "--for", "4s", "--output", "json"]).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut gets, until) = (0, Instant::now() + Duration::from_secs(3));
-    while Instant::now() < until {
-        cluster.run(&["kv", "get", "hot", "--bucket", "carts"]).expect(3);
-        gets += 1;
+    let client = run(cluster.client_without_retries());
+    let counted_ms = |node, begins| run(client.node(NodeIndex(node)).hot_keys(begins)).unwrap().milliseconds;
+    // The command restarts the count of each node, which shows as a count that is younger than this one.
+    (0..3).for_each(|node| _ = counted_ms(node, true));
+    let (began, head_start) = (Instant::now(), Duration::from_millis(500));
+    thread::sleep(head_start);
+    let top = cluster.command(&["top", "--for", "6s", "--output", "json"]).stdout(Stdio::piped()).spawn().unwrap();
+    for node in 0..3 {
+        wait_until("the node counts for the command", || {
+            began.elapsed() > Duration::from_millis(counted_ms(node, false)) + head_start / 2
+        });
     }
+    let gets = 20;
+    run(async {
+        for _ in 0..gets {
+            assert!(client.bucket("carts").get("hot").await.unwrap().is_none());
+        }
+    });
     let found: Value = serde_json::from_slice(&top.wait_with_output().unwrap().stdout).unwrap();
     let hot = &found["keys"][0];
     assert_eq!((&hot["bucket"], &hot["key"], &hot["writes"]), (&json!("carts"), &json!("hot"), &json!(0)), "{found}");
-    // The first may have come before the nodes were asked to count.
-    assert!((gets - 3..=gets).contains(&hot["reads"].as_u64().unwrap()), "{found}, of {gets}");
+    assert_eq!(hot["reads"], gets, "{found}");
     assert_eq!(found["buckets"][0]["reads"], hot["reads"]);
 
     let found = cluster.run(&["top", "--largest", "--count", "1", "--output", "json"]).expect(0).json();

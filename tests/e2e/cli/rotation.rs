@@ -1,6 +1,7 @@
 //! Certificates, the authority, tokens and the cluster's secret are replaced while a client works, and no operation fails.
 
 use std::{
+    collections::BTreeSet,
     fs,
     path::Path,
     sync::{
@@ -92,12 +93,24 @@ impl Guarded {
         run_with(command, b"")
     }
 
+    /// Replaces a file atomically: it may be read at any time.
+    fn replace(&self, file: &str, text: &str) {
+        fs::write(self.path("new"), text).unwrap();
+        fs::rename(self.path("new"), self.path(file)).unwrap();
+    }
+
+    /// The addresses of a user's connections to all nodes.
+    fn connections(&self, user: &str) -> BTreeSet<String> {
+        let nodes = self.as_root(&["clients", "--output", "json"]).json();
+        let clients = nodes.as_array().unwrap().iter().flat_map(|node| node["clients"].as_array().unwrap());
+        clients.filter(|client| client["user"] == user).map(|client| client["address"].to_string()).collect()
+    }
+
     /// Replaces a file of secrets, and waits until every node has read it.
     fn replace_secrets(&self, file: &str, text: &str) {
         let reloads = |node: &Node| node.log().matches("secrets have changed").count();
         let before: Vec<usize> = self.nodes.iter().map(reloads).collect();
-        fs::write(self.path("new"), text).unwrap();
-        fs::rename(self.path("new"), self.path(file)).unwrap();
+        self.replace(file, text);
         for (node, before) in self.nodes.iter().zip(before) {
             wait_until("the node has read the secrets", || reloads(node) > before);
         }
@@ -155,9 +168,6 @@ impl Load {
     }
 }
 
-/// Longer than a client takes to notice a new token.
-const TOKEN_NOTICED: Duration = Duration::from_millis(2_500);
-
 /// Workers look for their node's new secrets once a second, and nothing shows when they have them.
 const WORKERS_FOLLOW: Duration = Duration::from_millis(2_500);
 
@@ -179,8 +189,10 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
     let listed = cluster.as_root(&["auth", "list", "--output", "json"]).json();
     let is_app = |user: &&serde_json::Value| user["name"] == "app";
     let old = listed["users"].as_array().unwrap().iter().find(is_app).unwrap()["tokens"][0]["name"].clone();
-    fs::write(&file, cluster.as_root(&["auth", "token", "app"]).out).unwrap();
-    thread::sleep(TOKEN_NOTICED);
+    let with_old = cluster.connections("app");
+    assert!(!with_old.is_empty());
+    cluster.replace("app", cluster.as_root(&["auth", "token", "app"]).text());
+    wait_until("the client has replaced its connections", || cluster.connections("app").is_disjoint(&with_old));
     cluster.as_root(&["auth", "remove-token", "app", old.as_str().unwrap()]);
     load.goes_on();
 
@@ -188,13 +200,13 @@ fn everything_that_proves_anything_is_replaced_under_load_and_nothing_fails() {
     let old_ca = fs::read_to_string(&trusted).unwrap();
     run(&["certs", "create-ca", "--renew", "--dir", &folder]).expect(0);
     let new_ca = fs::read_to_string(cluster.path("certs/ca.crt")).unwrap();
-    fs::write(&trusted, format!("{old_ca}{new_ca}")).unwrap();
+    cluster.replace("trusted", &format!("{old_ca}{new_ca}"));
     thread::sleep(CERTIFICATES_CACHED);
     for node in &cluster.nodes {
         run(&["certs", "create-node", &node.name, "127.0.0.1", "--renew", "--dir", &folder]).expect(0);
     }
     thread::sleep(CERTIFICATES_CACHED);
-    fs::write(&trusted, &new_ca).unwrap();
+    cluster.replace("trusted", &new_ca);
     thread::sleep(CERTIFICATES_CACHED);
     cluster.as_root(&["clients", "--end-user", "app"]);
     load.goes_on();

@@ -20,7 +20,10 @@ for machine in 1 2 3; do
   ip link add port$machine type veth peer name eth0 netns m$machine; ip link set port$machine master switch up
   ip netns exec m$machine sh -c "ip link set lo up; ip address add 10.0.0.$machine/24 dev eth0; ip link set eth0 up"
 done
-quorate() { ip netns exec m1 "$binary" "$@"; }
+quorate() {
+  case $1 in auth|bucket|clients|kv|ring|status) set -- "$@" --timeout 60s;; esac
+  ip netns exec m1 "$binary" "$@"
+}
 serve() { ip netns exec m$1 "$binary" "${@:2}" --set workers=1 --set shards=1 --until-stdin-closes < "$folder/stdin" 2>"$folder/$1.log" & }
 mkfifo "$folder/stdin"; exec 9<>"$folder/stdin"
 trap 'kill $(jobs -p) 2>/dev/null || true; wait; tail -n 5 "$folder"/?.log >&2' EXIT

@@ -9,7 +9,8 @@ use std::{
 };
 
 use quorate_tests::{
-    command::{quorate, run, run_with},
+    command::{ask, quorate, quorate_at, run_with},
+    ports::free_addresses,
     wait_until,
 };
 use rustix::process::Signal;
@@ -129,7 +130,7 @@ fn a_node_that_shall_outlive_its_terminal_does() {
     let mut node = Node::start(shell, &folder.path().join("log"));
     let address = address(&node.says(" serving "));
     node.signal(Signal::HUP);
-    run(&["kv", "put", "key", "value", "--endpoints", &address]).expect(0);
+    ask(&address, &["kv", "put", "key", "value"]).expect(0);
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));
 }
@@ -137,18 +138,18 @@ fn a_node_that_shall_outlive_its_terminal_does() {
 #[test]
 fn a_node_whose_log_nobody_reads_goes_on() {
     let folder = tempfile::tempdir().unwrap();
-    let listen = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let listen = free_addresses(1)[0].to_string();
     let mut command =
         quorate(&["serve", "--listen", &listen, "--set", "any_filesystem=true", "--set", "log.level=trace"]);
     command.arg("--data").arg(folder.path().join("data"));
     let (unread, log) = std::io::pipe().unwrap();
     let process = command.stdin(Stdio::null()).stderr(log).spawn().unwrap();
     let mut node = Node { process, log: PathBuf::new() };
-    wait_until("it listens", || TcpStream::connect(&listen).is_ok());
+    wait_until("it serves", || ask(&listen, &["kv", "get", "0"]).code == 3);
     // Far more lines than a pipe holds.
     let records: String = (0..20_000).map(|key| format!("{{\"key\":\"{key}\",\"value\":\"\"}}\n")).collect();
-    run_with(quorate(&["kv", "load", "-", "--blind", "--endpoints", &listen]), records.as_bytes()).expect(0);
-    run(&["kv", "get", "19999", "--endpoints", &listen]).expect(0);
+    run_with(quorate_at(&listen, &["kv", "load", "-", "--blind"]), records.as_bytes()).expect(0);
+    ask(&listen, &["kv", "get", "19999"]).expect(0);
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));
     drop(unread);

@@ -159,12 +159,13 @@ fn nodes_are_killed_frozen_and_started_again_as_the_lines_say() {
 #[test]
 fn a_partition_separates_nodes_and_clients_until_it_is_healed() {
     let mut testkit = Testkit::start(&[]);
-    let put = ["kv", "put", "key", "value", "--level", "quorum", "--timeout", "1500ms"];
+    let put = ["kv", "put", "key", "value", "--level", "quorum"];
     assert_eq!(testkit.run(&put), 0);
     testkit.done(json!({"do": "partition", "groups": [[0], [1, 2]], "clients": 1}));
     assert_eq!(testkit.run(&put), 0, "the larger side goes on");
     testkit.done(json!({"do": "partition", "groups": [[0], [1, 2]]}));
-    assert!([6, 7].contains(&testkit.run(&put)), "the smaller side must not acknowledge");
+    let briefly = [&put[..], &["--timeout", "1500ms"]].concat();
+    assert!([6, 7].contains(&testkit.run(&briefly)), "the smaller side must not acknowledge");
     let status = testkit.done(json!({"do": "status"}));
     assert_eq!((&status["groups"], &status["clients"]), (&json!([[0], [1, 2]]), &json!(0)));
     testkit.done(json!({"do": "heal"}));

@@ -1,9 +1,7 @@
 //! `quorate status` names a node whose clock is an hour off, whichever node is asked. A preloaded library changes the
 //! clock of one process.
 
-use std::process::Command;
-
-use quorate_tests::{cluster::Cluster, command::binary, preload, skip};
+use quorate_tests::{cluster::Cluster, command::ask, preload, skip};
 
 /// Adds an hour to the time of day.
 const LATER: &str = r#"
@@ -32,8 +30,8 @@ fn a_node_whose_clock_is_an_hour_off_is_named() {
     cluster.node_mut(0).wait_until_listening();
     for node in 0..2 {
         let address = cluster.address(node).to_string();
-        let ran = Command::new(binary()).args(["status", "--endpoints", &address]).output().unwrap();
-        let told = String::from_utf8(ran.stdout).unwrap();
+        let ran = ask(&address, &["status"]);
+        let told = ran.text();
         let named: Vec<&str> = told.lines().filter(|line| line.contains("clock")).collect();
         assert!(
             matches!(named[..], [line] if line.contains("n2: its clock is 1h") && line.contains("ahead")),

@@ -138,6 +138,9 @@ fn what_was_acknowledged_survives_kills_under_load() {
             tokio::time::sleep(Duration::from_millis(400)).await;
             cluster.restart(round % 3);
         }
+        wait_until("enough is acknowledged to show something", || {
+            acknowledged.lock().expect("no writer panics").len() > 100
+        });
         stop.store(true, Ordering::Relaxed);
         let mut refused = 0;
         for writer in writers {
@@ -145,7 +148,6 @@ fn what_was_acknowledged_survives_kills_under_load() {
         }
         let acknowledged = acknowledged.lock().expect("no writer panics").clone();
         println!("{} puts acknowledged, {refused} refused, {rounds} kills", acknowledged.len());
-        assert!(acknowledged.len() > 100, "hardly anything was acknowledged, so this shows nothing");
         wait_until_all_serve(&db).await;
         assert_all(&db, acknowledged.into_iter(), Level::Quorum).await;
         db.close().await;
@@ -221,6 +223,7 @@ fn an_emptied_directory_does_not_come_back_as_the_old_owner() {
         let db = cluster.client().await;
         put_all(&db, 0..200, 1).await;
         wait_until_all_serve(&db).await;
+        wait_until_level(&db, 200).await;
         cluster.kill(0);
         fs::remove_dir_all(cluster.data(0)).expect("the directory can be removed");
         cluster.spawn(0);

@@ -3,12 +3,12 @@
 
 use std::{
     fs,
-    process::{Command, Output},
+    process::Output,
     time::{Duration, Instant},
 };
 
 use quorate::Level;
-use quorate_tests::{TEST_TIMEOUT, cluster::Cluster, command::binary};
+use quorate_tests::{TEST_TIMEOUT, cluster::Cluster};
 use serde_json::Value;
 
 /// The exit code of a rejected change.
@@ -17,8 +17,7 @@ const EXIT_REFUSED: i32 = 8;
 const KEYS: usize = 300;
 
 fn ring(cluster: &Cluster, arguments: &[&str]) -> Output {
-    let mut command = Command::new(binary());
-    command.arg("ring").args(arguments).args(["--endpoints", &cluster.running()]).output().expect("the binary runs")
+    cluster.command(&[&["ring"], arguments].concat()).output().expect("the binary runs")
 }
 
 /// Runs a command until it succeeds and prints something.

@@ -15,6 +15,7 @@ use std::{
 use futures_util::TryStreamExt;
 use quorate::{Client, Level};
 use quorate_tests::{
+    TEST_TIMEOUT,
     cluster::Cluster,
     command::{Ran, run},
     wait_until,
@@ -118,7 +119,7 @@ fn value(number: u64) -> String {
 /// Reads every key that was written.
 fn check(endpoints: &str, written: u64) {
     let body = async {
-        let client = Client::connect(endpoints).await.unwrap();
+        let client = Client::builder().endpoints(endpoints).timeout(TEST_TIMEOUT).connect().await.unwrap();
         for number in 0..written {
             let found = client.get(&*key(number)).level(Level::Quorum).await.unwrap();
             let found = found.unwrap_or_else(|| panic!("{} of {written} is missing", key(number)));
