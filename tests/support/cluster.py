@@ -38,6 +38,9 @@ SETTINGS: Mapping[str, object] = {
     "cluster.secret": "only for tests, long enough",
 }
 
+# Release 42c0db0 refuses these keys.
+LATER_KEYS = ("any_filesystem", "busy_poll", "http.listen")
+
 _reservations: list[socket.socket] = []
 
 
@@ -45,7 +48,7 @@ class Cluster:
     """Nodes n1, n2, ... that serve inside a `with` block. Those that the test did not end must still run at its end.
 
     `settings` has keys of the configuration file, and overrides `SETTINGS`. `weights` is by node name. With `tls`, the
-    CA is `ca.crt` in `folder`.
+    CA is `ca.crt` in `folder`. `program` is the command of an earlier release.
     """
 
     def __init__(
@@ -55,10 +58,11 @@ class Cluster:
         *,
         weights: Mapping[str, int] | None = None,
         tls: bool = False,
+        program: Path | None = None,
     ) -> None:
         self._directory = tempfile.TemporaryDirectory(prefix="quorate-test-", ignore_cleanup_errors=True)
         self.folder = Path(self._directory.name)
-        self.nodes = [Node(f"n{number + 1}", self.folder, tls=tls) for number in range(nodes)]
+        self.nodes = [Node(f"n{number + 1}", self.folder, program, tls=tls) for number in range(nodes)]
         members = [
             {"name": node.name, "address": node.address, "weight": (weights or {}).get(node.name, 100)}
             for node in self.nodes
@@ -66,18 +70,11 @@ class Cluster:
         if tls:
             self._certs("create-ca")
         for node in self.nodes:
-            own: dict[str, object] = {
-                "name": node.name,
-                "data": node.name,
-                "listen": node.address,
-                "http.listen": node.http_address,
-                "cluster.members": members,
-            }
+            own: dict[str, object] = {"cluster.members": members}
             if tls:
                 self._certs("create-node", node.name, "127.0.0.1")
                 own["tls"] = {"ca": "ca.crt", "certificate": f"{node.name}.crt", "key": f"{node.name}.key"}
-            merged = {**SETTINGS, **own, **(settings or {})}
-            node.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in merged.items()))
+            node.settings |= {**own, **(settings or {})}
 
     def __enter__(self) -> Self:
         try:
@@ -100,6 +97,14 @@ class Cluster:
         """The addresses of all nodes, as `QUORATE_ENDPOINTS` takes them."""
         return ",".join(node.address for node in self.nodes)
 
+    def add_node(self, *options: str, program: Path | None = None) -> Node:
+        """Starts a node without TLS that asks to join the ring. Does not wait."""
+        node = Node(f"n{len(self.nodes) + 1}", self.folder, program, tls=False)
+        node.settings["join.through"] = [self.nodes[0].address]
+        self.nodes.append(node)
+        node.start(*options)
+        return node
+
     def _certs(self, *arguments: str) -> None:
         subprocess.run([binary(), "certs", *arguments, "--dir", self.folder], check=True, stdout=subprocess.DEVNULL)
 
@@ -112,13 +117,18 @@ class Cluster:
 class Node:
     """One node. It keeps its ports and its data across restarts."""
 
-    def __init__(self, name: str, folder: Path, *, tls: bool) -> None:
+    def __init__(self, name: str, folder: Path, program: Path | None, *, tls: bool) -> None:
         self.name = name
+        self.program = program
+        self.data = folder / name
         self.port, self.http_port = free_port(), free_port()
         self.address = f"127.0.0.1:{self.port}"
         self.http_address = f"127.0.0.1:{self.http_port}"
         self.url = f"{'https' if tls else 'http'}://{self.http_address}"
         self.configuration = folder / f"{name}.toml"
+        own = {"name": name, "data": name, "listen": self.address, "http.listen": self.http_address}
+        self.settings = {**SETTINGS, **own}
+        self._log_start = 0
         self.process: subprocess.Popen[bytes] | None = None
         self._log = folder / f"{name}.log"
         self._ca = folder / "ca.crt" if tls else None
@@ -128,14 +138,20 @@ class Node:
         self.kill()
         # A node would take these variables as settings.
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
-        command = [binary(), "serve", "--config", str(self.configuration), "--until-stdin-closes", *options]
+        known = {key: value for key, value in self.settings.items() if not self._is_first() or key not in LATER_KEYS}
+        self.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in known.items()))
+        command = [self.program or binary(), "serve", "--config", self.configuration, "--until-stdin-closes", *options]
         with self._log.open("ab") as log:
+            self._log_start = log.tell()
             self.process = subprocess.Popen(
                 command, env=inherited | variables, stdin=subprocess.PIPE, stdout=log, stderr=log
             )
 
     def wait(self) -> None:
         """Waits until the node is ready."""
+        if self._is_first():
+            self.wait_for_log("serving")
+            return
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self._ca:
             context.load_verify_locations(self._ca)
@@ -150,6 +166,21 @@ class Node:
                 time.sleep(0.05)
             else:
                 return
+
+    def wait_for_log(self, text: str) -> None:
+        """Waits until the running process has logged `text`."""
+        deadline = time.monotonic() + WAIT_SECONDS
+        while text not in self._last_log():
+            assert self.is_running(), f"{self.name} ended:\n{self._last_log()}"
+            assert time.monotonic() < deadline, f"{self.name} has not logged {text!r}:\n{self._last_log()}"
+            time.sleep(0.05)
+
+    def wait_for_exit(self) -> str:
+        """Waits until the process fails by itself, and returns what it has logged."""
+        assert self.process, f"{self.name} does not run"
+        assert self.process.wait(WAIT_SECONDS) != 0, self._last_log()
+        self.kill()
+        return self._last_log()
 
     def kill(self) -> None:
         """Ends the node with SIGKILL, if it runs."""
@@ -171,6 +202,12 @@ class Node:
     def log(self) -> str:
         """Everything that the node has logged, across restarts."""
         return self._log.read_text(errors="replace")
+
+    def _last_log(self) -> str:
+        return self._log.read_bytes()[self._log_start :].decode(errors="replace")
+
+    def _is_first(self) -> bool:
+        return self.program is not None and self.program.parent.name == "42c0db0"
 
 
 def binary() -> str:

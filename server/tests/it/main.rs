@@ -6,6 +6,7 @@ mod one_node;
 mod rights;
 mod stand_ins;
 mod three_nodes;
+mod upgrades;
 
 #[path = "../support/cluster.rs"]
 #[allow(dead_code, unreachable_pub)]

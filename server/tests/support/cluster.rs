@@ -55,13 +55,18 @@ impl Cluster {
     }
 
     pub fn start_with(options: Options) -> Self {
-        let addresses = ports::free_addresses(options.nodes);
-        let nodes = (0..options.nodes).map(|_| None).collect();
-        let mut cluster = Self { addresses, directory: tempfile::tempdir().unwrap(), nodes, options };
+        let mut cluster = Self::plan(options);
         for node in 0..cluster.nodes.len() {
             cluster.start_node(node);
         }
         cluster
+    }
+
+    /// A cluster whose nodes are not started yet.
+    pub fn plan(options: Options) -> Self {
+        let addresses = ports::free_addresses(options.nodes);
+        let nodes = (0..options.nodes).map(|_| None).collect();
+        Self { addresses, directory: tempfile::tempdir().unwrap(), nodes, options }
     }
 
     /// Starts a node that does not run.

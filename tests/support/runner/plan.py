@@ -21,7 +21,7 @@ STORAGE = ("server/journal", "server/store")
 DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart")
 
 # The folders with pytest files.
-PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/e2e", "tests/repo/lint", "tests/support/runner")
+PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/compat", "tests/e2e", "tests/repo/lint", "tests/support/runner")
 
 # It compares what the tests of all clients have recorded, so it runs after them.
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
@@ -88,6 +88,8 @@ class Plan:
             yield Job("build: Node tools", ["tests/support/build-node", "--tools"], format=Format.STEP)
         if self._is_all:
             yield Job("build: capnpc-rust", ["schema/install-plugin", self._target / "tools"], format=Format.STEP)
+            releases: list[str | Path] = ["tests/compat/build-releases", self._target / "releases"]
+            yield Job("build: earlier releases", releases, format=Format.STEP)
 
     def packages(self) -> Iterator[Job]:
         if not self._no_python:

@@ -1,0 +1,226 @@
+//! Cluster versions and settings between nodes. The test poses as the peers of other releases.
+
+use dynamo::{
+    ident::NodeId,
+    layout::{BucketProperties, ConflictRule},
+    operation::{ErrorCode, Failure},
+    settings::Settings,
+    upgrade::{ClusterVersion, NodeVersions},
+};
+use schema::convert::{
+    CommitResult, HelloReply, HelloRequest, PeerIntroduction, RequestHeader, Role, SETTINGS_BYTES_MAX, SetBucket,
+    SettingsReply, SettingsRequest, decode_finalized,
+};
+use server::first_layout;
+use wire::ConnectionHandle;
+
+use crate::cluster::{Client, Cluster, Options, local, open, until, versions};
+
+const STRANGER: NodeId = NodeId(77);
+const NEWEST: NodeVersions =
+    NodeVersions { supported: ClusterVersion::NEWEST, prepared: ClusterVersion::USERS, cluster: ClusterVersion::FIRST };
+
+#[derive(Clone, Copy)]
+enum Release {
+    First,
+    Previous,
+    /// Either of them, before it has a data directory.
+    OldJoining,
+    Reporting(NodeVersions),
+}
+
+struct Peer {
+    peer: schema::peer_capnp::peer::Client,
+    connection: ConnectionHandle,
+}
+
+impl Peer {
+    async fn connect(cluster: &Cluster, to: usize, node: NodeId, release: Release) -> Result<Self, Failure> {
+        Self::connect_at_epoch(cluster, to, node, release, 0).await
+    }
+
+    async fn connect_at_epoch(
+        cluster: &Cluster,
+        to: usize,
+        node: NodeId,
+        release: Release,
+        epoch: u64,
+    ) -> Result<Self, Failure> {
+        let ring = cluster.client(to).await.hello.cluster;
+        let (directory, address, reported) = match release {
+            Release::First => (1, "", None),
+            Release::Previous => (1, "127.0.0.1:1", None),
+            Release::OldJoining => (0, "", None),
+            Release::Reporting(versions) => (1, "127.0.0.1:1", Some(versions)),
+        };
+        let key = blake3::derive_key("quorate 2026-11 peer introduction key, version 1", b"a secret for tests only");
+        let proof = blake3::keyed_hash(&key, &[ring, node.0, directory].map(u128::to_be_bytes).concat());
+        let peer = PeerIntroduction {
+            cluster: ring,
+            node,
+            directory,
+            epoch,
+            layout_hash: [0; 16],
+            positions: Vec::new(),
+            process: 0,
+            expected: String::new(),
+            address: address.to_owned(),
+            versions: reported,
+        };
+        let (client, credentials) = ("quorate/0.1.0".to_owned(), proof.as_bytes().to_vec().into());
+        let hello = HelloRequest { role: Role::PeerBulk, peer: Some(peer), client, credentials, ..versions(1, 1) };
+        let (node, connection) = open(cluster.addresses[to]).await;
+        let mut request = node.hello_request();
+        hello.encode(request.get().init_request());
+        let response = request.send().promise.await.unwrap();
+        let reply = response.get().unwrap().get_reply().unwrap();
+        HelloReply::decode(reply).map(|_| Self { peer: reply.get_peer().unwrap(), connection })
+    }
+
+    async fn exchange(&self, settings: &Settings, prepare: Option<u16>) -> Result<Settings, Failure> {
+        let mut request = self.peer.settings_request();
+        let question = SettingsRequest { settings: settings.clone(), prepare: prepare.map(ClusterVersion) };
+        question.encode(&RequestHeader::default(), request.get().init_request());
+        let response = request.send().promise.await.unwrap();
+        SettingsReply::decode(response.get().unwrap().get_reply().unwrap()).map(|(_, reply)| reply.settings)
+    }
+}
+
+fn options(nodes: usize, version: u16) -> Options {
+    Options { nodes, replicas: 3, settings: vec![("cluster.version", version.to_string())] }
+}
+
+async fn settings_of(cluster: &Cluster, node: usize) -> Settings {
+    let peer = Peer::connect(cluster, node, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+    peer.exchange(&Settings::default(), None).await.unwrap()
+}
+
+async fn make_strong(client: &Client) -> Result<CommitResult, Failure> {
+    let mut request = client.admin.set_bucket_request();
+    let properties = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+    SetBucket { bucket: "names".to_owned(), properties, before: BucketProperties::default() }
+        .encode(request.get().init_request());
+    CommitResult::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
+}
+
+async fn finalize(client: &Client) -> Result<ClusterVersion, Failure> {
+    let response = client.admin.finalize_upgrade_request().send().promise.await.unwrap();
+    decode_finalized(response.get().unwrap().get_reply().unwrap())
+}
+
+/// Two of three founders, which are connected, and the identity of the third, which was never started.
+async fn without_last_founder(version: u16) -> (Cluster, NodeId) {
+    let mut cluster = Cluster::plan(options(3, version));
+    (0..2).for_each(|node| cluster.start_node(node));
+    let client = cluster.client(0).await;
+    until(async || client.status().await.peers[0].state == "up").await;
+    let last = first_layout(&cluster.source(0).load().unwrap(), client.hello.node).unwrap().members[2].id;
+    (cluster, last)
+}
+
+#[test]
+fn unknown_settings_are_stored_and_passed_on_and_lower_no_version() {
+    local(async {
+        let mut cluster = Cluster::start(2);
+        cluster.settle(0).await;
+        let mut theirs = Settings::default();
+        theirs.set("of a later release", b"\xff\0", u64::from(u32::MAX) << 12, STRANGER);
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let merged = peer.exchange(&theirs, None).await.unwrap();
+        assert_eq!(
+            (merged.version(), merged.get("of a later release")),
+            (ClusterVersion::NEWEST, Some(&b"\xff\0"[..]))
+        );
+        until(async || settings_of(&cluster, 1).await == merged).await;
+        (0..2).for_each(|node| cluster.end_node(node));
+        cluster.start_node(1);
+        assert_eq!(settings_of(&cluster, 1).await, merged);
+    });
+}
+
+#[test]
+fn settings_past_their_limits_change_nothing() {
+    local(async {
+        let cluster = Cluster::start_with(options(1, 2));
+        let peer = Peer::connect(&cluster, 0, STRANGER, Release::Reporting(NEWEST)).await.unwrap();
+        let [first, second] = ["first", "second"].map(|name| {
+            let mut settings = Settings::default();
+            settings.set(name, &vec![0; SETTINGS_BYTES_MAX / 2], 0, STRANGER);
+            settings
+        });
+        let before = peer.exchange(&first, None).await.unwrap();
+        assert_eq!(peer.exchange(&second, Some(3)).await.unwrap_err().code, ErrorCode::TooLarge);
+        let mut later = Settings::default();
+        assert_eq!(peer.exchange(&later, Some(4)).await.unwrap_err().code, ErrorCode::Unsupported);
+        later.raise(ClusterVersion(4));
+        assert_eq!(peer.exchange(&later, None).await.unwrap_err().code, ErrorCode::Unsupported);
+        assert_eq!(settings_of(&cluster, 0).await, before);
+        assert_eq!(cluster.client(0).await.counter("cluster_version_prepared").await, 2);
+    });
+}
+
+#[test]
+fn finalizing_disconnects_and_refuses_old_releases() {
+    local(async {
+        let cluster = Cluster::start_with(options(1, 2));
+        let refusal =
+            async |release| Peer::connect(&cluster, 0, STRANGER, release).await.err().map(|failure| failure.code);
+        assert_eq!(refusal(Release::First).await, Some(ErrorCode::Corrupt));
+        assert_eq!(refusal(Release::OldJoining).await, None);
+        let connected = Peer::connect(&cluster, 0, STRANGER, Release::Previous).await.unwrap();
+        assert_eq!(finalize(&cluster.client(0).await).await, Ok(ClusterVersion::NEWEST));
+        connected.connection.closed().await;
+        assert_eq!(refusal(Release::Previous).await, Some(ErrorCode::Corrupt));
+        assert_eq!(refusal(Release::OldJoining).await, Some(ErrorCode::Unsupported));
+    });
+}
+
+#[test]
+fn a_feature_is_refused_with_the_name_of_the_member_that_lacks_it() {
+    local(async {
+        let (cluster, last) = without_last_founder(2).await;
+        let client = cluster.client(0).await;
+        let unknown = make_strong(&client).await.unwrap_err();
+        assert!(unknown.code == ErrorCode::Unavailable && unknown.message.contains("n2 "), "{unknown:?}");
+        Peer::connect(&cluster, 0, last, Release::First).await.unwrap();
+        let refused = make_strong(&client).await.unwrap_err();
+        assert_eq!(refused.code, ErrorCode::Unsupported);
+        assert!(
+            refused.message.contains("strong buckets need cluster version 2, but n2 runs 0.1.0 (42c0db0)"),
+            "{refused:?}"
+        );
+        assert_eq!(client.status().await.epoch, 1);
+        Peer::connect(&cluster, 0, last, Release::Previous).await.unwrap();
+        assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
+    });
+}
+
+#[test]
+fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
+    local(async {
+        let (mut cluster, last) = without_last_founder(3).await;
+        let client = cluster.client(0).await;
+        // The last founder may still turn out to run c68df649, which has strong buckets.
+        assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
+        assert_eq!(client.counter("cluster_version").await, 2);
+        assert!(Peer::connect(&cluster, 0, last, Release::First).await.is_err());
+        cluster.start_node(2);
+        for node in 0..3 {
+            let client = cluster.client(node).await;
+            until(async || client.counter("cluster_version").await == 3).await;
+        }
+    });
+}
+
+#[test]
+fn a_member_that_knows_a_later_layout_does_not_raise_the_version() {
+    local(async {
+        let (cluster, last) = without_last_founder(3).await;
+        let prepared = NodeVersions { prepared: ClusterVersion::NEWEST, ..NEWEST };
+        let client = cluster.client(0).await;
+        Peer::connect_at_epoch(&cluster, 0, last, Release::Reporting(prepared), 2).await.unwrap();
+        assert_eq!(client.counter("cluster_version").await, 1);
+        Peer::connect(&cluster, 0, last, Release::Reporting(prepared)).await.unwrap();
+        assert_eq!(client.counter("cluster_version").await, 3);
+    });
+}
