@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Generator, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeAlias, TypeVar
 
 import pytest
@@ -22,6 +23,9 @@ RUN_SECONDS = 180
 
 PATIENT: dict[str, Any] = {"timeout": 120, "attempt_timeout": 30, "connect_timeout": 10}
 """Timeouts for clients of tests that are not about time, so that they do not depend on how busy the machine is."""
+
+EXPIRING_SECONDS = 4.0
+"""A timeout that is meant to expire, but only after the call's first step, which a busy machine may delay by seconds."""
 
 NODE_SETTINGS: dict[str, str | float] = {"busy_poll": False}
 """Many tests run side by side. The testkit already gives each node one worker and one shard."""
@@ -61,6 +65,16 @@ def run(cluster: LocalCluster) -> Run[Any]:
         return asyncio.run(with_client())
 
     return run
+
+
+@contextmanager
+def frozen(nodes: LocalCluster) -> Generator[None]:
+    """While no node answers."""
+    nodes.pause(0, 1, 2)
+    try:
+        yield
+    finally:
+        nodes.resume(0, 1, 2)
 
 
 def scaled(full: int, least: int) -> int:

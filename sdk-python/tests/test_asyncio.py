@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 import quorate
-from conftest import PATIENT, Run, scaled
+from conftest import EXPIRING_SECONDS, PATIENT, Run, frozen, scaled
 from quorate.testing import LocalCluster
 
 
@@ -38,20 +38,21 @@ def builtin_timeout() -> type[BaseException]:
 
 def test_a_cancelled_task_withdraws_its_operation(cluster: LocalCluster, key: str) -> None:
     async def main() -> None:
-        # One operation under way at a time, so that most of them still wait in the client when they are cancelled.
+        # One operation under way at a time, so that all but the first still wait in the client when they are cancelled.
         async with await quorate.connect_async(cluster.endpoints, in_flight=1, **PATIENT) as db:
-            tasks = [asyncio.create_task(db.put(f"{key} {index}", "value")) for index in range(2000)]
-            await asyncio.sleep(0)
-            for task in tasks:
-                task.cancel()
-            ends = await asyncio.gather(*tasks, return_exceptions=True)
-            assert all(isinstance(end, asyncio.CancelledError) for end in ends)
+            with frozen(cluster):
+                tasks = [asyncio.create_task(db.put(f"{key} {index}", "value")) for index in range(2000)]
+                await asyncio.sleep(0)
+                # The first one last: cancelling it starts the next that still waits.
+                for task in reversed(tasks):
+                    task.cancel()
+                ends = await asyncio.gather(*tasks, return_exceptions=True)
+                assert all(isinstance(end, asyncio.CancelledError) for end in ends)
+                assert (await db.stats()).cancelled == 2000
             # The client still works, and its queue is empty.
             await db.put(f"{key} last", "value")
-            stats = await db.stats()
-            assert stats.cancelled > 1000 and stats.waiting == 0
-            written = [each for each in await db.get_many([f"{key} {index}" for index in range(2000)]) if each]
-            assert len(written) < 1000
+            assert (await db.stats()).waiting == 0
+            assert await db.get_many([f"{key} {index}" for index in range(1, 2000)]) == [None] * 1999
 
     asyncio.run(main())
 
@@ -100,9 +101,9 @@ def test_a_merge_that_never_ends_is_cancelled_when_the_time_of_its_update_is_ove
         await db.ping()
         began = time.monotonic()
         with pytest.raises(quorate.TimeoutError) as raised:
-            await db.update(key, endless, timeout=3)
-        assert 2.9 < time.monotonic() - began < 60
-        assert raised.value.code == "timeout" and raised.value.elapsed_ms > 2900
+            await db.update(key, endless, timeout=EXPIRING_SECONDS)
+        assert EXPIRING_SECONDS - 0.1 < time.monotonic() - began < 60
+        assert raised.value.code == "timeout" and raised.value.elapsed_ms > 1000 * EXPIRING_SECONDS - 100
         assert not raised.value.maybe_applied and cancelled == 1
         assert await db.get(key) is None
 
@@ -125,13 +126,18 @@ def test_a_merge_that_never_ends_is_cancelled_when_the_time_of_its_update_is_ove
 
 def test_an_ordinary_merge_that_takes_too_long_ends_its_update_once_it_returns(run: Run[None], key: str) -> None:
     async def main(db: quorate.AsyncClient) -> None:
+        merges = 0
+
         def slow(_: list[bytes]) -> bytes:
-            time.sleep(1.2)
+            nonlocal merges
+            merges += 1
+            time.sleep(EXPIRING_SECONDS + 0.2)
             return b"late"
 
+        await db.ping()
         with pytest.raises(quorate.TimeoutError):
-            await db.update(key, slow, timeout=1)
-        assert await db.get(key) is None
+            await db.update(key, slow, timeout=EXPIRING_SECONDS)
+        assert merges == 1 and await db.get(key) is None
 
     run(main)
 

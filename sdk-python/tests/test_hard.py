@@ -10,15 +10,15 @@ import hashlib
 import random
 import threading
 import time
-from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from typing import Any
 
 import pattern
 import pytest
 
 import quorate
-from conftest import NODE_SETTINGS, PATIENT, scaled
+from conftest import EXPIRING_SECONDS, NODE_SETTINGS, PATIENT, frozen, scaled
 from quorate.testing import LocalCluster
 
 CALLS = scaled(10_000, 2_500)
@@ -65,16 +65,6 @@ def in_threads(count: int, work: Callable[[int], Any]) -> list[Any]:
     if errors:
         raise errors[0]
     return results
-
-
-@contextmanager
-def frozen(nodes: LocalCluster) -> Generator[None]:
-    """While no node answers."""
-    nodes.pause(0, 1, 2)
-    try:
-        yield
-    finally:
-        nodes.resume(0, 1, 2)
 
 
 async def until_idle(db: quorate.AsyncClient) -> quorate.Stats:
@@ -148,11 +138,15 @@ def test_ten_thousand_awaited_calls_to_frozen_nodes_end_by_their_deadline(nodes:
         async with await quorate.connect_async(nodes.endpoints, timeout=timeout, connect_timeout=10) as db:
             await db.put("frozen", "value", level="all", timeout=LONG_SECONDS)
             with frozen(nodes):
+                # On a busy machine all the others may time out before they are sent.
+                sent = asyncio.create_task(db.put("frozen", "value", timeout=EXPIRING_SECONDS))
                 ended = await asyncio.gather(*(call(db, at) for at in range(CALLS)))
+                with pytest.raises(ENDS) as unanswered:
+                    await sent
             latest = max(seconds for seconds, _ in ended)
             print(f"the latest of {CALLS} calls of {timeout} s ended after {latest:.3f} s")
             assert latest <= timeout + LATE_SECONDS
-            assert any(error.maybe_applied for _, error in ended)
+            assert unanswered.value.maybe_applied
             await until_idle(db)
 
     asyncio.run(main())
@@ -186,7 +180,7 @@ def test_threads_that_wait_for_frozen_nodes_end_by_their_deadline(nodes: LocalCl
 
 def recover(nodes: LocalCluster) -> None:
     """Waits until the nodes can reach each other again, so that this test does not affect the next one."""
-    with quorate.connect(nodes.endpoints, timeout=LONG_SECONDS) as db:
+    with quorate.connect(nodes.endpoints, **PATIENT) as db:
         deadline = time.monotonic() + LONG_SECONDS
         while True:
             try:
@@ -202,18 +196,22 @@ def test_a_storm_of_cancelled_tasks_leaves_nothing(nodes: LocalCluster) -> None:
         async with await quorate.connect_async(nodes.endpoints, **PATIENT) as db:
             chance = random.Random(7)
             for number in range(scaled(20, 4)):
-                tasks = [asyncio.ensure_future(db.put(f"storm {at % 50}", str(at))) for at in range(1000)]
-                await asyncio.sleep(0.0005 * number)
-                for task in tasks:
-                    if chance.random() < 0.9:
-                        task.cancel()
+                # In the first round no put can end before it is cancelled; in the others, answers race with that.
+                with frozen(nodes) if number == 0 else nullcontext():
+                    tasks = [asyncio.ensure_future(db.put(f"storm {at % 50}", str(at))) for at in range(1000)]
+                    await asyncio.sleep(0.0005 * number)
+                    cancelled = [task for task in tasks if chance.random() < 0.9 and task.cancel()]
+                    await asyncio.gather(*cancelled, return_exceptions=True)
+                    if number == 0:
+                        assert (await db.stats()).cancelled == len(cancelled) > 0
                 ended = await asyncio.gather(*tasks, return_exceptions=True)
                 assert all(isinstance(each, (quorate.Stored, asyncio.CancelledError)) for each in ended)
             stats = await until_idle(db)
-            assert stats.failed == 0 and stats.cancelled > 0
+            assert stats.failed == 0
             assert (await db.put("storm", "is over")).siblings >= 1
 
     asyncio.run(main())
+    recover(nodes)
 
 
 def test_a_batch_of_a_hundred_thousand_keys_is_answered_in_order(nodes: LocalCluster) -> None:

@@ -159,9 +159,18 @@ def test_a_process_ends_at_once_with_calls_under_way(nodes: LocalCluster, way: s
     program = """
         way, nodes = sys.argv[2], [int(process) for process in sys.argv[3].split()]
 
+        def has_stopped(thread):
+            try:
+                return "State:\\tT" in (thread / "status").read_text()
+            except (FileNotFoundError, ProcessLookupError):
+                return True
+
         def freeze():
             for node in nodes:
                 os.kill(node, signal.SIGSTOP)
+                # Its threads go on answering until one of them is scheduled to take the signal.
+                while not all(map(has_stopped, pathlib.Path(f"/proc/{node}/task").iterdir())):
+                    time.sleep(0.01)
 
         def wait(db):
             try:

@@ -76,11 +76,11 @@ def test_ctrl_c_ends_a_call_at_once_and_the_client_goes_on() -> None:
         assert process.stdout is not None
         assert process.stdout.readline() == "waits\n"
         process.send_signal(signal.SIGINT)
-        # No node answers and no call has failed, so the signal ended the call, not its timeout.
-        assert process.stdout.readline() == "interrupted 0\n"
+        # Another `readline` could buffer later lines, which `communicate` would miss.
         out, err = process.communicate(timeout=CHILD_SECONDS)
         assert process.returncode == 0, err
-        assert out == "b'other'\n"
+        # No node answers and no call has failed, so the signal ended the call, not its timeout.
+        assert out == "interrupted 0\nb'other'\n"
     finally:
         process.kill()
         process.wait()
