@@ -113,7 +113,12 @@ it('settings are taken: several addresses, a name, a zone, I/O threads', async (
   await other.put('settled', 'a', { level: 'all' });
   const found = await other.get('settled');
   assert.deepEqual([found?.receipt.need, found?.receipt.answered], [1, ['n3']]);
-  const many = await Promise.allSettled(Array.from({ length: 50 }, (_, at) => other.get(`settled ${at}`)));
+  // No call may end and make room before the last one is submitted.
+  await cluster.pause(0, 1, 2);
+  const settling = Promise.allSettled(Array.from({ length: 50 }, (_, at) => other.get(`settled ${at}`)));
+  await new Promise(setImmediate);
+  await cluster.resume(0, 1, 2);
+  const many = await settling;
   const refused = many.filter((each) => each.status === 'rejected');
   assert.ok(refused.length > 0 && refused.every((each) => each.reason.name === 'OverloadedError' && !each.reason.maybeApplied));
   await other.close();

@@ -9,7 +9,7 @@ import { after, before, it } from 'node:test';
 import { Client, TimeoutError } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
-import { NODE_SETTINGS, PATIENT, scaled } from './world.js';
+import { EXPIRING_MS, NODE_SETTINGS, PATIENT, scaled } from './world.js';
 
 /** How late a call may end: the machine may be busy, and a call that waits for the client's timeout takes longer. */
 const LATE_MS = PATIENT.timeoutMs / 2;
@@ -91,13 +91,13 @@ it('AbortSignal.timeout ends a call as itself, timeoutMs as a TimeoutError of th
   await whilePaused(async () => {
     await assert.rejects(db.get('key', { signal: AbortSignal.timeout(50) }), (error) => error instanceof DOMException && error.name === 'TimeoutError');
     const began = Date.now();
-    await assert.rejects(db.put('key', 'late', { timeoutMs: 2_000 }), (error) => {
+    await assert.rejects(db.put('key', 'late', { timeoutMs: EXPIRING_MS }), (error) => {
       assert.ok(error instanceof TimeoutError);
       assert.equal(error.code, 'timeout');
       assert.equal(error.maybeApplied, true);
       assert.equal(error.attempts, 1);
       assert.match(String(error.node), /^n[123]$/);
-      assert.ok(error.elapsedMs >= 1_990 && error.elapsedMs < LATE_MS);
+      assert.ok(error.elapsedMs >= EXPIRING_MS - 10 && error.elapsedMs < LATE_MS);
       return true;
     });
     assert.ok(Date.now() - began < LATE_MS);

@@ -15,7 +15,7 @@ import { Worker } from 'node:worker_threads';
 import { Client, ClientClosedError, Context, Found, QuorateError, SiblingsError, resolvers } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
-import { NODE_SETTINGS, PATIENT, scaled } from './world.js';
+import { EXPIRING_MS, NODE_SETTINGS, PATIENT, scaled } from './world.js';
 
 /** Calls at the same time: several times as many as a client has under way by default, so that most of them wait. */
 const CALLS = scaled(10_000, 2_500);
@@ -77,7 +77,7 @@ async function frozen<T>(run: () => Promise<T>): Promise<T> {
     return await run();
   } finally {
     await cluster.resume(0, 1, 2);
-    await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs: LONG_MS });
+    await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     await until('the nodes serve again', () =>
       db.put('recovered', 'value', { level: 'all' }).then(
         () => true,
@@ -130,8 +130,12 @@ describe('ten thousand calls at once', () => {
     const timeoutMs = 1_000;
     await using db = await Client.connect({ endpoints: cluster.endpoints, timeoutMs, connectTimeoutMs: 10_000 });
     await db.put('frozen', 'value', { level: 'all', timeoutMs: LONG_MS });
-    const ended = await frozen(() =>
-      Promise.all(range(CALLS, (at) => ending(at % 2 ? db.put(`frozen ${at}`, 'value') : db.get('frozen', { level: 'quorum' })))),
+    const [sent, ...ended] = await frozen(() =>
+      Promise.all([
+        // On a busy machine all the others may time out before they are sent.
+        ending(db.put('frozen', 'value', { timeoutMs: EXPIRING_MS })),
+        ...range(CALLS, (at) => ending(at % 2 ? db.put(`frozen ${at}`, 'value') : db.get('frozen', { level: 'quorum' }))),
+      ]),
     );
     const latest = Math.max(...ended.map(({ ms }) => ms));
     console.log(`the latest of ${CALLS} calls of ${timeoutMs} ms ended after ${latest.toFixed(0)} ms`);
@@ -140,7 +144,7 @@ describe('ten thousand calls at once', () => {
       assert.ok(error instanceof QuorateError && ENDS.includes(error.name), String(error));
       assert.ok(at % 2 || !error.maybeApplied);
     });
-    assert.ok(ended.some(({ error }) => (error as QuorateError).maybeApplied));
+    assert.ok(sent.error instanceof QuorateError && sent.error.maybeApplied, String(sent.error));
     await untilIdle(db);
   });
 
@@ -174,10 +178,16 @@ describe('aborting', () => {
   it('by the thousand leaves nothing', async () => {
     await using db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
     for (let round = 0; round < scaled(20, 4); round += 1) {
-      const controllers = range(1000, () => new AbortController());
-      const calls = controllers.map(({ signal }, at) => ending(db.put(`storm ${at % 50}`, String(at), { signal })));
-      await sleep(round / 2);
-      controllers.filter((_, at) => at % 10).forEach((controller, at) => controller.abort(at % 3 ? undefined : new Error('mine')));
+      const storm = async (): Promise<Array<Promise<{ error: unknown }>>> => {
+        const controllers = range(1000, () => new AbortController());
+        const calls = controllers.map(({ signal }, at) => ending(db.put(`storm ${at % 50}`, String(at), { signal })));
+        await sleep(round / 2);
+        controllers.filter((_, at) => at % 10).forEach((controller, at) => controller.abort(at % 3 ? undefined : new Error('mine')));
+        if (round === 0) assert.equal(Number((await db.stats()).cancelled), 900);
+        return calls;
+      };
+      // In the first round no put can end before it is aborted; in the others, answers race with that.
+      const calls = await (round === 0 ? frozen(storm) : storm());
       for (const { error } of await Promise.all(calls)) {
         assert.ok(error === undefined || (error as Error).name === 'AbortError' || (error as Error).message === 'mine', String(error));
       }

@@ -97,8 +97,11 @@ describe('a process', () => {
       const name = (task) => { try { return readFileSync('/proc/self/task/' + task + '/comm', 'utf8'); } catch { return ''; } };
       const threads = () => readdirSync('/proc/self/task').filter((task) => name(task).startsWith('quorate')).length;
       (async () => {
-        await (async () => { for (let round = 0; round < 3; round += 1) await (await Client.connect(settings)).get('a'); })();
+        // They are kept until they are counted: garbage may be collected at any time.
+        const clients = [];
+        await (async () => { for (let round = 0; round < 3; round += 1) await (clients[round] = await Client.connect(settings)).get('a'); })();
         console.log(threads());
+        clients.length = 0;
         for (const deadline = Date.now() + 120_000; threads() > 0 && Date.now() < deadline; ) { gc(); await new Promise((done) => setTimeout(done, 20)); }
         console.log(threads());
       })();`,

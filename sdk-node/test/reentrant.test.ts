@@ -6,12 +6,13 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { getEventListeners } from 'node:events';
+import { availableParallelism } from 'node:os';
 import { after, before, it } from 'node:test';
 
 import { Client, Found, InternalError, Stored, TimeoutError } from 'quorate';
 import { LocalCluster } from 'quorate/testing';
 
-import { NODE_SETTINGS, PATIENT } from './world.js';
+import { EXPIRING_MS, NODE_SETTINGS, PATIENT } from './world.js';
 
 const KEYS = Array.from({ length: 50 }, (_, at) => `key ${at}`);
 
@@ -109,7 +110,9 @@ it('calls that the addon does not take end as an InternalError, and the next one
   assert.equal((await db.get('key 1', { level: 'quorum' }))?.value.toString(), 'key 1');
 });
 
-it('a client is woken again after the addon failed while it looked for an answer', () => {
+const NEVER_POLLS = availableParallelism() === 1 && 'with a single processor the client never polls';
+
+it('a client is woken again after the addon failed while it looked for an answer', { skip: NEVER_POLLS }, () => {
   const script = `
     const { Client } = require(${JSON.stringify(require.resolve('quorate'))});
     let failed = 0;
@@ -138,14 +141,19 @@ it('a client is woken again after the addon failed while it looked for an answer
 });
 
 it('a merge that never ends ends with its update: as its deadline or its signal says', async () => {
-  const never = (): Promise<string> => new Promise(() => {});
+  let merges = 0;
+  const never = (): Promise<string> => {
+    merges += 1;
+    return new Promise(() => {});
+  };
   const began = performance.now();
-  await assert.rejects(db.update('key 1', never, { timeoutMs: 300 }), (error) => {
-    assert.ok(error instanceof TimeoutError && error.code === 'timeout' && !error.maybeApplied && error.elapsedMs >= 300, String(error));
+  await assert.rejects(db.update('key 1', never, { timeoutMs: EXPIRING_MS }), (error) => {
+    assert.ok(error instanceof TimeoutError && error.code === 'timeout' && !error.maybeApplied && error.elapsedMs >= EXPIRING_MS, String(error));
     return true;
   });
   const took = performance.now() - began;
-  assert.ok(took >= 290 && took < PATIENT.timeoutMs / 2, `${took} ms`);
+  assert.equal(merges, 1);
+  assert.ok(took >= EXPIRING_MS - 10 && took < PATIENT.timeoutMs / 2, `${took} ms`);
   const abort = new AbortController();
   const aborting = (): Promise<string> => {
     setImmediate(() => abort.abort('enough'));

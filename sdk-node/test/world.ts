@@ -18,6 +18,9 @@ export const REPOSITORY = join(__dirname, '..', '..');
 /** Timeouts for clients of tests that are not about time, so that they do not depend on how busy the machine is. */
 export const PATIENT = { timeoutMs: 120_000, attemptTimeoutMs: 30_000, connectTimeoutMs: 10_000 };
 
+/** A timeout that is meant to expire, but only after the call's first step, which a busy machine may delay by seconds. */
+export const EXPIRING_MS = 4_000;
+
 /** Many tests run side by side. The testkit already gives each node one worker and one shard. */
 export const NODE_SETTINGS = { busy_poll: false };
 
