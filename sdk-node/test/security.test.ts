@@ -84,11 +84,24 @@ describe('a cluster with users', () => {
       users: { name: string; tokens: { name: string }[] }[];
     };
     const old = users.find((user) => user.name === 'changing')?.tokens[0]?.name ?? '';
+    // Only the new token may read this bucket, which shows when the client has begun to use it.
+    const next = command(['auth', 'add', 'successor', '--read', 'next', '--write', 'own'], 'root');
     const db = await Client.connect({ endpoints, tlsCa, tokenFile, ...PATIENT });
+    const usesTheNewToken = async (): Promise<boolean> => {
+      try {
+        await db.bucket('next').exists('key');
+        return true;
+      } catch (error) {
+        if (error instanceof ForbiddenError) return false;
+        throw error;
+      }
+    };
     await db.bucket('own').put('before', 'value');
-    writeFileSync(tokenFile, command(['auth', 'token', 'changing'], 'root'));
-    // It looks at the file every second.
-    await sleep(2_500);
+    assert.equal(await usesTheNewToken(), false);
+    writeFileSync(tokenFile, next);
+    for (const deadline = Date.now() + 120_000; !(await usesTheNewToken()); await sleep(50)) {
+      assert.ok(Date.now() < deadline, 'the client keeps the old token');
+    }
     command(['auth', 'remove-token', 'changing', old], 'root');
     await db.bucket('own').put('after', 'value');
     await db.close();

@@ -108,9 +108,23 @@ def test_an_open_client_uses_the_new_token_in_its_file(guarded: Guarded) -> None
     file.write_text(guarded.command("auth", "token", "changing", user="root"))
     users = json.loads(guarded.command("auth", "list", "--output", "json", user="root"))["users"]
     old = next(user for user in users if user["name"] == "changing")["tokens"][0]["name"]
+    # Only the new token may read this bucket, which shows when the client has begun to use it.
+    new = guarded.command("auth", "add", "successor", "--read", "next", "--write", "own", user="root")
     with quorate.connect(guarded.endpoints, tls_ca=guarded.authority, token_file=file, **PATIENT) as db:
+
+        def uses_the_new_token() -> bool:
+            try:
+                db.bucket("next").exists("key")
+            except quorate.ForbiddenError:
+                return False
+            return True
+
         db.bucket("own").put("before", "value")
-        file.write_text(guarded.command("auth", "token", "changing", user="root"))
-        time.sleep(2.5)  # It looks at the file every second.
+        assert not uses_the_new_token()
+        file.write_text(new)
+        deadline = time.monotonic() + 120
+        while not uses_the_new_token():
+            assert time.monotonic() < deadline, "the client keeps the old token"
+            time.sleep(0.05)
         guarded.command("auth", "remove-token", "changing", old, user="root")
         db.bucket("own").put("after", "value")
