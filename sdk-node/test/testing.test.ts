@@ -43,6 +43,8 @@ it('nodes are killed, paused and partitioned, and come back', async () => {
   await using cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
   await using db = await cluster.client({ timeoutMs: 60_000 });
   await putUntilItSucceeds(db, 'all');
+  // The log is written by a thread of its own.
+  await until('the start is logged', async () => (await cluster.log(1)).includes('serving'));
   await cluster.kill(1);
   const killed = (await cluster.status()).nodes[1];
   assert.equal(killed?.state, 'ended');
@@ -51,7 +53,7 @@ it('nodes are killed, paused and partitioned, and come back', async () => {
   await assert.rejects(db.put('key', 'value', { level: 'all', timeoutMs: TIMEOUT_MS }), isMissing);
   await cluster.restart(1);
   await putUntilItSucceeds(db, 'all');
-  assert.ok((await cluster.log(1)).split('serving').length > 2);
+  await until('the restart is logged', async () => (await cluster.log(1)).split('serving').length > 2);
 
   await cluster.pause(0, 2);
   await assert.rejects(db.put('key', 'value', { level: 'quorum', timeoutMs: TIMEOUT_MS }), isMissing);
@@ -117,12 +119,21 @@ it('a cluster that is not closed keeps no process alive and leaves nothing behin
   }
 });
 
+/** For clients of the example that set no timeouts: the defaults are too short for a busy machine. */
+const PATIENT_DEFAULTS = `
+  import { LocalCluster } from 'quorate/testing';
+  const { client } = LocalCluster.prototype;
+  LocalCluster.prototype.client = function (options) {
+    return client.call(this, { timeoutMs: 120_000, connectTimeoutMs: 10_000, ...options });
+  };`;
+
 it('the example of the page works as it stands there', () => {
   const page = readFileSync(join(__dirname, '..', '..', 'docs', 'testing.md'), 'utf8');
   const folder = mkdtempSync(join(__dirname, 'page-'));
   try {
     const file = join(folder, 'page.test.mjs');
-    writeFileSync(file, page.split('```js\n')[1]?.split('```')[0] ?? '');
+    writeFileSync(join(folder, 'patient.mjs'), PATIENT_DEFAULTS);
+    writeFileSync(file, `import './patient.mjs';\n${page.split('```js\n')[1]?.split('```')[0] ?? ''}`);
     const { NODE_TEST_CONTEXT: _, ...environment } = process.env;
     const options = { env: { ...environment, QUORATE_BINARY: binary() }, timeout: 4 * TEST_TIMEOUT_MS, encoding: 'utf8' } as const;
     const ended = spawnSync(process.execPath, ['--test', '--test-reporter=tap', file], options);

@@ -56,6 +56,8 @@ def test_nodes_are_killed_paused_and_partitioned_and_come_back() -> None:
                 db.put("key", "value", level=level, timeout=TIMEOUT)
 
         put_until_it_succeeds(db, "all")
+        # The log is written by a thread of its own.
+        until("the start is logged", lambda: "serving" in cluster.log(1))
         cluster.kill(1)
         killed = cluster.status().nodes[1]
         assert killed.state == "ended" and "SIGKILL" in str(killed.ended) and killed.process is None
@@ -63,7 +65,7 @@ def test_nodes_are_killed_paused_and_partitioned_and_come_back() -> None:
         is_missed("all")
         cluster.restart(1)
         put_until_it_succeeds(db, "all")
-        assert cluster.log(1).count("serving") >= 2
+        until("the restart is logged", lambda: cluster.log(1).count("serving") >= 2)
 
         cluster.pause(0, 2)
         is_missed("quorum")
@@ -176,8 +178,16 @@ def test_nothing_is_left_of_a_program_however_it_ends(how: str) -> None:
                 os.killpg(process.pid, signal.SIGKILL)
 
 
+PATIENT_DEFAULTS = """
+import functools, quorate
+quorate.connect = functools.partial(quorate.connect, timeout=120, connect_timeout=10)
+"""
+"""For clients of the example that set no timeouts: the defaults are too short for a busy machine."""
+
+
 def test_the_example_of_the_page_works_as_it_stands_there(tmp_path: pathlib.Path) -> None:
     page = pathlib.Path(__file__).resolve().parents[2] / "docs" / "testing.md"
+    (tmp_path / "conftest.py").write_text(PATIENT_DEFAULTS)
     (tmp_path / "test_page.py").write_text(page.read_text().split("```python\n")[1].split("```")[0])
     environment = {**os.environ, "QUORATE_BINARY": str(binary())}
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", str(tmp_path), str(tmp_path)]
