@@ -60,7 +60,7 @@ it('projects that resolve modules the old way find all declarations', () => {
     mkdirSync(join(project, 'node_modules'));
     symlinkSync(folder, join(project, 'node_modules', 'quorate'));
     symlinkSync(join(folder, 'node_modules', '@types'), join(project, 'node_modules', '@types'));
-    const compilerOptions = { strict: true, target: 'es2020', module: 'commonjs', moduleResolution: 'node10', ignoreDeprecations: '6.0', types: ['node'], noEmit: true };
+    const compilerOptions = { strict: true, target: 'es2020', module: 'commonjs', moduleResolution: 'node10', ignoreDeprecations: '6.0', types: ['node'], skipDefaultLibCheck: true, noEmit: true };
     writeFileSync(join(project, 'tsconfig.json'), JSON.stringify({ compilerOptions }));
     const imports = ["import { Client } from 'quorate';", "import { LocalCluster } from 'quorate/testing';", 'export const both = [Client, LocalCluster];'];
     writeFileSync(join(project, 'app.ts'), imports.join('\n'));

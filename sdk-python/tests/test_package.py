@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import doctest
+import functools
 import importlib.metadata
 import inspect
 import pathlib
@@ -70,8 +71,10 @@ def test_everything_public_has_documentation() -> None:
                 assert inspect.getdoc(inspect.getattr_static(kind, name)), f"{kind.__name__}.{name}"
 
 
-def test_the_examples_in_the_documentation_are_true(cluster: LocalCluster) -> None:
-    with quorate.connect(cluster.endpoints, **PATIENT) as db:
+def test_the_examples_in_the_documentation_are_true(cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Also for the examples that connect by themselves.
+    monkeypatch.setattr(quorate, "connect", functools.partial(quorate.connect, **PATIENT))
+    with quorate.connect(cluster.endpoints) as db:
         names = {"db": db, "quorate": quorate, "Context": quorate.Context, "endpoints": cluster.endpoints}
         ended = doctest.testmod(_sync, extraglobs=names)
         assert ended.attempted > 30 and ended.failed == 0
@@ -83,6 +86,7 @@ def test_the_strict_type_checker_has_nothing_to_say() -> None:
     ended_well(sys.executable, "-m", "mypy", "--python-executable", sys.executable)
 
 
+@pytest.mark.long
 def test_the_type_checker_of_editors_has_nothing_to_say(monkeypatch: pytest.MonkeyPatch) -> None:
     if shutil.which("node") is None:
         pytest.skip("pyright needs Node (Debian: apt-get install nodejs)")
