@@ -15,6 +15,9 @@ from cluster import SCHEMA, Cluster
 node_schema = capnp.load(str(SCHEMA / "node.capnp"))
 VERSION = node_schema.protocolVersion
 
+# For a write that the next one, through another node and without a context, must find there.
+ALL = {"level": "all"}
+
 
 @pytest.fixture(scope="module")
 def cluster():
@@ -72,7 +75,7 @@ def test_a_value_put_through_any_node_is_read_through_every_node(cluster):
 
 def test_siblings_are_shown_and_a_context_replaces_exactly_what_was_read(cluster):
     async def scenario(first, second, _third):
-        stored = await put(first, b"cart", b"milk")
+        stored = await put(first, b"cart", b"milk", consistency=ALL)
         assert stored.stored.context, "a version that stands alone comes with its context"
         beside = await put(second, b"cart", b"eggs", beside=True)
         assert beside.stored.siblings == 2 and not beside.stored.context
@@ -129,8 +132,8 @@ def test_a_context_of_another_key_is_refused(cluster):
 
 def test_a_deleted_key_is_not_found_anywhere_and_takes_a_value_again(cluster):
     async def scenario(first, second, third):
-        await put(first, b"gone", b"soon")
-        reply = (await second.delete({"delete": {"key": b"gone"}})).reply
+        await put(first, b"gone", b"soon", consistency=ALL)
+        reply = (await second.delete({"delete": {"key": b"gone", "consistency": ALL}})).reply
         assert reply.result.which() == "stored", reply.result
         assert (await get(third, b"gone")).which() == "notFound"
         await put(third, b"gone", b"back")

@@ -9,12 +9,14 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import socket
 import ssl
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Self
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
@@ -45,7 +47,7 @@ _reservations: list[socket.socket] = []
 
 
 class Cluster:
-    """Nodes n1, n2, ... that serve inside a `with` block. Those that the test did not end must still run at its end.
+    """Nodes n1, n2, ... that serve and are connected inside a `with` block. None may end unless the test ends it.
 
     `settings` has keys of the configuration file, and overrides `SETTINGS`. `weights` is by node name. With `tls`, the
     CA is `ca.crt` in `folder`. `program` is the command of an earlier release.
@@ -82,6 +84,8 @@ class Cluster:
                 node.start()
             for node in self.nodes:
                 node.wait()
+            for node in self.nodes:
+                node.wait_for_peers(len(self.nodes) - 1)
         except BaseException:
             self._close()
             raise
@@ -152,20 +156,29 @@ class Node:
         if self._is_first():
             self.wait_for_log("serving")
             return
+        self._wait_for("/health/ready", "is not ready", lambda _: True)
+
+    def wait_for_peers(self, count: int) -> None:
+        """Waits until the node reaches so many others. It is ready before that, but refuses requests that need them."""
+        if self._is_first():
+            # It has no HTTP; the test has to ask the command.
+            return
+        up = re.compile(r"^quorate_peer_up\{.*\} 1\b", re.MULTILINE)
+        self._wait_for("/metrics", "lacks peers", lambda metrics: len(up.findall(metrics)) >= count)
+
+    def _wait_for(self, path: str, problem: str, is_expected: Callable[[str], bool]) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         if self._ca:
             context.load_verify_locations(self._ca)
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            try:
-                opener.open(f"{self.url}/health/ready", timeout=WAIT_SECONDS).close()
-            except OSError:
-                assert self.is_running(), f"{self.name} ended:\n{self.log()}"
-                assert time.monotonic() < deadline, f"{self.name} is not ready:\n{self.log()}"
-                time.sleep(0.05)
-            else:
-                return
+            with suppress(OSError), opener.open(self.url + path, timeout=WAIT_SECONDS) as answer:
+                if is_expected(answer.read().decode()):
+                    return
+            assert self.is_running(), f"{self.name} ended:\n{self.log()}"
+            assert time.monotonic() < deadline, f"{self.name} {problem}:\n{self.log()}"
+            time.sleep(0.05)
 
     def wait_for_log(self, text: str) -> None:
         """Waits until the running process has logged `text`."""

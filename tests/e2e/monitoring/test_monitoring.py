@@ -120,6 +120,19 @@ class MonitoredCluster:
     def add_users(self) -> None:
         self.environment["QUORATE_TOKEN"] = quorate("auth", "add", "root", "--operator", **self.environment).strip()
         (self.folder / "token").write_text(quorate("auth", "add", "prometheus", **self.environment))
+        wait_for("every node knows the users", lambda: all(map(self.knows_users, NODES)))
+
+    def knows_users(self, name: str) -> bool:
+        """Whether a node refuses strangers and accepts the last user that was added."""
+        if self.is_answered(f"https://127.0.0.1:{self.http[name]}/metrics"):
+            return False
+        try:
+            self.metrics(name)
+        except HTTPError as error:
+            if error.code != 401:
+                raise
+            return False
+        return True
 
     def start_prometheus(self) -> None:
         """Starts it with the example's configuration, including the lines for TLS and users."""
