@@ -72,11 +72,12 @@ class Collector:
             for scope in resource.scope_spans:
                 self.spans += [(known.get("service.instance.id", ""), span) for span in scope.spans]
 
-    def trace(self, number: str, least: int) -> dict[str, tuple[str, Span]]:
-        """The parts of a trace by their ids, once there are so many."""
+    def trace(self, number: str, least: int, sender: str | None = None) -> dict[str, tuple[str, Span]]:
+        """The parts of a trace by their ids, once there are so many; with a sender, only its parts."""
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            parts = {span.span_id.hex(): (node, span) for node, span in self.spans if span.trace_id.hex() == number}
+            sent = [(node, span) for node, span in self.spans if sender in (None, node)]
+            parts = {span.span_id.hex(): (node, span) for node, span in sent if span.trace_id.hex() == number}
             if len(parts) >= least:
                 return parts
             names = [span.name for _, span in parts.values()]
@@ -177,8 +178,8 @@ def test_many_operations_and_errors_are_parts_of_the_applications_trace(nodes, c
         elsewhere = db.bucket("carts").get("k1").context
         with pytest.raises(quorate.InvalidRequestError) as refused:
             carts.put("ann", "milk", context=elsewhere)
-    # Both were sent before the client was closed.
-    ours = [span for node, span in collector.spans if span.trace_id.hex() == number and not node]
+    # Closing sends both, but waits only a second for the collector.
+    ours = [span for _, span in collector.trace(number, 2, sender="").values()]
     assert {span.name for span in ours} == {"BATCH put carts", "put carts"}
     many, failed = sorted(ours, key=lambda span: span.name)
     assert [each.value.int_value for each in many.attributes if each.key == "db.operation.batch.size"] == [100]
@@ -199,29 +200,34 @@ def test_reads_show_where_records_were_read(nodes, collector) -> None:
 
 def test_the_log_names_the_node_that_made_an_operation_slow(nodes) -> None:
     slow = nodes[2]
-    with quorate.connect(nodes[0].address, **PATIENT) as db:
+    # Two clients: one would send a read in the same call as the put, and get both answers together.
+    with quorate.connect(nodes[0].address, **PATIENT) as db, quorate.connect(nodes[0].address, **PATIENT) as observer:
         # The frozen node is not asked to coordinate.
         keys = [f"k{at}" for at in range(100)]
         key = next(key for key in keys if db.bucket("slow").explain(key).write_coordinator != slow.name)
-        sent = db.stats().operations_sent
         with ThreadPoolExecutor(1) as caller:
             os.kill(slow.process.pid, signal.SIGSTOP)
             try:
-                put = caller.submit(db.bucket("slow", level="all").put, key, "v")
-                while db.stats().operations_sent == sent and not put.done():
+                os.waitid(os.P_PID, slow.process.pid, os.WSTOPPED)
+                put = caller.submit(db.bucket("slow", w=3).put, key, "v")
+                # The coordinator has begun to time the put once it has its own copy.
+                while not observer.bucket("slow").exists(key, r=1, n=1) and not put.done():
                     time.sleep(0.01)
-                # The delay that the log must report.
-                time.sleep(1.5)
+                # The delay that the log must report: more than the default of `log.slow_ms`.
+                time.sleep(0.5)
             finally:
                 os.kill(slow.process.pid, signal.SIGCONT)
             put.result()
     deadline = time.monotonic() + WAIT_SECONDS
-    line = re.compile(r"slow put in bucket slow: stored.* n3 answered within (\d+) ms")
+    answered = r"stored.* n3 answered within (\d+) ms"
+    # If this process is too late to resume n3, the coordinator gives up on it after two seconds.
+    given_up = r"too few replicas.* n3 has not answered.* took_ms=([2-9]\d{3}|\d{5,})"
+    line = re.compile(f"slow put in bucket slow: (?:{answered}|{given_up})")
     # The log is written by a thread of its own.
     while not (found := [line.search(node.log()) for node in nodes if line.search(node.log())]):
         assert time.monotonic() < deadline
         time.sleep(0.05)
-    assert 400 <= int(found[0][1]) < 1_000 * WAIT_SECONDS
+    assert 400 <= int(found[0][1] or found[0][2]) < 1_000 * WAIT_SECONDS
 
 
 def test_a_collector_may_have_tls(nodes, tmp_path) -> None:
@@ -232,5 +238,6 @@ def test_a_collector_may_have_tls(nodes, tmp_path) -> None:
     # A collector that can't be trusted gets nothing, and the command works all the same.
     by_command(nodes, traceparent(other), collector)
     by_command(nodes, traceparent(trusted), collector, SSL_CERT_FILE=str(tmp_path / "ca.crt"))
+    collector.trace(trusted, 1)
     assert [(span.name, span.trace_id.hex()) for _, span in collector.spans] == [("put carts", trusted)]
     collector.server.shutdown()
