@@ -30,7 +30,15 @@ async function put(bucket, key, body, query = '') {
 
 const bytesOf = async (bucket, key) => Buffer.from(await (await fetch(keyUrl(bucket, key))).arrayBuffer());
 
-const open = (hash) => page.goto(`${cluster.url('n1')}/#${hash}`);
+/** Goes to a view, and waits until it has replaced the last one, which may have buttons of the same names. */
+const open = (hash) => page.evaluate((next) => new Promise((resolve) => {
+  const last = location.href;
+  addEventListener('hashchange', () => resolve(), { once: true });
+  location.hash = next;
+  if (location.href === last) {
+    resolve();
+  }
+}), hash);
 
 const button = (name) => page.getByRole('button', { name, exact: true });
 
@@ -180,7 +188,7 @@ describe('the console', { timeout: 600_000 }, () => {
     await page.keyboard.press('Enter');
     await page.getByRole('dialog', { name: 'Drain n2?' }).waitFor();
     await page.keyboard.press('Escape');
-    assert.equal(await page.evaluate(() => document.activeElement.getAttribute('aria-label')), 'Drain n2');
+    await button('Drain n2').and(page.locator(':focus')).waitFor();
   });
 
   it('fits a phone, and follows the dark scheme', async () => {
@@ -206,9 +214,9 @@ describe('the console', { timeout: 600_000 }, () => {
   });
 
   it('commits a plan, and shows who joined', async () => {
-    // Something to move.
+    // Something to move; for a picture, enough to take a while.
     const line = (number) => JSON.stringify({ op: 'put', bucket: 'photos', key: `${number}`, value: 'x'.repeat(1_000) });
-    const body = Array.from({ length: 3_000 }, (_, number) => line(number)).join('\n');
+    const body = Array.from({ length: PICTURES ? 3_000 : 300 }, (_, number) => line(number)).join('\n');
     await (await fetch(`${cluster.url('n1')}/v1/batch?timeout=30s`, { method: 'POST', body })).text();
     await cluster.serve('n4');
     await open('changes');
