@@ -30,9 +30,16 @@ def outcomes(finished):
     return [result.outcome.value for one in finished for result in one.results]
 
 
+def is_running(pid):
+    try:
+        return bool(Path(f"/proc/{pid}/cmdline").read_bytes())
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 def wait_until_gone(pid):
     deadline = time.monotonic() + 120
-    while Path(f"/proc/{pid}/cmdline").exists() and Path(f"/proc/{pid}/cmdline").read_bytes():
+    while is_running(pid):
         assert time.monotonic() < deadline, f"{pid} is still running"
         time.sleep(0.01)
 
