@@ -286,6 +286,23 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateEpochsDiffer", instance="n3"}', value: 1 }
 
+  # Both clusters are mixed for ten hours. Only the second is then finalized.
+  - name: an upgrade that is not finalized
+    interval: 1m
+    input_series:
+      - { series: 'quorate_upgrade_state{job="quorate", instance="n1", state="mixed"}', values: '1x600 0x900' }
+      - { series: 'quorate_upgrade_state{job="quorate", instance="n1", state="pending"}', values: '0x600 1x900' }
+      - { series: 'quorate_upgrade_state{job="quorate", instance="n1", state="complete"}', values: '0x1501' }
+      - { series: 'quorate_upgrade_state{job="quorate-2", instance="n1", state="mixed"}', values: '1x600 0x900' }
+      - { series: 'quorate_upgrade_state{job="quorate-2", instance="n1", state="complete"}', values: '0x600 1x900' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 23h
+      - expr: *firing
+        eval_time: 25h
+        exp_samples:
+          - { labels: '{alertname="QuorateUpgradeUnfinished"}', value: 1 }
+
   - name: certificates that expire
     interval: 1m
     input_series:

@@ -117,6 +117,19 @@ groups:
           description: It was prepared for a restart that has not happened. It accepts no requests of clients.
           action: Restart the node, or have it serve again with `quorate node drain NAME --undo`
 
+      # Aggregated, so that neither a restart nor the step from one state to the next resets the day.
+      - alert: QuorateUpgradeUnfinished
+        expr: max by (job) (quorate_upgrade_state{state!="complete"}) == 1
+        for: 24h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: an upgrade has been unfinished for a day"
+          description: Nodes run different releases, or the upgrade is not finalized. Features of the new cluster version are unavailable.
+          action: >-
+            `quorate upgrade status` names the next step. Run one release on all nodes, then `quorate upgrade finalize`, after which they
+            can't be rolled back
+
       - alert: QuoratePanics
         expr: increase(quorate_panics_total[15m]) > 0
         labels:
