@@ -2,12 +2,15 @@
 //! `tests/compat/directories/make` has made them with the released binary, from nodes that were killed while they served, with
 //! hints for others. `quorate dev --dir` serves its old directories, too.
 
+mod format_5;
+
 use std::{
-    fs,
+    fs, io,
     os::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixListener},
     },
+    path::Path,
     process::{Child, Command, Output, Stdio},
     thread::sleep,
     time::{Duration, Instant, SystemTime},
@@ -15,6 +18,7 @@ use std::{
 
 use quorate_tests::{TEST_TIMEOUT, command::quorate_at, is_in_own_network, repository};
 use rustix::process::{Pid, Signal, kill_process};
+use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -29,6 +33,8 @@ struct Released {
     folder: TempDir,
     count: usize,
     endpoints: String,
+    /// The token that commands authenticate with, if the cluster has users.
+    token: Option<String>,
     processes: Vec<Child>,
     /// Rings remember addresses, so two clusters that were made alike can't run at the same time.
     _alone: UnixListener,
@@ -37,20 +43,18 @@ struct Released {
 impl Released {
     /// Unpacks the directories of so many nodes.
     fn unpack(archive: &str, count: usize) -> Self {
-        let addresses = if archive.ends_with("-dev") { "dev" } else { "made" };
+        let addresses = if archive.contains("-dev") { "dev" } else { "made" };
         let name = SocketAddr::from_abstract_name(format!("quorate-tests-directories-{addresses}")).expect("a name");
         let alone = wait_for("another run has ended", || UnixListener::bind_addr(&name).ok());
         let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
-        let path = repository::root().join(format!("tests/compat/directories/{archive}.tar.gz"));
-        let unpacked = Command::new("tar").arg("-xzf").arg(path).arg("-C").arg(folder.path()).status();
-        assert!(unpacked.expect("tar runs").success(), "the directories can be unpacked");
+        extract(&repository::root().join("tests/compat/directories").join(archive), folder.path());
         let listen = |node| {
             let text = fs::read_to_string(folder.path().join(format!("n{node}.toml"))).expect("each node has a file");
             let line = text.lines().find_map(|line| line.strip_prefix("listen = \""));
             line.expect("it says where it listens").trim_end_matches('"').to_owned()
         };
         let endpoints = (1..=count).map(listen).collect::<Vec<_>>().join(",");
-        Self { folder, count, endpoints, processes: Vec::new(), _alone: alone }
+        Self { folder, count, endpoints, token: None, processes: Vec::new(), _alone: alone }
     }
 
     fn serve(mut self) -> Self {
@@ -70,7 +74,7 @@ impl Released {
 
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = quorate_at(&self.endpoints, arguments);
-        command.current_dir(self.folder.path());
+        command.current_dir(self.folder.path()).envs(self.token.iter().map(|token| ("QUORATE_TOKEN", token)));
         command
     }
 
@@ -87,6 +91,20 @@ impl Released {
         })
     }
 
+    /// Must come before any read, which could repair what the hints carry.
+    fn wait_for_hinted_handoff(&self) {
+        let count = |nodes: &[Value], name: &str| {
+            nodes.iter().map(|node| node["counters"][name].as_u64().expect("a number")).sum::<u64>()
+        };
+        let nodes = wait_for("every hint is delivered", || {
+            let nodes = self.status();
+            let peers = nodes.iter().flat_map(|node| node["peers"].as_array().into_iter().flatten());
+            let waiting: u64 = peers.map(|peer| peer["hints"].as_u64().expect("a number")).sum();
+            (waiting == 0 && count(&nodes, "hints_delivered") > 0).then_some(nodes)
+        });
+        assert_eq!(count(&nodes, "hints_lost"), 0, "{}", self.logs());
+    }
+
     fn get(&self, key: &str) -> Option<String> {
         let ran = self.run(&["kv", "get", key, "--level", "all"]);
         match ran.status.code() {
@@ -100,17 +118,37 @@ impl Released {
         let log = |node| fs::read_to_string(self.folder.path().join(format!("n{node}.log"))).unwrap_or_default();
         (1..=self.count).map(log).collect::<Vec<_>>().join("\n")
     }
-}
 
-impl Drop for Released {
-    fn drop(&mut self) {
-        for process in &mut self.processes {
+    fn stop(&mut self) {
+        for mut process in self.processes.drain(..) {
             // `quorate dev` stops its nodes before it ends. An error means that it has ended already.
             let pid = i32::try_from(process.id()).ok().and_then(Pid::from_raw);
             let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
             let _ = process.wait();
         }
     }
+}
+
+impl Drop for Released {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+/// Extracts a `.tar.gz` or a `.tar.zst`. The latter is decompressed here, because `tar` would need the `zstd` program.
+fn extract(archive: &Path, folder: &Path) {
+    let file = fs::File::open(archive).expect("the archive exists");
+    let mut tar = Command::new("tar");
+    tar.arg("-C").arg(folder).args(["--no-same-owner", "-xf", "-"]);
+    let status = if archive.extension().is_some_and(|extension| extension == "zst") {
+        let mut decoder = StreamingDecoder::new(io::BufReader::new(file)).expect("a Zstandard frame");
+        let mut tar = tar.stdin(Stdio::piped()).spawn().expect("tar starts");
+        io::copy(&mut decoder, &mut tar.stdin.take().expect("its input is a pipe")).expect("tar reads the archive");
+        tar.wait()
+    } else {
+        tar.arg("-z").stdin(file).status()
+    };
+    assert!(status.expect("tar runs").success(), "the directories can be unpacked");
 }
 
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
@@ -146,22 +184,15 @@ fn check(released: &Released) {
 
 #[test]
 fn nodes_that_kept_hints_deliver_them() {
-    let released = Released::unpack("format-2", 4).serve();
-    // Hinted handoff comes first, so that no read of this test repairs anything.
-    wait_for("every hint is delivered", || {
-        let nodes = released.status();
-        let peers = nodes.iter().flat_map(|node| node["peers"].as_array().into_iter().flatten());
-        (peers.map(|peer| peer["hints"].as_u64().expect("a number")).sum::<u64>() == 0).then_some(())
-    });
-    let count = |name: &str| released.status().iter().filter_map(|node| node["counters"][name].as_u64()).sum::<u64>();
-    assert!(count("hints_delivered") > 0 && count("hints_lost") == 0, "{}", released.logs());
+    let released = Released::unpack("format-2.tar.gz", 4).serve();
+    released.wait_for_hinted_handoff();
     check(&released);
 }
 
 /// Their nodes were killed with writes that only their journals had.
 #[test]
 fn nodes_with_journals_and_without_blocks_serve_on() {
-    for archive in ["format-3", "format-4"] {
+    for archive in ["format-3.tar.gz", "format-4.tar.gz"] {
         let released = Released::unpack(archive, 4).serve();
         released.status();
         check(&released);
@@ -173,7 +204,7 @@ fn nodes_with_journals_and_without_blocks_serve_on() {
 /// What a release stored of its partitions and layouts is read anew by a change of the ring: all data of a node moves.
 #[test]
 fn a_ring_that_a_release_founded_can_be_changed() {
-    let released = Released::unpack("format-2", 4).serve();
+    let released = Released::unpack("format-2.tar.gz", 4).serve();
     released.status();
     let ring = |arguments: &[&str]| {
         let ran = released.run(&[&["ring"][..], arguments, &["--output", "json"]].concat());
@@ -194,7 +225,7 @@ fn a_directory_of_quorate_dev_serves_on() {
     if !is_in_own_network("true") {
         return;
     }
-    let mut released = Released::unpack("format-2-dev", 4);
+    let mut released = Released::unpack("format-2-dev.tar.gz", 4);
     let here = released.folder.path().to_owned();
     for node in 1..=4 {
         let path = here.join(format!("n{node}.toml"));

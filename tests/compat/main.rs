@@ -1,4 +1,5 @@
 //! What earlier releases offered and stored keeps working.
 
 mod directories;
+mod frozen;
 mod release;

@@ -1,0 +1,45 @@
+//! Captured context tokens. Applications keep them across upgrades, and any node must accept those of any other.
+
+use dynamo::{
+    ident::StoreKey,
+    token::{self, TokenKey},
+    version::{Actor, Dot, put::ReadContext, register::Ballot},
+};
+use quorate::Context;
+
+use super::{SECRET, assert_frozen, hex};
+
+#[track_caller]
+fn check(bucket: &str, key: &str, text: &str, seen: ReadContext) {
+    // The server's own derivation is private; `directories::format_5` tests it with an old context.
+    let token_key = TokenKey(blake3::derive_key("quorate 2026-11 context token key, version 1", SECRET));
+    let store_key = StoreKey::of(bucket.as_bytes(), key.as_bytes());
+    let golden: Context = text.parse().expect("a context in base64url");
+    let golden = golden.as_bytes();
+    assert_frozen("the encoded context", hex(&token::seal(&token_key, &store_key, &seen)), hex(golden));
+    assert_frozen("the context as clients read it", token::covered(golden), Ok(seen.context.clone()));
+    assert_frozen("the decoded context", token::open(&token_key, &store_key, golden), Ok(seen));
+}
+
+#[test]
+fn the_context_of_two_siblings_is_frozen() {
+    let seen = ReadContext {
+        context: [Dot { actor: Actor(0xf12a5d5d3ea0fc0a), seq: 26 }].into_iter().collect(),
+        spent: vec![0x3137d48123d9a0aa, 0x72f8e079f269819a],
+    };
+    check("carts", "c0", "AQEACvygPl1dKvEaAAAAAAAAAAIAqqDZI4HUNzGagWnyeeD4ci0k38QcYwh4pbS5zwHio_4", seen);
+}
+
+#[test]
+fn the_context_of_a_strong_value_is_frozen() {
+    let ballot = Ballot { counter: 353_641_990_325_365, proposer: 0xa952ba05b177009e };
+    let seen = ReadContext { context: [ballot.dot()].into_iter().collect(), spent: Vec::new() };
+    check("strong", "visits", "AQEAngB3sQW6Uql1BDaxokEBAAAAxC11tiAGJ8ROnUsx3Y54TQ", seen);
+}
+
+#[test]
+fn the_contexts_of_missing_keys_are_frozen() {
+    check("carts", "nothing", "AQAAAADWuUxKiOXcOEtMxpWm8sh5", ReadContext::default());
+    check("strong", "nothing", "AQAAAABKAGiUcwWksDd7s-2iAeQ_", ReadContext::default());
+    assert_frozen("the condition that a key is absent", &token::ABSENT[..], &[0]);
+}
