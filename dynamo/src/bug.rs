@@ -200,6 +200,8 @@ bugs! {
     EnableBeforeFormat,
     /// A node talks to a program that does not support the cluster version.
     OldNodeAdmitted,
+    /// A node that is prepared for a cluster version exchanges data with one that is neither prepared nor a member.
+    NewcomerNotPrepared,
     /// Merging cluster settings drops the entries that a node does not know.
     UnknownSettingDropped,
     /// Merging cluster settings takes the cluster version of the table that was written last.

@@ -87,6 +87,12 @@ impl NodeVersions {
         Self { supported, prepared: supported, cluster: ClusterVersion::FIRST }
     }
 
+    /// The version that a peer must be prepared for before this node exchanges data with it. Members are prepared before the cluster
+    /// version rises. Other nodes are not asked, and this node may get data of a version before it hears of the version.
+    pub fn required_of(self, is_member: bool) -> ClusterVersion {
+        if is_member || bug::is_on(Bug::NewcomerNotPrepared) { self.cluster } else { self.prepared }
+    }
+
     /// The writes that raise the node's cluster version, in their order. A crash between them must not leave a node that
     /// uses a version in a directory that an older program opens.
     pub fn steps_to(self, version: ClusterVersion) -> &'static [RaiseStep] {

@@ -120,6 +120,17 @@ impl UpgradeState {
                 "finalization is pending: the cluster version is {version}, so nodes can still go back to the release before; next: \
                  {start}quorate upgrade finalize"
             ),
+            // Also a new ring before its founders have met.
+            Stage::Finalizing if self.known().all(|versions| versions.prepared == target) => {
+                let next = if absent.is_empty() {
+                    "check that they reach each other".to_owned()
+                } else {
+                    format!("start {}", list(&absent))
+                };
+                format!(
+                    "the cluster version is {version}, and rises to {target} when all members have met; next: {next}"
+                )
+            }
             Stage::Finalizing => format!(
                 "finalization is incomplete: the cluster version is {version} until every member is prepared for {target}; next: \
                  {start}quorate upgrade finalize"
@@ -160,7 +171,8 @@ mod tests {
 
     #[test]
     fn every_stage_names_the_next_step() {
-        let cases: [(&[[u16; 3]], _, _); 7] = [
+        let cases: [(&[[u16; 3]], _, _); 8] = [
+            (&[[3, 3, 1], [0, 0, 0]], Stage::Finalizing, "rises to 3 when all members have met; next: start n2"),
             (&[[2, 2, 1], [2, 2, 1]], Stage::Complete, "cluster version 2; there is nothing"),
             (
                 &[[2, 2, 1], [1, 1, 1]],

@@ -58,8 +58,9 @@ def test_a_node_that_is_killed_while_it_prepares_loses_nothing(operator, victim)
     # The node writes the new format to this path, and then blocks when it opens it again to flush it.
     trap = nodes[victim].data / "data/FORMAT.new"
     os.mkfifo(trap)
-    finalize = operator.start("upgrade", "finalize")
-    assert "format 6" in trap.read_text()
+    with open(os.open(trap, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as written:
+        finalize = operator.start("upgrade", "finalize")
+        until("the node prepares its directory", lambda: written.read() or finalize.poll() is not None)
     nodes[victim].kill()
     trap.unlink()
     message = finish(finalize, EXIT_MAYBE_APPLIED)

@@ -6,9 +6,10 @@ import sys
 from pathlib import Path
 
 import pytest
-import quorate
 from cluster import WAIT_SECONDS, Cluster, binary
 from upgrades import EXIT_REFUSED, Operator, fetch, format_of, until
+
+import quorate
 
 pytestmark = pytest.mark.long
 
@@ -107,7 +108,7 @@ def add_user(operator, name, *rights):
     token, own = operator.ask("auth", "add", name, *rights)["token"], operator.token
     operator.token = token
     for node in operator.cluster.nodes:
-        until(f"{node.name} knows {name}", lambda node=node: "token" not in operator.run("ring", "show", via=node, code=None))
+        until(f"{node.name} knows {name}", lambda node=node: operator.succeeds("ring", "show", via=node))
     operator.token = own
     return token
 
@@ -157,7 +158,7 @@ def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():
         operator.restart(n1)
         operator.restart(n2)
         n3.kill()
-        cluster.add_node("--replace", "n3")
+        cluster.add_node("--join", n1.address, "--replace", "n3")
         operator.commit_ring()
         operator.run("upgrade", "finalize")
         n3.start()
@@ -189,6 +190,11 @@ def test_strong_buckets_and_users_wait_for_the_last_node_of_the_first_release():
         assert "but n3 runs 0.1.0 (42c0db0)" in operator.run(*stage, via=n1, code=EXIT_REFUSED)
         assert "n3 runs 0.1.0 (42c0db0). The cluster version is 1" in operator.run("status")
         operator.run("bucket", "create", "carts", "--level", "quorum", via=n3)
+        # No node may take a lock in an ordinary bucket for a plain put, which every caller wins.
+        with quorate.connect(cluster.endpoints, timeout=60, connect_timeout=30) as db:
+            for at in range(40):
+                with pytest.raises(quorate.InvalidRequestError), db.bucket("names").lock(f"lock {at}", ttl=30):
+                    pass
 
         # Nodes that have not heard from it since they started don't take it for upgraded.
         n3.kill()
@@ -206,7 +212,10 @@ def test_strong_buckets_and_users_wait_for_the_last_node_of_the_first_release():
         assert client.stdout.readline() == "\n"
         operator.token = operator.ask("auth", "add", "root", "--operator")["token"]
         operator.run("auth", "add", "anonymous", "--read", "default", "--no-token")
-        assert "too old: it supports cluster version 1" in cluster.add_node(program=FIRST).wait_for_exit()
+        assert (
+            "runs a release that is too old: it supports cluster version 1"
+            in cluster.add_node(program=FIRST).wait_for_exit()
+        )
         warning = operator.run(*gated[0])
         client.communicate("\n", timeout=WAIT_SECONDS)
         assert "clients of the first release (0.1.0, commit 42c0db0) can't connect" in warning

@@ -34,6 +34,11 @@ class Operator:
         """Returns the output, followed by the errors."""
         return finish(self.start(*arguments, **options), code)
 
+    def succeeds(self, *arguments: str, via: Node) -> bool:
+        process = self.start(*arguments, via=via)
+        finish(process, None)
+        return process.returncode == 0
+
     def ask(self, *arguments: str, code: int | None = 0) -> Any:
         process = self.start(*arguments, "--output", "json")
         text = finish(process, code)

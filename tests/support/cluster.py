@@ -130,7 +130,7 @@ class Node:
         self.http_address = f"127.0.0.1:{self.http_port}"
         self.url = f"{'https' if tls else 'http'}://{self.http_address}"
         self.configuration = folder / f"{name}.toml"
-        own = {"name": name, "data": name, "listen": self.address, "http.listen": self.http_address}
+        own = {"name": name, "data": str(self.data), "listen": self.address, "http.listen": self.http_address}
         self.settings = {**SETTINGS, **own}
         self._log_start = 0
         self.process: subprocess.Popen[bytes] | None = None

@@ -81,48 +81,55 @@ impl World {
         }
     }
 
-    /// The handshake in both directions, then an exchange of settings and data.
+    /// The handshake in both directions, with an exchange of settings and then of data.
     fn connect(&mut self, one: usize, other: usize) {
-        for (to, from) in [(one, other), (other, one)] {
-            let (Some(ours), Some(theirs)) = (self.nodes[to].versions(), self.nodes[from].versions()) else { return };
-            if !ours.cluster.admits(theirs.supported) {
-                self.nodes[from].program = None;
-                return;
-            }
-            if ours.supported == NEW {
-                self.nodes[to].heard.insert(from, theirs);
-                let mut merged = self.nodes[to].settings.clone();
-                if theirs.supported == NEW {
-                    merged.join(&self.nodes[from].settings);
-                }
-                let heard = |member| if member == to { Some(ours) } else { self.nodes[to].heard.get(&member).copied() };
-                merged.raise(agreed((0..MEMBERS).map(heard)));
-                self.store(to, ours, &merged);
-            }
+        if !(self.greet(one, other) && self.greet(other, one)) {
+            return;
         }
         for (to, from) in [(one, other), (other, one)] {
-            let (Some(ours), Some(theirs)) = (self.nodes[to].versions(), self.nodes[from].versions()) else { return };
-            if !theirs.cluster.admits(ours.supported) {
-                return;
+            // Only a member has data, and of a version only once it knows of the version or has got it from a peer.
+            if from < MEMBERS {
+                let data = self.nodes[from].data.max(self.nodes[from].settings.version());
+                self.nodes[to].data = self.nodes[to].data.max(data);
             }
-            self.nodes[to].data = self.nodes[to].data.max(self.nodes[from].data).max(theirs.cluster);
         }
     }
 
-    fn store(&mut self, at: usize, versions: NodeVersions, settings: &Settings) {
-        for step in versions.steps_to(settings.version()) {
-            if self.crashes(at) {
-                return;
+    /// Returns whether `to` accepts `from`.
+    fn greet(&mut self, to: usize, from: usize) -> bool {
+        let (Some(ours), Some(theirs)) = (self.nodes[to].versions(), self.nodes[from].versions()) else { return false };
+        if !ours.cluster.admits(theirs.supported) {
+            self.nodes[from].program = None;
+            return false;
+        }
+        if ours.supported == OLD {
+            return true;
+        }
+        if !ours.required_of(from < MEMBERS).admits(theirs.supported) {
+            return false;
+        }
+        self.nodes[to].heard.insert(from, theirs);
+        let mut merged = self.nodes[to].settings.clone();
+        if theirs.supported == NEW {
+            merged.join(&self.nodes[from].settings);
+        }
+        let heard = |member| if member == to { Some(ours) } else { self.nodes[to].heard.get(&member).copied() };
+        merged.raise(agreed((0..MEMBERS).map(heard)));
+        let needed = merged.version().max(theirs.required_of(to < MEMBERS));
+        for step in ours.steps_to(needed) {
+            if self.crashes(to) {
+                return false;
             }
-            let node = &mut self.nodes[at];
+            let node = &mut self.nodes[to];
             match step {
-                RaiseStep::PrepareDirectory => node.prepared = settings.version(),
+                RaiseStep::PrepareDirectory => node.prepared = needed,
                 RaiseStep::StoreSettings => {
-                    node.settings = settings.clone();
-                    node.data = node.data.max(settings.version());
+                    node.settings = merged.clone();
+                    node.data = node.data.max(merged.version());
                 }
             }
         }
+        true
     }
 
     fn finalize(&mut self) {
@@ -172,6 +179,7 @@ fn no_schedule_breaks_an_upgrade_and_every_mistake_is_noticed() {
         Bug::FinalizeSkipsAbsentNode,
         Bug::EnableBeforeFormat,
         Bug::OldNodeAdmitted,
+        Bug::NewcomerNotPrepared,
         Bug::UnknownSettingDropped,
         Bug::VersionMergesByClock,
     ] {

@@ -91,7 +91,8 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             match basis {
                 Basis::Local => {}
                 Basis::Beside => put.set_beside(true),
-                Basis::Context(context) if **context == token::ABSENT => put.set_if_absent(true),
+                // Also `token::ABSENT`, instead of `ifAbsent`: a node of the first release refuses that context, but would ignore
+                // the field and let every caller take a lock.
                 Basis::Context(context) => put.set_context(context),
             }
             put.set_op_client(op_id.client);

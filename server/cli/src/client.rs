@@ -330,7 +330,6 @@ fn command_error(error: &Error, maybe_applied: bool) -> CommandError {
         Error::Overloaded(_) => (Exit::Unavailable, "try again later; quorate status shows the nodes"),
         Error::Conflict(_) => (Exit::Refused, "quorate kv get KEY, and decide anew"),
         Error::TooManySiblings(_) => (Exit::Refused, "quorate kv get KEY, merge the values, and put with --context"),
-        Error::InvalidRequest(_) if error.code() == "unsupported" => (Exit::Refused, "quorate upgrade status"),
         Error::Siblings(_)
         | Error::TooLarge(_)
         | Error::InvalidRequest(_)

@@ -36,7 +36,8 @@ The first node founds the ring, once (as does every node without data and --join
 
 Exit codes: 0 stopped on request, 1 failed, 2 wrong configuration, 9 the data directory can't be used, \
                         10 the address can't be listened on, \
-                        11 the data directory is an old copy, or another process runs on one, or it holds another ring than the others have."
+                        11 the data directory is an old copy, or another process runs on one, or it holds another ring than the others have,\n\
+                        or the release is too old for the cluster."
 )]
 pub struct Serve {
     /// The configuration file.

@@ -87,8 +87,10 @@ async fn finalize(session: &Session) -> Result<(ClusterVersion, bool), CommandEr
     let supported = |node: &NodeStatus| node.answer.as_ref().ok().map(|answer| program(answer).versions.supported);
     let able = nodes.iter().filter(|node| supported(node) >= Some(ClusterVersion::SETTINGS));
     let Some(coordinator) = able.rev().max_by_key(|node| supported(node)) else {
-        let message =
-            format!("the upgrade can't be finalized: {}; nothing was changed", before.who_runs_what(|_| true));
+        let message = format!(
+            "finalizing needs the new release on every member, but {}; nothing was changed",
+            before.who_runs_what(|_| true)
+        );
         return match nodes.into_iter().map(|node| node.answer).reduce(Result::or) {
             Some(Err(error)) => Err(error.into()),
             Some(Ok(_)) | None => Err(CommandError::new(Exit::Refused, message).next("upgrade every node first")),
@@ -144,7 +146,11 @@ fn print_status(state: &UpgradeState, format: Output) -> Result<(), CommandError
         let [release, supported, prepared, back] = match program {
             None => ["does not answer", "-", "-", "-"].map(str::to_owned),
             Some(program @ Program { versions, .. }) => {
-                let back = if can_go_back(*versions) { "yes" } else { "no" };
+                let back = match can_go_back(*versions) {
+                    true => "yes",
+                    false if versions.supported < ClusterVersion::SETTINGS => "-",
+                    false => "no",
+                };
                 [program.name(), versions.supported.to_string(), versions.prepared.to_string(), back.to_owned()]
             }
         };

@@ -197,7 +197,7 @@ fn decision(node: &Membership, decided: &Layout, is_conflict: bool) -> CommitRes
 }
 
 /// Waits a moment for layouts that other nodes have and this one lacks.
-async fn catch_up(node: &Arc<Membership>, epoch: u64) {
+pub(super) async fn catch_up(node: &Arc<Membership>, epoch: u64) {
     let _ = timeout(CATCH_UP_TIMEOUT, async {
         while node.ring().epoch() < epoch {
             node.layout_fetch_queue.add(epoch, None);

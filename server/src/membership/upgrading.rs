@@ -12,7 +12,8 @@ use schema::convert::SettingsRequest;
 
 use super::{
     Membership, RingCalls,
-    member_reports::{ASKED_TOGETHER_MAX, collect_reports},
+    committing::catch_up,
+    member_reports::{ASKED_TOGETHER_MAX, MemberReports, collect_reports},
     unblocked,
 };
 use crate::{
@@ -20,15 +21,19 @@ use crate::{
     upgrade_state::UpgradeState,
 };
 
+const SURVEY_ROUNDS: usize = 2;
+
+const NEEDS_ALL: &str = "finalizing needs the new release on every member";
+
 /// Raises the cluster version to the newest that the members support. It may be repeated, and goes on where it was interrupted.
 pub(crate) async fn finalize(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<ClusterVersion, Failure> {
-    let gathered = collect_reports(node, peers).await?;
+    let gathered = survey(node, peers).await?;
     let state = node.upgrade_state(|member| gathered.is_away(member));
     let target = state.target();
     if node.own_versions().cluster < target {
         match state.obstacle(target) {
-            Some(Obstacle::TooOld(_)) => return Err(too_old(&state, "the upgrade can't be finalized", target)),
-            Some(Obstacle::Absent(names)) => return Err(absent(&names, "the upgrade can't be finalized")),
+            Some(Obstacle::TooOld(_)) => return Err(too_old(&state, NEEDS_ALL, target)),
+            Some(Obstacle::Absent(names)) => return Err(absent(&names, NEEDS_ALL)),
             Some(Obstacle::Unprepared(_)) | None => {}
         }
         let failures = exchange_with_all(node, peers, Some(target)).await;
@@ -54,7 +59,7 @@ pub(crate) async fn require(
     if node.own_versions().cluster >= version {
         return Ok(());
     }
-    collect_reports(node, peers).await?;
+    survey(node, peers).await?;
     let (state, own) = (node.upgrade_state(|_| false), node.own_versions());
     let what = format!("{feature} need cluster version {version}");
     // No member has to prepare for this version. Where nothing suggests a member that lacks it, as in a ring that this release has
@@ -94,6 +99,21 @@ pub(crate) async fn exchange_settings(
     unblocked(move || merging.join_settings(&request).map(drop)).await
 }
 
+/// Hears from the members of the newest layout that any of them has. A member that is merely busy may miss one round.
+async fn survey(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<MemberReports, Failure> {
+    for round in 1..=SURVEY_ROUNDS {
+        let epoch = node.ring().epoch();
+        let gathered = collect_reports(node, peers).await?;
+        catch_up(node, gathered.epoch()).await;
+        let is_current = gathered.epoch().max(node.ring().epoch()) == epoch;
+        if is_current && (gathered.away.is_empty() || round == SURVEY_ROUNDS) {
+            return Ok(gathered);
+        }
+    }
+    let message = "this node does not have the newest layout yet; nothing was changed, try again";
+    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
+}
+
 /// Returns the failures.
 async fn exchange_with_all(
     node: &Arc<Membership>,
@@ -116,7 +136,7 @@ fn too_old(state: &UpgradeState, what: &str, version: ClusterVersion) -> Failure
 
 fn absent(names: &[String], what: &str) -> Failure {
     let message = format!(
-        "{what}, and {} not answer and may run an older release; nothing was changed. Start {}, or replace or force-remove nodes that are \
+        "{what}, but {} not answer and may run an older release; nothing was changed. Start {}, or replace or force-remove nodes that are \
          gone for good",
         subject(names, "does", "do"),
         list(names)
@@ -128,7 +148,7 @@ fn interrupted(cause: Option<&Failure>) -> Failure {
     let why = cause.map_or("the ring changed meanwhile", |failure| &failure.message);
     let message = format!(
         "finalization was interrupted ({why}). No data is lost, but some nodes can't go back to the release before; finalize again when \
-         every node runs"
+         that is fixed"
     );
     Failure { maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
 }

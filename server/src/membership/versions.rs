@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use dynamo::{
@@ -56,18 +56,36 @@ impl Membership {
         *self.versions.own.borrow()
     }
 
-    /// Completes when the cluster version has risen past what a peer supports.
-    pub(crate) fn outgrown(&self, supported: ClusterVersion) -> impl Future<Output = ()> + use<> {
-        let mut own = self.versions.own.subscribe();
-        async move { drop(own.wait_for(|own| !own.cluster.admits(supported)).await) }
+    /// Completes when a peer that was admitted while this node had the versions `before` has to shake hands again.
+    pub(crate) async fn outgrown(self: Arc<Self>, peer: NodeId, supported: ClusterVersion, before: NodeVersions) {
+        let mut changes = self.versions.own.subscribe();
+        loop {
+            let (own, is_member) = (*changes.borrow_and_update(), self.is_counted(peer));
+            if !own.cluster.admits(supported) || !is_member && own.prepared > before.prepared {
+                return;
+            }
+            // This holds the sender, so the channel stays open.
+            drop(changes.changed().await);
+        }
     }
 
     /// Refuses a peer whose program does not support the cluster version. Nodes of every release stop when their handshake fails with
     /// `corrupt`; one that went on alone would serve stale data, and ignore users and strong buckets.
-    pub(crate) fn check_supported(&self, name: &str, supported: ClusterVersion) -> Result<(), Failure> {
-        let version = self.own_versions().cluster;
-        if version.admits(supported) {
+    pub(crate) fn check_supported(&self, peer: NodeId, name: &str, supported: ClusterVersion) -> Result<(), Failure> {
+        let own = self.own_versions();
+        let version = own.cluster;
+        if own.prepared.admits(supported) || own.required_of(self.is_counted(peer)).admits(supported) {
             return Ok(());
+        }
+        if version.admits(supported) {
+            // Not final: it may be a member in a layout that this node does not have yet.
+            let message = format!(
+                "node {} is prepared for cluster version {}, which this release lacks, and takes no new nodes of it; use release {}",
+                self.config.name,
+                own.prepared,
+                release::NUMBER
+            );
+            return Err(Failure::with_message(ErrorCode::Unavailable, message));
         }
         let message = format!(
             "node {name} runs a release that is too old: it supports cluster version {supported}, and this cluster has version {version}. \
@@ -88,6 +106,9 @@ impl Membership {
     ) -> Result<(), Failure> {
         if self.ring_snapshot().index_of(peer).is_none() {
             return Ok(());
+        }
+        if versions.prepared > self.own_versions().prepared && !self.is_counted(self.id) {
+            self.prepare_directory(versions.required_of(false))?;
         }
         let release = software.strip_prefix("quorate/").unwrap_or(software).to_owned();
         let mut program = Program { release, versions };
@@ -130,8 +151,16 @@ impl Membership {
     /// The members that must support a cluster version. One that has left or was replaced may return to hand over its data; then it gets
     /// the version in the handshake, or is refused.
     pub(super) fn counted_members<'l>(&self, layout: &'l Layout) -> Vec<&'l Member> {
-        let departures = self.departures();
-        layout.members.iter().filter(|member| is_asked(member.state) && departures.of(member.id).is_none()).collect()
+        layout.members.iter().filter(|member| self.counts(member)).collect()
+    }
+
+    fn is_counted(&self, node: NodeId) -> bool {
+        let known = self.ring_snapshot();
+        known.index_of(node).and_then(|index| known.layout().member(index)).is_some_and(|member| self.counts(member))
+    }
+
+    fn counts(&self, member: &Member) -> bool {
+        is_asked(member.state) && self.departure_of(member.id).is_none()
     }
 
     /// The members' programs as this node last heard of them, without those of the members that are `away`.

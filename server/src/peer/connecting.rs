@@ -187,7 +187,7 @@ async fn open_at(
         )));
     }
     let supported = hello.versions.map_or(ClusterVersion::USERS, |versions| versions.supported);
-    membership.check_supported(&member.name, supported).map_err(ConnectError::PeerRejected)?;
+    membership.check_supported(member.id, &member.name, supported).map_err(ConnectError::PeerRejected)?;
     if hello.header.epoch > known.ring.epoch() {
         membership.fetch_layout(hello.header.epoch, Some(hello.node));
     }

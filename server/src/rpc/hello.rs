@@ -128,23 +128,23 @@ impl HelloService {
         if node.membership.departure_of(peer.node) == Some(Departure::Rejected) {
             return Err(forgotten(known.name_of(peer.node)));
         }
-        let versions = versions_of(peer);
-        let name = known.index_of(peer.node).map_or(&*peer.address, |_| known.name_of(peer.node));
-        node.membership.check_supported(name, versions.supported).map_err(|failure| match peer.directory {
-            // A node without a directory takes only this code as final.
-            0 => Failure::with_message(ErrorCode::Unsupported, too_old_to_join(node)),
-            _ => failure,
-        })?;
         self.driver.note_reported_epoch(peer.epoch, Some(peer.node));
+        let (versions, own) = (versions_of(peer), node.membership.own_versions());
+        let name =
+            known.index_of(peer.node).map_or_else(|| peer.node.to_string(), |_| known.name_of(peer.node).to_owned());
+        node.membership.check_supported(peer.node, &name, versions.supported).map_err(|failure| {
+            // A node without a directory takes only this code as final.
+            let is_joining = peer.directory == 0 && failure.code == ErrorCode::Corrupt;
+            if is_joining { Failure::with_message(ErrorCode::Unsupported, too_old_to_join(node)) } else { failure }
+        })?;
         let process = ProcessId(peer.process);
         if known.index_of(peer.node).is_some() {
             node.membership
                 .meet(peer.node, &DirectoryState { directory: peer.directory, process, positions: &peer.positions })?;
         }
         node.membership.note_program(peer.node, &request.client, versions, peer.epoch)?;
-        if versions.supported < ClusterVersion::NEWEST {
-            // Then it connects again, and is refused.
-            self.close_when(node.membership.outgrown(versions.supported));
+        if versions.supported.min(own.prepared) < ClusterVersion::NEWEST {
+            self.close_when(Arc::clone(&node.membership).outgrown(peer.node, versions.supported, own));
         }
         self.process.set(process);
         Ok(peer.node)

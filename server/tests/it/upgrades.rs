@@ -204,6 +204,9 @@ fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
         assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
         assert_eq!(client.counter("cluster_version").await, 2);
         assert!(Peer::connect(&cluster, 0, last, Release::First).await.is_err());
+        // A prepared node takes no old node that is not a member, but does not stop it either.
+        let newcomer = Peer::connect(&cluster, 0, STRANGER, Release::Previous).await;
+        assert_eq!(newcomer.err().map(|failure| failure.code), Some(ErrorCode::Unavailable));
         cluster.start_node(2);
         for node in 0..3 {
             let client = cluster.client(node).await;

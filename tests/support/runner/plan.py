@@ -21,7 +21,14 @@ STORAGE = ("server/journal", "server/store")
 DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolling-restart")
 
 # The folders with pytest files.
-PYTEST_FOLDERS = ("sdk-python/tests", "tests/clients", "tests/compat", "tests/e2e", "tests/repo/lint", "tests/support/runner")
+PYTEST_FOLDERS = (
+    "sdk-python/tests",
+    "tests/clients",
+    "tests/compat",
+    "tests/e2e",
+    "tests/repo/lint",
+    "tests/support/runner",
+)
 
 # It compares what the tests of all clients have recorded, so it runs after them.
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
@@ -29,9 +36,11 @@ PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
 ALONE = ("tests/proof row hostile", PARITY)
 
+OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
-    "RUSTC_WRAPPER": str(ROOT / "tests/support/rustc"),
-    "QUORATE_RUSTC_WRAPPER": os.environ.get("RUSTC_WRAPPER", ""),
+    "RUSTC_WRAPPER": OWN_WRAPPER,
+    # It passes calls on to the user's wrapper, which must not be itself.
+    "QUORATE_RUSTC_WRAPPER": os.environ.get("RUSTC_WRAPPER", "").replace(OWN_WRAPPER, ""),
 }
 
 CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")

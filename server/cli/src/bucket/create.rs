@@ -79,6 +79,7 @@ impl Create {
             if session.layout().buckets.contains_key(name) || !count(session, Some(name)).await?.is_empty() {
                 return Err(exists());
             }
+            old_clients::warn(session, &properties).await;
             // First, because the owner of a bucket may not. Those that an operator has set beforehand stay.
             let replaced =
                 if limits == Limits::default() { None } else { replace_limits(session, name, limits).await? };
@@ -110,8 +111,10 @@ impl Set {
             }
             Ok(properties)
         };
-        let decision =
-            client::with_session(&self.cluster, async |session| set_properties(session, name, change).await)?;
+        let decision = client::with_session(&self.cluster, async |session| {
+            old_clients::warn(session, &self.properties.apply(BucketProperties::default())).await;
+            set_properties(session, name, change).await
+        })?;
         match self.cluster.output {
             Output::Json => output::print_json(&decision_as_json(&decision))?,
             Output::Table if decision.changes.is_empty() => output::say!("{name} has these properties already")?,
@@ -155,16 +158,10 @@ pub(super) async fn set_properties(
 ) -> Result<CommitResult, CommandError> {
     let mut attempts = 1;
     loop {
-        let layout = session.layout();
-        let before = layout.bucket(name);
+        let before = session.layout().bucket(name);
         let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
         let error = match session.ask_in_turn(async |node| node.set_bucket(wanted.clone()).await).await {
-            Ok(decision) => {
-                if wanted.properties.conflict_rule == ConflictRule::Strong && !layout.has_strong_bucket() {
-                    old_clients::warn(session).await;
-                }
-                return Ok(decision);
-            }
+            Ok(decision) => return Ok(decision),
             Err(failed) => CommandError::from(failed),
         };
         if error.code == "unsupported" {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use dynamo::layout::{BucketProperties, ConflictRule};
 use server::upgrade_state::STRONG_BUCKET_WARNING;
 
 use crate::client::{ClientsRequest, ConnectedClient, Session};
@@ -10,8 +11,12 @@ use crate::client::{ClientsRequest, ConnectedClient, Session};
 /// Most clients that are named.
 const NAMED_MAX: usize = 20;
 
-/// Warns, and names the connected clients that may be of that release. Only operators may list clients; others get the warning alone.
-pub(super) async fn warn(session: &Session) {
+/// Warns if a bucket with these properties would be the first strong one, and names the connected clients that may be of that release.
+/// Only operators may list clients; others get the warning alone.
+pub(super) async fn warn(session: &Session, properties: &BucketProperties) {
+    if properties.conflict_rule != ConflictRule::Strong || session.layout().has_strong_bucket() {
+        return;
+    }
     eprintln!("warning: {STRONG_BUCKET_WARNING}");
     let replies = session.ask(&session.present(), async |node| node.clients(ClientsRequest::default()).await).await;
     let clients = replies.iter().flat_map(|reply| reply.answer.iter().flatten()).filter(|client| may_be_old(client));

@@ -255,6 +255,7 @@ impl From<RingRequestError> for CommandError {
     fn from(failed: RingRequestError) -> Self {
         match failed.error.exit {
             Exit::MaybeApplied => failed.error.next("quorate ring plan shows what is staged now"),
+            _ if failed.error.code == "unsupported" => failed.error.next("quorate upgrade status"),
             _ => failed.error,
         }
     }

@@ -38,6 +38,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),
     (Bug::OldNodeAdmitted, UPGRADES),
+    (Bug::NewcomerNotPrepared, UPGRADES),
     (Bug::UnknownSettingDropped, UPGRADES),
     (Bug::VersionMergesByClock, UPGRADES),
 ];
