@@ -239,6 +239,7 @@ impl Layout {
         self.buckets.get(name).is_some_and(|bucket| bucket.conflict_rule == ConflictRule::Strong)
     }
 
+    #[doc(hidden)]
     pub fn has_strong_bucket(&self) -> bool {
         self.buckets.values().any(|bucket| bucket.conflict_rule == ConflictRule::Strong)
     }

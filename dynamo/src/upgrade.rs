@@ -8,7 +8,7 @@
 //! This module has the rules. It keeps no state: the version is in [`crate::settings`].
 
 #[cfg(test)]
-mod simulation;
+mod tests;
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -137,28 +137,5 @@ impl fmt::Display for Feature {
             Self::StrongBuckets => "strong buckets",
             Self::Users => "users and limits",
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use alloc::vec;
-
-    use super::{ClusterVersion, NodeVersions, Obstacle, obstacle};
-
-    fn node(supported: u16, prepared: u16) -> Option<NodeVersions> {
-        let [supported, prepared] = [supported, prepared].map(ClusterVersion);
-        Some(NodeVersions { supported, prepared, cluster: ClusterVersion::FIRST })
-    }
-
-    #[test]
-    fn old_programs_are_named_first_then_absent_nodes_then_unprepared_ones() {
-        let members = [("a", node(2, 2)), ("b", node(1, 1)), ("c", None), ("d", node(3, 2)), ("e", node(4, 3))];
-        let from = |first: usize| obstacle(ClusterVersion(3), &members[first..]);
-        assert_eq!(from(0), Some(Obstacle::TooOld(vec!["a", "b"])));
-        assert_eq!(from(2), Some(Obstacle::Absent(vec!["c"])));
-        assert_eq!(from(3), Some(Obstacle::Unprepared(vec!["d"])));
-        assert_eq!(from(4), None);
-        assert_eq!(obstacle(ClusterVersion(2), &members), Some(Obstacle::TooOld(vec!["b"])));
     }
 }

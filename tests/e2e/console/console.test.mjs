@@ -80,6 +80,13 @@ describe('the console', { timeout: 600_000 }, () => {
     await cluster?.close();
   });
 
+  it('shows a pending upgrade until it is finalized', async () => {
+    const pending = page.getByText('Finalization is pending');
+    await pending.waitFor();
+    await cluster.command('upgrade', 'finalize');
+    await pending.waitFor({ state: 'detached' });
+  });
+
   it('says first whether data is at risk, and lists the nodes', async () => {
     await page.getByRole('heading', { name: 'OK' }).waitFor();
     await page.getByText('3 nodes, 256 partitions, all of their owners answer').waitFor();

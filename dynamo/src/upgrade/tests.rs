@@ -1,7 +1,7 @@
 //! Random schedules of a rolling upgrade: nodes stop and start with the old or the new program, greet each other, write
 //! settings, and crash between two durable writes, while an operator finalizes and newcomers connect.
 
-use alloc::{collections::BTreeMap, format, vec::Vec};
+use alloc::{collections::BTreeMap, format, vec, vec::Vec};
 
 use super::{ClusterVersion, NodeVersions, Obstacle, RaiseStep, agreed, obstacle};
 use crate::{
@@ -55,7 +55,7 @@ impl World {
     fn new(seed: u64) -> Self {
         let (settings, heard) = (Settings::default(), BTreeMap::new());
         let node = Node { program: Some(OLD), prepared: OLD, settings, data: OLD, heard };
-        Self { random: Random::new(seed), nodes: alloc::vec![node; NODES], has_crashes: true, is_finalizing: false }
+        Self { random: Random::new(seed), nodes: vec![node; NODES], has_crashes: true, is_finalizing: false }
     }
 
     fn step(&mut self) {
@@ -185,4 +185,20 @@ fn no_schedule_breaks_an_upgrade_and_every_mistake_is_noticed() {
     ] {
         assert_noticed(bug, simulate);
     }
+}
+
+fn node(supported: u16, prepared: u16) -> Option<NodeVersions> {
+    let [supported, prepared] = [supported, prepared].map(ClusterVersion);
+    Some(NodeVersions { supported, prepared, cluster: ClusterVersion::FIRST })
+}
+
+#[test]
+fn old_programs_are_named_first_then_absent_nodes_then_unprepared_ones() {
+    let members = [("a", node(2, 2)), ("b", node(1, 1)), ("c", None), ("d", node(3, 2)), ("e", node(4, 3))];
+    let from = |first: usize| obstacle(ClusterVersion(3), &members[first..]);
+    assert_eq!(from(0), Some(Obstacle::TooOld(vec!["a", "b"])));
+    assert_eq!(from(2), Some(Obstacle::Absent(vec!["c"])));
+    assert_eq!(from(3), Some(Obstacle::Unprepared(vec!["d"])));
+    assert_eq!(from(4), None);
+    assert_eq!(obstacle(ClusterVersion(2), &members), Some(Obstacle::TooOld(vec!["b"])));
 }
