@@ -281,8 +281,12 @@ impl Driver {
             }
             RoundRequest::FetchLayout { epoch } => {
                 let membership = Arc::clone(&node.membership);
-                // This waits for the disk.
-                drop(tokio::task::spawn_blocking(move || membership.want_layout(epoch)));
+                // Adopting notifies this thread, which asks again for a layout that is still missing: that would be a loop.
+                match membership.ring().layout(epoch) {
+                    None => membership.fetch_layout(epoch, None),
+                    // This waits for the disk.
+                    Some(_) => drop(tokio::task::spawn_blocking(move || membership.adopt_again())),
+                }
                 answers.push((call, RoundAnswer::NotSent));
             }
             RoundRequest::LocalTree { question } => {

@@ -87,21 +87,18 @@ impl Membership {
             Err(LayoutMismatch::Old) => return Ok(()),
             fits => fits.map_err(|misfit| misfitting(&layout, misfit))?,
         }
-        // The newest may be in the store as the founding layout only, and would then be taken for older than this one.
-        self.keep_layout(known.layout())?;
+        // The next one may be in the store only as the layout that the directory was created with, which would leave a gap.
+        known.ring.layouts().take(1).try_for_each(|next| self.keep_layout(next))?;
         self.keep_layout(&layout)?;
         self.publish(known.next(Arc::new(ring), self.id));
         Ok(())
     }
 
-    /// Provides the layout of an epoch. If it is here already, partitions of it are missing in the store: the store follows the ring once
-    /// more, and the threads that work with partitions are notified. Blocks.
-    pub(crate) fn want_layout(&self, epoch: u64) {
+    /// For when partitions of the newest layout are missing in the store: the store follows the ring once more, and the threads that work
+    /// with partitions are notified. Blocks.
+    pub(crate) fn adopt_again(&self) {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();
-        if epoch > known.ring.epoch() {
-            return self.fetch_layout(epoch, None);
-        }
         match self.adopt(&known) {
             Ok(()) => self.publish(known.next(Arc::clone(&known.ring), self.id)),
             Err(failure) => {

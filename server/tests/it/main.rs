@@ -2,6 +2,7 @@
 
 mod background;
 mod five_nodes;
+mod joining;
 mod one_node;
 mod rights;
 mod stand_ins;
