@@ -42,11 +42,13 @@ pub enum Stage {
 impl Program {
     /// The release for people. Two releases have the number 0.1.0, and are told apart by their commits.
     pub fn name(&self) -> String {
-        match self.versions.supported {
-            ClusterVersion::FIRST => format!("{} (42c0db0)", self.release),
-            ClusterVersion::USERS => format!("{} (c68df649)", self.release),
-            _ => self.release.clone(),
-        }
+        let commit = commit_of(self.versions.supported);
+        commit.map_or_else(|| self.release.clone(), |commit| format!("{} ({commit})", self.release))
+    }
+
+    /// The oldest release that opens the node's directory, if that is an older one than it runs.
+    pub fn way_back(&self) -> Option<&'static str> {
+        commit_of(self.versions.prepared).filter(|_| self.versions.prepared < self.versions.supported)
     }
 }
 
@@ -83,6 +85,9 @@ impl UpgradeState {
             Stage::Mixed
         } else if self.known().any(|versions| versions.prepared > version) {
             Stage::Finalizing
+        } else if self.target() > version && self.version() < version {
+            // Only a member that was never heard from holds the version this low, and it may run the first release.
+            Stage::Mixed
         } else if self.target() > version {
             Stage::Pending
         } else {
@@ -107,34 +112,38 @@ impl UpgradeState {
     /// The stage in a sentence, with the next step.
     pub fn describe(&self) -> String {
         let (version, target) = (self.version(), self.target());
-        let absent: Vec<String> =
-            self.0.iter().filter(|(_, program)| program.is_none()).map(|(name, _)| name.clone()).collect();
-        let start = if absent.is_empty() { String::new() } else { format!("start {}, then ", list(&absent)) };
-        match self.stage() {
-            Stage::Complete => format!("cluster version {version}; there is nothing to finalize"),
-            Stage::Mixed => format!(
-                "mixed versions: {}. The cluster version is {version}; next: run one release on all nodes",
-                self.who_runs_what(|_| true)
+        let unknown = self.0.iter().filter(|(_, program)| program.is_none());
+        let mut absent: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
+        absent.sort();
+        let (state, next) = match self.stage() {
+            Stage::Complete => (format!("the cluster version is {version}, and there is nothing to finalize"), None),
+            Stage::Mixed => (
+                format!("mixed versions: {}. The cluster version is {version}", self.who_runs_what(|_| true)),
+                Some("run one release on all nodes"),
             ),
-            Stage::Pending => format!(
-                "finalization is pending: the cluster version is {version}, so nodes can still go back to the release before; next: \
-                 {start}quorate upgrade finalize"
-            ),
+            Stage::Pending => {
+                let back = commit_of(version).unwrap_or("the release before");
+                let state = format!(
+                    "finalization is pending: the cluster version is {version}, so nodes can still go back to {back}"
+                );
+                (state, Some("quorate upgrade finalize"))
+            }
             // Also a new ring before its founders have met.
             Stage::Finalizing if self.known().all(|versions| versions.prepared == target) => {
-                let next = if absent.is_empty() {
-                    "check that they reach each other".to_owned()
-                } else {
-                    format!("start {}", list(&absent))
-                };
-                format!(
-                    "the cluster version is {version}, and rises to {target} when all members have met; next: {next}"
-                )
+                (format!("the cluster version is {version}, and rises to {target} when all members have met"), None)
             }
-            Stage::Finalizing => format!(
-                "finalization is incomplete: the cluster version is {version} until every member is prepared for {target}; next: \
-                 {start}quorate upgrade finalize"
+            Stage::Finalizing => (
+                format!(
+                    "finalization is incomplete: the cluster version is {version} until every member is prepared for {target}"
+                ),
+                Some("quorate upgrade finalize"),
             ),
+        };
+        match (absent.is_empty(), next) {
+            (true, None) => state,
+            (true, Some(next)) => format!("{state}; next: {next}"),
+            (false, None) => format!("{state}. {} not answer", subject(&absent, "does", "do")),
+            (false, Some(next)) => format!("{state}; next: start {}, then {next}", list(&absent)),
         }
     }
 
@@ -149,7 +158,17 @@ impl UpgradeState {
                 groups.entry(program.name()).or_default().push(name.clone());
             }
         }
+        groups.values_mut().for_each(|names| names.sort());
         groups
+    }
+}
+
+/// The commit of the release that brought a cluster version, for the two releases that share a number.
+fn commit_of(version: ClusterVersion) -> Option<&'static str> {
+    match version {
+        ClusterVersion::FIRST => Some("42c0db0"),
+        ClusterVersion::USERS => Some("c68df649"),
+        _ => None,
     }
 }
 
@@ -171,19 +190,24 @@ mod tests {
 
     #[test]
     fn every_stage_names_the_next_step() {
-        let cases: [(&[[u16; 3]], _, _); 8] = [
-            (&[[3, 3, 1], [0, 0, 0]], Stage::Finalizing, "rises to 3 when all members have met; next: start n2"),
-            (&[[2, 2, 1], [2, 2, 1]], Stage::Complete, "cluster version 2; there is nothing"),
+        let cases: [(&[[u16; 3]], _, _); 9] = [
+            (&[[3, 3, 1], [0, 0, 0]], Stage::Finalizing, "rises to 3 when all members have met. n2 does not answer"),
+            (&[[2, 2, 1], [2, 2, 1]], Stage::Complete, "is 2, and there is nothing to finalize"),
             (
                 &[[2, 2, 1], [1, 1, 1]],
                 Stage::Mixed,
                 "n1 runs 0.1.0 (c68df649), n2 runs 0.1.0 (42c0db0). The cluster version is 1",
             ),
             (&[[3, 2, 2], [2, 2, 1], [3, 2, 2]], Stage::Mixed, "n1 and n3 run 0.2.0, n2 runs 0.1.0 (c68df649)"),
-            (&[[3, 2, 2], [3, 2, 2]], Stage::Pending, "before; next: quorate upgrade finalize"),
-            (&[[3, 2, 1], [0, 0, 0]], Stage::Pending, "next: start n2, then quorate upgrade finalize"),
+            (&[[3, 2, 2], [3, 2, 2]], Stage::Pending, "go back to c68df649; next: quorate upgrade finalize"),
+            (&[[3, 2, 1], [0, 0, 0]], Stage::Mixed, "next: start n2, then run one release"),
+            (&[[3, 2, 2], [0, 0, 0]], Stage::Pending, "next: start n2, then quorate upgrade finalize"),
             (&[[3, 3, 2], [3, 2, 2]], Stage::Finalizing, "is 2 until every member is prepared for 3"),
-            (&[[3, 3, 3], [3, 3, 2], [0, 0, 0]], Stage::Complete, "cluster version 3; there is nothing"),
+            (
+                &[[3, 3, 3], [3, 3, 2], [0, 0, 0]],
+                Stage::Complete,
+                "is 3, and there is nothing to finalize. n3 does not answer",
+            ),
         ];
         for (members, stage, expected) in cases {
             let state = state(members);

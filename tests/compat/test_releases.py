@@ -176,18 +176,18 @@ def test_strong_buckets_and_users_wait_for_the_last_node_of_the_first_release():
         operator.wait_until_connected()
         operator.load()
         operator.restart(n1)
-        operator.restart(n2)
+        operator.restart(n2, PREVIOUS)
         gated = [
             ("bucket", "create", "names", "--conflict-rule", "strong"),
             ("bucket", "set", "names", "--conflict-rule", "strong", "--yes"),
             ("bucket", "limit", "default", "--stored", "1GB"),
             ("auth", "add", "root", "--operator"),
+            ("ring", "stage", "bucket", "names", "--conflict-rule", "strong"),
         ]
         for command in gated:
             for via in cluster.nodes:
                 assert "but n3 runs 0.1.0 (42c0db0)" in operator.run(*command, via=via, code=EXIT_REFUSED)
-        stage = ("ring", "stage", "bucket", "names", "--conflict-rule", "strong")
-        assert "but n3 runs 0.1.0 (42c0db0)" in operator.run(*stage, via=n1, code=EXIT_REFUSED)
+        operator.restart(n2)
         assert "n3 runs 0.1.0 (42c0db0). The cluster version is 1" in operator.run("status")
         operator.run("bucket", "create", "carts", "--level", "quorum", via=n3)
         # No node may take a lock in an ordinary bucket for a plain put, which every caller wins.

@@ -270,7 +270,7 @@ fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token), C
 /// Changes or lists users at any node.
 pub fn ask(cluster: &Cluster, request: UsersRequest) -> Result<Users, CommandError> {
     client::with_session(cluster, async |session| {
-        Ok(session.ask_in_turn(async |node| node.users(request.clone()).await).await?)
+        Ok(session.ask_for_feature(async |node| node.users(request.clone()).await).await?)
     })
 }
 

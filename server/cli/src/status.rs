@@ -15,7 +15,7 @@ use dynamo::{
 };
 use futures_util::future::join;
 use serde_json::{Value, json};
-use server::upgrade_state::Stage;
+use server::upgrade_state::{Stage, UpgradeState};
 
 use super::{
     arguments::Cluster,
@@ -72,6 +72,7 @@ struct ClusterReport {
     deviations: Vec<ClockOffset>,
     /// The nodes that have left or were replaced.
     departed: Vec<NodeId>,
+    upgrade: UpgradeState,
 }
 
 impl Status {
@@ -133,9 +134,8 @@ impl Status {
 
     fn print(&self, found: &ClusterReport, judgement: &Health) -> Result<(), CommandError> {
         output::print_line(judgement)?;
-        let upgrade = upgrade::state(&found.nodes);
-        if upgrade.stage() != Stage::Complete {
-            output::say!("upgrade: {}", upgrade.describe())?;
+        if found.upgrade.stage() != Stage::Complete {
+            output::say!("upgrade: {}", found.upgrade.describe())?;
         }
         moves(found).iter().try_for_each(output::print_line)?;
         if self.summary {
@@ -179,7 +179,17 @@ async fn query_cluster(session: &Session) -> ClusterReport {
     let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
     let departed = departed.map(|node| node.id).collect();
     let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
-    ClusterReport { layout, nodes, losses, apart, staging, deviations: deviations.unwrap_or_default(), departed }
+    let upgrade = upgrade::state(session, &nodes);
+    ClusterReport {
+        layout,
+        nodes,
+        losses,
+        apart,
+        staging,
+        deviations: deviations.unwrap_or_default(),
+        departed,
+        upgrade,
+    }
 }
 
 /// Whether every node that owns data serves and reaches the others. A leaving node may have been stopped when it was
@@ -250,6 +260,6 @@ fn summary(found: &ClusterReport, judgement: &Health) -> Value {
     object["moving"] = staging.map(|staging| staging.moving).into();
     let deviations = found.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
-    object["upgrade"] = upgrade::summary(&upgrade::state(&found.nodes));
+    object["upgrade"] = upgrade::summary(&found.upgrade);
     object
 }

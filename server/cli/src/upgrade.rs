@@ -5,7 +5,7 @@ use dynamo::upgrade::{ClusterVersion, NodeVersions};
 use serde_json::{Value, json};
 use server::{
     release,
-    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED, Program, Stage, UpgradeState},
+    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED, Program, UpgradeState},
 };
 
 use crate::{
@@ -41,9 +41,10 @@ impl Upgrade {
     pub fn run(self) -> Result<Exit, CommandError> {
         match self {
             Self::Status(Target { cluster }) => {
-                let nodes = client::with_session(&cluster, async |session| Ok(ask_nodes(session).await))?;
-                print_status(&state(&nodes), cluster.output)?;
-                Ok(if nodes.iter().all(|node| node.answer.is_ok()) { Exit::Done } else { Exit::Unavailable })
+                let ask = async |session: &Session| Ok(state(session, &ask_nodes(session).await));
+                let state = client::with_session(&cluster, ask)?;
+                print_status(&state, cluster.output)?;
+                Ok(if state.0.iter().all(|(_, program)| program.is_some()) { Exit::Done } else { Exit::Unavailable })
             }
             Self::Finalize(Target { cluster }) => {
                 let (version, is_raised) = client::with_session(&cluster, finalize)?;
@@ -60,9 +61,10 @@ impl Upgrade {
     }
 }
 
-/// The state of the upgrade by the status of every node.
-pub(crate) fn state(nodes: &[NodeStatus]) -> UpgradeState {
-    UpgradeState(nodes.iter().map(|node| (node.name.clone(), node.answer.as_ref().ok().map(program))).collect())
+/// The state of the upgrade by the status of the nodes. Those that have left or were replaced don't count.
+pub(crate) fn state(session: &Session, nodes: &[NodeStatus]) -> UpgradeState {
+    let members = nodes.iter().filter(|node| !session.has_departed(node.index));
+    UpgradeState(members.map(|node| (node.name.clone(), node.answer.as_ref().ok().map(program))).collect())
 }
 
 /// The state of the upgrade without its nodes, for programs.
@@ -83,7 +85,7 @@ async fn ask_nodes(session: &Session) -> Vec<NodeStatus> {
 /// Returns the cluster version, and whether this has raised it.
 async fn finalize(session: &Session) -> Result<(ClusterVersion, bool), CommandError> {
     let nodes = ask_nodes(session).await;
-    let before = state(&nodes);
+    let before = state(session, &nodes);
     let supported = |node: &NodeStatus| node.answer.as_ref().ok().map(|answer| program(answer).versions.supported);
     let able = nodes.iter().filter(|node| supported(node) >= Some(ClusterVersion::SETTINGS));
     let Some(coordinator) = able.rev().max_by_key(|node| supported(node)) else {
@@ -123,15 +125,14 @@ fn program(status: &StatusAnswer) -> Program {
 }
 
 fn print_status(state: &UpgradeState, format: Output) -> Result<(), CommandError> {
-    let can_go_back = |versions: NodeVersions| versions.prepared < versions.supported;
     if format == Output::Json {
         let node = |(name, program): &(String, Option<Program>)| match program {
             None => json!({"name": name, "answers": false}),
-            Some(Program { release, versions }) => {
+            Some(program @ Program { release, versions }) => {
                 let (version, commit) = release::split(release);
                 json!({
                     "name": name, "answers": true, "version": version, "commit": commit,
-                    "supported": versions.supported.0, "prepared": versions.prepared.0, "can_go_back": can_go_back(*versions),
+                    "supported": versions.supported.0, "prepared": versions.prepared.0, "can_go_back": program.way_back().is_some(),
                 })
             }
         };
@@ -139,18 +140,13 @@ fn print_status(state: &UpgradeState, format: Output) -> Result<(), CommandError
         object["nodes"] = state.0.iter().map(node).collect();
         return Ok(output::print_json(&object)?);
     }
-    let heading = if state.stage() == Stage::Complete { "OK" } else { "UPGRADING" };
-    output::say!("{heading}: {}", state.describe())?;
-    let mut rows = Rows::new("NODE | RELEASE | >SUPPORTS | >PREPARED FOR | CAN GO BACK");
+    output::print_line(state.describe())?;
+    let mut rows = Rows::new("NODE | RELEASE | >SUPPORTS | >PREPARED FOR | CAN GO BACK TO");
     for (name, program) in &state.0 {
         let [release, supported, prepared, back] = match program {
             None => ["does not answer", "-", "-", "-"].map(str::to_owned),
             Some(program @ Program { versions, .. }) => {
-                let back = match can_go_back(*versions) {
-                    true => "yes",
-                    false if versions.supported < ClusterVersion::SETTINGS => "-",
-                    false => "no",
-                };
+                let back = program.way_back().unwrap_or("-");
                 [program.name(), versions.supported.to_string(), versions.prepared.to_string(), back.to_owned()]
             }
         };

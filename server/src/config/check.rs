@@ -121,7 +121,7 @@ fn check_cluster(config: &Config) -> Vec<String> {
     }
     let (oldest, newest) = (ClusterVersion::USERS, ClusterVersion::NEWEST);
     if !(oldest..=newest).contains(&cluster.version) {
-        errors.push(format!("cluster.version: write {oldest} to {newest}, or leave it out"));
+        errors.push(format!("cluster.version: write a version from {oldest} to {newest}, or leave it out"));
     }
     if cluster.members.len() >= NODES_MAX {
         errors.push(format!("cluster.members: fewer than {NODES_MAX} nodes"));

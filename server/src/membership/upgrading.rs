@@ -71,7 +71,7 @@ pub(crate) async fn require(
         Some(Obstacle::Unprepared(names)) => {
             let who = subject(&names, "is", "are");
             let message =
-                format!("{what}, and {who} not prepared for it; nothing was changed, finalize the upgrade first");
+                format!("{what}, and {who} not prepared for it; nothing was changed. Finalize the upgrade first");
             Err(Failure::with_message(ErrorCode::Unsupported, message))
         }
         Some(Obstacle::Absent(_)) | None => {
@@ -130,7 +130,7 @@ fn too_old(state: &UpgradeState, what: &str, version: ClusterVersion) -> Failure
     let who = state.who_runs_what(|versions| versions.supported < version);
     Failure::with_message(
         ErrorCode::Unsupported,
-        format!("{what}, but {who}; nothing was changed, upgrade every node first"),
+        format!("{what}, but {who}; nothing was changed. Upgrade every node first"),
     )
 }
 

@@ -146,7 +146,7 @@ pub(super) async fn replace_limits(
         return Ok(None);
     }
     let request = UsersRequest::Bucket { bucket: name.to_owned(), limits };
-    session.ask_in_turn(async |node| node.users(request.clone()).await).await?;
+    session.ask_for_feature(async |node| node.users(request.clone()).await).await?;
     Ok(Some(before))
 }
 
@@ -160,7 +160,7 @@ pub(super) async fn set_properties(
     loop {
         let before = session.layout().bucket(name);
         let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
-        let error = match session.ask_in_turn(async |node| node.set_bucket(wanted.clone()).await).await {
+        let error = match session.ask_for_feature(async |node| node.set_bucket(wanted.clone()).await).await {
             Ok(decision) => return Ok(decision),
             Err(failed) => CommandError::from(failed),
         };

@@ -13,14 +13,14 @@ use dynamo::{
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{
-    ClusterOverview, Departure, Duration, Error, Key, NodeOverview, RepairStatus, Session, StagedPlan, Transfers,
-    command_error, sleep,
+    ClusterOverview, Departure, Duration, Error, Key, NodeOverview, RepairStatus, Session, StagedPlan, StatusAnswer,
+    Transfers, command_error, sleep,
 };
 use crate::{
     exit::{CommandError, Exit},
     key_inspection::KeyInspection,
 };
-use server::is_later_name;
+use server::{is_later_name, upgrade_state::COUNTER_CLUSTER};
 
 /// A node with its reply, or the reason why it did not answer.
 #[derive(Debug)]
@@ -167,6 +167,13 @@ impl Session {
         replaced.map(|node| node.id).collect()
     }
 
+    /// Whether a node has left or was replaced, as of the last overview.
+    pub fn has_departed(&self, index: NodeIndex) -> bool {
+        let id = self.layout().member(index).map(|member| member.id);
+        let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.iter().flat_map(|seen| &seen.nodes).any(|node| Some(node.id) == id && node.departure.is_some())
+    }
+
     /// The nodes whose place others have taken or are taking, as of the last overview.
     pub fn with_successors(&self) -> Vec<NodeId> {
         let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);
@@ -231,23 +238,53 @@ impl Session {
         &self,
         question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
     ) -> Result<T, RingRequestError> {
+        self.ask_these_in_turn(self.asked(), question).await
+    }
+
+    /// The same for a request that may need a feature which a member lacks. Nodes of release 0.1.0 don't check that, so they are asked only if no
+    /// other node answers.
+    pub async fn ask_for_feature<T>(
+        &self,
+        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
+    ) -> Result<T, RingRequestError> {
+        let checks = |status: &StatusAnswer| status.counters.iter().any(|counter| counter.name == COUNTER_CLUSTER);
+        let mut asked = self.asked();
+        if self.ask_hedged(async |node| node.status().await).await.is_some_and(|status| !checks(&status)) {
+            let replies = self.ask(&asked, async |node| node.status().await).await;
+            let checking = replies.iter().filter(|reply| reply.answer.as_ref().is_ok_and(checks));
+            asked = Some(checking.map(|reply| reply.index).collect::<Vec<_>>())
+                .filter(|new| !new.is_empty())
+                .unwrap_or(asked);
+        }
+        self.ask_these_in_turn(asked, question).await
+    }
+
+    async fn ask_these_in_turn<T>(
+        &self,
+        nodes: Vec<NodeIndex>,
+        question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
+    ) -> Result<T, RingRequestError> {
         let (mut last, mut maybe_applied) = (None, false);
-        for index in self.asked() {
+        for index in nodes {
             let error = match question(self.patient_node(index)).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
             // A node that received the request and did not answer may have carried it out.
             maybe_applied |= error.maybe_applied() || matches!(error.code(), "timeout" | "connection_lost");
-            let failed = RingRequestError { error: command_error(&error, maybe_applied), maybe_applied };
-            if !error.retryable() {
-                return Err(failed);
+            let is_final = !error.retryable();
+            // That another node is down explains less than a node's answer.
+            if is_final || last.is_none() || !matches!(error, Error::Connection(_)) {
+                last = Some(error);
             }
-            last = Some(failed);
+            if is_final {
+                break;
+            }
         }
         let nobody = || CommandError::failed("the ring has no node that can be asked; nothing was sent");
-        Err(last
-            .unwrap_or_else(|| RingRequestError { error: nobody().next("quorate ring show"), maybe_applied: false }))
+        let error =
+            last.map_or_else(|| nobody().next("quorate ring show"), |error| command_error(&error, maybe_applied));
+        Err(RingRequestError { error, maybe_applied })
     }
 }
 

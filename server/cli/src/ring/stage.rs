@@ -179,7 +179,8 @@ pub(crate) struct PropertyArguments {
 enum ConflictRuleName {
     /// A read returns all siblings.
     Siblings,
-    /// A read returns the sibling with the highest clock.
+    /// A read returns the sibling with the highest clock. Also: lww.
+    #[value(alias = "lww")]
     LastWriterWins,
     /// There is one value, and a majority of the key's owners decides every change of it. For the life of the bucket.
     Strong,
@@ -231,7 +232,7 @@ impl StageCommand {
         let before = session.staging().await?;
         let layout = session.layout_since(before.epoch).await;
         let changes = self.changes(&layout, &Names::new(&layout, &before.staged), &before.staged)?;
-        let staging = session.ask_in_turn(async |node| node.stage(changes.clone()).await).await?;
+        let staging = session.ask_for_feature(async |node| node.stage(changes.clone()).await).await?;
         let names = Names::new(&layout, &staging.staged);
         if output == Output::Json {
             return staged_plan::print(output, &staging, &names);
