@@ -47,6 +47,8 @@ static VERSION: LazyLock<String> = LazyLock::new(|| match COMMIT {
 /// A replicated key-value store in the line of Amazon's Dynamo.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version = VERSION.as_str(), arg_required_else_help = true, propagate_version = true, after_help = exit::help())]
+// Scripts append options to command lines that may have them already. This applies to all subcommands.
+#[command(args_override_self = true)]
 pub struct Cli {
     #[command(subcommand)]
     pub command: Command,

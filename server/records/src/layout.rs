@@ -21,6 +21,9 @@ const LINES_TRIED: usize = 100;
 /// Commands with which text for redis-cli begins.
 const REDIS_COMMANDS: [&[u8]; 5] = [b"SELECT ", b"SET ", b"HSET ", b"HMSET ", b"RPUSH "];
 
+/// The marks with which comment lines begin.
+const COMMENT_MARKS: [&[u8]; 4] = [b"#", b"//", b"--", b";"];
+
 /// The position of a tar archive's signature.
 const TAR: (usize, &[u8]) = (257, b"ustar");
 
@@ -54,6 +57,50 @@ pub(crate) fn of(seen: &TextHead<'_>, options: &Options) -> Recognised {
     }
 }
 
+/// The layout of a text that begins with neither a record nor a header. Comments are skipped; other lines above lines of
+/// JSON are refused one by one. If no records follow, the result is `refusal`.
+pub(crate) fn below_preamble(seen: &TextHead<'_>, options: &Options, refusal: Refusal) -> Recognised {
+    if no_text(seen.text).is_some() {
+        return Err(refusal);
+    }
+    let may_grow = !seen.is_all && !seen.is_enough;
+    let mut rest = seen.text;
+    while let Some(after) = after_comment(rest) {
+        rest = after;
+    }
+    let comments = &seen.text[..seen.text.len() - rest.len()];
+    if rest.trim_ascii().is_empty() {
+        return if may_grow { Ok(None) } else { Err(refusal) };
+    }
+    if !comments.is_empty() {
+        let found = of(&TextHead { text: rest, ..*seen }, options)?;
+        return Ok(found.map(|(layout, Position { line, end_offset })| {
+            (layout, Position { line: line + line_feeds(comments), end_offset: end_offset + comments.len() as u64 })
+        }));
+    }
+    if has_record_line(rest, options) {
+        return lines();
+    }
+    if may_grow && line_feeds(rest) < LINES_TRIED as u64 { Ok(None) } else { Err(refusal) }
+}
+
+/// The text after the comment with which it begins, if it does.
+fn after_comment(text: &[u8]) -> Option<&[u8]> {
+    let text = text.trim_ascii_start();
+    let end = if let Some(body) = text.strip_prefix(b"/*") {
+        body.windows(2).position(|pair| pair == b"*/").map(|at| at + "/**/".len())
+    } else if COMMENT_MARKS.iter().any(|mark| text.starts_with(mark)) {
+        text.iter().position(|byte| matches!(byte, b'\r' | b'\n'))
+    } else {
+        return None;
+    };
+    Some(&text[end.unwrap_or(text.len())..])
+}
+
+fn line_feeds(text: &[u8]) -> u64 {
+    text.iter().filter(|byte| **byte == b'\n').count() as u64
+}
+
 impl Layout {
     /// Its name, unless it is the usual layout.
     pub(crate) fn name(&self) -> Option<String> {
@@ -73,7 +120,7 @@ fn lines() -> Recognised {
 
 /// Elements of a container, the first of which begins after `at`.
 fn elements(text: &[u8], at: usize, container: Container) -> Recognised {
-    let line = 1 + text[..at].iter().filter(|byte| **byte == b'\n').count() as u64;
+    let line = 1 + line_feeds(&text[..at]);
     Ok(Some((Layout::Elements(container), Position { line, end_offset: at as u64 })))
 }
 
@@ -170,10 +217,12 @@ fn array(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
             return elements(seen.text, at + 1, Container::Array);
         }
         First::Other => {
-            return Err(Refusal::with(
+            let refusal = Refusal::with(
                 format!("its first line is `{}`: only objects are records, not lists", excerpt(seen.text)),
                 "name the parts: jq -c '{key: .[0], value: .[1]}' FILE | quorate kv load -",
-            ));
+            );
+            // It may be a line of a log, such as `[INFO] done`.
+            return below_preamble(seen, options, refusal);
         }
         First::Object(first) => &seen.text[first..],
     };

@@ -81,7 +81,7 @@ pub(crate) fn header(seen: &TextHead<'_>, options: &Options) -> Result<Option<(L
     if offset >= seen.text.len() && line < HEADER_LINES as u64 && !seen.is_all && !seen.is_enough {
         return Ok(None);
     }
-    Err(without_header(seen.text, &separators))
+    layout::below_preamble(seen, options, without_header(seen.text, &separators))
 }
 
 /// The byte that ends the first line and all others; `None` if more of the text is needed.

@@ -39,6 +39,23 @@ fn capitals_a_comma_at_the_end_and_a_slash_change_nothing() {
 }
 
 #[test]
+fn an_option_may_be_repeated_and_the_last_value_counts() {
+    let commit = "ring commit --epoch 2 --plan 5b1f4e2d8c7a90361f2e4d5c6b7a8190 --wait --wait --endpoints 127.0.0.1:1";
+    run(&commit.split(' ').collect::<Vec<_>>()).expect(6);
+    let plan = ["ring", "plan", "--node", "a", "--node", "b", "--node", "c", "--output", "table", "--output", "json"];
+    assert_eq!(run(&plan).expect(0).json()["nodes"].as_array().unwrap().len(), 3, "lists still accumulate");
+}
+
+#[test]
+fn a_conflict_rule_is_accepted_by_the_name_that_is_printed() {
+    for command in [&["bucket", "create"][..], &["bucket", "set"], &["ring", "stage", "bucket"]] {
+        for rule in ["lww", "LWW"] {
+            run(&[command, &["carts", "--conflict-rule", rule, "--endpoints", "127.0.0.1:1"]].concat()).expect(6);
+        }
+    }
+}
+
+#[test]
 fn help_names_every_command_and_every_exit_code() {
     let help = run(&["help"]).expect(0);
     for command in ["serve", "config", "dev", "kv", "ring", "status", "bench", "completions"] {

@@ -373,12 +373,34 @@ fn lines_that_all_lack_the_same_are_refused_once() {
 
 #[test]
 fn a_first_line_that_is_no_record_spoils_no_other() {
-    for first in ["{\"note\":\"exported today\"}", "{\"key\":\"a\",\"value\":\"1\"", "{\"key\":\"a\"}"] {
+    for first in [
+        "{\"note\":\"exported today\"}",
+        "{\"key\":\"a\",\"value\":\"1\"",
+        "{\"key\":\"a\"}",
+        "Export of today",
+        "[INFO] done",
+    ] {
         let file = format!("{first}\n{LINES}");
         let all = read_with(file.as_bytes(), &Options::default(), None).unwrap();
         assert_eq!(all.iter().filter(|(_, record)| record.is_ok()).count(), 3, "{file}");
         assert_eq!((all.len(), all[0].0.line), (4, 1), "{file}");
     }
+}
+
+#[test]
+fn comments_above_the_records_are_skipped() {
+    let array = format!("[{}]", LINES.trim_end().replace('\n', ",\n"));
+    let many = "# note\n".repeat(200);
+    for comments in ["// exported\n", "# by Ann, today\r\n\r\n", "-- a\n  ; b\n", "/* a\n b */\n", &many] {
+        for records in [LINES, &array, "{\n\"key\": \"a\",\n\"value\": \"1\"\n}\n", "key,value\na,1\n"] {
+            let (file, options) = (format!("{comments}{records}"), Options::default());
+            assert_eq!(read_as(file.as_bytes(), &options), read_as(records.as_bytes(), &options));
+            let line = |text: &str| read_with(text.as_bytes(), &options, None).unwrap()[0].0.line;
+            assert_eq!(line(&file), line(records) + comments.lines().count() as u64, "{file}");
+        }
+    }
+    assert_eq!(read_as(b"#id,name\n1,Ann\n", &field("#id", Some("name"))), [("1".into(), "Ann".into())]);
+    assert!(refused(b"# nothing else\n", &Options::default()).contains("no records"));
 }
 
 #[test]
