@@ -4,6 +4,7 @@ mod cli {
     mod arguments;
     mod bucket;
     mod dev;
+    mod dump;
     mod files;
     mod kv;
     pub(crate) mod local;

@@ -2,6 +2,8 @@
 //! resumed. With --data it reads the data directory of a stopped node, without starting it: a node that ran apart from its
 //! ring, or that the others refuse, must not be started again, and what it acknowledged meanwhile may exist nowhere else.
 
+mod coverage;
+
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufWriter, Seek, SeekFrom, Write},
@@ -15,6 +17,7 @@ use clap::Args;
 use dynamo::{
     ident::{BUCKET_DEFAULT, StoreKey},
     layout::{ConflictRule, Layout},
+    operation::Consistency,
     record::{self, Record as Stored},
     version::Version,
 };
@@ -45,6 +48,9 @@ const STATE_SUFFIX: &str = ".dump-state";
 #[command(
     after_help = "`quorate kv load` reads the output. A key is one line; concurrent values share it, under \"values\". Values that expire \
 have \"expires_unix_ms\". As many owners as a read waits for are asked for their keys, and each key is read at that level.
+
+Without --level, a dump reads a majority of the owners, or all of them if a bucket writes to fewer, and waits for hints that it could
+miss. If that is not possible within --wait-timeout, it fails with exit code 6. --level available dumps what can be reached.
 
 With --data, no node is asked: the command writes what the data directory of a stopped node holds, including writes that only this node has.
 
@@ -80,6 +86,9 @@ pub struct Dump {
     #[command(flatten)]
     cluster: Cluster,
 }
+
+/// How often a dump checks whether hints have been delivered.
+const HINT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
@@ -172,25 +181,61 @@ impl Dump {
 
     /// Writes every key after the last one; when a scan fails and a retry may help, a new one starts after that key.
     async fn transfer(&self, session: &Session, dumper: &mut Dumper) -> Result<(), CommandError> {
+        let mut consistency = self.replicas.consistency();
+        if consistency.level.is_none() {
+            consistency.level = Some(coverage::level(&dumper.layout, self.bucket.as_deref()));
+            let is_strong = self.bucket.as_ref().is_some_and(|bucket| dumper.layout.is_strong(bucket));
+            if consistency.r == 0 && !is_strong {
+                self.wait_for_hints(session, consistency).await?;
+            }
+        }
         let mut retries = RetryPolicy::new(self.wait_timeout);
         loop {
             let began_after = dumper.last;
-            let Err(error) = self.scan(session, dumper).await? else { return Ok(()) };
+            let Err(error) = self.scan(session, consistency, dumper).await? else { return Ok(()) };
             if dumper.last != began_after {
                 // The scan made progress, so the timeout starts again.
                 retries = RetryPolicy::new(self.wait_timeout);
             }
             // A dump without the unreadable records would look complete.
             if retries.retry_after(error.clone(), &StopSignal::never()).await.is_err() {
-                return Err(error.into());
+                return Err(self.incomplete(error.into()));
             }
         }
     }
 
+    /// Waits until no acknowledged write is known to be out of the scan's reach.
+    async fn wait_for_hints(&self, session: &Session, consistency: Consistency) -> Result<(), CommandError> {
+        let until = Instant::now() + self.wait_timeout;
+        while let Some(owners) = coverage::owners_behind(session, consistency).await {
+            if Instant::now() >= until {
+                let message = format!("hints for {} have not been delivered", owners.join(", "));
+                return Err(self.incomplete(CommandError::new(Exit::Unavailable, message).next("quorate status")));
+            }
+            client::sleep(HINT_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn incomplete(&self, error: CommandError) -> CommandError {
+        let advice = match (error.exit, self.replicas.level) {
+            (Exit::Unavailable, None) => {
+                "; --level available dumps what can be reached, and may miss acknowledged writes"
+            }
+            _ => "",
+        };
+        CommandError { message: format!("the dump is incomplete: {}{advice}", error.message), ..error }
+    }
+
     /// One scan. The outer error ends the command; after the inner one, another scan may help.
-    async fn scan(&self, session: &Session, dumper: &mut Dumper) -> Result<Result<(), Error>, CommandError> {
+    async fn scan(
+        &self,
+        session: &Session,
+        consistency: Consistency,
+        dumper: &mut Dumper,
+    ) -> Result<Result<(), Error>, CommandError> {
         let first = dumper.last.map_or(0, |key| dumper.layout.partition(&key.id()));
-        let scan = session.scan(self.bucket.as_deref(), self.replicas.consistency());
+        let scan = session.scan(self.bucket.as_deref(), consistency);
         let mut keys = std::pin::pin!(scan.values().first_partition(first));
         while let Some(key) = keys.next().await {
             let key = match key {
