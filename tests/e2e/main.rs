@@ -8,6 +8,7 @@ mod cli {
     mod files;
     mod kv;
     pub(crate) mod local;
+    mod lock;
     mod operations_page;
     mod operators;
     mod ring;

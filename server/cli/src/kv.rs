@@ -41,6 +41,8 @@ pub enum Kv {
     Watch(watch::Watch),
     Inspect(inspect::Inspect),
     Lock(lock::Lock),
+    #[command(hide = true)]
+    Guard(lock::Guard),
     Load(load::Load),
     Dump(dump::Dump),
     Verify(verify::Verify),
@@ -57,6 +59,7 @@ impl Kv {
             Self::Watch(command) => command.run(),
             Self::Inspect(command) => command.run(),
             Self::Lock(command) => command.run(),
+            Self::Guard(command) => command.run(),
             Self::Load(command) => command.run(),
             Self::Dump(command) => command.run(),
             Self::Verify(command) => command.run(),

@@ -287,7 +287,7 @@ fn a_command_runs_while_nobody_else_gets_its_lock() {
     assert!(holder.wait().unwrap().success());
 
     // An operator takes it away. What the script has started ends as well: it has the same standard error.
-    let mut robbed = lock(&["--ttl", "3s"], "sleep 600; true");
+    let mut robbed = lock(&["--ttl", "9s"], "sleep 600; true");
     let robbed = robbed.stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     wait_until("the lock is taken", || !cluster.run(&["kv", "get", "report", "--bucket", "locks"]).out.is_empty());
     cluster.run(&["kv", "delete", "report", "--bucket", "locks"]).expect(0);

@@ -1,47 +1,51 @@
 //! `quorate kv lock`: runs another command while it holds a lock.
+//!
+//! This process takes, renews and releases the lock. Its child, the [`guard`], runs the command. Each of the two stops the
+//! command and its descendants if the other dies.
+
+mod channel;
+mod descendants;
+mod guard;
 
 use std::{
     ffi::OsString,
-    io::{self, IsTerminal},
-    os::unix::process::{CommandExt, ExitStatusExt},
-    process::ExitStatus,
+    io::{self, IsTerminal, Write},
+    os::unix::process::CommandExt,
+    process::Command,
     time::Duration,
 };
 
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use server::signals::TerminationSignals;
-use tokio::{
-    process::{Child, Command},
-    time::{Instant, sleep_until, timeout, timeout_at},
-};
+use tokio::time::sleep;
 
+use self::channel::{Channel, Lease, Report, Request, uptime};
+pub(super) use self::guard::Guard;
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster},
     client::{self, Error, Lock as HeldLock},
     exit::{CommandError, Exit},
+    local::own_executable,
 };
 
 /// The variable in which the command finds the fencing token.
 const TOKEN_VARIABLE: &str = "QUORATE_LOCK_TOKEN";
 
-/// How long a command may take to end when its lock is lost, before it is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a lock is renewed within its time to live.
+const RENEWALS_PER_TTL: u32 = 3;
 
-/// How long a question takes at most that comes when the lock has ended already.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// What a shell adds to the number of the signal that has ended a command.
-const SIGNALLED: i32 = 128;
+/// How often deadlines and surviving processes are checked. A longer timer would miss the time that the machine sleeps.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Run a command while holding a lock, a key of a strong bucket.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The lock is renewed while the command runs, and released when it has ended; the exit code is that of the command. If somebody
-else has the lock, the command is not run, and the exit code is 8. If the lock is lost, because no majority of its owners can be
-reached for --ttl, the command is stopped with all that it has started (SIGTERM; at a terminal the command alone), and the exit code
-is 6 or 8.
+    after_help = "The lock is renewed until the command and all that it has started have ended; the exit code is that of the command. If
+somebody else has the lock, the command is not run, and the exit code is 8. If the lock is taken away or can't be renewed in time, all
+these processes are stopped, and the exit code is 8 or 6. They are also stopped if this process is killed. They get SIGTERM, and SIGKILL
+after 10 s or just before the lock expires, whichever comes first.
 
 QUORATE_LOCK_TOKEN is the fencing token: higher than that of everybody who has had the lock before. What the command writes to
 should refuse lower ones than it has seen.
@@ -78,7 +82,7 @@ pub struct Lock {
 impl Lock {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
-        let status = client::with_session(&self.cluster, async |session| {
+        let code = client::with_session(&self.cluster, async |session| {
             // From here on a signal is for the command, and does not leave the lock behind.
             let mut signals = TerminationSignals::listen()?;
             let request = session.whole_bucket(&self.key.bucket).lock(key, self.ttl);
@@ -86,18 +90,19 @@ impl Lock {
                 .holder
                 .iter()
                 .fold(request.wait(self.wait.unwrap_or_default()), |request, holder| request.holder(holder.as_str()));
+            let requested = uptime()?;
             let Some(lock) = signals.unless(request.into_future()).await else {
                 return Err(CommandError::new(Exit::Interrupted, "interrupted before the lock was taken"));
             };
             let lock = lock.map_err(|error| self.explain(error))?;
-            let ended = self.hold(&lock, &mut signals).await;
+            let ended = self.hold(&lock, requested, &mut signals).await;
             if let Err(error) = lock.release().await {
                 eprintln!("note: the lock was not released, and ends by itself: {error}");
             }
             ended
         })?;
         // The code is the command's own, and may be any.
-        std::process::exit(status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or_default()))
+        std::process::exit(code)
     }
 
     fn explain(&self, error: Error) -> CommandError {
@@ -110,82 +115,109 @@ impl Lock {
         }
     }
 
-    /// Runs the command, and keeps the lock until it has ended.
-    async fn hold(&self, lock: &HeldLock, signals: &mut TerminationSignals) -> Result<ExitStatus, CommandError> {
-        let name = self.command[0].to_string_lossy();
-        let mut command = std::process::Command::new(&self.command[0]);
-        command.args(&self.command[1..]).env(TOKEN_VARIABLE, lock.token().to_string());
-        // A group of its own is stopped with everything that a script has started. At a terminal it could not read.
-        let is_group = !io::stdin().is_terminal();
-        if is_group {
-            command.process_group(0);
+    /// Runs the command, keeps the lock until it and its descendants have ended, and returns its exit code.
+    async fn hold(
+        &self,
+        lock: &HeldLock,
+        mut requested: Duration,
+        signals: &mut TerminationSignals,
+    ) -> Result<i32, CommandError> {
+        // After a wait it is unknown when the lock was granted, and so when it expires.
+        if uptime()? > requested + self.ttl / RENEWALS_PER_TTL {
+            let now = uptime()?;
+            let Some(renewed) = signals.unless(lock.renew()).await else {
+                return Err(CommandError::new(Exit::Interrupted, "interrupted before the command was run"));
+            };
+            renewed.map_err(|error| self.explain(error))?;
+            requested = now;
         }
-        let child = Command::from(command).kill_on_drop(true).spawn();
-        let child = child.map_err(|error| CommandError::usage(format!("can't run {name}: {error}")))?;
-        let mut child = Running { child, is_group };
-        let lost = keep(lock, self.ttl);
-        tokio::pin!(lost);
+        descendants::adopt_orphans()?;
+        // A shell that has replaced itself by this process may have left children, which are not the command's.
+        let inherited = descendants::list(&[]).unwrap_or_default();
+        let (mut channel, socket) = Channel::open()?;
+        let mut guard = Command::new(own_executable());
+        guard
+            .args(["kv", "guard", "--"])
+            .args(&self.command)
+            .env(TOKEN_VARIABLE, lock.token().to_string())
+            .stdin(socket);
+        // A signal to this process group must not reach the guard. At a terminal, it leaves the group by itself.
+        if !io::stdin().is_terminal() {
+            guard.process_group(0);
+        }
+        let spawned = guard.spawn();
+        // This closes the guard's end of the socket here, so that its death is noticed.
+        drop(guard);
+        let mut guard = spawned?;
+        let ended = self.renew_until_ended(lock, requested, &mut channel, signals).await;
+        _ = guard.wait();
+        if ended.as_ref().is_err_and(|error| error.exit == Exit::Failed) {
+            kill_descendants(&inherited).await;
+        }
+        ended
+    }
+
+    /// Renews the lock and forwards signals until the guard has ended. [`Exit::Failed`]: it died, and may have left processes.
+    async fn renew_until_ended(
+        &self,
+        lock: &HeldLock,
+        requested: Duration,
+        channel: &mut Channel,
+        signals: &mut TerminationSignals,
+    ) -> Result<i32, CommandError> {
+        let name = self.command[0].to_string_lossy();
+        let lost =
+            |exit, why: &str| CommandError::new(exit, format!("the lock was lost, and {name} was stopped: {why}"));
+        let (mut is_taken, mut why_expired) = (false, "it was not renewed in time".to_owned());
+        let renewal = renew_later(lock, requested, self.ttl);
+        tokio::pin!(renewal);
+        channel.send(&Request::Extend(Lease::new(requested, self.ttl))).await;
         loop {
             tokio::select! {
                 biased;
-                ended = child.child.wait() => return Ok(ended?),
-                (exit, why) = &mut lost => {
-                    child.stop().await?;
-                    return Err(CommandError::new(exit, format!("the lock was lost, and {name} was stopped: {why}")));
-                }
-                signal = signals.next() => {
-                    // Ctrl-C and the end of a terminal reach commands in the terminal's group by themselves.
-                    match signal {
-                        "SIGTERM" => child.send(Signal::TERM),
-                        "SIGINT" if is_group => child.send(Signal::INT),
-                        _ if is_group => child.send(Signal::HUP),
-                        _ => {}
+                report = channel.receive() => match report {
+                    Some(Report::Lingering) => {
+                        let note = "the lock is held until the processes that it started have ended too";
+                        _ = writeln!(io::stderr(), "note: {name} has ended; {note}");
+                    }
+                    Some(Report::Ended(_) | Report::Expired) if is_taken => {
+                        return Err(lost(Exit::Refused, "somebody has taken or deleted it"));
+                    }
+                    Some(Report::Ended(code)) => return Ok(code),
+                    Some(Report::Expired) => return Err(lost(Exit::Unavailable, &why_expired)),
+                    None => return Err(CommandError::failed(format!("the guard process has died, and {name} was killed"))),
+                },
+                (requested, renewed) = &mut renewal, if !is_taken => {
+                    renewal.set(renew_later(lock, requested, self.ttl));
+                    match renewed {
+                        Ok(()) => channel.send(&Request::Extend(Lease::new(requested, self.ttl))).await,
+                        Err(Error::Conflict(_)) => {
+                            is_taken = true;
+                            channel.send(&Request::Stop).await;
+                        }
+                        Err(error) => why_expired = error.to_string(),
                     }
                 }
+                signal = signals.next() => channel.send(&Request::Forward(signal.to_owned())).await,
             }
         }
     }
 }
 
-/// Renews a lock three times within its time to live. Ends when it is lost, or may be, with the reason.
-async fn keep(lock: &HeldLock, ttl: Duration) -> (Exit, String) {
-    let mut until = Instant::now() + ttl;
-    loop {
-        sleep_until(until.min(Instant::now() + ttl / 3)).await;
-        let began = Instant::now();
-        // If this machine has slept, the lock may have ended, and somebody else may have it: that is worth a question.
-        let limit = if began < until { until } else { began + ASK_TIMEOUT };
-        match timeout_at(limit, lock.renew()).await {
-            Ok(Ok(())) => until = began + ttl,
-            Ok(Err(Error::Conflict(_))) => return (Exit::Refused, "somebody has taken or deleted it".to_owned()),
-            Ok(Err(error)) if Instant::now() >= until => return (Exit::Unavailable, error.to_string()),
-            Ok(Err(_)) => {}
-            Err(_) => return (Exit::Unavailable, "no majority of its owners has answered".to_owned()),
-        }
-    }
+/// Renews a lock when that is due after the `previous` request. Returns a time no later than this request, and its result.
+async fn renew_later(lock: &HeldLock, previous: Duration, ttl: Duration) -> (Duration, Result<(), Error>) {
+    let now = || uptime().unwrap_or(previous);
+    sleep((previous + ttl / RENEWALS_PER_TTL).saturating_sub(now())).await;
+    (now(), lock.renew().await)
 }
 
-/// The command that runs.
-struct Running {
-    child: Child,
-    /// Whether it leads a group of processes.
-    is_group: bool,
-}
-
-impl Running {
-    async fn stop(&mut self) -> Result<(), CommandError> {
-        self.send(Signal::TERM);
-        if timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
-            self.send(Signal::KILL);
-            self.child.wait().await?;
-        }
-        Ok(())
-    }
-
-    /// Sends a signal; a command that has ended meanwhile needs none.
-    fn send(&self, signal: Signal) {
-        if let Some(pid) = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            _ = if self.is_group { kill_process_group(pid, signal) } else { kill_process(pid, signal) };
+/// Kills and reaps the processes that this one has adopted from a dead guard.
+async fn kill_descendants(except: &[Pid]) {
+    while let Some(left) = descendants::list(except).ok().filter(|left| !left.is_empty()) {
+        descendants::signal(&left, Signal::KILL);
+        sleep(POLL_INTERVAL).await;
+        for process in left {
+            _ = waitpid(Some(process), WaitOptions::NOHANG);
         }
     }
 }
