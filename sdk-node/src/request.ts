@@ -73,6 +73,7 @@ export interface Defaults {
   readonly level: number;
   readonly r: number;
   readonly w: number;
+  readonly n: number;
   readonly timeoutMs: number;
   readonly ttlMs: number;
   /** The application's trace that its calls belong to. */
@@ -84,9 +85,7 @@ export interface Defaults {
 }
 
 /** The settings of a call: its options, and its bucket's defaults for the rest. */
-export interface Settings extends Defaults {
-  readonly n: number;
-}
+export type Settings = Defaults;
 
 /** A put, from the arguments of the application. */
 export interface Put {
@@ -108,17 +107,14 @@ export interface Delete {
 /** A call's settings. */
 export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOptions) | undefined): Settings {
   if (options === undefined) {
-    return { ...bucket, n: 0 };
-  }
-  if (typeof options !== 'object' || options === null) {
-    throw wrongType('options', 'an object', options);
+    return bucket;
   }
   return {
     name: bucket.name,
     level: levelNumber(options.level) || bucket.level,
     r: replicas('r', options.r) || bucket.r,
     w: replicas('w', options.w) || bucket.w,
-    n: replicas('n', options.n),
+    n: replicas('n', options.n) || bucket.n,
     timeoutMs: milliseconds('timeoutMs', options.timeoutMs) || bucket.timeoutMs,
     ttlMs: bucket.ttlMs,
     trace: bucket.trace,

@@ -18,7 +18,7 @@ let cluster: LocalCluster;
 let db: Client;
 
 before(async () => {
-  cluster = await LocalCluster.start({ nodes: 3, settings: NODE_SETTINGS });
+  cluster = await LocalCluster.start({ nodes: 3, settings: { ...NODE_SETTINGS, buckets: '{strong={conflict_rule="strong"}}' } });
   db = await Client.connect({ endpoints: cluster.endpoints, ...PATIENT });
 });
 
@@ -280,4 +280,167 @@ it('a session of another type is refused, and one goes on by its token', async (
   const found = await db.bucket('carts', { session: new Session(session.token) }).get('ann', { level: 'one' });
   assert.equal(found?.value.toString(), 'milk');
   assert.match(inspect(session), /^Session\('/);
+});
+
+it('an option is refused if ignoring it would change the result', async () => {
+  const strong = db.bucket('strong');
+  const [context, session, { signal }] = [Context.EMPTY, new quorate.Session(), new AbortController()];
+  const expiry = { ttl: 60, TTL: 60, ttl_ms: 60, ttlSeconds: 60, tllMs: 60, EX: 60, expiresAt: new Date() };
+  const conditions = { ctx: context, contxt: context, seen: context, if_absent: true, NX: true, overwrite: false };
+  const time = { timeout: 5, timeout_ms: 5, timoutMs: 5, deadline: 5, abortSignal: signal };
+  const call = { ...time, consistency: 'all', levle: 'all', R: 3, session, bucket: 'other' };
+  const write = { ...call, ...expiry, ...conditions };
+  const read = { ...call, prefix: true, resolver: resolvers.lastWritten, encoding: 'hex' };
+  const scan = { ...call, limit: 1, after: 'a', reverse: true, prefx: 'a', keyPrefix: 'a', withValues: true, value: true };
+  const watch = { ...time, key: 'a', prefx: 'a', token: 'a', startRevision: 5 };
+  const security = { tls: true, ssl: {}, tls_ca: 'ca.pem', tlsCert: 'a.pem', password: 'secret', token_file: 'token' };
+  const client = { ...time, ...security, fail_fast: true, connectTimeout: 5, retries: 0, w: 3, ttlMs: 60, keyPrefix: 'a' };
+  const cases: Array<[(options: never) => unknown, object]> = [
+    [(options) => db.get('refused', options), read],
+    [(options) => db.lookup('refused', options), read],
+    [(options) => db.exists('refused', options), call],
+    [(options) => db.getMany(['refused'], options), read],
+    [(options) => db.put('refused', 'a', options), write],
+    [(options) => db.putMany([['refused', 'a']], options), { ...write, context }],
+    [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ...expiry, ...conditions, level: 'all' }],
+    [(options) => db.putMany([wrong(['refused', 'a', options])]), { ttlMs: 60, context }],
+    [(options) => db.delete('refused', options), { ...call, ...conditions, prefix: true }],
+    [(options) => db.deleteMany(['refused'], options), { ...call, context }],
+    [(options) => db.deleteMany([{ key: 'refused', ...(options as object) }]), conditions],
+    [(options) => db.update('refused', () => 'a', options), { ...write, context }],
+    [(options) => strong.increment('refused', 1, options), { ...time, ...expiry, ttlMs: 60, context, max: 5 }],
+    [(options) => strong.compareAndSet('refused', 'a', 'b', options), { ...time, ...expiry, context }],
+    [(options) => strong.lock('refused', { ttlMs: 60, ...(options as object) }), { ...time, wait: 5, owner: 'me', autoRenew: true }],
+    [(options) => db.scan(options), scan],
+    [(options) => db.scanAll(options), scan],
+    [(options) => db.watch(options), watch],
+    [(options) => db.watchAll(options), watch],
+    [(options) => db.explain('refused', options), time],
+    [(options) => db.stats(options), time],
+    [(options) => db.ping(options), time],
+    [(options) => db.bucket('b', options), { ...expiry, ...time, signal, consistency: 'all', sesion: session, prefix: 'a' }],
+    [(options) => db.bucket('b', { maxStalenessMs: 60 }).get('refused', options), { maxStalenessMs: 0 }],
+    [(options) => Client.connect({ endpoints: cluster.endpoints, ...(options as object) }), client],
+    [(options) => cluster.client(options), client],
+    [(options) => LocalCluster.start({ executable: '/nowhere', ...(options as object) }), { node: 1, n: 1, dataDir: 'a', config: {}, tls: true }],
+    [(options) => cluster.partition([[0], [0]], options), { client: 1 }],
+  ];
+  const { operationsSent } = await db.stats();
+  for (const [run, options] of cases) {
+    for (const [name, value] of Object.entries(options)) {
+      const expected = { name: 'TypeError', message: new RegExp(`^${name}: unsupported option; `) };
+      await assert.rejects(async () => run(wrong({ [name]: value })), expected, `${name} in ${run}`);
+    }
+  }
+  assert.equal((await db.stats()).operationsSent, operationsSent);
+  await assert.rejects(db.put('refused', 'a', wrong({ ttl: 60 })), { message: 'ttl: unsupported option; use ttlMs' });
+});
+
+it('a value in the place of the options is refused', async () => {
+  const calls = [
+    () => db.put('refused', 'a', wrong(Context.EMPTY)),
+    () => db.get('refused', wrong(new AbortController().signal)),
+    () => db.scan(wrong(Buffer.from('prefix'))),
+    () => db.watch(wrong('prefix')),
+    () => db.bucket('b', wrong('quorum')),
+    () => cluster.client(wrong('quorum')),
+    () => cluster.partition([[0], [0]], wrong(1)),
+    () => LocalCluster.start(wrong(0)).then((started) => started.close()),
+  ];
+  for (const call of calls) {
+    await assert.rejects(async () => call(), { name: 'TypeError', message: /^options: expected an object/ }, String(call));
+  }
+});
+
+it('other unknown options are ignored, with one warning for each name', async () => {
+  const warned: string[] = [];
+  const listener = (warning: Error & { code?: string }): void => {
+    if (warning.code === 'QUORATE_UNKNOWN_OPTION') warned.push(warning.message.split(':')[0]!);
+  };
+  await new Promise(setImmediate);
+  process.on('warning', listener);
+  const shared = { level: 'quorum', r: 2, w: 2, ttlMs: 3_600_000, session: new quorate.Session(), requestId: 7, ttl: undefined } as const;
+  const bucket = db.bucket('tolerant', shared);
+  await bucket.put('a', 'a', shared);
+  const found = await bucket.get('a', shared);
+  await bucket.put('a', 'b', found!);
+  await bucket.put('a', 'c', wrong({ ttlMs: 60_000, ttlSeconds: 60, nx: false }));
+  const records = [{ key: 'b', value: 'b', content: 'text', version: 3, level: 'debug', expiresAt: null }];
+  const results = [...(await bucket.putMany(records)), ...(await bucket.deleteMany(records))];
+  assert.ok(results.every((result) => result instanceof Stored));
+  await (await cluster.client(wrong({ ...PATIENT, tls: false, io_threads: 2, requestId: 7 }))).close();
+  await new Promise(setImmediate);
+  process.off('warning', listener);
+  const names = ['requestId', 'session', 'ttlMs', 'values', 'ttlSeconds', 'nx', 'content', 'version', 'level', 'tls', 'io_threads'];
+  assert.deepEqual(warned, names);
+});
+
+it('a scan honours a prefix, and any true value for `values`', async () => {
+  const bucket = db.bucket('prefixed', { level: 'all' });
+  await bucket.putMany(['ann/1', 'ann/2', 'ann', 'bob/ann/1'].map((key) => [key, 'v'] as const));
+  const scans = [bucket.scan(wrong({ prefix: 'ann/', values: 1 })), db.scanAll({ prefix: Buffer.from('ann/'), values: true })];
+  for (const scan of scans) {
+    const seen = [];
+    for await (const { key, found } of scan) seen.push(`${key}=${found?.value}`);
+    assert.deepEqual(seen.sort(), ['ann/1=v', 'ann/2=v']);
+  }
+});
+
+it('the defaults of a bucket and of a batch reach every call', async () => {
+  const hourly = new (class {
+    readonly key = 'inherited';
+    readonly value = 'a';
+    get ttlMs(): number {
+      return 3_600_000;
+    }
+  })();
+  const strong = db.bucket('strong');
+  await strong.putMany([{ key: 'unset', value: 'a', ttlMs: undefined }], { ttlMs: 3_600_000 });
+  await strong.putMany([hourly]);
+  await db.bucket('strong', hourly).increment('hourly number');
+  await db.bucket('strong', hourly).increment('hourly bigint', 1n);
+  for (const key of ['unset', 'inherited', 'hourly number', 'hourly bigint']) {
+    assert.ok((await strong.get(key))?.expiresAt, key);
+  }
+  assert.equal((await db.bucket('narrow', { level: 'all', n: 1 }).put('a', 'a')).receipt.need, 1);
+});
+
+it('increment with a number refuses an inexact result and writes nothing', async () => {
+  // Counting ignores the level, which strong buckets refuse in other calls.
+  const [strong, counting] = [db.bucket('strong'), db.bucket('strong', { level: 'one' })];
+  for (const sign of [1, -1]) {
+    const limit = sign * Number.MAX_SAFE_INTEGER;
+    await strong.put('limit', `${limit - 3 * sign}\n`);
+    const results = await Promise.all(Array.from({ length: 6 }, () => counting.increment('limit', sign).catch((error: unknown) => error)));
+    const [numbers, errors] = [results.filter(Number.isFinite), results.filter((result) => result instanceof InvalidRequestError)];
+    assert.deepEqual(new Set(numbers), new Set([limit - 2 * sign, limit - sign, limit]));
+    assert.deepEqual(errors.map((error) => error.maybeApplied), [false, false, false]);
+    assert.equal(String((await strong.get('limit'))?.value), String(limit));
+  }
+  await assert.rejects(db.increment('not strong'), { name: 'InvalidRequestError', message: /not strong/ });
+  assert.equal(await db.get('not strong', { level: 'all' }), null);
+});
+
+it('increment with a bigint is exact in 64 bits', async () => {
+  for (const strong of [db.bucket('strong'), db.bucket('strong', { ttlMs: 3_600_000 })]) {
+    await strong.put('id', String(2n ** 63n - 2n));
+    assert.equal(await strong.increment('id', 1n), 2n ** 63n - 1n);
+    await assert.rejects(strong.increment('id', 1n), InvalidRequestError);
+    for (const by of [2n ** 63n, -(2n ** 63n) - 1n, 2 ** 53, 0.5]) {
+      await assert.rejects(strong.increment('id', wrong(by)), { name: 'TypeError', message: /^by: / });
+    }
+    assert.equal(await strong.increment('id', -(2n ** 63n)), -1n);
+  }
+});
+
+it('increment keeps its type for callers without a bigint', async () => {
+  const untyped: number = await db.bucket('strong').increment('typed', JSON.parse('2'));
+  const inferred: Awaited<ReturnType<Client['increment']>> = untyped;
+  assert.equal(inferred, 2);
+});
+
+it('a union of JSON sets does not round integers', () => {
+  const sets = ['[9007199254740993, "9007199254740993", 1.0]', '[9007199254740992,-9007199254740993,1,"\\"9007199254740995",0.5e1,1e400]'];
+  const union = '["9007199254740993","\\"9007199254740995",-9007199254740993,1,1e400,5,9007199254740992,9007199254740993]';
+  assert.equal(resolvers.unionOfJsonSets(sets.map((set) => Buffer.from(set))).toString(), union);
 });
