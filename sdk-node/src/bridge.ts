@@ -87,8 +87,6 @@ interface Abortable {
 export class Bridge {
   readonly native: Native;
   readonly request = new RequestWriter();
-  /** The buckets that are known to be strong, which a bucket is for life. */
-  readonly strongBuckets = new Set<string>();
   onEvent: EventListener = () => {};
   readonly #calls: Call[] = [];
   readonly #free: Call[] = [];

@@ -3,12 +3,9 @@
  * the Rust client does everything in between.
  */
 
-import { randomUUID } from 'node:crypto';
 import { inspect, types } from 'node:util';
 
 import type { Bridge, Read } from './bridge.js';
-import { addendOf, sum } from './counter.js';
-import { ConflictError } from './errors.js';
 import type { QuorateError } from './errors.js';
 import { Absent, Found, Stored, toBuffer } from './found.js';
 import type { Scanned } from './found.js';
@@ -21,7 +18,6 @@ import type {
   DeleteEntry,
   DeleteOptions,
   Key,
-  Level,
   LockOptions,
   PutEntry,
   PutManyOptions,
@@ -37,9 +33,8 @@ import type {
 import { Kind } from './reply.js';
 import type { Reply } from './reply.js';
 import { Ask, deleteOf, itemsOf, kept, putOf, ScanFlag, settingsOf, textOf } from './request.js';
-import type { Defaults, Delete, Put, RequestWriter, Settings } from './request.js';
+import type { Defaults, Delete, Put, RequestWriter } from './request.js';
 import { Session } from './session.js';
-import * as names from './unknown-options.js';
 import { inTime } from './update.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
@@ -54,17 +49,6 @@ function traceOf(traceparent: string | undefined): Buffer | undefined {
     throw wrongType('traceparent', 'a string', traceparent);
   }
   return traceparent === undefined ? undefined : Buffer.from(traceparent);
-}
-
-function putEntryOf(entry: readonly [Key, Value] | PutEntry): PutEntry {
-  if (!Array.isArray(entry)) {
-    names.PUT_ENTRY.check(entry);
-    return entry as PutEntry;
-  }
-  if (entry[2]?.constructor === Object) {
-    names.PAIR_OPTIONS.check(entry[2]);
-  }
-  return { key: entry[0], value: entry[1] };
 }
 
 function sessionOf(session: Session | undefined): Session | undefined {
@@ -82,11 +66,9 @@ export class Bucket {
   protected readonly defaults: Defaults;
   readonly #name: string;
   readonly #resolver: Resolver | undefined;
-  /** What is in effect for all calls, so that repeating it in the options of one is no error. */
-  readonly #inEffect: object;
 
   /** @internal */
-  constructor(bridge: Bridge, name: string, options: BucketOptions, clientLevel: Level | undefined) {
+  constructor(bridge: Bridge, name: string, options: BucketOptions) {
     if (typeof name !== 'string') {
       throw wrongType('bucket', 'a name', name);
     }
@@ -98,18 +80,15 @@ export class Bucket {
     this.#resolver = options.resolver;
     this.defaults = {
       name: Buffer.from(name),
-      level: levelNumber(options.level ?? clientLevel),
+      level: levelNumber(options.level),
       r: replicas('r', options.r),
       w: replicas('w', options.w),
-      n: replicas('n', options.n),
       timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
       ttlMs: milliseconds('ttlMs', options.ttlMs),
       trace: traceOf(options.traceparent),
       session: sessionOf(options.session),
       maxStalenessMs: milliseconds('maxStalenessMs', options.maxStalenessMs),
     };
-    const { ttlMs, session, maxStalenessMs } = this.defaults;
-    this.#inEffect = { bucket: name, resolver: this.#resolver, ttlMs, session, maxStalenessMs };
   }
 
   get name(): string {
@@ -122,17 +101,17 @@ export class Bucket {
 
   /** Reads a key: `null` when it has no values. */
   get(key: Key, options?: ReadOptions): Promise<Found | null> {
-    return this.#ask(Ask.Get, names.READ_OPTIONS, options, readFound, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Get, options, readFound, () => textOf('key', key), writeText);
   }
 
   /** Reads a key. Without values, the result still has a context, with which a put replaces exactly what was read. */
   lookup(key: Key, options?: ReadOptions): Promise<Found | Absent> {
-    return this.#ask(Ask.Get, names.READ_OPTIONS, options, readLookup, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Get, options, readLookup, () => textOf('key', key), writeText);
   }
 
   /** Whether a key has values, without reading them. */
   exists(key: Key, options?: ReadOptions): Promise<boolean> {
-    return this.#ask(Ask.Exists, names.READ_OPTIONS, options, readExists, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Exists, options, readExists, () => textOf('key', key), writeText);
   }
 
   /**
@@ -140,18 +119,18 @@ export class Bucket {
    * coordinator has at that moment. With `Context.EMPTY` it replaces nothing and adds a sibling.
    */
   put(key: Key, value: Value, options?: PutOptions): Promise<Stored> {
-    return this.#ask(Ask.Put, names.PUT_OPTIONS, options, readStored, () => putOf(key, value, options, this.defaults.ttlMs), writePut);
+    return this.#ask(Ask.Put, options, readStored, () => putOf(key, value, options, this.defaults.ttlMs), writePut);
   }
 
   /** Deletes a key: with the context of a read, the versions that were read; without one, those that a read at its level returns. */
   delete(key: Key, options?: DeleteOptions): Promise<Stored> {
-    return this.#ask(Ask.Delete, names.DELETE_OPTIONS, options, readStored, () => deleteOf(key, options), writeDelete);
+    return this.#ask(Ask.Delete, options, readStored, () => deleteOf(key, options), writeDelete);
   }
 
   /** Reads many keys. Returns a result for each, in their order: its values, `null`, or its error. */
   getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<Array<Found | null | QuorateError>> {
     const read = (): Key[] => itemsOf('keys', keys, (key) => kept(textOf('key', key)));
-    return this.#ask(Ask.GetMany, names.READ_OPTIONS, options, readFoundMany, read, (request, keys) => {
+    return this.#ask(Ask.GetMany, options, readFoundMany, read, (request, keys) => {
       request.list(keys, (key) => request.text(key));
     });
   }
@@ -167,12 +146,12 @@ export class Bucket {
         if (typeof entry !== 'object' || entry === null) {
           throw wrongType('entry', 'a pair of key and value, or an object with both', entry);
         }
-        const fields = putEntryOf(entry);
-        const put = putOf(fields.key, fields.value, fields, ttlMs);
+        const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry);
+        const put = putOf(key, value, rest, 'ttlMs' in rest ? 0 : ttlMs);
         return { ...put, key: kept(put.key), value: kept(put.value) };
       });
     };
-    return this.#ask(Ask.PutMany, names.PUT_MANY_OPTIONS, options, readStoredMany, read, (request, puts) => {
+    return this.#ask(Ask.PutMany, options, readStoredMany, read, (request, puts) => {
       request.list(puts, (put) => request.put(put));
     });
   }
@@ -183,10 +162,9 @@ export class Bucket {
       itemsOf('keys', keys, (entry) => {
         const isKey = typeof entry === 'string' || types.isUint8Array(entry);
         const { key, context } = deleteOf(isKey ? entry : entry?.key, isKey ? undefined : entry);
-        names.DELETE_ENTRY.check(isKey ? undefined : entry);
         return { key: kept(key), context };
       });
-    return this.#ask(Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
+    return this.#ask(Ask.DeleteMany, options, readStoredMany, read, (request, deletes) => {
       request.list(deletes, (each) => request.delete(each));
     });
   }
@@ -202,18 +180,13 @@ export class Bucket {
     if (typeof merge !== 'function') {
       throw wrongType('merge', 'a function', merge);
     }
-    names.UPDATE_OPTIONS.check(options, this.#inEffect);
-    const [settings, signal, text] = [settingsOf(this.defaults, options), options?.signal, textOf('key', key)];
-    const ttlMs = milliseconds('ttlMs', options?.ttlMs) || settings.ttlMs;
-    return this.#update(text, merge, { ...settings, ttlMs }, signal);
-  }
-
-  async #update(key: Key, merge: Merge, settings: Settings, signal: AbortSignal | undefined): Promise<Stored> {
-    const { bridge } = this;
+    const { bridge, defaults } = this;
     const { native, request } = bridge;
+    const [settings, signal, text] = [settingsOf(defaults, options), options?.signal, textOf('key', key)];
+    const ttlMs = milliseconds('ttlMs', options?.ttlMs) || settings.ttlMs;
     request.begin(Ask.Update, settings);
-    request.text(key);
-    request.time(settings.ttlMs);
+    request.text(text);
+    request.time(ttlMs);
     const update = native.update(request.single());
     try {
       for (;;) {
@@ -233,52 +206,22 @@ export class Bucket {
   }
 
   /**
-   * Adds to a number and returns the result; a key without a value counts as 0. The value is the number as text, so that `put` sets it
-   * and `get` reads it. Only strong buckets can count; others refuse it.
-   *
-   * A result beyond `Number.MAX_SAFE_INTEGER` is an `InvalidRequestError`, and nothing is written: pass a `bigint` for those.
+   * Adds to a number and returns the result, exact up to `Number.MAX_SAFE_INTEGER`; a key without a value counts as 0. The value is
+   * the number as text, so that `put` sets it and `get` reads it. Only strong buckets can count; others refuse it.
    *
    * The number expires when the one before would have, or after the bucket's `ttlMs` if it has one.
    */
-  increment(key: Key, by?: number, options?: CallOptions): Promise<number>;
-  /** Adds a `bigint` and returns one, exact in the range of a signed integer of 64 bits. */
-  increment(key: Key, by: bigint, options?: CallOptions): Promise<bigint>;
-  // Repeated, because an argument of type `any` selects the first signature, while `ReturnType` and callbacks use the last.
-  increment(key: Key, by?: number, options?: CallOptions): Promise<number>;
-  async increment(key: Key, by: number | bigint = 1, options?: CallOptions): Promise<number | bigint> {
-    names.INCREMENT_OPTIONS.check(options, this.#inEffect);
-    // Counting is linearizable, which satisfies every level.
-    const settings = { ...settingsOf(this.defaults, options), level: 0, r: 0, w: 0, n: 0 };
-    const [signal, addend, text] = [options?.signal, addendOf(by), kept(textOf('key', key))];
-    if (typeof by === 'bigint' && settings.ttlMs === 0) {
-      return this.bridge.ask(Ask.Increment, settings, readInteger, signal, undefined, (request) => {
-        request.text(text);
-        request.integer(addend);
-      });
-    }
-    // `Ask.Increment` has neither a TTL nor a limit, and a result that is too large must be refused before it is written.
-    if (!this.bridge.strongBuckets.has(this.#name)) {
-      await this.#checkStrong(text, settings, signal);
-    }
-    let total = by;
-    await this.#update(text, ([value]) => String((total = sum(value, by))), settings, signal);
-    return total;
-  }
-
-  /** Fails unless the bucket is strong. A compare-and-set checks that first, and writes nothing if it expects a value that no key has. */
-  async #checkStrong(key: Key, settings: Settings, signal: AbortSignal | undefined): Promise<void> {
-    const value = randomUUID();
-    try {
-      await this.bridge.ask(Ask.CompareAndSet, settings, readStored, signal, undefined, (request) => {
-        request.put({ key, value, context: undefined, ttlMs: 0 });
-        request.text(value);
-      });
-    } catch (error) {
-      if (!(error instanceof ConflictError)) {
-        throw error;
+  increment(key: Key, by = 1, options?: CallOptions): Promise<number> {
+    const read = (): [Key, bigint] => {
+      if (!Number.isSafeInteger(by)) {
+        throw wrongType('by', 'a whole number', by);
       }
-    }
-    this.bridge.strongBuckets.add(this.#name);
+      return [textOf('key', key), BigInt(by)];
+    };
+    return this.#ask(Ask.Increment, options, readNumber, read, (request, [text, added]) => {
+      request.text(text);
+      request.integer(added);
+    });
   }
 
   /**
@@ -288,7 +231,7 @@ export class Bucket {
    */
   compareAndSet(key: Key, expected: Value, value: Value, options?: CompareAndSetOptions): Promise<Stored> {
     const read = (): [Put, Value] => [putOf(key, value, options, this.defaults.ttlMs), textOf('expected', expected)];
-    return this.#ask(Ask.CompareAndSet, names.COMPARE_AND_SET_OPTIONS, options, readStored, read, (request, [put, text]) => {
+    return this.#ask(Ask.CompareAndSet, options, readStored, read, (request, [put, text]) => {
       request.put(put);
       request.text(text);
     });
@@ -303,15 +246,14 @@ export class Bucket {
    * ```
    */
   async lock(key: Key, options: LockOptions): Promise<Lock> {
-    names.LOCK_OPTIONS.check(options ?? undefined, this.#inEffect);
-    const { ttlMs: ttl, waitMs: wait, holder = `process ${process.pid}`, timeoutMs, signal } = options ?? {};
+    const { ttlMs: ttl, waitMs: wait, holder = `process ${process.pid}`, signal } = options ?? {};
     const [ttlMs, waitMs] = [milliseconds('ttlMs', ttl), wait === 0 ? 0 : milliseconds('waitMs', wait)];
     if (ttlMs === 0) {
       throw wrongType('ttlMs', 'a number of milliseconds above 0', ttl);
     }
     const put = putOf(kept(textOf('key', key)), kept(textOf('holder', holder)), undefined, ttlMs);
     const began = performance.now();
-    return new Lock(this, put, await this.hold(put, waitMs, { timeoutMs, signal }), began);
+    return new Lock(this, put, await this.hold(put, waitMs, signal), began);
   }
 
   /**
@@ -319,8 +261,8 @@ export class Bucket {
    *
    * @internal
    */
-  hold(put: Put, waitMs: number, options?: CallOptions): Promise<Stored> {
-    return this.#ask(Ask.Hold, names.CALL_OPTIONS, options, readStored, () => put, (request) => {
+  hold(put: Put, waitMs: number, signal?: AbortSignal): Promise<Stored> {
+    return this.#ask(Ask.Hold, { signal }, readStored, () => put, (request) => {
       request.put(put);
       request.time(waitMs);
     });
@@ -339,7 +281,6 @@ export class Bucket {
   /** @internal */
   protected watchFor(options: WatchOptions | undefined, flags: number): Watch {
     const { bridge } = this;
-    names.WATCH_OPTIONS.check(options ?? undefined, this.#inEffect);
     const { prefix = '', since = '', timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
@@ -361,38 +302,31 @@ export class Bucket {
 
   /** Which partition and owners a key has, and which nodes would coordinate its requests now. */
   explain(key: Key, options?: CallOptions): Promise<Explanation> {
-    return this.#ask(Ask.Explain, names.EXPLAIN_OPTIONS, options, readExplanation, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Explain, options, readExplanation, () => textOf('key', key), writeText);
   }
 
   /** @internal */
   protected scanFor(options: ScanOptions | undefined, flags: number): AsyncGenerator<Scanned, void, void> {
     const { native, request } = this.bridge;
-    names.SCAN_OPTIONS.check(options, this.#inEffect);
-    const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, options?.values];
-    const prefix = Buffer.from(toBuffer('prefix', options?.prefix ?? ''));
+    const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, options?.values === true];
     request.begin(Ask.Scan, settings, flags | (values ? ScanFlag.Values : 0));
-    return this.#pages(native.scan(request.single()), prefix, signal);
+    return this.#pages(native.scan(request.single()), signal);
   }
 
-  async *#pages(
-    scan: ReturnType<Bridge['native']['scan']>,
-    prefix: Buffer,
-    signal: AbortSignal | undefined,
-  ): AsyncGenerator<Scanned, void, void> {
+  async *#pages(scan: ReturnType<Bridge['native']['scan']>, signal: AbortSignal | undefined): AsyncGenerator<Scanned, void, void> {
     const { bridge } = this;
     for (;;) {
       const page = await bridge.call(readPage, signal, this.#resolver, (...call) => bridge.native.scanPage(...call, scan));
       if (page.length === 0) {
         return;
       }
-      yield* prefix.length === 0 ? page : page.filter(({ key }) => prefix.equals(key.subarray(0, prefix.length)));
+      yield* page;
     }
   }
 
   /** All arguments are read before the request is started, because getters and iterators of the application may make calls themselves. */
   #ask<T, W>(
     ask: Ask,
-    known: names.OptionNames,
     options: CallOptions | undefined,
     read: Read<T>,
     wanted: () => W,
@@ -400,7 +334,6 @@ export class Bucket {
   ): Promise<T> {
     try {
       const { bridge } = this;
-      known.check(options, this.#inEffect);
       const [settings, signal, what] = [settingsOf(this.defaults, options), options?.signal, wanted()];
       return bridge.ask(ask, settings, read, signal, this.#resolver, (request) => write(request, what));
     } catch (error) {
@@ -437,8 +370,8 @@ function readStored(reply: Reply, _kind: Kind, bridge: Bridge): Stored {
   return new Stored(reply, bridge.nodeNames);
 }
 
-function readInteger(reply: Reply): bigint {
-  return BigInt(String(readValues(reply)[0]));
+function readNumber(reply: Reply): number {
+  return Number(readValues(reply)[0]);
 }
 
 function readUpdated(reply: Reply, kind: Kind, bridge: Bridge): Stored | undefined {

@@ -13,7 +13,6 @@ import { milliseconds, wrongType } from './options.js';
 import type { BucketOptions, CallOptions, ClientOptions, Level, ScanOptions, WatchOptions } from './options.js';
 import { Kind } from './reply.js';
 import { Ask, ScanFlag, settingsOf } from './request.js';
-import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
@@ -49,7 +48,7 @@ export class Client extends Bucket {
   #closed: Promise<void> | undefined;
 
   private constructor(bridge: Bridge, level: Level | undefined) {
-    super(bridge, DEFAULT_BUCKET, {}, level);
+    super(bridge, DEFAULT_BUCKET, { level });
     this.#level = level;
     const events = this.#events;
     bridge.onEvent = (kind, reply) => {
@@ -67,7 +66,6 @@ export class Client extends Bucket {
     if (typeof options !== 'object' || options === null) {
       throw wrongType('connect', "an address like '127.0.0.1:7601', or settings", options);
     }
-    CLIENT_OPTIONS.check(options);
     const bridge = new Bridge({
       endpoints: addresses(options.endpoints),
       timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
@@ -100,8 +98,7 @@ export class Client extends Bucket {
 
   /** A bucket by name. It can be given defaults for its calls. */
   bucket(name: string, options: BucketOptions = {}): Bucket {
-    BUCKET_OPTIONS.check(options);
-    return new Bucket(this.bridge, name, options, this.#level);
+    return new Bucket(this.bridge, name, { ...options, level: options.level ?? this.#level });
   }
 
   /** The keys of every bucket, in no particular order. */
@@ -121,13 +118,11 @@ export class Client extends Bucket {
 
   /** The client's statistics and its view of the nodes. */
   async stats(options?: CallOptions): Promise<Stats> {
-    CALL_OPTIONS.check(options);
     return this.bridge.ask(Ask.Stats, settingsOf(this.defaults, options), readStats, options?.signal);
   }
 
   /** The response time of each node. */
   async ping(options?: CallOptions): Promise<Pings> {
-    CALL_OPTIONS.check(options);
     return this.bridge.ask(Ask.Ping, settingsOf(this.defaults, options), readPings, options?.signal);
   }
 

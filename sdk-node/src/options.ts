@@ -101,16 +101,12 @@ export interface LockOptions {
   readonly waitMs?: number | undefined;
   /** The value of the key meanwhile, for whoever asks who has the lock. Unless set, it names the process. */
   readonly holder?: Value | undefined;
-  /** The timeout of each request for the lock, in milliseconds; the bucket's unless set. It is no time to wait: see `waitMs`. */
-  readonly timeoutMs?: number | undefined;
   /** Cancels the call, which then rejects with the signal's reason. If the lock is taken all the same, it is released again. */
   readonly signal?: AbortSignal | undefined;
 }
 
 /** The options of a scan. The timeout is that of each page, not of the whole scan. */
 export interface ScanOptions extends ReadOptions {
-  /** Only keys that begin with it. The client filters them, so the scan costs as much as one of all keys. */
-  readonly prefix?: Key | undefined;
   /** Also read the values. */
   readonly values?: boolean | undefined;
 }
@@ -135,8 +131,6 @@ export interface BucketOptions {
   readonly r?: number | undefined;
   /** The number of replicas that must have a write on disk, instead of what the level asks for. */
   readonly w?: number | undefined;
-  /** Uses only the first `n` owners of each key; all unless set. */
-  readonly n?: number | undefined;
   /** The timeout of each call, retries included, in milliseconds. */
   readonly timeoutMs?: number | undefined;
   /** The time to live of values that are put, in milliseconds. */
@@ -209,11 +203,6 @@ const LEVELS: readonly Level[] = ['one', 'available', 'quorum', 'all', 'atomic']
 
 /** The most replicas that can be asked for: what fits into a byte. */
 const REPLICAS_MAX = 255;
-
-/** @internal */
-export function isLevel(value: unknown): boolean {
-  return LEVELS.includes(value as Level);
-}
 
 /** The number of a level in a request; 0 for none. */
 export function levelNumber(level: Level | undefined): number {

@@ -73,7 +73,6 @@ export interface Defaults {
   readonly level: number;
   readonly r: number;
   readonly w: number;
-  readonly n: number;
   readonly timeoutMs: number;
   readonly ttlMs: number;
   /** The application's trace that its calls belong to. */
@@ -85,7 +84,9 @@ export interface Defaults {
 }
 
 /** The settings of a call: its options, and its bucket's defaults for the rest. */
-export type Settings = Defaults;
+export interface Settings extends Defaults {
+  readonly n: number;
+}
 
 /** A put, from the arguments of the application. */
 export interface Put {
@@ -107,14 +108,17 @@ export interface Delete {
 /** A call's settings. */
 export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOptions) | undefined): Settings {
   if (options === undefined) {
-    return bucket;
+    return { ...bucket, n: 0 };
+  }
+  if (typeof options !== 'object' || options === null) {
+    throw wrongType('options', 'an object', options);
   }
   return {
     name: bucket.name,
     level: levelNumber(options.level) || bucket.level,
     r: replicas('r', options.r) || bucket.r,
     w: replicas('w', options.w) || bucket.w,
-    n: replicas('n', options.n) || bucket.n,
+    n: replicas('n', options.n),
     timeoutMs: milliseconds('timeoutMs', options.timeoutMs) || bucket.timeoutMs,
     ttlMs: bucket.ttlMs,
     trace: bucket.trace,

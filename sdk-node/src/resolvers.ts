@@ -6,17 +6,8 @@
  * not depend on anything else: different readers have to agree.
  */
 
-import { randomUUID } from 'node:crypto';
-
 /** The separator of sets with one member on each line. */
 const LINE = '\n';
-
-/** A string or a number in JSON. Strings are matched so that digits in them are skipped. */
-const JSON_SCALAR = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d+(?:\.\d+)?(?:[eE][+-]?\d+)?/g;
-
-/** Marks a string that stands in for a number which `JSON.parse` would round. Random, so that no member has it. */
-const EXACT = randomUUID();
-const EXACT_NUMBER = new RegExp(`"${EXACT}([^"]+)"`, 'g');
 
 /** The value that was written last, by the clocks of the nodes. The others are lost: fine for caches, wrong for carts. */
 export function lastWritten(values: readonly Buffer[]): Buffer {
@@ -34,15 +25,8 @@ export function unionOfLines(values: readonly Buffer[]): Buffer {
   return Buffer.from([...lines].sort().join(LINE), 'latin1');
 }
 
-/** The union of values that are JSON arrays of strings or numbers, sorted by their JSON. Integers of any size stay exact. */
+/** The union of values that are JSON arrays of strings or numbers, sorted by their JSON. */
 export function unionOfJsonSets(values: readonly Buffer[]): Buffer {
-  const members = values.flatMap((value) => JSON.parse(value.toString().replace(JSON_SCALAR, markedIfInexact)) as unknown[]);
-  const texts = members.map((member) => JSON.stringify(member).replace(EXACT_NUMBER, '$1'));
-  return Buffer.from(`[${[...new Set(texts)].sort().join(',')}]`);
-}
-
-function markedIfInexact(scalar: string): string {
-  const number = Number(scalar);
-  const isInexact = /^-?\d+$/.test(scalar) ? !Number.isSafeInteger(number) : Math.abs(number) === Infinity;
-  return isInexact ? `"${EXACT}${scalar}"` : scalar;
+  const members = values.flatMap((value) => JSON.parse(value.toString()) as unknown[]);
+  return Buffer.from(`[${[...new Set(members.map((member) => JSON.stringify(member)))].sort().join(',')}]`);
 }

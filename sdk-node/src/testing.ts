@@ -23,7 +23,6 @@ import type { Readable, Writable } from 'node:stream';
 import { LocalClusterError, binary } from './binary.js';
 import { Client } from './client.js';
 import type { ClientOptions } from './options.js';
-import { CLIENT_OPTIONS, CLUSTER_OPTIONS, PARTITION_OPTIONS } from './unknown-options.js';
 
 export { LocalClusterError, binary };
 
@@ -118,7 +117,6 @@ export class LocalCluster {
 
   /** Starts the nodes and waits until all serve. */
   static async start(options: LocalClusterOptions = {}): Promise<LocalCluster> {
-    CLUSTER_OPTIONS.check(options);
     const parameters = ['testkit', '--nodes', String(options.nodes ?? 3)];
     if (options.replicas !== undefined) {
       parameters.push('--replicas', String(options.replicas));
@@ -159,8 +157,7 @@ export class LocalCluster {
   }
 
   /** A client of this cluster. */
-  async client(options: Omit<ClientOptions, 'endpoints'> = {}): Promise<Client> {
-    CLIENT_OPTIONS.check(options ?? undefined);
+  client(options: Omit<ClientOptions, 'endpoints'> = {}): Promise<Client> {
     return Client.connect({ ...options, endpoints: this.endpoints });
   }
 
@@ -209,9 +206,7 @@ export class LocalCluster {
    * index of the group that all clients are in, 0 by default; a node in no group is alone. Connections stay open and carry
    * nothing, as in a network that loses every packet.
    */
-  async partition(groups: readonly (readonly number[])[], options: { clients?: number } = {}): Promise<void> {
-    PARTITION_OPTIONS.check(options);
-    const { clients = 0 } = options;
+  async partition(groups: readonly (readonly number[])[], { clients = 0 }: { clients?: number } = {}): Promise<void> {
     await this.#command('partition', { groups, clients });
   }
 
