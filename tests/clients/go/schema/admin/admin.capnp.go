@@ -398,6 +398,26 @@ func (c Admin) SetBucket(ctx context.Context, params func(Admin_setBucket_Params
 
 }
 
+func (c Admin) FinalizeUpgrade(ctx context.Context, params func(Admin_finalizeUpgrade_Params) error) (Admin_finalizeUpgrade_Results_Future, capnp.ReleaseFunc) {
+
+	s := capnp.Send{
+		Method: capnp.Method{
+			InterfaceID:   0xb94f1c8e60d7a253,
+			MethodID:      19,
+			InterfaceName: "admin.capnp:Admin",
+			MethodName:    "finalizeUpgrade",
+		},
+	}
+	if params != nil {
+		s.ArgsSize = capnp.ObjectSize{DataSize: 0, PointerCount: 1}
+		s.PlaceArgs = func(s capnp.Struct) error { return params(Admin_finalizeUpgrade_Params(s)) }
+	}
+
+	ans, release := capnp.Client(c).SendCall(ctx, s)
+	return Admin_finalizeUpgrade_Results_Future{Future: ans.Future()}, release
+
+}
+
 func (c Admin) WaitStreaming() error {
 	return capnp.Client(c).WaitStreaming()
 }
@@ -508,6 +528,8 @@ type Admin_Server interface {
 	HotKeys(context.Context, Admin_hotKeys) error
 
 	SetBucket(context.Context, Admin_setBucket) error
+
+	FinalizeUpgrade(context.Context, Admin_finalizeUpgrade) error
 }
 
 // Admin_NewServer creates a new Server from an implementation of Admin_Server.
@@ -526,7 +548,7 @@ func Admin_ServerToClient(s Admin_Server) Admin {
 // This can be used to create a more complicated Server.
 func Admin_Methods(methods []server.Method, s Admin_Server) []server.Method {
 	if cap(methods) == 0 {
-		methods = make([]server.Method, 0, 19)
+		methods = make([]server.Method, 0, 20)
 	}
 
 	methods = append(methods, server.Method{
@@ -754,6 +776,18 @@ func Admin_Methods(methods []server.Method, s Admin_Server) []server.Method {
 		},
 		Impl: func(ctx context.Context, call *server.Call) error {
 			return s.SetBucket(ctx, Admin_setBucket{call})
+		},
+	})
+
+	methods = append(methods, server.Method{
+		Method: capnp.Method{
+			InterfaceID:   0xb94f1c8e60d7a253,
+			MethodID:      19,
+			InterfaceName: "admin.capnp:Admin",
+			MethodName:    "finalizeUpgrade",
+		},
+		Impl: func(ctx context.Context, call *server.Call) error {
+			return s.FinalizeUpgrade(ctx, Admin_finalizeUpgrade{call})
 		},
 	})
 
@@ -1081,6 +1115,23 @@ func (c Admin_setBucket) Args() Admin_setBucket_Params {
 func (c Admin_setBucket) AllocResults() (Admin_setBucket_Results, error) {
 	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
 	return Admin_setBucket_Results(r), err
+}
+
+// Admin_finalizeUpgrade holds the state for a server call to Admin.finalizeUpgrade.
+// See server.Call for documentation.
+type Admin_finalizeUpgrade struct {
+	*server.Call
+}
+
+// Args returns the call's arguments.
+func (c Admin_finalizeUpgrade) Args() Admin_finalizeUpgrade_Params {
+	return Admin_finalizeUpgrade_Params(c.Call.Args())
+}
+
+// AllocResults allocates the results struct.
+func (c Admin_finalizeUpgrade) AllocResults() (Admin_finalizeUpgrade_Results, error) {
+	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_finalizeUpgrade_Results(r), err
 }
 
 // Admin_List is a list of Admin.
@@ -4358,6 +4409,385 @@ func (f Admin_setBucket_Results_Future) Struct() (Admin_setBucket_Results, error
 }
 func (p Admin_setBucket_Results_Future) Reply() CommitReply_Future {
 	return CommitReply_Future{Future: p.Future.Field(0, nil)}
+}
+
+type Admin_finalizeUpgrade_Params capnp.Struct
+
+// Admin_finalizeUpgrade_Params_TypeID is the unique identifier for the type Admin_finalizeUpgrade_Params.
+const Admin_finalizeUpgrade_Params_TypeID = 0xb691310a69cddd32
+
+func NewAdmin_finalizeUpgrade_Params(s *capnp.Segment) (Admin_finalizeUpgrade_Params, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_finalizeUpgrade_Params(st), err
+}
+
+func NewRootAdmin_finalizeUpgrade_Params(s *capnp.Segment) (Admin_finalizeUpgrade_Params, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_finalizeUpgrade_Params(st), err
+}
+
+func ReadRootAdmin_finalizeUpgrade_Params(msg *capnp.Message) (Admin_finalizeUpgrade_Params, error) {
+	root, err := msg.Root()
+	return Admin_finalizeUpgrade_Params(root.Struct()), err
+}
+
+func (s Admin_finalizeUpgrade_Params) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Admin_finalizeUpgrade_Params) DecodeFromPtr(p capnp.Ptr) Admin_finalizeUpgrade_Params {
+	return Admin_finalizeUpgrade_Params(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Admin_finalizeUpgrade_Params) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Admin_finalizeUpgrade_Params) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Admin_finalizeUpgrade_Params) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Admin_finalizeUpgrade_Params) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Admin_finalizeUpgrade_Params) Request() (FinalizeRequest, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return FinalizeRequest(p.Struct()), err
+}
+
+func (s Admin_finalizeUpgrade_Params) HasRequest() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Admin_finalizeUpgrade_Params) SetRequest(v FinalizeRequest) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewRequest sets the request field to a newly
+// allocated FinalizeRequest struct, preferring placement in s's segment.
+func (s Admin_finalizeUpgrade_Params) NewRequest() (FinalizeRequest, error) {
+	ss, err := NewFinalizeRequest(capnp.Struct(s).Segment())
+	if err != nil {
+		return FinalizeRequest{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Admin_finalizeUpgrade_Params_List is a list of Admin_finalizeUpgrade_Params.
+type Admin_finalizeUpgrade_Params_List = capnp.StructList[Admin_finalizeUpgrade_Params]
+
+// NewAdmin_finalizeUpgrade_Params creates a new list of Admin_finalizeUpgrade_Params.
+func NewAdmin_finalizeUpgrade_Params_List(s *capnp.Segment, sz int32) (Admin_finalizeUpgrade_Params_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Admin_finalizeUpgrade_Params](l), err
+}
+
+// Admin_finalizeUpgrade_Params_Future is a wrapper for a Admin_finalizeUpgrade_Params promised by a client call.
+type Admin_finalizeUpgrade_Params_Future struct{ *capnp.Future }
+
+func (f Admin_finalizeUpgrade_Params_Future) Struct() (Admin_finalizeUpgrade_Params, error) {
+	p, err := f.Future.Ptr()
+	return Admin_finalizeUpgrade_Params(p.Struct()), err
+}
+func (p Admin_finalizeUpgrade_Params_Future) Request() FinalizeRequest_Future {
+	return FinalizeRequest_Future{Future: p.Future.Field(0, nil)}
+}
+
+type Admin_finalizeUpgrade_Results capnp.Struct
+
+// Admin_finalizeUpgrade_Results_TypeID is the unique identifier for the type Admin_finalizeUpgrade_Results.
+const Admin_finalizeUpgrade_Results_TypeID = 0x8e7b1b8706a73a64
+
+func NewAdmin_finalizeUpgrade_Results(s *capnp.Segment) (Admin_finalizeUpgrade_Results, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_finalizeUpgrade_Results(st), err
+}
+
+func NewRootAdmin_finalizeUpgrade_Results(s *capnp.Segment) (Admin_finalizeUpgrade_Results, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Admin_finalizeUpgrade_Results(st), err
+}
+
+func ReadRootAdmin_finalizeUpgrade_Results(msg *capnp.Message) (Admin_finalizeUpgrade_Results, error) {
+	root, err := msg.Root()
+	return Admin_finalizeUpgrade_Results(root.Struct()), err
+}
+
+func (s Admin_finalizeUpgrade_Results) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Admin_finalizeUpgrade_Results) DecodeFromPtr(p capnp.Ptr) Admin_finalizeUpgrade_Results {
+	return Admin_finalizeUpgrade_Results(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Admin_finalizeUpgrade_Results) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Admin_finalizeUpgrade_Results) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Admin_finalizeUpgrade_Results) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Admin_finalizeUpgrade_Results) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Admin_finalizeUpgrade_Results) Reply() (FinalizeReply, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return FinalizeReply(p.Struct()), err
+}
+
+func (s Admin_finalizeUpgrade_Results) HasReply() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Admin_finalizeUpgrade_Results) SetReply(v FinalizeReply) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewReply sets the reply field to a newly
+// allocated FinalizeReply struct, preferring placement in s's segment.
+func (s Admin_finalizeUpgrade_Results) NewReply() (FinalizeReply, error) {
+	ss, err := NewFinalizeReply(capnp.Struct(s).Segment())
+	if err != nil {
+		return FinalizeReply{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Admin_finalizeUpgrade_Results_List is a list of Admin_finalizeUpgrade_Results.
+type Admin_finalizeUpgrade_Results_List = capnp.StructList[Admin_finalizeUpgrade_Results]
+
+// NewAdmin_finalizeUpgrade_Results creates a new list of Admin_finalizeUpgrade_Results.
+func NewAdmin_finalizeUpgrade_Results_List(s *capnp.Segment, sz int32) (Admin_finalizeUpgrade_Results_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Admin_finalizeUpgrade_Results](l), err
+}
+
+// Admin_finalizeUpgrade_Results_Future is a wrapper for a Admin_finalizeUpgrade_Results promised by a client call.
+type Admin_finalizeUpgrade_Results_Future struct{ *capnp.Future }
+
+func (f Admin_finalizeUpgrade_Results_Future) Struct() (Admin_finalizeUpgrade_Results, error) {
+	p, err := f.Future.Ptr()
+	return Admin_finalizeUpgrade_Results(p.Struct()), err
+}
+func (p Admin_finalizeUpgrade_Results_Future) Reply() FinalizeReply_Future {
+	return FinalizeReply_Future{Future: p.Future.Field(0, nil)}
+}
+
+type FinalizeRequest capnp.Struct
+
+// FinalizeRequest_TypeID is the unique identifier for the type FinalizeRequest.
+const FinalizeRequest_TypeID = 0xa3f68c1d92e7b054
+
+func NewFinalizeRequest(s *capnp.Segment) (FinalizeRequest, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return FinalizeRequest(st), err
+}
+
+func NewRootFinalizeRequest(s *capnp.Segment) (FinalizeRequest, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return FinalizeRequest(st), err
+}
+
+func ReadRootFinalizeRequest(msg *capnp.Message) (FinalizeRequest, error) {
+	root, err := msg.Root()
+	return FinalizeRequest(root.Struct()), err
+}
+
+func (s FinalizeRequest) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (FinalizeRequest) DecodeFromPtr(p capnp.Ptr) FinalizeRequest {
+	return FinalizeRequest(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s FinalizeRequest) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s FinalizeRequest) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s FinalizeRequest) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s FinalizeRequest) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s FinalizeRequest) Header() (common.RequestHeader, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return common.RequestHeader(p.Struct()), err
+}
+
+func (s FinalizeRequest) HasHeader() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s FinalizeRequest) SetHeader(v common.RequestHeader) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewHeader sets the header field to a newly
+// allocated common.RequestHeader struct, preferring placement in s's segment.
+func (s FinalizeRequest) NewHeader() (common.RequestHeader, error) {
+	ss, err := common.NewRequestHeader(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.RequestHeader{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// FinalizeRequest_List is a list of FinalizeRequest.
+type FinalizeRequest_List = capnp.StructList[FinalizeRequest]
+
+// NewFinalizeRequest creates a new list of FinalizeRequest.
+func NewFinalizeRequest_List(s *capnp.Segment, sz int32) (FinalizeRequest_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[FinalizeRequest](l), err
+}
+
+// FinalizeRequest_Future is a wrapper for a FinalizeRequest promised by a client call.
+type FinalizeRequest_Future struct{ *capnp.Future }
+
+func (f FinalizeRequest_Future) Struct() (FinalizeRequest, error) {
+	p, err := f.Future.Ptr()
+	return FinalizeRequest(p.Struct()), err
+}
+func (p FinalizeRequest_Future) Header() common.RequestHeader_Future {
+	return common.RequestHeader_Future{Future: p.Future.Field(0, nil)}
+}
+
+type FinalizeReply capnp.Struct
+
+// FinalizeReply_TypeID is the unique identifier for the type FinalizeReply.
+const FinalizeReply_TypeID = 0xc79e40b5d3a8f162
+
+func NewFinalizeReply(s *capnp.Segment) (FinalizeReply, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
+	return FinalizeReply(st), err
+}
+
+func NewRootFinalizeReply(s *capnp.Segment) (FinalizeReply, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
+	return FinalizeReply(st), err
+}
+
+func ReadRootFinalizeReply(msg *capnp.Message) (FinalizeReply, error) {
+	root, err := msg.Root()
+	return FinalizeReply(root.Struct()), err
+}
+
+func (s FinalizeReply) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (FinalizeReply) DecodeFromPtr(p capnp.Ptr) FinalizeReply {
+	return FinalizeReply(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s FinalizeReply) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s FinalizeReply) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s FinalizeReply) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s FinalizeReply) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s FinalizeReply) Header() (common.ReplyHeader, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return common.ReplyHeader(p.Struct()), err
+}
+
+func (s FinalizeReply) HasHeader() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s FinalizeReply) SetHeader(v common.ReplyHeader) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewHeader sets the header field to a newly
+// allocated common.ReplyHeader struct, preferring placement in s's segment.
+func (s FinalizeReply) NewHeader() (common.ReplyHeader, error) {
+	ss, err := common.NewReplyHeader(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.ReplyHeader{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s FinalizeReply) Error() (common.Error, error) {
+	p, err := capnp.Struct(s).Ptr(1)
+	return common.Error(p.Struct()), err
+}
+
+func (s FinalizeReply) HasError() bool {
+	return capnp.Struct(s).HasPtr(1)
+}
+
+func (s FinalizeReply) SetError(v common.Error) error {
+	return capnp.Struct(s).SetPtr(1, capnp.Struct(v).ToPtr())
+}
+
+// NewError sets the error field to a newly
+// allocated common.Error struct, preferring placement in s's segment.
+func (s FinalizeReply) NewError() (common.Error, error) {
+	ss, err := common.NewError(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.Error{}, err
+	}
+	err = capnp.Struct(s).SetPtr(1, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s FinalizeReply) Version() uint16 {
+	return capnp.Struct(s).Uint16(0)
+}
+
+func (s FinalizeReply) SetVersion(v uint16) {
+	capnp.Struct(s).SetUint16(0, v)
+}
+
+// FinalizeReply_List is a list of FinalizeReply.
+type FinalizeReply_List = capnp.StructList[FinalizeReply]
+
+// NewFinalizeReply creates a new list of FinalizeReply.
+func NewFinalizeReply_List(s *capnp.Segment, sz int32) (FinalizeReply_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2}, sz)
+	return capnp.StructList[FinalizeReply](l), err
+}
+
+// FinalizeReply_Future is a wrapper for a FinalizeReply promised by a client call.
+type FinalizeReply_Future struct{ *capnp.Future }
+
+func (f FinalizeReply_Future) Struct() (FinalizeReply, error) {
+	p, err := f.Future.Ptr()
+	return FinalizeReply(p.Struct()), err
+}
+func (p FinalizeReply_Future) Header() common.ReplyHeader_Future {
+	return common.ReplyHeader_Future{Future: p.Future.Field(0, nil)}
+}
+func (p FinalizeReply_Future) Error() common.Error_Future {
+	return common.Error_Future{Future: p.Future.Field(1, nil)}
 }
 
 type RefusedCall capnp.Struct

@@ -107,6 +107,89 @@ func (f RequestHeader_Future) Struct() (RequestHeader, error) {
 	return RequestHeader(p.Struct()), err
 }
 
+type NodeVersions capnp.Struct
+
+// NodeVersions_TypeID is the unique identifier for the type NodeVersions.
+const NodeVersions_TypeID = 0xb6e3f49a27c5d810
+
+func NewNodeVersions(s *capnp.Segment) (NodeVersions, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 0})
+	return NodeVersions(st), err
+}
+
+func NewRootNodeVersions(s *capnp.Segment) (NodeVersions, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 0})
+	return NodeVersions(st), err
+}
+
+func ReadRootNodeVersions(msg *capnp.Message) (NodeVersions, error) {
+	root, err := msg.Root()
+	return NodeVersions(root.Struct()), err
+}
+
+func (s NodeVersions) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (NodeVersions) DecodeFromPtr(p capnp.Ptr) NodeVersions {
+	return NodeVersions(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s NodeVersions) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s NodeVersions) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s NodeVersions) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s NodeVersions) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s NodeVersions) Supported() uint16 {
+	return capnp.Struct(s).Uint16(0)
+}
+
+func (s NodeVersions) SetSupported(v uint16) {
+	capnp.Struct(s).SetUint16(0, v)
+}
+
+func (s NodeVersions) Prepared() uint16 {
+	return capnp.Struct(s).Uint16(2)
+}
+
+func (s NodeVersions) SetPrepared(v uint16) {
+	capnp.Struct(s).SetUint16(2, v)
+}
+
+func (s NodeVersions) Cluster() uint16 {
+	return capnp.Struct(s).Uint16(4)
+}
+
+func (s NodeVersions) SetCluster(v uint16) {
+	capnp.Struct(s).SetUint16(4, v)
+}
+
+// NodeVersions_List is a list of NodeVersions.
+type NodeVersions_List = capnp.StructList[NodeVersions]
+
+// NewNodeVersions creates a new list of NodeVersions.
+func NewNodeVersions_List(s *capnp.Segment, sz int32) (NodeVersions_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 0}, sz)
+	return capnp.StructList[NodeVersions](l), err
+}
+
+// NodeVersions_Future is a wrapper for a NodeVersions promised by a client call.
+type NodeVersions_Future struct{ *capnp.Future }
+
+func (f NodeVersions_Future) Struct() (NodeVersions, error) {
+	p, err := f.Future.Ptr()
+	return NodeVersions(p.Struct()), err
+}
+
 type ReplyHeader capnp.Struct
 
 // ReplyHeader_TypeID is the unique identifier for the type ReplyHeader.

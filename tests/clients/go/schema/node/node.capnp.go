@@ -770,12 +770,12 @@ type PeerIntroduction capnp.Struct
 const PeerIntroduction_TypeID = 0x86f9d3a0c5b7e241
 
 func NewPeerIntroduction(s *capnp.Segment) (PeerIntroduction, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 8})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 9})
 	return PeerIntroduction(st), err
 }
 
 func NewRootPeerIntroduction(s *capnp.Segment) (PeerIntroduction, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 8})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 9})
 	return PeerIntroduction(st), err
 }
 
@@ -938,12 +938,36 @@ func (s PeerIntroduction) SetAddress(v string) error {
 	return capnp.Struct(s).SetText(7, v)
 }
 
+func (s PeerIntroduction) Versions() (common.NodeVersions, error) {
+	p, err := capnp.Struct(s).Ptr(8)
+	return common.NodeVersions(p.Struct()), err
+}
+
+func (s PeerIntroduction) HasVersions() bool {
+	return capnp.Struct(s).HasPtr(8)
+}
+
+func (s PeerIntroduction) SetVersions(v common.NodeVersions) error {
+	return capnp.Struct(s).SetPtr(8, capnp.Struct(v).ToPtr())
+}
+
+// NewVersions sets the versions field to a newly
+// allocated common.NodeVersions struct, preferring placement in s's segment.
+func (s PeerIntroduction) NewVersions() (common.NodeVersions, error) {
+	ss, err := common.NewNodeVersions(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.NodeVersions{}, err
+	}
+	err = capnp.Struct(s).SetPtr(8, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
 // PeerIntroduction_List is a list of PeerIntroduction.
 type PeerIntroduction_List = capnp.StructList[PeerIntroduction]
 
 // NewPeerIntroduction creates a new list of PeerIntroduction.
 func NewPeerIntroduction_List(s *capnp.Segment, sz int32) (PeerIntroduction_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 8}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 9}, sz)
 	return capnp.StructList[PeerIntroduction](l), err
 }
 
@@ -954,6 +978,9 @@ func (f PeerIntroduction_Future) Struct() (PeerIntroduction, error) {
 	p, err := f.Future.Ptr()
 	return PeerIntroduction(p.Struct()), err
 }
+func (p PeerIntroduction_Future) Versions() common.NodeVersions_Future {
+	return common.NodeVersions_Future{Future: p.Future.Field(8, nil)}
+}
 
 type HelloReply capnp.Struct
 
@@ -961,12 +988,12 @@ type HelloReply capnp.Struct
 const HelloReply_TypeID = 0xc70d8fb16e3a9254
 
 func NewHelloReply(s *capnp.Segment) (HelloReply, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 13})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 14})
 	return HelloReply(st), err
 }
 
 func NewRootHelloReply(s *capnp.Segment) (HelloReply, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 13})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 14})
 	return HelloReply(st), err
 }
 
@@ -1242,12 +1269,36 @@ func (s HelloReply) SetProcess(v []byte) error {
 	return capnp.Struct(s).SetData(12, v)
 }
 
+func (s HelloReply) Versions() (common.NodeVersions, error) {
+	p, err := capnp.Struct(s).Ptr(13)
+	return common.NodeVersions(p.Struct()), err
+}
+
+func (s HelloReply) HasVersions() bool {
+	return capnp.Struct(s).HasPtr(13)
+}
+
+func (s HelloReply) SetVersions(v common.NodeVersions) error {
+	return capnp.Struct(s).SetPtr(13, capnp.Struct(v).ToPtr())
+}
+
+// NewVersions sets the versions field to a newly
+// allocated common.NodeVersions struct, preferring placement in s's segment.
+func (s HelloReply) NewVersions() (common.NodeVersions, error) {
+	ss, err := common.NewNodeVersions(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.NodeVersions{}, err
+	}
+	err = capnp.Struct(s).SetPtr(13, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
 // HelloReply_List is a list of HelloReply.
 type HelloReply_List = capnp.StructList[HelloReply]
 
 // NewHelloReply creates a new list of HelloReply.
 func NewHelloReply_List(s *capnp.Segment, sz int32) (HelloReply_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 13}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 14}, sz)
 	return capnp.StructList[HelloReply](l), err
 }
 
@@ -1277,6 +1328,10 @@ func (p HelloReply_Future) Limits() Limits_Future {
 }
 func (p HelloReply_Future) Admin() admin.Admin {
 	return admin.Admin(p.Future.Field(10, nil).Client())
+}
+
+func (p HelloReply_Future) Versions() common.NodeVersions_Future {
+	return common.NodeVersions_Future{Future: p.Future.Field(13, nil)}
 }
 
 type Limits capnp.Struct

@@ -176,6 +176,26 @@ func (c Peer) Access(ctx context.Context, params func(Peer_access_Params) error)
 
 }
 
+func (c Peer) Settings(ctx context.Context, params func(Peer_settings_Params) error) (Peer_settings_Results_Future, capnp.ReleaseFunc) {
+
+	s := capnp.Send{
+		Method: capnp.Method{
+			InterfaceID:   0xe5a7c42f90d8b163,
+			MethodID:      8,
+			InterfaceName: "peer.capnp:Peer",
+			MethodName:    "settings",
+		},
+	}
+	if params != nil {
+		s.ArgsSize = capnp.ObjectSize{DataSize: 0, PointerCount: 1}
+		s.PlaceArgs = func(s capnp.Struct) error { return params(Peer_settings_Params(s)) }
+	}
+
+	ans, release := capnp.Client(c).SendCall(ctx, s)
+	return Peer_settings_Results_Future{Future: ans.Future()}, release
+
+}
+
 func (c Peer) WaitStreaming() error {
 	return capnp.Client(c).WaitStreaming()
 }
@@ -264,6 +284,8 @@ type Peer_Server interface {
 	Stage(context.Context, Peer_stage) error
 
 	Access(context.Context, Peer_access) error
+
+	Settings(context.Context, Peer_settings) error
 }
 
 // Peer_NewServer creates a new Server from an implementation of Peer_Server.
@@ -282,7 +304,7 @@ func Peer_ServerToClient(s Peer_Server) Peer {
 // This can be used to create a more complicated Server.
 func Peer_Methods(methods []server.Method, s Peer_Server) []server.Method {
 	if cap(methods) == 0 {
-		methods = make([]server.Method, 0, 8)
+		methods = make([]server.Method, 0, 9)
 	}
 
 	methods = append(methods, server.Method{
@@ -378,6 +400,18 @@ func Peer_Methods(methods []server.Method, s Peer_Server) []server.Method {
 		},
 		Impl: func(ctx context.Context, call *server.Call) error {
 			return s.Access(ctx, Peer_access{call})
+		},
+	})
+
+	methods = append(methods, server.Method{
+		Method: capnp.Method{
+			InterfaceID:   0xe5a7c42f90d8b163,
+			MethodID:      8,
+			InterfaceName: "peer.capnp:Peer",
+			MethodName:    "settings",
+		},
+		Impl: func(ctx context.Context, call *server.Call) error {
+			return s.Settings(ctx, Peer_settings{call})
 		},
 	})
 
@@ -518,6 +552,23 @@ func (c Peer_access) Args() Peer_access_Params {
 func (c Peer_access) AllocResults() (Peer_access_Results, error) {
 	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
 	return Peer_access_Results(r), err
+}
+
+// Peer_settings holds the state for a server call to Peer.settings.
+// See server.Call for documentation.
+type Peer_settings struct {
+	*server.Call
+}
+
+// Args returns the call's arguments.
+func (c Peer_settings) Args() Peer_settings_Params {
+	return Peer_settings_Params(c.Call.Args())
+}
+
+// AllocResults allocates the results struct.
+func (c Peer_settings) AllocResults() (Peer_settings_Results, error) {
+	r, err := c.Call.AllocResults(capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Peer_settings_Results(r), err
 }
 
 // Peer_List is a list of Peer.
@@ -1903,6 +1954,438 @@ func (f Peer_access_Results_Future) Struct() (Peer_access_Results, error) {
 }
 func (p Peer_access_Results_Future) Reply() AccessReply_Future {
 	return AccessReply_Future{Future: p.Future.Field(0, nil)}
+}
+
+type Peer_settings_Params capnp.Struct
+
+// Peer_settings_Params_TypeID is the unique identifier for the type Peer_settings_Params.
+const Peer_settings_Params_TypeID = 0xf22de9405ce73059
+
+func NewPeer_settings_Params(s *capnp.Segment) (Peer_settings_Params, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Peer_settings_Params(st), err
+}
+
+func NewRootPeer_settings_Params(s *capnp.Segment) (Peer_settings_Params, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Peer_settings_Params(st), err
+}
+
+func ReadRootPeer_settings_Params(msg *capnp.Message) (Peer_settings_Params, error) {
+	root, err := msg.Root()
+	return Peer_settings_Params(root.Struct()), err
+}
+
+func (s Peer_settings_Params) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Peer_settings_Params) DecodeFromPtr(p capnp.Ptr) Peer_settings_Params {
+	return Peer_settings_Params(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Peer_settings_Params) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Peer_settings_Params) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Peer_settings_Params) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Peer_settings_Params) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Peer_settings_Params) Request() (SettingsRequest, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return SettingsRequest(p.Struct()), err
+}
+
+func (s Peer_settings_Params) HasRequest() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Peer_settings_Params) SetRequest(v SettingsRequest) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewRequest sets the request field to a newly
+// allocated SettingsRequest struct, preferring placement in s's segment.
+func (s Peer_settings_Params) NewRequest() (SettingsRequest, error) {
+	ss, err := NewSettingsRequest(capnp.Struct(s).Segment())
+	if err != nil {
+		return SettingsRequest{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Peer_settings_Params_List is a list of Peer_settings_Params.
+type Peer_settings_Params_List = capnp.StructList[Peer_settings_Params]
+
+// NewPeer_settings_Params creates a new list of Peer_settings_Params.
+func NewPeer_settings_Params_List(s *capnp.Segment, sz int32) (Peer_settings_Params_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Peer_settings_Params](l), err
+}
+
+// Peer_settings_Params_Future is a wrapper for a Peer_settings_Params promised by a client call.
+type Peer_settings_Params_Future struct{ *capnp.Future }
+
+func (f Peer_settings_Params_Future) Struct() (Peer_settings_Params, error) {
+	p, err := f.Future.Ptr()
+	return Peer_settings_Params(p.Struct()), err
+}
+func (p Peer_settings_Params_Future) Request() SettingsRequest_Future {
+	return SettingsRequest_Future{Future: p.Future.Field(0, nil)}
+}
+
+type Peer_settings_Results capnp.Struct
+
+// Peer_settings_Results_TypeID is the unique identifier for the type Peer_settings_Results.
+const Peer_settings_Results_TypeID = 0x806c9de23f385c5f
+
+func NewPeer_settings_Results(s *capnp.Segment) (Peer_settings_Results, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Peer_settings_Results(st), err
+}
+
+func NewRootPeer_settings_Results(s *capnp.Segment) (Peer_settings_Results, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1})
+	return Peer_settings_Results(st), err
+}
+
+func ReadRootPeer_settings_Results(msg *capnp.Message) (Peer_settings_Results, error) {
+	root, err := msg.Root()
+	return Peer_settings_Results(root.Struct()), err
+}
+
+func (s Peer_settings_Results) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Peer_settings_Results) DecodeFromPtr(p capnp.Ptr) Peer_settings_Results {
+	return Peer_settings_Results(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Peer_settings_Results) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Peer_settings_Results) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Peer_settings_Results) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Peer_settings_Results) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Peer_settings_Results) Reply() (SettingsReply, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return SettingsReply(p.Struct()), err
+}
+
+func (s Peer_settings_Results) HasReply() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Peer_settings_Results) SetReply(v SettingsReply) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewReply sets the reply field to a newly
+// allocated SettingsReply struct, preferring placement in s's segment.
+func (s Peer_settings_Results) NewReply() (SettingsReply, error) {
+	ss, err := NewSettingsReply(capnp.Struct(s).Segment())
+	if err != nil {
+		return SettingsReply{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Peer_settings_Results_List is a list of Peer_settings_Results.
+type Peer_settings_Results_List = capnp.StructList[Peer_settings_Results]
+
+// NewPeer_settings_Results creates a new list of Peer_settings_Results.
+func NewPeer_settings_Results_List(s *capnp.Segment, sz int32) (Peer_settings_Results_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 1}, sz)
+	return capnp.StructList[Peer_settings_Results](l), err
+}
+
+// Peer_settings_Results_Future is a wrapper for a Peer_settings_Results promised by a client call.
+type Peer_settings_Results_Future struct{ *capnp.Future }
+
+func (f Peer_settings_Results_Future) Struct() (Peer_settings_Results, error) {
+	p, err := f.Future.Ptr()
+	return Peer_settings_Results(p.Struct()), err
+}
+func (p Peer_settings_Results_Future) Reply() SettingsReply_Future {
+	return SettingsReply_Future{Future: p.Future.Field(0, nil)}
+}
+
+type SettingsRequest capnp.Struct
+
+// SettingsRequest_TypeID is the unique identifier for the type SettingsRequest.
+const SettingsRequest_TypeID = 0xd1c7a83e5f2096b4
+
+func NewSettingsRequest(s *capnp.Segment) (SettingsRequest, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
+	return SettingsRequest(st), err
+}
+
+func NewRootSettingsRequest(s *capnp.Segment) (SettingsRequest, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
+	return SettingsRequest(st), err
+}
+
+func ReadRootSettingsRequest(msg *capnp.Message) (SettingsRequest, error) {
+	root, err := msg.Root()
+	return SettingsRequest(root.Struct()), err
+}
+
+func (s SettingsRequest) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (SettingsRequest) DecodeFromPtr(p capnp.Ptr) SettingsRequest {
+	return SettingsRequest(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s SettingsRequest) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s SettingsRequest) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s SettingsRequest) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s SettingsRequest) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s SettingsRequest) Header() (common.RequestHeader, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return common.RequestHeader(p.Struct()), err
+}
+
+func (s SettingsRequest) HasHeader() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s SettingsRequest) SetHeader(v common.RequestHeader) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewHeader sets the header field to a newly
+// allocated common.RequestHeader struct, preferring placement in s's segment.
+func (s SettingsRequest) NewHeader() (common.RequestHeader, error) {
+	ss, err := common.NewRequestHeader(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.RequestHeader{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s SettingsRequest) Table() ([]byte, error) {
+	p, err := capnp.Struct(s).Ptr(1)
+	return []byte(p.Data()), err
+}
+
+func (s SettingsRequest) HasTable() bool {
+	return capnp.Struct(s).HasPtr(1)
+}
+
+func (s SettingsRequest) SetTable(v []byte) error {
+	return capnp.Struct(s).SetData(1, v)
+}
+
+func (s SettingsRequest) Prepare() uint16 {
+	return capnp.Struct(s).Uint16(0)
+}
+
+func (s SettingsRequest) SetPrepare(v uint16) {
+	capnp.Struct(s).SetUint16(0, v)
+}
+
+// SettingsRequest_List is a list of SettingsRequest.
+type SettingsRequest_List = capnp.StructList[SettingsRequest]
+
+// NewSettingsRequest creates a new list of SettingsRequest.
+func NewSettingsRequest_List(s *capnp.Segment, sz int32) (SettingsRequest_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2}, sz)
+	return capnp.StructList[SettingsRequest](l), err
+}
+
+// SettingsRequest_Future is a wrapper for a SettingsRequest promised by a client call.
+type SettingsRequest_Future struct{ *capnp.Future }
+
+func (f SettingsRequest_Future) Struct() (SettingsRequest, error) {
+	p, err := f.Future.Ptr()
+	return SettingsRequest(p.Struct()), err
+}
+func (p SettingsRequest_Future) Header() common.RequestHeader_Future {
+	return common.RequestHeader_Future{Future: p.Future.Field(0, nil)}
+}
+
+type SettingsReply capnp.Struct
+
+// SettingsReply_TypeID is the unique identifier for the type SettingsReply.
+const SettingsReply_TypeID = 0xe85b2d97c40fa316
+
+func NewSettingsReply(s *capnp.Segment) (SettingsReply, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 4})
+	return SettingsReply(st), err
+}
+
+func NewRootSettingsReply(s *capnp.Segment) (SettingsReply, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 4})
+	return SettingsReply(st), err
+}
+
+func ReadRootSettingsReply(msg *capnp.Message) (SettingsReply, error) {
+	root, err := msg.Root()
+	return SettingsReply(root.Struct()), err
+}
+
+func (s SettingsReply) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (SettingsReply) DecodeFromPtr(p capnp.Ptr) SettingsReply {
+	return SettingsReply(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s SettingsReply) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s SettingsReply) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s SettingsReply) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s SettingsReply) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s SettingsReply) Header() (common.ReplyHeader, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return common.ReplyHeader(p.Struct()), err
+}
+
+func (s SettingsReply) HasHeader() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s SettingsReply) SetHeader(v common.ReplyHeader) error {
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewHeader sets the header field to a newly
+// allocated common.ReplyHeader struct, preferring placement in s's segment.
+func (s SettingsReply) NewHeader() (common.ReplyHeader, error) {
+	ss, err := common.NewReplyHeader(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.ReplyHeader{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s SettingsReply) Error() (common.Error, error) {
+	p, err := capnp.Struct(s).Ptr(1)
+	return common.Error(p.Struct()), err
+}
+
+func (s SettingsReply) HasError() bool {
+	return capnp.Struct(s).HasPtr(1)
+}
+
+func (s SettingsReply) SetError(v common.Error) error {
+	return capnp.Struct(s).SetPtr(1, capnp.Struct(v).ToPtr())
+}
+
+// NewError sets the error field to a newly
+// allocated common.Error struct, preferring placement in s's segment.
+func (s SettingsReply) NewError() (common.Error, error) {
+	ss, err := common.NewError(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.Error{}, err
+	}
+	err = capnp.Struct(s).SetPtr(1, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+func (s SettingsReply) Table() ([]byte, error) {
+	p, err := capnp.Struct(s).Ptr(2)
+	return []byte(p.Data()), err
+}
+
+func (s SettingsReply) HasTable() bool {
+	return capnp.Struct(s).HasPtr(2)
+}
+
+func (s SettingsReply) SetTable(v []byte) error {
+	return capnp.Struct(s).SetData(2, v)
+}
+
+func (s SettingsReply) Versions() (common.NodeVersions, error) {
+	p, err := capnp.Struct(s).Ptr(3)
+	return common.NodeVersions(p.Struct()), err
+}
+
+func (s SettingsReply) HasVersions() bool {
+	return capnp.Struct(s).HasPtr(3)
+}
+
+func (s SettingsReply) SetVersions(v common.NodeVersions) error {
+	return capnp.Struct(s).SetPtr(3, capnp.Struct(v).ToPtr())
+}
+
+// NewVersions sets the versions field to a newly
+// allocated common.NodeVersions struct, preferring placement in s's segment.
+func (s SettingsReply) NewVersions() (common.NodeVersions, error) {
+	ss, err := common.NewNodeVersions(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.NodeVersions{}, err
+	}
+	err = capnp.Struct(s).SetPtr(3, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// SettingsReply_List is a list of SettingsReply.
+type SettingsReply_List = capnp.StructList[SettingsReply]
+
+// NewSettingsReply creates a new list of SettingsReply.
+func NewSettingsReply_List(s *capnp.Segment, sz int32) (SettingsReply_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 4}, sz)
+	return capnp.StructList[SettingsReply](l), err
+}
+
+// SettingsReply_Future is a wrapper for a SettingsReply promised by a client call.
+type SettingsReply_Future struct{ *capnp.Future }
+
+func (f SettingsReply_Future) Struct() (SettingsReply, error) {
+	p, err := f.Future.Ptr()
+	return SettingsReply(p.Struct()), err
+}
+func (p SettingsReply_Future) Header() common.ReplyHeader_Future {
+	return common.ReplyHeader_Future{Future: p.Future.Field(0, nil)}
+}
+func (p SettingsReply_Future) Error() common.Error_Future {
+	return common.Error_Future{Future: p.Future.Field(1, nil)}
+}
+func (p SettingsReply_Future) Versions() common.NodeVersions_Future {
+	return common.NodeVersions_Future{Future: p.Future.Field(3, nil)}
 }
 
 type AccessRequest capnp.Struct
