@@ -14,9 +14,9 @@ MIB = 1 << 20
 
 def resident_bytes(pid):
     for line in pathlib.Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith("RssAnon:"):
             return int(line.split()[1]) * 1024
-    raise AssertionError("the status has no VmRSS")
+    raise AssertionError("the status has no RssAnon")
 
 
 async def hello(port):
@@ -37,7 +37,8 @@ def test_a_thousand_idle_clients_cost_little_and_all_are_still_served():
         async def main():
             first = await hello(port)
             before = resident_bytes(pid)
-            assert before <= 64 * MIB, f"an idle node has {before / MIB:.0f} MiB resident"
+            # A release build's code adds 20 MiB, which makes 64. That of a debug build is larger, and is not counted.
+            assert before <= 44 * MIB, f"an idle node has {before / MIB:.0f} MiB resident besides its code"
             idle = [await hello(port) for _ in range(CONNECTIONS)]
             grown = resident_bytes(pid) - before
             print(f"{CONNECTIONS} idle connections: {grown / MIB:.1f} MiB")
