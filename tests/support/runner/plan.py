@@ -34,7 +34,8 @@ PYTEST_FOLDERS = (
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
-ALONE = ("tests/proof row hostile", PARITY)
+# The benchmark needs an operation of each peer within a short window, which etcd can miss on a disk that others use.
+ALONE = ("tests/proof row hostile", "bench/peers, every row once", PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
