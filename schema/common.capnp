@@ -109,6 +109,16 @@ struct Error @0x9b16e4f8d3a05c72 {
   # Replicas that answered without an error.
   owners @7 :List(UInt16);
   # The owners of the key by their node index, where they are of use.
+  staleStamp @8 :StaleStamp;
+  # In a strong bucket: the write's stamp is too old or too far ahead. Unless an attempt may have been applied, send the
+  # write again with a new one.
+}
+
+struct StaleStamp @0xc84e1b6fa3d97250 {
+  now @0 :UInt64;
+  # The node's time as a clock.
+  least @1 :UInt64;
+  # A stamp above all that the key has seen.
 }
 
 struct Receipt @0x8d2f60b7c4e9135a {

@@ -53,7 +53,9 @@ struct Put @0x93cd47a1e6085bf2 {
   # The operation id: 64 random bits, drawn when the client starts ...
   opSequence @7 :UInt64;
   # ... and a counter. A put with a repeated id is recognised as a retry of the same write. If both are 0, retries are
-  # not recognised.
+  # not recognised. In a strong bucket, an id whose upper 16 bits of `opClient` are set and whose `opSequence` is at
+  # least 2^56 is a lane and a stamp, and the write is applied at most once however late a retry comes
+  # (docs/protocol.md, "Retries in strong buckets").
   seenClock @8 :UInt64;
   # The highest `Sibling.clock` that this client has seen, so that its next write gets a later one; 0 for none.
   valueHashHigh @9 :UInt64;
@@ -67,6 +69,36 @@ struct Put @0x93cd47a1e6085bf2 {
   # new value can get the same end as the one it replaces.
   ifAbsent @12 :Bool;
   # Write only if the key has no value, else fail with `conflict`. Only strong buckets can promise that; others refuse it.
+  waiter @13 :Waiter;
+  # With `ifAbsent`: the caller waits for a lock. The put also fails while another caller has waited longer, and the
+  # error's `retryAfterMs` says when to try again.
+}
+
+struct Waiter @0xd7c3a9e25b81f046 {
+  id @0 :UInt64;
+  # Random, and the same in all attempts.
+  waitedMs @1 :UInt32;
+  patienceMs @2 :UInt32;
+  # How much longer the caller will wait; 0 in its last attempt.
+}
+
+struct Increment @0xe9b45f17c06a3d82 {
+  # Adds to a number in a strong bucket. The value is the number as text, and a key without one counts as 0. Answered by
+  # `found` with the sum as its value. Since cluster version 3.
+  bucket @0 :Text;
+  key @1 :Data;
+  by @2 :Int64;
+  opClient @3 :UInt64;
+  opSequence @4 :UInt64;
+  # A lane and a stamp, as in `Put`.
+  seenClock @5 :UInt64;
+  ttlMs @6 :UInt64;
+  # As in `Put`, if the increment creates the key. Otherwise the number keeps its expiry ...
+  resetsTtl @7 :Bool;
+  # ... unless this is set.
+  magnitudeMax @8 :UInt64;
+  # Refuse a sum that is further from zero; 0 for no limit.
+  consistency @9 :Common.Consistency;
 }
 
 struct Delete @0xfb3092d5c7e8614a {
@@ -86,6 +118,7 @@ struct Operation @0xe47b0c96a5d1f382 {
     get @0 :Get;
     put @1 :Put;
     delete @2 :Delete;
+    increment @3 :Increment;
   }
 }
 
@@ -143,6 +176,9 @@ struct OperationReply @0xcb4e8f1d02a6937b { header @0 :Common.ReplyHeader; resul
 struct ExecuteRequest @0xa30cd78f5e91b246 {
   header @0 :Common.RequestHeader;
   operations @1 :List(Operation);
+  canStamp @2 :Bool;
+  # The caller stamps its writes in strong buckets. If its layout is too old to show that a bucket is strong, the node
+  # refuses an unstamped write with `staleStamp`.
 }
 
 struct ExecuteReply @0xe61d39b0a8c7f254 {

@@ -94,6 +94,8 @@ struct Standing @0xbb5e830f7ad2c196 {
   copied @4 :UInt64;
   # The progress of its first copy: all records whose ids have first 64 bits below this number have been copied. All
   # bits are set when the copy is complete.
+  floorClock @5 :UInt64;
+  # The highest clock of the strong keys that were reaped in the partition.
 }
 
 struct MoveRecord @0x87c42d1ae6f05b93 { storeKey @0 :Data; record @1 :Data; }

@@ -194,6 +194,32 @@ bugs! {
     RebuiltRegisterForgetsPromise,
     /// A register whose tombstone was removed accepts what it had refused before.
     RemovedRegisterForgetsPromise,
+    /// Registers treat stamped writes like those of older clients, and apply them again once they are forgotten.
+    StampsIgnored,
+    /// A write that later ones of its client have overtaken is acknowledged, although it may never have been applied.
+    OvertakenCountsAsDone,
+    /// A write is applied although its lane has a later stamp.
+    OvertakenIsApplied,
+    /// A lane is evicted without raising the watermark.
+    EvictionKeepsWatermark,
+    /// A write whose stamp is exactly the watermark is applied.
+    StampAtWatermarkApplied,
+    /// A version's clock may be below the stamp of its write.
+    ClockBelowStamp,
+    /// A key that was reaped starts again without a watermark.
+    FloorIsNoWatermark,
+    /// A partition's floor stays behind when its records move.
+    FloorNotHandedOver,
+    /// A register is reaped after new owners have read the floor of its partition.
+    RegisterReapedWhileMoving,
+    /// A proposer refuses a stale stamp without saying that it has proposed the write before.
+    ProposerHidesDoubt,
+    /// A client gives a write a new stamp although an earlier attempt may have been applied.
+    RestampInDoubt,
+    /// The retry of an increment is answered with the key's present number.
+    RetryGetsPresentSum,
+    /// A round changes a value that no majority is known to have accepted.
+    BuildsOnUnchosen,
     /// The cluster version rises although a member was not heard from.
     FinalizeSkipsAbsentNode,
     /// A node uses a cluster version before its data directory refuses older programs.

@@ -28,6 +28,7 @@ use crate::{
     ring::Ring,
     tick::Tick,
     token::TokenKey,
+    version::applied::LANES_MAX,
 };
 
 mod call;
@@ -40,6 +41,7 @@ mod disks;
 mod failure;
 mod forwarding;
 mod hedging;
+mod lock_queue;
 mod proposal;
 mod quorum_read;
 mod reading;
@@ -52,6 +54,7 @@ mod writing;
 mod writing_back;
 
 pub use call::CallId;
+pub use deciding::replies::stale_stamp;
 pub use disks::is_disk_slower;
 
 use call::Calls;
@@ -73,6 +76,10 @@ pub struct CoordinatorConfig {
     /// From this number the proposals in strong buckets get their names: a random one, drawn for every process start of
     /// every worker.
     pub proposer: u64,
+    /// Whether the cluster has [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
+    pub has_stamps: bool,
+    /// Lanes that a register remembers; at most [`LANES_MAX`].
+    pub lanes_max: usize,
     /// Longest value of a put, in bytes. The same as the replica's limit.
     pub value_bytes_max: u64,
     /// Most operations whose clients wait for a reply. Above it, new ones are refused with `Overloaded` before anything
@@ -103,6 +110,8 @@ impl CoordinatorConfig {
             token_key,
             accepted_token_keys: Vec::new(),
             proposer: 0,
+            has_stamps: false,
+            lanes_max: LANES_MAX,
             value_bytes_max: 1 << 20,
             // 64 full batches: with more, a worker of one core can't answer within a usual timeout.
             operations_max: 65_536,
@@ -338,6 +347,11 @@ impl Coordinator {
         (self.shared.config.token_key, self.shared.config.accepted_token_keys) = (token_key, accepted);
     }
 
+    /// The cluster has got [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
+    pub fn enable_stamps(&mut self) {
+        self.shared.config.has_stamps = true;
+    }
+
     /// Installs a ring with newer layouts, or without old ones, in which this node has the index `me`. Operations in
     /// progress continue under their views; those that waited for a layout restart under newer ones.
     pub fn set_ring(&mut self, now: Tick, me: Option<NodeIndex>, ring: Arc<Ring>, effects: &mut Vec<Effect>) {
@@ -351,7 +365,7 @@ impl Coordinator {
             let minted = self.operations[slot].stage.take_minted();
             self.enter(slot, |state, shared| start::resume(minted, state, shared));
         }
-        self.call_next();
+        self.deliver_notices();
         mem::swap(&mut self.shared.effects, effects);
     }
 
@@ -384,7 +398,7 @@ impl Coordinator {
             Input::View { view } => self.shared.newer_views.raise(view, &self.shared.config.ring),
             Input::Deadline => self.run_timers(),
         }
-        self.call_next();
+        self.deliver_notices();
         mem::swap(&mut self.shared.effects, effects);
     }
 
@@ -430,7 +444,7 @@ impl Coordinator {
             }
             Transition::Unmatched => self.shared.counters.unclaimed += 1,
             Transition::End => {
-                pending.end_turn(&mut self.shared);
+                pending.leave_queue(&mut self.shared);
                 self.shared.awaiting_late_replies -= usize::from(awaited_late_replies);
                 self.shared.awaiting_late_replies_bytes -= pending.state.late_replies_bytes;
                 self.operations.remove(slot);
@@ -444,20 +458,19 @@ impl Coordinator {
             Transition::CoordinateAsFallback => self.enter(slot, start::coordinate_as_fallback),
             Transition::Coordinate => self.enter(slot, start::coordinate),
             Transition::Restart => {
-                pending.end_turn(&mut self.shared);
+                pending.leave_queue(&mut self.shared);
                 let before = mem::replace(&mut pending.stage, Stage::AwaitingLayout(None));
                 self.enter(slot, |state, shared| start::restart(before, state, shared));
             }
         }
     }
 
-    /// Begins the operations whose turn on a register has come.
-    fn call_next(&mut self) {
-        while let Some((store_key, calls)) = self.shared.registers.next_called() {
-            if self.find(calls).is_some() {
-                self.resume(calls, PendingOperation::on_turn);
-            } else {
-                self.shared.registers.end_turn(store_key);
+    /// Tells the operations in the queues of registers that they have the turn, or were decided.
+    fn deliver_notices(&mut self) {
+        while let Some((place, notice)) = self.shared.registers.next_notice() {
+            // One that got the turn may have ended since, and has passed it on.
+            if let Some(pending) = self.operations.get(place.slot).filter(|pending| pending.is_at(place)) {
+                self.resume(pending.state.calls, |pending, shared| pending.on_notice(notice, shared));
             }
         }
     }

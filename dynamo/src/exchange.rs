@@ -16,11 +16,12 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::{
+    bug::{Bug, is_on},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::ErrorCode,
-    peer::{TreeAnswer, TreeRequest},
-    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
+    replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
     tick::Tick,
 };
@@ -48,6 +49,8 @@ pub struct Exchange {
     /// Ranges still to be compared, the next one last.
     ranges: Vec<Range>,
     differing: Vec<StoreKey>,
+    /// The clock of this side's floor, while the other side's is still to be compared with it.
+    floor_clock: Option<u64>,
     phase: Phase,
     report: ExchangeReport,
 }
@@ -100,6 +103,9 @@ enum Phase {
     Confirming(Vec<StoreKey>),
     /// Records that still differ are being sent.
     Moving(Transfer),
+    /// The other side was asked for its floor; this is the clock of this side's.
+    ComparingFloors(u64),
+    RaisingFloor,
 }
 
 impl Exchange {
@@ -113,6 +119,7 @@ impl Exchange {
             direction: Direction::Both,
             ranges: alloc::vec![Range::whole(&view)],
             differing: Vec::new(),
+            floor_clock: None,
             phase: Phase::Comparing(Vec::new()),
             report: ExchangeReport::default(),
         }
@@ -127,6 +134,13 @@ impl Exchange {
     /// An exchange that only fetches what is missing here.
     pub fn pull(view: View, peer: NodeIndex, confirm_after_ms: u64) -> Self {
         Self { direction: Direction::Take, ..Self::new(view, peer, confirm_after_ms) }
+    }
+
+    /// Also takes over the other side's floor, if its clock is above this one. An owner that joined without having to become
+    /// complete gets the floor in this way, like the records.
+    #[must_use]
+    pub fn with_floor(self, clock: u64) -> Self {
+        Self { floor_clock: (!is_on(Bug::FloorNotHandedOver)).then_some(clock), ..self }
     }
 
     pub fn report(&self) -> &ExchangeReport {
@@ -148,6 +162,19 @@ impl Exchange {
             Phase::Resting => self.confirm(),
             Phase::Confirming(asked) => self.confirmed(asked, &answers),
             Phase::Moving(transfer) => self.moved(transfer, answers),
+            Phase::ComparingFloors(own) => match answers.first() {
+                Some(RoundAnswer::Move(MoveAnswer::Status(status))) if status.floor_clock > own => {
+                    self.phase = Phase::RaisingFloor;
+                    let raise = MoveOperation::RaiseFloor { view: self.view, clock: status.floor_clock };
+                    TaskStep::Ask(alloc::vec![RoundRequest::LocalWrite { operation: WriteOperation::Move(raise) }])
+                }
+                Some(RoundAnswer::Move(MoveAnswer::Status(_))) => TaskStep::End(TaskResult::Complete),
+                _ => TaskStep::End(TaskResult::Failed),
+            },
+            Phase::RaisingFloor => match answers.first() {
+                Some(RoundAnswer::Written(ReplicaReply::Moved { .. })) => TaskStep::End(TaskResult::Complete),
+                _ => TaskStep::End(TaskResult::Failed),
+            },
         }
     }
 
@@ -175,7 +202,10 @@ impl Exchange {
 
     fn compare(&mut self) -> TaskStep {
         if self.ranges.is_empty() {
-            return TaskStep::End(TaskResult::Complete);
+            let Some(own) = self.floor_clock.take() else { return TaskStep::End(TaskResult::Complete) };
+            self.phase = Phase::ComparingFloors(own);
+            let question = MoveRequest { view: self.view, ask: MoveQuery::Status };
+            return TaskStep::Ask(alloc::vec![RoundRequest::Move { to: self.peer, question }]);
         }
         let asked = self.ranges.split_off(self.ranges.len().saturating_sub(RANGES_PER_ROUND));
         let (view, to) = (self.view, self.peer);

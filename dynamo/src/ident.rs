@@ -95,7 +95,24 @@ impl OpId {
     pub fn is_none(&self) -> bool {
         *self == Self::NONE
     }
+
+    /// The id of a write in a strong bucket: the lower 48 bits of `lane`, and the client's estimate of the cluster's clock
+    /// ([`crate::version::applied`]).
+    pub fn stamped(lane: u64, stamp: u64) -> Self {
+        Self { client: lane | LANE_MARK, sequence: stamp.max(STAMP_MIN) }
+    }
+
+    /// Whether the client is a lane and the sequence a stamp.
+    pub fn is_stamped(&self) -> bool {
+        self.client & LANE_MARK == LANE_MARK && self.sequence >= STAMP_MIN
+    }
 }
+
+/// The lowest stamp, a clock in 2004. No counter gets that far.
+pub const STAMP_MIN: u64 = 1 << 56;
+
+/// The bits that every lane has, so that a client whose sequences are random or are times is not taken for one that stamps.
+const LANE_MARK: u64 = 0xffff << 48;
 
 /// Whether `name` may name a bucket: 1 to 64 bytes of `[A-Za-z0-9._-]`.
 pub fn is_bucket_name(name: &[u8]) -> bool {

@@ -19,6 +19,7 @@ extern crate std;
 pub mod acceptor;
 pub mod access;
 pub mod bug;
+pub mod condition;
 pub mod coordinator;
 pub mod departures;
 pub mod exchange;

@@ -503,7 +503,11 @@ impl MaintenanceScheduler {
         {
             self.exchange.begin(usize::from(is_new));
             let view = self.holdings.view(partition);
-            self.begin(Task::Exchange(Exchange::new(view, peer, self.config.confirm_after_ms)));
+            let mut exchange = Exchange::new(view, peer, self.config.confirm_after_ms);
+            if self.holdings.layout().has_strong_bucket() {
+                exchange = exchange.with_floor(self.holdings.row(partition).map_or(0, |row| row.floor_clock));
+            }
+            self.begin(Task::Exchange(exchange));
         }
     }
 

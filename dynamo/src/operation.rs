@@ -1,7 +1,7 @@
 //! The operations of clients and their results: outcomes, receipts and errors (paper, sections 4.3 and 4.5). The
 //! schema's `Kv` in the protocol's own types, shared by the coordinator and the client.
 
-use alloc::{borrow::Cow, string::String, vec::Vec};
+use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 
 use bytes::Bytes;
 
@@ -255,6 +255,17 @@ pub struct Failure {
     pub got: u8,
     /// The key's owners, if the client can use them.
     pub owners: Vec<NodeIndex>,
+    /// In a strong bucket: the write needs another stamp.
+    pub stale_stamp: Option<Box<StaleStamp>>,
+}
+
+/// What a client needs to choose a stamp that a key accepts ([`OpId::stamped`]).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StaleStamp {
+    /// The proposer's time, as a clock.
+    pub now: u64,
+    /// A stamp above all that the key has seen. It is ahead of `now` after a node's clock was.
+    pub least: u64,
 }
 
 impl Failure {
@@ -269,6 +280,7 @@ impl Failure {
             need: 0,
             got: 0,
             owners: Vec::new(),
+            stale_stamp: None,
         }
     }
 

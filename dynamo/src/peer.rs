@@ -72,12 +72,15 @@ pub struct PartitionStatus {
     /// The progress of the first copy: the first 64 bits of the identifiers below which everything has been copied; all
     /// bits set when it has ended. Informative only: nothing relies on it.
     pub copied: u64,
+    /// The clock of its [`Floor`](crate::version::register::Floor). Ballots need not move: those of a later view are above all
+    /// earlier ones.
+    pub floor_clock: u64,
 }
 
 impl PartitionStatus {
     /// The state of a replica without records.
     pub fn new(view: View) -> Self {
-        Self { view, full_epoch: 0, is_moved: false, records: 0, copied: 0 }
+        Self { view, full_epoch: 0, is_moved: false, records: 0, copied: 0, floor_clock: 0 }
     }
 }
 

@@ -141,6 +141,8 @@ pub enum MoveOperation {
         /// ended.
         below: u64,
     },
+    /// Raise the clock of the partition's floor to another owner's, so that it covers the registers that were reaped there.
+    RaiseFloor { view: View, clock: u64 },
     /// Delete a partition that this node has handed over and owns under no active configuration, some records at a
     /// time. Done only if the row's view is still this one. The row remains, and says that the partition was moved.
     Drop {
@@ -155,9 +157,11 @@ impl MoveOperation {
     /// The partition, and the view on which the step relies.
     pub fn view(&self) -> &View {
         match self {
-            Self::Adopt { view } | Self::Fill { view, .. } | Self::Copied { view, .. } | Self::Drop { view, .. } => {
-                view
-            }
+            Self::Adopt { view }
+            | Self::Fill { view, .. }
+            | Self::Copied { view, .. }
+            | Self::RaiseFloor { view, .. }
+            | Self::Drop { view, .. } => view,
         }
     }
 }

@@ -25,6 +25,8 @@ pub enum Feature {
     StrongBuckets,
     /// Users, their rights, and the limits of users and buckets.
     Users,
+    /// Stamped writes and increments in strong buckets: registers get lanes, which older nodes can't read.
+    Stamps,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -61,7 +63,7 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// Release c68df649: strong buckets and users. Later programs prepare every directory for it when they open it.
     pub const USERS: Self = Self(2);
-    /// Release 0.2.0: cluster settings, and nodes that report their versions.
+    /// Release 0.2.0: cluster settings, nodes that report their versions, and stamped writes.
     pub const SETTINGS: Self = Self(3);
     /// The newest that this program supports.
     pub const NEWEST: Self = Self::SETTINGS;
@@ -77,6 +79,7 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
+            Self::Stamps => ClusterVersion::SETTINGS,
         }
     }
 }
@@ -136,6 +139,7 @@ impl fmt::Display for Feature {
         formatter.write_str(match self {
             Self::StrongBuckets => "strong buckets",
             Self::Users => "users and limits",
+            Self::Stamps => "stamped writes",
         })
     }
 }

@@ -14,6 +14,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{ident::OpId, layout::ConflictRule};
 
+pub mod applied;
 pub mod context;
 pub mod merge;
 pub mod put;

@@ -71,6 +71,7 @@ impl Driver {
             in_flight_max: (config.in_flight_max / config.io_threads).max(1),
             zone: config.zone.clone(),
             random_node: config.random_node,
+            wall: Some(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()),
         };
         let layouts_seen = shared.layouts();
         let engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());

@@ -14,6 +14,7 @@ mod completion;
 mod large;
 pub(crate) mod link;
 mod paced;
+mod stamps;
 mod sweep;
 pub(crate) mod table;
 
@@ -24,6 +25,7 @@ use std::{
 };
 
 use dynamo::{
+    bug::{self, Bug},
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
     operation::{Action, Operation, Reply},
@@ -40,6 +42,7 @@ use crate::{
 };
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
+use stamps::Stamps;
 use table::{Entry, OperationTicket, Stage, Table};
 
 /// So many calls are under way at least, however few operations they have: the node works on one while the other's answers
@@ -83,6 +86,8 @@ pub(crate) struct Settings {
     pub(crate) zone: Option<String>,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub(crate) random_node: bool,
+    /// The time since 1970 when the engine is made. `None` to stamp no write, like an older client.
+    pub(crate) wall: Option<Duration>,
 }
 
 impl Settings {
@@ -143,6 +148,7 @@ pub(crate) struct Engine {
     /// What routing knows of each member.
     health: Vec<Health>,
     table: Table,
+    stamps: Stamps,
     /// Operations that wait because `in_flight_max` others are under way.
     backlog: VecDeque<OperationTicket>,
     in_flight: usize,
@@ -166,6 +172,7 @@ impl Engine {
     pub(crate) fn new(settings: Settings, layout: Arc<Layout>, random: Random, now: Instant) -> Self {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
+            stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
             settings,
             layout: Arc::clone(&layout),
             links: Vec::new(),
@@ -456,6 +463,14 @@ impl Engine {
             if now >= entry.submission.deadline {
                 // Its deadline has passed; the next sweep fails it.
                 continue;
+            }
+            // Until an attempt may have been applied, each gets a fresh stamp: an old one might be refused.
+            let is_restamped = !entry.maybe_applied || bug::is_on(Bug::RestampInDoubt);
+            if is_restamped
+                && self.settings.wall.is_some()
+                && (entry.lane.is_some() || entry.is_strong_write(&self.layout))
+            {
+                entry.stamp(&mut self.stamps, now, &mut self.random);
             }
             entry.stage = Stage::Sent { link, call };
             entry.sent += 1;

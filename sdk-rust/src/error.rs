@@ -59,6 +59,7 @@ struct Fields {
     elapsed: Duration,
     need: u8,
     got: u8,
+    retry_after: Duration,
 }
 
 impl Error {
@@ -210,7 +211,13 @@ impl Error {
         details.0.maybe_applied = failure.maybe_applied;
         details.0.need = failure.need;
         details.0.got = failure.got;
+        details.0.retry_after = Duration::from_millis(failure.retry_after_ms.into());
         kind(details)
+    }
+
+    /// The pause that the node asked for before another attempt; zero if it did not.
+    pub(crate) fn retry_after(&self) -> Duration {
+        self.fields().retry_after
     }
 
     /// Adds how the operation went.
@@ -311,6 +318,7 @@ impl Details {
             elapsed: Duration::ZERO,
             need: 0,
             got: 0,
+            retry_after: Duration::ZERO,
         }))
     }
 }

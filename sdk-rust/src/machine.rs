@@ -31,6 +31,8 @@ pub struct MachineSettings {
     pub in_flight_max: usize,
     /// The client's own zone.
     pub zone: Option<String>,
+    /// The client's time since 1970 at the start. `None` for an older client, which stamps no write.
+    pub wall: Option<Duration>,
 }
 
 /// An effect for the driver to perform. Nodes are named by their ids: node indexes can change hands when the ring does.
@@ -80,9 +82,9 @@ impl Completer for Nobody {
 impl Machine {
     /// A machine without connections; `seed` determines all its random choices.
     pub fn new(settings: MachineSettings, layout: Arc<Layout>, seed: u64) -> Self {
-        let MachineSettings { attempt_timeout, attempts_max, in_flight_max, zone } = settings;
+        let MachineSettings { attempt_timeout, attempts_max, in_flight_max, zone, wall } = settings;
         let settings =
-            Settings { attempt_timeout, attempts_max, fail_fast: false, in_flight_max, zone, random_node: false };
+            Settings { attempt_timeout, attempts_max, fail_fast: false, in_flight_max, zone, random_node: false, wall };
         // Only differences between instants matter, so the system's clock makes no run differ from another.
         let start = Instant::now();
         Self { engine: Engine::new(settings, layout, Random::new(seed), start), start, submitted: 0 }

@@ -1,6 +1,6 @@
 //! What to do when an attempt has failed: a pure function with a rule for each error.
 //!
-//! A write is never retried with a new operation id; with the same one, a node recognises it. So the only questions are
+//! A write that may have been applied keeps its operation id, by which a node recognises it. So the only questions are
 //! whether to retry, where, and how long to wait before.
 
 use std::time::{Duration, Instant};

@@ -3,9 +3,12 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dynamo::operation::Action;
+use dynamo::{
+    condition::{Condition, Increment, Waiter},
+    operation::{Action, Basis, Operation, Outcome, Reply, Sibling},
+};
 
-use crate::{Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, update::pause_after};
+use crate::{Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, request, update::pause_after};
 
 /// How often the client looks whether it has heard of a new bucket.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
@@ -26,15 +29,92 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64, Error> {
-        let key = key.into_bytes();
+        self.add(key.into_bytes(), by, None, None).await
+    }
+
+    /// Like [`increment`](Bucket::increment), and a number that this call creates expires after `ttl`. Later calls leave its expiry
+    /// as it is, so the count starts again in each window.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(strong: quorate::Bucket) -> Result<(), quorate::Error> {
+    /// if strong.increment_with_ttl("requests of ann", 1, Duration::from_secs(60)).await? > 100 {
+    ///     println!("too many requests");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub async fn increment_with_ttl(&self, key: impl IntoBytes, by: i64, ttl: Duration) -> Result<i64, Error> {
+        self.add(key.into_bytes(), by, Some(ttl), None).await
+    }
+
+    /// A sum that is further from zero than `magnitude_max` is refused.
+    pub(crate) async fn add(
+        &self,
+        key: Bytes,
+        by: i64,
+        ttl_if_new: Option<Duration>,
+        magnitude_max: Option<u64>,
+    ) -> Result<i64, Error> {
         self.check_strong(&key).await?;
+        let ttl = ttl_if_new.or(self.defaults().ttl);
+        let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
+        let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl };
+        let until = deadline::after(self.defaults().timeout);
+        let operation = self.conditional(key.clone(), Bytes::new(), Condition::Increment(increment), ttl);
+        match self.carry_out(operation, until).await {
+            Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
+                let sum = siblings.first().and_then(|sum| str::from_utf8(&sum.value).ok()?.parse().ok());
+                sum.ok_or_else(|| Error::internal("a node answered an increment without a number").with_doubt(true))
+            }
+            Ok(_) => Err(Error::internal("a node answered an increment without its sum").with_doubt(true)),
+            // The cluster is older than version 3. If the value was the reason, this finds the same one.
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {
+                self.add_in_client(key, increment, ttl, until).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn add_in_client(
+        &self,
+        key: Bytes,
+        increment: Increment,
+        ttl: Option<Duration>,
+        until: Instant,
+    ) -> Result<i64, Error> {
         let mut total = 0;
-        let add = |values: &[Bytes]| {
-            total = sum(values.first(), by)?;
-            Ok(Bytes::from(total.to_string()))
+        let add = |seen: Option<&Sibling>| {
+            total = increment.apply(seen.map(|seen| &*seen.value)).map_err(Error::from_failure)?;
+            let mut action = request::put(Bytes::from(total.to_string()), Basis::Local);
+            match seen.filter(|_| !increment.resets_ttl) {
+                Some(seen) => request::expire_at(&mut action, seen.expires),
+                None => ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl)),
+            }
+            Ok(action)
         };
-        self.change(key, add).await?;
+        self.replace(key, until, add).await?;
         Ok(total)
+    }
+
+    /// Writes an entry if its key has no value and no other waiter has waited longer. A conflict says when to try again.
+    pub(crate) async fn put_in_turn(
+        &self,
+        entry: PutEntry,
+        waiter: u64,
+        waited: Duration,
+        patience: Duration,
+    ) -> Result<Stored, Error> {
+        let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let waiter = Waiter { id: waiter, waited_ms: milliseconds(waited), patience_ms: milliseconds(patience) };
+        let operation = self.conditional(entry.key, entry.value, Condition::Absent(Some(waiter)), entry.ttl);
+        self.carry_out(operation, deadline::after(self.defaults().timeout)).await.and_then(Stored::from_reply)
+    }
+
+    fn conditional(&self, key: Bytes, value: Bytes, condition: Condition, ttl: Option<Duration>) -> Operation {
+        let mut action = request::put(value, Basis::Context(condition.context()));
+        ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
+        self.operation(key, action)
     }
 
     /// Writes a value if the key has exactly the expected one, and fails with [`Error::Conflict`] otherwise. Only strong buckets
@@ -58,21 +138,32 @@ impl Bucket {
 
     pub(crate) async fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Result<Stored, Error> {
         self.check_strong(&entry.key).await?;
-        let until = deadline::after(self.defaults().timeout);
+        let put = self.put_operation(PutEntry { context: None, ..entry.clone() })?.action;
+        let compare = |seen: Option<&Sibling>| match seen {
+            Some(seen) if seen.value == expected => Ok(put.clone()),
+            _ => {
+                let has = if seen.is_none() { "no value" } else { "another value" };
+                Err(Error::conflict(format!("the key has {has}; nothing was written: get it, and decide anew")))
+            }
+        };
+        self.replace(entry.key, deadline::after(self.defaults().timeout), compare).await
+    }
+
+    /// Reads a key and replaces that version by the put that `decide` makes of it, until no other write comes in between.
+    async fn replace(
+        &self,
+        key: Bytes,
+        until: Instant,
+        mut decide: impl FnMut(Option<&Sibling>) -> Result<Action, Error>,
+    ) -> Result<Stored, Error> {
         let mut conflicts = 0;
         loop {
-            let read = self.operation(entry.key.clone(), Action::Get { without_values: false });
+            let read = self.operation(key.clone(), Action::Get { without_values: false });
             let seen = Lookup::from_reply(self.carry_out(read, until).await?)?;
-            if seen.siblings().first().is_none_or(|found| found.value != expected) {
-                let has = if seen.siblings().is_empty() { "no value" } else { "another value" };
-                return Err(Error::conflict(format!(
-                    "the key has {has}; nothing was written: get it, and decide anew"
-                )));
-            }
-            let entry = PutEntry { context: Some(seen.context().clone()), ..entry.clone() };
-            let written = self.carry_out(self.put_operation(entry)?, until).await.and_then(Stored::from_reply);
+            let mut put = decide(seen.siblings().first())?;
+            request::set_context(&mut put, seen.context().clone())?;
+            let written = self.carry_out(self.operation(key.clone(), put), until).await.and_then(Stored::from_reply);
             match written {
-                // Somebody else has written meanwhile, and perhaps the expected value.
                 Err(ref error @ Error::Conflict(_)) if !error.maybe_applied() && Instant::now() < until => {
                     conflicts += 1;
                     let pause = pause_after(conflicts);
@@ -107,36 +198,5 @@ impl Bucket {
              bucket create NAME --conflict-rule strong` has made",
             self.name()
         )))
-    }
-}
-
-fn sum(value: Option<&Bytes>, by: i64) -> Result<i64, Error> {
-    let Some(value) = value else { return Ok(by) };
-    // A file or a shell may have added a line end.
-    let number = std::str::from_utf8(value).ok().and_then(|text| text.trim().parse::<i64>().ok());
-    let number = number.ok_or_else(|| {
-        Error::invalid(
-            "the value of the key is not a whole number of at most 64 bits; nothing was written: put a number first",
-        )
-    })?;
-    number.checked_add(by).ok_or_else(|| {
-        Error::invalid(format!("{number} and {by} together have more than 64 bits; nothing was written"))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::sum;
-
-    #[test]
-    fn numbers_are_added_and_everything_else_is_refused() {
-        let of = |value: &'static str, by| sum(Some(&Bytes::from(value)), by).ok();
-        assert_eq!(sum(None, -3).ok(), Some(-3));
-        assert_eq!((of("41", 1), of(" -7\r\n", 2), of("+5", 0)), (Some(42), Some(-5), Some(5)));
-        assert_eq!((of("", 1), of("1.5", 1), of("ten", 1)), (None, None, None));
-        assert_eq!((of("9223372036854775807", 1), of("9223372036854775808", 1)), (None, None));
-        assert_eq!(sum(Some(&Bytes::from_static(b"\xff1")), 1).ok(), None);
     }
 }

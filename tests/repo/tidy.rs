@@ -149,6 +149,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("proposer", 4),
     ("record", 3),
     ("token", 3),
+    ("condition", 4),
     ("local_partitions", 4),
     ("quorum", 4),
     ("replica", 4),

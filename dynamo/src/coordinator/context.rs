@@ -309,6 +309,11 @@ impl OperationState {
         }
     }
 
+    /// The time in milliseconds since 1970, counted on from the operation's arrival.
+    pub(super) fn wall_ms(&self, now: Tick) -> u64 {
+        self.now_wall_ms.saturating_add(now.since(self.begun))
+    }
+
     pub(super) fn call(&self, replica: ReplicaIndex, ask: Ask) -> CallId {
         self.calls.to(replica, ask)
     }

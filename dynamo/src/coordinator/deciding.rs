@@ -2,13 +2,17 @@
 //! configuration ([`crate::version::register`]).
 //!
 //! A read asks a majority for its records. If all have accepted the same value, that is the answer, after one round trip.
-//! Otherwise, and for every write, the value is proposed anew: with a promise first (two round trips), or at once if this
-//! node leads (one). If an acceptor has promised somebody else a higher ballot, the proposer waits for a moment that grows
-//! with every attempt, and tries again above it.
+//! Otherwise, and for every write, the operation joins the key's queue ([`super::registers`]). The one that has the turn runs a
+//! round for all of them: with a promise first (two round trips), or at once if this node leads (one). If an acceptor has
+//! promised another proposer a higher ballot, it waits for a moment that grows with every attempt, and tries again above it.
 //!
 //! Nothing is reported before a majority has accepted it, not even that a write found another value than it expected.
 //! No two requests for promises have the same ballot. An operation that starts again under a newer view has a new stage and
 //! so a new ballot, too: acceptors of the new view have not promised the old one.
+
+pub(super) mod replies;
+
+use alloc::vec::Vec;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -18,30 +22,30 @@ use super::{
     call::Ask,
     context::{OperationState, Shared, Transition},
     failure::{FailureReason, QuorumFailure, reason},
-    proposal::{Change, propose},
-    registers::Lead,
+    proposal::{Change, Decision, Round, Rules},
+    registers::{Accepted, Lead, Notice, Place},
 };
 use crate::{
     bug::{self, Bug},
-    hlc,
-    layout::ConflictRule,
-    operation::{Action, ErrorCode, Failure, Outcome},
+    operation::{ErrorCode, Failure, Outcome, Receipt},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     record,
-    replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     tick::Tick,
-    token,
     version::{Object, register::Ballot},
 };
 
-/// The longest wait before another attempt is 2 to this power, in milliseconds.
-const WAIT_DOUBLINGS_MAX: u32 = 6;
+/// The longest wait before another attempt: so many milliseconds, or the time of so many phases if that is longer. The other
+/// proposer needs up to three phases to finish.
+const WAIT_MS_MAX: u64 = 64;
+const WAIT_PHASES_MAX: u64 = 8;
 
 #[derive(Debug)]
 pub(super) struct Deciding {
     phase: Phase,
+    phase_began: Tick,
     /// `None` for a read.
-    write: Option<Write>,
+    change: Option<Change>,
     quorums: Quorums,
     /// Owners that were asked in this phase and have not answered.
     pending: ReplicaSet,
@@ -51,27 +55,34 @@ pub(super) struct Deciding {
     failed: ReplicaSet,
     /// The value with the highest ballot among the answers.
     current: Object,
-    /// Whether a read has found different values, or one that was not accepted everywhere.
+    /// Whether the answers have different values, or one that was not accepted everywhere.
     is_divided: bool,
-    /// Whether it is this operation's turn on the register.
-    has_turn: bool,
+    /// Its place in the register's queue, while it is in it.
+    place: Option<Place>,
     ballot: Ballot,
     /// The highest ballot that an acceptor has shown.
     highest: Ballot,
     /// Whether an acceptor refused because of its promise.
     is_outbid: bool,
     attempts: u32,
-    /// What was proposed, as a record, and what it means for the write.
-    proposed: Option<(Bytes, Object, Option<Change>)>,
-    /// Whether an owner may have accepted what the operation writes.
+    proposed: Option<Proposal>,
+    /// Whether an owner may have accepted what the operation writes. The queue knows that until the operation leaves it.
     maybe_applied: bool,
     failure_reason: FailureReason,
 }
 
+#[derive(Debug)]
+struct Proposal {
+    record: Bytes,
+    value: Object,
+    /// What it means for the operations in the queue.
+    decisions: Vec<(Place, Decision)>,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
-    /// Another operation of this coordinator has its turn.
-    AwaitingTurn,
+    /// Waits in the queue for the turn, or for another operation's round to decide it.
+    Queued,
     Reading,
     Preparing,
     Accepting,
@@ -82,21 +93,22 @@ enum Phase {
 impl Deciding {
     /// Begins an operation, or refuses it if no majority can be reached.
     pub(super) fn begin(
-        write: Option<Write>,
+        change: Option<Change>,
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Result<Self, Failure> {
         let quorums = state.route.majorities()?;
         let mut deciding = Self {
-            phase: Phase::AwaitingTurn,
-            write,
+            phase: Phase::Queued,
+            phase_began: shared.now,
+            change,
             quorums,
             pending: ReplicaSet::NONE,
             granted: ReplicaSet::NONE,
             failed: ReplicaSet::NONE,
             current: Object::new(),
             is_divided: false,
-            has_turn: false,
+            place: None,
             ballot: Ballot::default(),
             highest: Ballot::default(),
             is_outbid: false,
@@ -111,19 +123,26 @@ impl Deciding {
             let need_and_got = (quorums.need_and_got(ReplicaSet::NONE).0, reachable);
             return Err(QuorumFailure { need_and_got, ..deciding.failure(state) }.lost_in_strong());
         }
-        if deciding.write.is_none() {
+        let waiter = deciding.change.as_ref().and_then(Change::waiter);
+        if let Some(waiter) = waiter {
+            shared.registers.locks.arrive(state.operation.address.store_key, waiter, shared.now);
+        }
+        // A waiter that polls mostly finds the lock taken, which a read shows without writing to any disk.
+        if deciding.change.is_none() || waiter.is_some_and(|waiter| waiter.waited_ms > 0) {
             deciding.read(state, shared);
         } else {
-            deciding.await_turn(state, shared);
+            deciding.join_queue(state, shared);
         }
         Ok(deciding)
     }
 
-    /// Ends the operation's turn, if it has one.
-    pub(super) fn end_turn(&mut self, state: &OperationState, shared: &mut Shared) {
-        if self.has_turn {
-            self.has_turn = false;
-            shared.registers.end_turn(state.operation.address.store_key);
+    pub(super) fn is_at(&self, place: Place) -> bool {
+        self.place == Some(place)
+    }
+
+    pub(super) fn leave_queue(&mut self, state: &OperationState, shared: &mut Shared) {
+        if let Some(place) = self.place.take() {
+            self.maybe_applied |= shared.registers.leave(state.operation.address.store_key, place);
         }
     }
 
@@ -136,27 +155,32 @@ impl Deciding {
         self.phase == Phase::Reading && !self.untried().is_empty()
     }
 
-    fn await_turn(&mut self, state: &mut OperationState, shared: &mut Shared) {
-        (self.phase, self.pending) = (Phase::AwaitingTurn, ReplicaSet::NONE);
-        if shared.registers.take_turn(state.operation.address.store_key, state.calls) {
-            self.on_turn(state, shared);
-        }
+    fn join_queue(&mut self, state: &OperationState, shared: &mut Shared) {
+        (self.phase, self.pending) = (Phase::Queued, ReplicaSet::NONE);
+        let (store_key, slot) = (state.operation.address.store_key, state.calls.slot());
+        self.place = Some(shared.registers.join(store_key, slot, self.change.clone(), state.now_wall_ms));
     }
 
-    /// It is this operation's turn. A read looks again first: those before it may have settled the value.
-    pub(super) fn on_turn(&mut self, state: &mut OperationState, shared: &mut Shared) {
-        self.has_turn = true;
-        if self.write.is_none() {
-            return self.read(state, shared);
+    pub(super) fn on_notice(&mut self, notice: Notice, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        match notice {
+            Notice::Decided { decision, is_in_doubt, accepted } => {
+                self.place = None;
+                return self.answer((decision, is_in_doubt), &accepted.value, accepted.receipt.clone(), state, shared);
+            }
+            // A read looks again first: the write that it met may have finished.
+            Notice::Turn if self.change.is_none() && shared.registers.is_alone(&state.operation.address.store_key) => {
+                self.read(state, shared);
+            }
+            Notice::Turn => self.propose_or_prepare(state, shared),
         }
-        self.propose_or_prepare(state, shared);
+        Transition::Wait
     }
 
     /// Begins a phase with new call ids: an answer to an earlier request must not count as one to this.
     fn start_phase(&mut self, phase: Phase, state: &mut OperationState, shared: &mut Shared) {
         state.calls = shared.calls(state.calls.slot());
         state.has_new_calls = true;
-        (self.phase, self.is_outbid) = (phase, false);
+        (self.phase, self.phase_began, self.is_outbid) = (phase, shared.now, false);
         (self.pending, self.granted) = (ReplicaSet::NONE, ReplicaSet::NONE);
         self.failed = shared.unreachable(&state.route);
     }
@@ -195,7 +219,7 @@ impl Deciding {
         if let Some(lead) = shared.registers.take_lead(&address.store_key, &state.route.view)
             && let Ok((object, _)) = record::read(address, &lead.record)
         {
-            (self.ballot, self.current) = (lead.next, object);
+            (self.ballot, self.current, self.is_divided) = (lead.next, object, false);
             return self.propose(state, shared);
         }
         self.prepare(state, shared);
@@ -205,7 +229,7 @@ impl Deciding {
     fn prepare(&mut self, state: &mut OperationState, shared: &mut Shared) {
         self.start_phase(Phase::Preparing, state, shared);
         self.highest = self.highest.max(self.current.ballot());
-        self.current = Object::new();
+        (self.current, self.is_divided) = (Object::new(), false);
         let proposer = shared.registers.next_proposer(shared.config.proposer);
         let least = Ballot::least(&state.route.view, state.now_wall_ms);
         self.ballot = self.highest.max(least).next(proposer);
@@ -213,15 +237,22 @@ impl Deciding {
         self.ask_all(&Bytes::from(request), state, shared);
     }
 
-    /// Asks every owner to accept the value after the operation.
+    /// Asks every owner to accept the value after the operations in the queue.
     fn propose(&mut self, state: &mut OperationState, shared: &mut Shared) {
         self.start_phase(Phase::Accepting, state, shared);
-        let next = self.ballot.next(self.ballot.proposer);
-        let (object, change) = propose(&self.current, self.write.as_ref(), self.ballot, next);
+        let is_chosen = !self.is_divided || !self.current.was_proposed() || bug::is_on(Bug::BuildsOnUnchosen);
+        let mut round = self.round(is_chosen, state, shared);
+        let decisions = shared.registers.fill(state.operation.address.store_key, &mut round, shared.now);
+        let object = round.proposal();
         let record = Bytes::from(record::encode(&state.operation.address, &object));
-        self.maybe_applied |= matches!(change, Some(Change::Written | Change::Known));
         self.ask_all(&record, state, shared);
-        self.proposed = Some((record, object, change));
+        self.proposed = Some(Proposal { record, value: object, decisions });
+    }
+
+    fn round(&self, is_chosen: bool, state: &OperationState, shared: &Shared) -> Round {
+        let (may_open_lanes, lanes_max) = (shared.config.has_stamps, shared.config.lanes_max);
+        let rules = Rules { wall_ms: state.wall_ms(shared.now), may_open_lanes, lanes_max, is_chosen };
+        Round::new(&self.current, self.ballot, rules)
     }
 
     fn ask_all(&mut self, record: &Bytes, state: &OperationState, shared: &mut Shared) {
@@ -294,15 +325,13 @@ impl Deciding {
         let (ballot, promised, is_accepted) = (object.ballot(), register.promised, register.is_accepted);
         let is_first = self.granted.is_empty();
         let is_granted = match self.phase {
-            Phase::Reading => {
-                self.is_divided |= !is_first && ballot != self.current.ballot();
-                self.is_divided |= ballot != Ballot::default() && !is_accepted;
-                true
-            }
+            Phase::Reading => true,
             Phase::Preparing => promised == self.ballot,
-            Phase::Accepting | Phase::AwaitingTurn | Phase::Waiting(_) => false,
+            Phase::Accepting | Phase::Queued | Phase::Waiting(_) => false,
         };
         self.is_outbid |= !is_granted;
+        self.is_divided |= is_granted && !is_first && ballot != self.current.ballot();
+        self.is_divided |= is_granted && ballot != Ballot::default() && !is_accepted;
         self.highest = self.highest.max(promised).max(ballot);
         let is_higher = ballot > self.current.ballot() && !bug::is_on(Bug::RegisterChangesFirstAnswer);
         if is_granted && (is_higher || is_first) {
@@ -318,17 +347,9 @@ impl Deciding {
         }
         match (verdict, self.phase) {
             (Verdict::Reached, Phase::Reading) if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) => {
-                self.answer_read(state, shared)
+                self.conclude_read(state, shared)
             }
-            // Somebody is writing, or has failed to. Those who are here may settle it; else this read does.
-            (Verdict::Reached, Phase::Reading) if !self.has_turn => {
-                self.await_turn(state, shared);
-                Transition::Wait
-            }
-            (Verdict::Reached, Phase::Reading) => {
-                self.propose_or_prepare(state, shared);
-                Transition::Wait
-            }
+            (Verdict::Reached, Phase::Reading) => self.need_round(state, shared),
             (Verdict::Reached, Phase::Preparing) => {
                 self.propose(state, shared);
                 self.conclude_early(state, shared)
@@ -344,6 +365,7 @@ impl Deciding {
             }
             (Verdict::Lost, _) if state.is_behind() => Transition::Restart,
             (Verdict::Lost, _) => {
+                self.leave_queue(state, shared);
                 let failure = self.failure(state).lost_in_strong();
                 self.fail(failure, state, shared)
             }
@@ -351,11 +373,36 @@ impl Deciding {
         }
     }
 
+    /// A majority agrees on the value: that answers a read, and a waiter who has to go on waiting.
+    fn conclude_read(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        let decision = self.change.as_ref().map_or(Some(Decision::Read), |change| {
+            let (store_key, locks) = (state.operation.address.store_key, &shared.registers.locks);
+            let must_yield = change.waiter().is_some_and(|waiter| locks.must_yield(store_key, waiter, shared.now));
+            let decision = self.round(false, state, shared).decide(change, false, must_yield);
+            decision.filter(|decision| matches!(decision, Decision::Conflict { .. }))
+        });
+        let Some(decision) = decision else { return self.need_round(state, shared) };
+        let receipt = state.receipt(self.granted, self.quorums.need());
+        self.answer((decision, false), &self.current, receipt, state, shared)
+    }
+
+    /// The records of a majority do not decide the operation. It reads in the queue only when it has the turn.
+    fn need_round(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        match self.place {
+            None => self.join_queue(state, shared),
+            Some(_) => self.propose_or_prepare(state, shared),
+        }
+        Transition::Wait
+    }
+
     /// A failpoint: a write that found another value than it expected says so before a majority has that value.
     fn conclude_early(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        let is_conflict = matches!(self.proposed, Some((.., Some(Change::Conflict { .. }))));
-        if is_conflict && bug::is_on(Bug::RegisterConflictWithoutAgreement) {
-            return self.fail(conflict(false), state, shared);
+        let is_own_conflict =
+            |(place, decision): &(Place, Decision)| self.is_at(*place) && matches!(decision, Decision::Conflict { .. });
+        if bug::is_on(Bug::RegisterConflictWithoutAgreement)
+            && self.proposed.iter().any(|proposal| proposal.decisions.iter().any(is_own_conflict))
+        {
+            return self.fail(replies::conflict(self.change.as_ref()), state, shared);
         }
         Transition::Wait
     }
@@ -364,7 +411,10 @@ impl Deciding {
     fn wait(&mut self, state: &mut OperationState, shared: &mut Shared) {
         shared.counters.register_retries += 1;
         self.attempts += 1;
-        let longest = 1 << self.attempts.min(WAIT_DOUBLINGS_MAX);
+        // The first refusal is mostly of a lead that was taken over long ago.
+        let phase_ms = if self.attempts > 1 { shared.now.since(self.phase_began).max(1) } else { 1 };
+        let longest =
+            phase_ms.saturating_mul(1 << self.attempts.min(16)).min(WAIT_MS_MAX.max(WAIT_PHASES_MAX * phase_ms));
         let mut seed = [0; 24];
         seed[..8].copy_from_slice(&shared.config.proposer.to_le_bytes());
         seed[8..16].copy_from_slice(&self.ballot.counter.to_le_bytes());
@@ -389,69 +439,41 @@ impl Deciding {
                 let next = self.untried().iter().next();
                 next.into_iter().for_each(|replica| self.read_from(replica, state, shared));
             }
-            Phase::AwaitingTurn | Phase::Reading | Phase::Preparing | Phase::Accepting | Phase::Waiting(_) => {}
+            Phase::Queued | Phase::Reading | Phase::Preparing | Phase::Accepting | Phase::Waiting(_) => {}
         }
         Transition::Wait
     }
 
     pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         shared.counters.timeouts += 1;
+        self.leave_queue(state, shared);
         let failure = self.failure(state).timeout();
         self.fail(failure, state, shared)
     }
 
-    /// A majority has accepted the proposal: replies, and leads from now on.
+    /// A majority has accepted the proposal: the queue tells those that it decided, and this node leads from now on.
     fn succeed(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        let Some((record, object, change)) = self.proposed.take() else { return Transition::Unmatched };
-        let next = self.ballot.next(self.ballot.proposer);
-        shared.registers.lead(state.operation.address.store_key, Lead { view: state.route.view, next, record });
-        self.current = object;
-        match change {
-            None => self.answer_read(state, shared),
-            Some(Change::Conflict { is_certain }) => {
-                let expects_nothing = self.expects_nothing();
-                // Another node that was asked before may still write as soon as there is no value.
-                let is_doubtful = state.maybe_applied && expects_nothing;
-                if is_doubtful || !is_certain && (self.maybe_applied || state.maybe_applied) {
-                    return self.fail(self.failure(state).timeout(), state, shared);
-                }
-                // A majority has a value without this write, so no earlier attempt can appear any more.
-                state.maybe_applied = false;
-                self.fail(Failure { maybe_applied: !is_certain, ..conflict(expects_nothing) }, state, shared)
-            }
-            Some(Change::Written | Change::Known) => {
-                let mut receipt = state.receipt(self.granted, self.quorums.need());
-                receipt.durable = self.granted.len();
-                // After a retry, somebody else may have written since: the client has not seen that value.
-                let version = self.current.versions.first();
-                let op_id = self.write.as_ref().map(|write| write.op_id);
-                let is_ours = version.is_some_and(|version| Some(version.op_id) == op_id);
-                let outcome = Outcome::Stored {
-                    context: is_ours.then(|| self.token(state, shared)),
-                    siblings: self.current.live().count() as u16,
-                    // That of another write would be taken for a fencing token.
-                    clock: version.filter(|_| is_ours).map_or(0, |version| version.clock),
-                };
-                state.reply(outcome, receipt, shared);
-                Transition::End
-            }
-        }
-    }
-
-    fn expects_nothing(&self) -> bool {
-        self.write.as_ref().is_some_and(|write| write.basis == MintBasis::Beside)
-    }
-
-    fn token(&self, state: &OperationState, shared: &Shared) -> Bytes {
-        token::seal(&shared.config.token_key, &state.operation.address.store_key, &self.current.seen_value())
-    }
-
-    fn answer_read(&self, state: &mut OperationState, shared: &mut Shared) -> Transition {
-        let without_values = matches!(state.operation.action, Action::Get { without_values: true });
-        let context = self.token(state, shared);
-        let now = hlc::clock_of(state.now_wall_ms);
-        let outcome = super::reading::show(&self.current, ConflictRule::Strong, now, without_values, context);
+        let Some(Proposal { record, value, decisions }) = self.proposed.take() else { return Transition::Unmatched };
+        let (store_key, next) = (state.operation.address.store_key, self.ballot.next(self.ballot.proposer));
+        shared.registers.lead(store_key, Lead { view: state.route.view, next, record });
         let receipt = state.receipt(self.granted, self.quorums.need());
+        shared.registers.resolve(store_key, decisions, Accepted { value, receipt });
+        (self.phase, self.pending, self.attempts) = (Phase::Queued, ReplicaSet::NONE, 0);
+        Transition::Wait
+    }
+
+    fn answer(
+        &self,
+        decided: (Decision, bool),
+        value: &Object,
+        mut receipt: Receipt,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
+        if matches!(decided.0, Decision::Applied { .. }) {
+            receipt.durable = receipt.answered.len() as u8;
+        }
+        let outcome = replies::outcome(self.change.as_ref(), decided, value, state, shared);
         state.reply(outcome, receipt, shared);
         Transition::End
     }
@@ -470,15 +492,4 @@ impl Deciding {
             route: &state.route,
         }
     }
-}
-
-fn conflict(expects_nothing: bool) -> Failure {
-    Failure::new(
-        ErrorCode::Conflict,
-        if expects_nothing {
-            "the key has a value already; nothing was written"
-        } else {
-            "the key does not have the value that this write was to replace; nothing was written, get the key and decide anew"
-        },
-    )
 }

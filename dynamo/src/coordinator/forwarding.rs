@@ -60,7 +60,7 @@ impl Forwarding {
     /// Forwards a write that this node should coordinate, if an owner can be reached whose disk is much faster than
     /// this node's.
     pub(super) fn avoid_slow_disk(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
-        let me = shared.config.me.filter(|_| state.writes())?;
+        let me = shared.config.me.filter(|_| waits_for_own_disk(state))?;
         let mut untried = ReplicaSet::NONE;
         for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
             if shared.disks.is_slow_beside(me, state.route.node(replica)) {
@@ -162,7 +162,7 @@ impl Forwarding {
             let node = state.route.node(*replica);
             self.untried.iter().any(|other| shared.disks.is_slow_beside(node, state.route.node(other)))
         };
-        self.untried.iter().find(|replica| !state.writes() || !is_slow(replica))
+        self.untried.iter().find(|replica| !waits_for_own_disk(state) || !is_slow(replica))
     }
 
     fn add_owners(&mut self, failure: &Failure, state: &mut OperationState, shared: &Shared) {
@@ -181,6 +181,12 @@ impl Forwarding {
         state.reply(Outcome::Failed(failure), receipt, shared);
         Transition::End
     }
+}
+
+/// Whether an operation waits for its coordinator's disk. In a strong bucket any majority will do, and a second proposer would only
+/// compete with the usual one.
+fn waits_for_own_disk(state: &OperationState) -> bool {
+    state.writes() && !state.consistency.is_strong
 }
 
 /// Whether the other node did nothing because it is not an owner or is shutting down, so that another node may do it.

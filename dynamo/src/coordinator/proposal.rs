@@ -1,183 +1,219 @@
-//! What a proposer makes of a register's value ([`crate::version::register`]): the rules of a write in a strong bucket.
+//! What a proposer makes of a register's value in one round ([`crate::version::register`]): the rules of a write in a strong
+//! bucket.
+//!
+//! A round decides any number of writes and makes at most one version: of one put or delete, or of several increments. Merged
+//! puts would lose their contexts, fencing tokens and watch events. No decision holds before a majority has accepted the round.
 
-use alloc::vec::Vec;
+use alloc::string::ToString;
+
+use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
+    condition::{Increment, Waiter},
     hlc,
-    ident::OpId,
-    replica::{MintBasis, Write},
+    ident::{OpId, STAMP_MIN},
+    operation::{Failure, StaleStamp, value_hash},
     version::{
-        Object, Version,
-        register::{APPLIED_MAX, Ballot, Register},
+        CausalContext, Content, Object, Version,
+        applied::{Applied, Recall},
+        register::{Ballot, Register},
     },
 };
 
-/// Operations that a register remembers for each client, so that a retry is not carried out twice. Clients send the
-/// updates of one key one after the other, so one would do; the others serve writes that a client does not wait for.
-const APPLIED_BY_CLIENT_MAX: usize = 4;
+/// A write in a strong bucket.
+#[derive(Clone, Debug)]
+pub(super) struct Change {
+    pub(super) mutation: Mutation,
+    pub(super) op_id: OpId,
+    pub(super) seen_clock: u64,
+    /// The clock at which the value expires; 0 for never.
+    pub(super) expires: u64,
+}
 
-/// What a write does to a register.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Change {
-    /// It has a new value.
-    Written,
-    /// The value stays, because it already includes the write.
-    Known,
-    /// The value stays, because it is not the one that the write was to replace. Not certain: the register may have
-    /// forgotten that an earlier attempt of the write was carried out.
+#[derive(Clone, Debug)]
+pub(super) enum Mutation {
+    Set(Content, Expected),
+    Add(Increment),
+}
+
+/// What a register must have for a write to be applied.
+#[derive(Clone, Debug)]
+pub(super) enum Expected {
+    Anything,
+    NoValue(Option<Waiter>),
+    /// The version that a read returned with this context.
+    Version(CausalContext),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    /// The operation is a read, and returns the round's value.
+    Read,
+    /// The value includes the write, since this round or an earlier one.
+    Applied { sum: Option<i64> },
+    /// The value is not the expected one. Not certain: the register may have forgotten that it applied an earlier attempt.
     Conflict { is_certain: bool },
+    /// Nothing can be added to the value.
+    Invalid(Failure),
+    /// The register can't tell whether it has applied the write, or its stamp is too far ahead. `None` without a stamp.
+    Refused(Option<StaleStamp>),
 }
 
-/// The value to be proposed under `ballot` after a write, or without one: changed, or as it is. Also an unchanged value
-/// must be accepted by a majority before anybody relies on it, because only some owners may have it. Acceptors are to
-/// promise the ballot `next`.
-pub(super) fn propose(
-    current: &Object,
-    write: Option<&Write>,
+/// The limits of a round.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Rules {
+    pub(super) wall_ms: u64,
+    /// Whether all nodes can read a register with lanes.
+    pub(super) may_open_lanes: bool,
+    pub(super) lanes_max: usize,
+    /// Whether a majority is known to have accepted the value. Only then may the round change it, so that every version that
+    /// takes effect has a majority under one ballot, which watches look for.
+    pub(super) is_chosen: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Round {
     ballot: Ballot,
-    next: Ballot,
-) -> (Object, Option<Change>) {
-    let mut applied = current.register.as_ref().map_or_else(Vec::new, |register| register.applied.clone());
-    let change = write.map(|write| change_by(write, current, &applied));
-    let version = match write {
-        Some(write) if change == Some(Change::Written) => {
-            remember(&mut applied, write.op_id);
-            Some(version_of(write, current, ballot))
+    rules: Rules,
+    /// The value after the writes so far.
+    value: Object,
+    applied: Applied,
+    /// How many more increments it may apply. Half of the lanes, so that a write outlasts the next round in them.
+    increments_left: usize,
+    has_written: bool,
+}
+
+impl Change {
+    pub(super) fn waiter(&self) -> Option<Waiter> {
+        if let Mutation::Set(_, Expected::NoValue(waiter)) = self.mutation { waiter } else { None }
+    }
+
+    /// Whether a conflict lasts, so that an attempt that is still on its way can't be applied later. A version never returns,
+    /// but the absence of one may.
+    pub(super) fn is_conflict_final(&self) -> bool {
+        matches!(&self.mutation, Mutation::Set(_, Expected::Version(context)) if !context.is_empty())
+    }
+}
+
+impl Round {
+    pub(super) fn new(current: &Object, ballot: Ballot, rules: Rules) -> Self {
+        let applied = Applied::decode(current.register.as_ref().map_or(&[], |register| &register.applied));
+        let value = Object::register_of(current.versions.first().cloned(), Register::default());
+        let increments_left = if rules.is_chosen { rules.lanes_max.div_ceil(2) } else { 0 };
+        Self { ballot, rules, value, applied, increments_left, has_written: false }
+    }
+
+    /// Decides a write, or returns `None` if it has to wait for another round. `is_in_doubt`: an earlier round may have applied
+    /// it. `is_behind_waiter`: another client has waited longer for the key.
+    pub(super) fn decide(&mut self, change: &Change, is_in_doubt: bool, is_behind_waiter: bool) -> Option<Decision> {
+        if change.op_id.is_stamped() && self.rules.may_open_lanes && !bug::is_on(Bug::StampsIgnored) {
+            self.applied.open_lanes(self.clock());
         }
-        _ => current.versions.first().cloned(),
-    };
-    let mut object = Object::register_of(version, Register { applied, promised: next, is_accepted: false });
-    object.context.add(ballot.dot());
-    (object, change)
-}
-
-fn change_by(write: &Write, current: &Object, applied: &[OpId]) -> Change {
-    if applied.contains(&write.op_id) && !bug::is_on(Bug::RegisterRetryAppliedTwice) {
-        return Change::Known;
+        let stamp = Some(change.op_id.sequence).filter(|_| change.op_id.is_stamped() && self.applied.has_lanes());
+        let is_certain = match self.applied.recall(change.op_id) {
+            Recall::Applied { sum: Some(_) } if bug::is_on(Bug::RetryGetsPresentSum) => {
+                let present = Increment { by: 0, magnitude_max: 0, resets_ttl: false }.apply(self.live_bytes());
+                return Some(Decision::Applied { sum: present.ok() });
+            }
+            Recall::Applied { .. } if bug::is_on(Bug::RegisterRetryAppliedTwice) => true,
+            Recall::Applied { sum } => return Some(Decision::Applied { sum }),
+            Recall::TooOld => return Some(Decision::Refused(stamp.map(|_| self.stale_stamp()))),
+            Recall::NotApplied if stamp.is_some_and(|stamp| self.is_ahead(stamp)) => {
+                return Some(Decision::Refused(Some(self.stale_stamp())));
+            }
+            Recall::ProbablyNotApplied if is_in_doubt => return Some(Decision::Refused(None)),
+            Recall::ProbablyNotApplied => false,
+            Recall::NotApplied => true,
+        };
+        match &change.mutation {
+            Mutation::Set(_, expected) if is_behind_waiter || !self.has(expected) => {
+                Some(Decision::Conflict { is_certain })
+            }
+            Mutation::Set(..) if self.has_written || !self.rules.is_chosen => None,
+            Mutation::Set(content, _) => {
+                self.increments_left = 0;
+                Some(self.write(change, stamp, content.clone(), change.expires, None))
+            }
+            Mutation::Add(increment) => match increment.apply(self.live_bytes()) {
+                Err(failure) => Some(Decision::Invalid(failure)),
+                Ok(_) if self.increments_left == 0 => None,
+                Ok(sum) => {
+                    self.increments_left -= 1;
+                    let kept = self.live().filter(|_| !increment.resets_ttl).map(|version| version.expires);
+                    let bytes = Bytes::from(sum.to_string());
+                    let content = Content::Value { hash: value_hash(&bytes), bytes };
+                    Some(self.write(change, stamp, content, kept.unwrap_or(change.expires), Some(sum)))
+                }
+            },
+        }
     }
-    let is_overtaken = is_overtaken(applied, write.op_id);
-    let is_expected = match &write.basis {
-        // Whether it was carried out or not, its client's later writes have replaced it.
-        MintBasis::Local if is_overtaken => return Change::Known,
-        MintBasis::Local => true,
-        MintBasis::Beside if is_overtaken => return Change::Conflict { is_certain: false },
-        MintBasis::Beside => current.value_at(hlc::clock_of(write.wall_ms)).is_none(),
-        MintBasis::Context(seen) => seen.context == current.seen_value().context,
-    };
-    if is_expected || bug::is_on(Bug::RegisterIgnoresContext) {
-        return Change::Written;
+
+    /// What acceptors are to accept. Also an unchanged value needs a majority before anything relies on it, because only some
+    /// owners may have it. With it they promise the proposer's next ballot.
+    pub(super) fn proposal(self) -> Object {
+        let promised = self.ballot.next(self.ballot.proposer);
+        let mut object = self.value;
+        object.register = Some(Register { applied: self.applied.encode(), promised, is_accepted: false });
+        object.context.add(self.ballot.dot());
+        object
     }
-    Change::Conflict { is_certain: !may_have_forgotten(applied, write.op_id) }
-}
 
-/// The version of a write. Its clock is above that of the value before, however wrong the clocks of nodes are: so it can
-/// serve as a fencing token.
-fn version_of(write: &Write, current: &Object, ballot: Ballot) -> Version {
-    let last = current.versions.first().map_or(0, |version| version.clock);
-    Version {
-        dot: ballot.dot(),
-        op_id: write.op_id,
-        clock: hlc::next(write.wall_ms, [write.seen_clock]).max(last.saturating_add(1)),
-        expires: write.expires,
-        content: write.content.clone(),
+    fn has(&self, expected: &Expected) -> bool {
+        match expected {
+            Expected::Anything => true,
+            _ if bug::is_on(Bug::RegisterIgnoresContext) => true,
+            Expected::NoValue(_) => self.live().is_none(),
+            Expected::Version(context) => *context == self.value.seen_value().context,
+        }
     }
-}
 
-/// Adds an operation to those that a register remembers: the last of each client, and of the clients that wrote last.
-fn remember(applied: &mut Vec<OpId>, op_id: OpId) {
-    applied.insert(0, op_id);
-    let mut of_client = 0;
-    applied.retain(|known| {
-        of_client += usize::from(known.client == op_id.client);
-        known.client != op_id.client || of_client <= APPLIED_BY_CLIENT_MAX
-    });
-    if applied.len() > APPLIED_MAX {
-        // The last operation of a client says more than one before it.
-        let is_older = |at: &usize| applied[..*at].iter().any(|later| later.client == applied[*at].client);
-        let oldest = (0..applied.len()).rev().find(is_older);
-        applied.remove(oldest.unwrap_or(APPLIED_MAX));
+    /// The version's clock is above the one before, however wrong the clocks of nodes are, so it can serve as a fencing token. It
+    /// is above the stamp too, so that the floor covers every write of a key that was reaped.
+    fn write(
+        &mut self,
+        change: &Change,
+        stamp: Option<u64>,
+        content: Content,
+        expires: u64,
+        sum: Option<i64>,
+    ) -> Decision {
+        let stamp = stamp.filter(|_| !bug::is_on(Bug::ClockBelowStamp)).unwrap_or(0);
+        let clock = hlc::next(self.rules.wall_ms, [change.seen_clock]).max(self.clock().max(stamp).saturating_add(1));
+        let version = Version { dot: self.ballot.dot(), op_id: change.op_id, clock, expires, content };
+        self.value = Object::register_of(Some(version), Register::default());
+        self.applied.remember(change.op_id, sum, self.rules.lanes_max);
+        self.has_written = true;
+        Decision::Applied { sum }
     }
-}
 
-/// Whether a register may have forgotten an operation that is not among those it remembers. A client's operations are
-/// forgotten in their order, so one before it shows that it was not there.
-fn may_have_forgotten(applied: &[OpId], op_id: OpId) -> bool {
-    let mut of_client = applied.iter().filter(|known| known.client == op_id.client);
-    let is_full = applied.len() >= APPLIED_MAX && of_client.all(|known| known.sequence > op_id.sequence);
-    is_full || is_overtaken(applied, op_id)
-}
+    /// Whether a stamp would move the key's clock far ahead, and with it the stamps that other clients need.
+    fn is_ahead(&self, stamp: u64) -> bool {
+        let StaleStamp { now, least } = self.stale_stamp();
+        stamp > now.saturating_add(hlc::clock_of(hlc::AHEAD_MS_MAX)) && stamp > least.saturating_add(hlc::clock_of(1))
+    }
 
-/// Whether a register remembers only later operations of a client, as many as it can. Clients number them in the order in
-/// which they begin.
-fn is_overtaken(applied: &[OpId], op_id: OpId) -> bool {
-    let of_client = || applied.iter().filter(|known| known.client == op_id.client);
-    of_client().count() >= APPLIED_BY_CLIENT_MAX && of_client().all(|known| known.sequence > op_id.sequence)
+    fn stale_stamp(&self) -> StaleStamp {
+        StaleStamp { now: hlc::clock_of(self.rules.wall_ms).max(STAMP_MIN), least: self.clock().saturating_add(1) }
+    }
+
+    fn clock(&self) -> u64 {
+        self.value.versions.first().map_or(0, |version| version.clock)
+    }
+
+    fn live(&self) -> Option<&Version> {
+        self.value.value_at(hlc::clock_of(self.rules.wall_ms))
+    }
+
+    fn live_bytes(&self) -> Option<&[u8]> {
+        match &self.live()?.content {
+            Content::Value { bytes, .. } => Some(bytes),
+            Content::Tombstone => None,
+        }
+    }
 }
 
 #[cfg(test)]
 mod schedules;
-
 #[cfg(test)]
-mod tests {
-    use alloc::vec::Vec;
-
-    use super::{APPLIED_BY_CLIENT_MAX, APPLIED_MAX, Change, may_have_forgotten, propose, remember};
-    use crate::{
-        ident::OpId,
-        replica::{MintBasis, Write},
-        version::{Content, Object, register::Ballot},
-    };
-
-    #[test]
-    fn a_busy_client_does_not_make_a_register_forget_the_others() {
-        let mut applied = Vec::new();
-        remember(&mut applied, OpId { client: 1, sequence: 1 });
-        for sequence in 1..100 {
-            remember(&mut applied, OpId { client: 2, sequence });
-        }
-        assert_eq!(applied.len(), 1 + APPLIED_BY_CLIENT_MAX);
-        assert!(applied.contains(&OpId { client: 1, sequence: 1 }));
-        assert!(applied.contains(&OpId { client: 2, sequence: 96 }));
-        for client in 3..200 {
-            remember(&mut applied, OpId { client, sequence: 1 });
-        }
-        assert_eq!((applied.len(), applied[0].client), (APPLIED_MAX, 199));
-    }
-
-    #[test]
-    fn a_register_knows_whether_it_may_have_forgotten_an_operation() {
-        let (mut applied, of) = (Vec::new(), |client, sequence| OpId { client, sequence });
-        for sequence in 1..=3 {
-            (0..20).for_each(|client| remember(&mut applied, of(client, sequence)));
-        }
-        assert!(!may_have_forgotten(&applied, of(0, 4)) && !may_have_forgotten(&applied, of(99, 1)));
-        // As many clients as it remembers: it keeps the last operation of each.
-        (20..APPLIED_MAX as u64).for_each(|client| remember(&mut applied, of(client, 1)));
-        assert!((0..20).all(|client| applied.contains(&of(client, 3))) && applied.len() == APPLIED_MAX);
-        assert!(!may_have_forgotten(&applied, of(0, 4)), "the one before it is still there");
-        assert!(may_have_forgotten(&applied, of(0, 2)) && may_have_forgotten(&applied, of(99, 1)));
-    }
-
-    /// Its attempt may have been frozen in a node for a minute.
-    #[test]
-    fn a_write_that_comes_after_later_ones_of_its_client_changes_nothing() {
-        let put = |sequence, basis| Write {
-            content: Content::Tombstone,
-            basis,
-            op_id: OpId { client: 7, sequence },
-            seen_clock: 0,
-            wall_ms: 0,
-            expires: 0,
-        };
-        let (mut current, mut ballot) = (Object::new(), Ballot::default().next(1));
-        for sequence in 1..=6 {
-            current = propose(&current, Some(&put(sequence, MintBasis::Local)), ballot, ballot.next(1)).0;
-            ballot = ballot.next(1);
-        }
-        let change = |sequence, basis| propose(&current, Some(&put(sequence, basis)), ballot, ballot.next(1)).1;
-        assert_eq!(change(1, MintBasis::Local), Some(Change::Known));
-        assert_eq!(change(1, MintBasis::Beside), Some(Change::Conflict { is_certain: false }));
-        assert_eq!(change(7, MintBasis::Local), Some(Change::Written));
-    }
-}
+mod tests;

@@ -1,20 +1,30 @@
-//! What the operations of one coordinator on the same register share: whose turn it is, and the lead.
+//! What the operations of one coordinator on the same register share: their queue, and the lead.
 //!
-//! Operations on one key take turns, because proposals of one proposer would only refuse each other. Whoever has had a
-//! value accepted by a majority *leads*: the same majority has promised the proposer's next ballot, under which the next
-//! operation can change the value at once. A lead is only a guess; another proposer may have taken it over.
+//! One of them has the turn and runs a round for all, because proposals of one proposer would only refuse each other. After a
+//! round that a majority has accepted, the proposer *leads*: the same majority has promised its next ballot, under which the
+//! next round can change the value at once. A lead is only a guess; another proposer may have taken it over.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    vec::Vec,
+};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::call::Calls;
+use super::{
+    lock_queue::LockQueue,
+    proposal::{Change, Decision, Round},
+};
 use crate::{
     bug::{self, Bug},
+    hlc,
     ident::StoreKey,
     layout::View,
-    version::register::Ballot,
+    operation::Receipt,
+    tick::Tick,
+    version::{Object, register::Ballot},
 };
 
 /// Bytes of the records that leads keep, for one worker.
@@ -22,6 +32,9 @@ const LEAD_BYTES_MAX: usize = 16 << 20;
 
 /// What a lead costs besides its record.
 const LEAD_BYTES: usize = 160;
+
+/// A round looks no further into the queue after so many writes that it had to leave to later rounds.
+const DEFERRED_MAX: usize = 64;
 
 /// A value that a majority has accepted, and the ballot that it has promised.
 #[derive(Clone, Debug)]
@@ -32,58 +45,151 @@ pub(super) struct Lead {
     pub(super) record: Bytes,
 }
 
+/// Names an operation in its queue, and orders it: reads first, then writes by their stamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Place {
+    order: u64,
+    serial: u64,
+    /// The operation's slot in the coordinator.
+    pub(super) slot: usize,
+}
+
+/// What a queue tells one of its operations.
+#[derive(Debug)]
+pub(super) enum Notice {
+    Turn,
+    Decided { decision: Decision, is_in_doubt: bool, accepted: Arc<Accepted> },
+}
+
+/// The value that a majority has, and who they are.
+#[derive(Debug)]
+pub(super) struct Accepted {
+    pub(super) value: Object,
+    pub(super) receipt: Receipt,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Registers {
-    /// By register: the operations that wait while another has its turn.
-    turns: BTreeMap<StoreKey, VecDeque<Calls>>,
-    /// Operations whose turn has come and that have not begun yet.
-    called: VecDeque<(StoreKey, Calls)>,
+    queues: BTreeMap<StoreKey, Queue>,
+    notices: VecDeque<(Place, Notice)>,
+    pub(super) locks: LockQueue,
     leads: BTreeMap<StoreKey, Lead>,
     lead_bytes: usize,
-    /// Numbers operations that came without an id.
-    pub(super) unnamed: u64,
-    /// Numbers requests for promises.
-    prepared: u64,
+    /// Numbers operations that came without an id, places, and requests for promises.
+    serial: u64,
+}
+
+#[derive(Debug)]
+struct Queue {
+    waiting: BTreeMap<Place, Queued>,
+    turn: Place,
+}
+
+#[derive(Debug)]
+struct Queued {
+    /// `None` for a read.
+    change: Option<Change>,
+    /// Whether a proposal has included the write, so that an owner may have it.
+    is_in_doubt: bool,
 }
 
 impl Registers {
+    pub(super) fn next_serial(&mut self) -> u64 {
+        self.serial += 1;
+        self.serial
+    }
+
     /// The proposer of a new request for promises. It has a name of its own each time: this coordinator may not know up to
     /// which ballot its earlier ones have got, and a ballot stands for one value.
     pub(super) fn next_proposer(&mut self, coordinator: u64) -> u64 {
         if bug::is_on(Bug::RegisterBallotRepeated) {
             return coordinator;
         }
-        self.prepared += 1;
         let mut seed = [0; 16];
         seed[..8].copy_from_slice(&coordinator.to_le_bytes());
-        seed[8..].copy_from_slice(&self.prepared.to_le_bytes());
+        seed[8..].copy_from_slice(&self.next_serial().to_le_bytes());
         xxh3_64(&seed)
     }
 
-    /// Takes the turn on a register. `false` if another operation has it: then this one is called later.
-    pub(super) fn take_turn(&mut self, store_key: StoreKey, calls: Calls) -> bool {
-        match self.turns.get_mut(&store_key) {
-            Some(waiting) => waiting.push_back(calls),
-            None => {
-                self.turns.insert(store_key, VecDeque::new());
-                return true;
+    /// Queues an operation that arrived at `wall_ms`; it gets the turn if it is alone. The lowest stamp goes first, before the
+    /// watermark reaches it. A stamp counts only within half a second of the arrival, so a wrong clock starves no client.
+    pub(super) fn join(&mut self, store_key: StoreKey, slot: usize, change: Option<Change>, wall_ms: u64) -> Place {
+        let (now, margin) = (hlc::clock_of(wall_ms), hlc::clock_of(hlc::AHEAD_MS_MAX));
+        let order = change.as_ref().map_or(0, |change| match change.op_id.is_stamped() {
+            true => change.op_id.sequence.clamp(now.saturating_sub(margin), now.saturating_add(margin)),
+            false => now,
+        });
+        let place = Place { order, serial: self.next_serial(), slot };
+        let queue = self.queues.entry(store_key).or_insert_with(|| {
+            self.notices.push_back((place, Notice::Turn));
+            Queue { waiting: BTreeMap::new(), turn: place }
+        });
+        queue.waiting.insert(place, Queued { change, is_in_doubt: false });
+        place
+    }
+
+    /// Takes an undecided operation out of its queue. Returns whether an owner may have its write.
+    pub(super) fn leave(&mut self, store_key: StoreKey, place: Place) -> bool {
+        let Some(queue) = self.queues.get_mut(&store_key) else { return false };
+        let Some(left) = queue.waiting.remove(&place) else { return false };
+        if queue.turn == place {
+            self.pass_turn(store_key);
+        }
+        left.is_in_doubt
+    }
+
+    pub(super) fn is_alone(&self, store_key: &StoreKey) -> bool {
+        self.queues.get(store_key).is_none_or(|queue| queue.waiting.len() == 1)
+    }
+
+    /// Has a round decide as many of the queued operations as it can.
+    pub(super) fn fill(&mut self, store_key: StoreKey, round: &mut Round, now: Tick) -> Vec<(Place, Decision)> {
+        let (mut decisions, mut deferred) = (Vec::new(), 0);
+        for (place, queued) in self.queues.get_mut(&store_key).into_iter().flat_map(|queue| &mut queue.waiting) {
+            let decision = queued.change.as_ref().map_or(Some(Decision::Read), |change| {
+                let must_yield = change.waiter().is_some_and(|waiter| self.locks.must_yield(store_key, waiter, now));
+                round.decide(change, queued.is_in_doubt, must_yield)
+            });
+            match decision {
+                Some(decision) => {
+                    queued.is_in_doubt |= matches!(decision, Decision::Applied { .. });
+                    decisions.push((*place, decision));
+                }
+                None if deferred == DEFERRED_MAX => break,
+                None => deferred += 1,
             }
         }
-        false
+        decisions
     }
 
-    /// Ends a turn, and calls the next operation.
-    pub(super) fn end_turn(&mut self, store_key: StoreKey) {
-        let Some(waiting) = self.turns.get_mut(&store_key) else { return };
-        match waiting.pop_front() {
-            Some(next) => self.called.push_back((store_key, next)),
-            None => drop(self.turns.remove(&store_key)),
+    /// A majority has accepted a round: tells the operations that it decided, and passes the turn on.
+    pub(super) fn resolve(&mut self, store_key: StoreKey, decisions: Vec<(Place, Decision)>, accepted: Accepted) {
+        let (Some(queue), accepted) = (self.queues.get_mut(&store_key), Arc::new(accepted)) else { return };
+        for (place, decision) in decisions {
+            let Some(Queued { change, is_in_doubt }) = queue.waiting.remove(&place) else { continue };
+            if let (Some(waiter), Decision::Applied { .. }) = (change.and_then(|change| change.waiter()), &decision) {
+                self.locks.leave(store_key, waiter);
+            }
+            self.notices.push_back((place, Notice::Decided { decision, is_in_doubt, accepted: Arc::clone(&accepted) }));
+        }
+        self.pass_turn(store_key);
+    }
+
+    /// The last operation gets the turn: a round is abandoned at the deadline of the one that runs it, and in a long queue the
+    /// first is always about to reach its deadline.
+    fn pass_turn(&mut self, store_key: StoreKey) {
+        let Some(queue) = self.queues.get_mut(&store_key) else { return };
+        match queue.waiting.last_key_value() {
+            Some((place, _)) => {
+                queue.turn = *place;
+                self.notices.push_back((*place, Notice::Turn));
+            }
+            None => drop(self.queues.remove(&store_key)),
         }
     }
 
-    /// The next operation whose turn has come.
-    pub(super) fn next_called(&mut self) -> Option<(StoreKey, Calls)> {
-        self.called.pop_front()
+    pub(super) fn next_notice(&mut self) -> Option<(Place, Notice)> {
+        self.notices.pop_front()
     }
 
     pub(super) fn lead(&mut self, store_key: StoreKey, lead: Lead) {
@@ -113,7 +219,7 @@ impl Registers {
 mod tests {
     use bytes::Bytes;
 
-    use super::{Calls, LEAD_BYTES_MAX, Lead, Registers};
+    use super::{LEAD_BYTES_MAX, Lead, Registers};
     use crate::{
         bug::{Bug, assert_noticed},
         ident::StoreKey,
@@ -129,18 +235,18 @@ mod tests {
     }
 
     #[test]
-    fn operations_take_turns_in_the_order_in_which_they_came() {
+    fn one_operation_has_the_turn_and_the_last_gets_it_next() {
         let mut registers = Registers::default();
-        let [first, second, third] = [1, 2, 3].map(|serial| Calls::new(serial, 0));
-        assert!(registers.take_turn(KEY, first) && registers.take_turn(StoreKey([2; 32]), third));
-        assert!(!registers.take_turn(KEY, second) && !registers.take_turn(KEY, third));
-        assert_eq!(registers.next_called(), None);
-        registers.end_turn(KEY);
-        assert_eq!((registers.next_called(), registers.next_called()), (Some((KEY, second)), None));
-        registers.end_turn(KEY);
-        assert_eq!(registers.next_called(), Some((KEY, third)));
-        registers.end_turn(KEY);
-        assert!(registers.next_called().is_none() && registers.take_turn(KEY, first));
+        let [first, second, third] = [1, 2, 3].map(|slot| registers.join(KEY, slot, None, 0));
+        let turns = |registers: &mut Registers| {
+            core::iter::from_fn(|| registers.next_notice()).map(|(place, _)| place).collect::<std::vec::Vec<_>>()
+        };
+        assert_eq!(turns(&mut registers), [first]);
+        registers.leave(KEY, first);
+        assert_eq!(turns(&mut registers), [third]);
+        registers.leave(KEY, second);
+        registers.leave(KEY, third);
+        assert!(turns(&mut registers).is_empty() && registers.queues.is_empty());
     }
 
     #[test]

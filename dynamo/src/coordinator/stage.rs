@@ -9,6 +9,7 @@ use super::{
     failure,
     forwarding::Forwarding,
     reading::Reading,
+    registers::{Notice, Place},
     route::Route,
     writing::{MintedWrite, Writing},
     writing_back::WritingBack,
@@ -68,18 +69,20 @@ impl PendingOperation {
         }
     }
 
-    /// The operations before it on the same register have ended.
-    pub(super) fn on_turn(&mut self, shared: &mut Shared) -> Transition {
-        if let Stage::Deciding(deciding) = &mut self.stage {
-            deciding.on_turn(&mut self.state, shared);
-        }
-        Transition::Wait
+    /// Whether it has this place in the queue of a register.
+    pub(super) fn is_at(&self, place: Place) -> bool {
+        matches!(&self.stage, Stage::Deciding(deciding) if deciding.is_at(place))
     }
 
-    /// Lets the next operation on the same register begin, if this one was in its way.
-    pub(super) fn end_turn(&mut self, shared: &mut Shared) {
+    pub(super) fn on_notice(&mut self, notice: Notice, shared: &mut Shared) -> Transition {
+        let Stage::Deciding(deciding) = &mut self.stage else { return Transition::Unmatched };
+        deciding.on_notice(notice, &mut self.state, shared)
+    }
+
+    /// Leaves the queue of a register, if it is in one.
+    pub(super) fn leave_queue(&mut self, shared: &mut Shared) {
         if let Stage::Deciding(deciding) = &mut self.stage {
-            deciding.end_turn(&self.state, shared);
+            deciding.leave_queue(&self.state, shared);
         }
     }
 

@@ -20,6 +20,7 @@ use super::{
     deciding::Deciding,
     failure,
     forwarding::Forwarding,
+    proposal::{Change, Expected, Mutation},
     reading::{Purpose, Reading},
     route::Route,
     stage::{PendingOperation, Stage},
@@ -27,6 +28,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    condition::Condition,
     hlc,
     ident::{KEY_BYTES_MAX, OpId, StoreKey, is_bucket_name},
     layout::BucketProperties,
@@ -240,38 +242,59 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
         && op_id.is_none()
     {
         // Without an id, this node would not recognise its own write after an attempt of which it does not know the end.
-        shared.registers.unnamed += 1;
-        *op_id = OpId { client: shared.config.proposer, sequence: shared.registers.unnamed };
+        *op_id = OpId { client: shared.config.proposer, sequence: shared.registers.next_serial() };
     }
-    let (wall_ms, store_key) = (state.now_wall_ms, &state.operation.address.store_key);
-    let write = match &state.operation.action {
+    let store_key = &state.operation.address.store_key;
+    let change = match &state.operation.action {
         Action::Get { .. } => None,
-        &Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => Some(Write {
-            content: content_of(value, hash, shared)?,
-            basis: condition(basis, store_key, shared)?,
-            op_id,
-            seen_clock,
-            wall_ms,
-            expires: expiry(wall_ms, ttl_ms),
-        }),
+        &Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
+            let mutation = match Condition::of(&state.operation.action) {
+                Some(Condition::Increment(increment)) => {
+                    check_increment(op_id, shared).map(|()| Mutation::Add(increment))?
+                }
+                Some(Condition::Absent(waiter)) => {
+                    Mutation::Set(content_of(value, hash, shared)?, Expected::NoValue(waiter))
+                }
+                None => Mutation::Set(content_of(value, hash, shared)?, expected(basis, store_key, shared)?),
+            };
+            Some(Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) })
+        }
         Action::Delete { basis: Basis::Beside, .. } => return Err(deletes_nothing()),
         &Action::Delete { ref basis, op_id, seen_clock } => {
-            let basis = condition(basis, store_key, shared)?;
-            Some(Write { content: Content::Tombstone, basis, op_id, seen_clock, wall_ms, expires: 0 })
+            let mutation = Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?);
+            Some(Change { mutation, op_id, seen_clock, expires: 0 })
         }
     };
-    Deciding::begin(write, state, shared).map(Stage::Deciding)
+    Deciding::begin(change, state, shared).map(Stage::Deciding)
 }
 
-/// What a register must have for a write to succeed; [`MintBasis::Beside`] stands for no value.
-fn condition(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<MintBasis, Failure> {
-    match basis {
-        Basis::Context(sealed) if **sealed == token::ABSENT => Ok(MintBasis::Beside),
+/// Only a lane remembers the sum for a retry.
+fn check_increment(op_id: OpId, shared: &Shared) -> Result<(), Failure> {
+    if !shared.config.has_stamps {
+        let message =
+            "nodes add to numbers from cluster version 3 on; nothing was done, run `quorate upgrade finalize`";
+        return Err(Failure::new(ErrorCode::Unsupported, message));
+    }
+    if !op_id.is_stamped() {
+        return Err(Failure::new(
+            ErrorCode::InvalidRequest,
+            "an increment needs a stamped operation id; nothing was done",
+        ));
+    }
+    Ok(())
+}
+
+fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expected, Failure> {
+    if matches!(basis, Basis::Context(context) if **context == token::ABSENT) {
+        return Ok(Expected::NoValue(None));
+    }
+    match open_basis(basis, store_key, shared)? {
+        Basis::Local => Ok(Expected::Anything),
+        Basis::Context(seen) => Ok(Expected::Version(seen.context)),
         Basis::Beside => Err(Failure::new(
             ErrorCode::InvalidRequest,
             "a strong bucket has no siblings; nothing was done, write with the context of a read, or only if the key is absent",
         )),
-        Basis::Local | Basis::Context(_) => open_basis(basis, store_key, shared),
     }
 }
 
@@ -370,9 +393,9 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
     match basis {
         Basis::Local => Ok(MintBasis::Local),
         Basis::Beside => Ok(MintBasis::Beside),
-        Basis::Context(sealed) if **sealed == token::ABSENT => Err(Failure::new(
+        Basis::Context(sealed) if Condition::parse(sealed).is_some() => Err(Failure::new(
             ErrorCode::InvalidRequest,
-            "only a strong bucket can write a key if it has no value, because others take every write; nothing was done, create the bucket \
+            "only a strong bucket can write a key if it has no value, or add to it, because others take every write; nothing was done, create the bucket \
              with the conflict rule strong",
         )),
         Basis::Context(sealed) => {

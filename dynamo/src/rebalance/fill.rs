@@ -3,7 +3,8 @@
 //! acknowledged before is in one of the copies it has merged; every later one needs the new owners too.
 //!
 //! The order matters: what was read before the fence may miss a write that was acknowledged after the reading. So only
-//! nodes that confirmed the fence are read from, and they are read under the fenced view, which they check.
+//! nodes that confirmed the fence are read from, and they are read under the fenced view, which they check. Their floors, which
+//! stand for the registers they have reaped, come with their confirmations: nothing is reaped after the fence.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::mem;
@@ -29,6 +30,8 @@ pub struct FillStep {
     row: View,
     confirm_after_ms: u64,
     fenced: Vec<NodeIndex>,
+    /// The highest clock of their floors, unless this node's is as high.
+    floor_clock: Option<u64>,
     merged: Vec<NodeIndex>,
     /// Nodes that could not be read from in full.
     failed: Vec<NodeIndex>,
@@ -54,6 +57,7 @@ enum Phase {
     Fencing(Vec<NodeIndex>),
     /// The records of one of them are being merged.
     Levelling(Box<Exchange>),
+    RaisingFloor,
     /// The row is being marked as FULL.
     Filling,
 }
@@ -68,6 +72,7 @@ impl FillStep {
             row,
             confirm_after_ms,
             fenced: Vec::new(),
+            floor_clock: None,
             merged: alloc::vec![me],
             failed: Vec::new(),
             unreadable: Vec::new(),
@@ -81,7 +86,7 @@ impl FillStep {
         match &self.phase {
             Phase::Idle | Phase::Fencing(_) => MoveActivity::Fencing,
             Phase::Levelling(exchange) => MoveActivity::Merging(exchange.peer()),
-            Phase::Filling => MoveActivity::Merging(self.me),
+            Phase::RaisingFloor | Phase::Filling => MoveActivity::Merging(self.me),
         }
     }
 
@@ -95,6 +100,8 @@ impl FillStep {
             Phase::Idle => self.fence(),
             Phase::Fencing(asked) => self.fence_answered(now, &asked, &answers),
             Phase::Levelling(exchange) => self.go_on(now, exchange, answers),
+            Phase::RaisingFloor if answers.first().and_then(status_of).is_some() => self.fill(),
+            Phase::RaisingFloor => self.fail(MoveError::Changed),
             Phase::Filling => match answers.first().and_then(status_of) {
                 Some(status) if self.active.is_full(&status) => TaskStep::End(TaskResult::Complete),
                 Some(_) | None => self.fail(MoveError::Changed),
@@ -127,6 +134,9 @@ impl FillStep {
         let knows = |answer| status_of(answer).is_some_and(|status| status.view.covers(&view));
         let fenced = asked.iter().zip(others).filter(|(_, answer)| knows(answer)).map(|(node, _)| *node);
         self.fenced = fenced.chain([self.me]).collect();
+        let floor_clock = |answer| status_of(answer).map(|status| status.floor_clock);
+        let highest = others.iter().filter_map(floor_clock).max();
+        self.floor_clock = highest.filter(|_| highest > floor_clock(mine) && !is_on(Bug::FloorNotHandedOver));
         if let Some(error) = self.lacking(&self.fenced) {
             return self.fail(error);
         }
@@ -186,6 +196,10 @@ impl FillStep {
     }
 
     fn fill(&mut self) -> TaskStep {
+        if let Some(clock) = self.floor_clock.take() {
+            self.phase = Phase::RaisingFloor;
+            return TaskStep::Ask(alloc::vec![write(MoveOperation::RaiseFloor { view: self.active.view, clock })]);
+        }
         self.phase = Phase::Filling;
         TaskStep::Ask(alloc::vec![write(MoveOperation::Fill { view: self.active.view, epoch: self.active.epoch })])
     }

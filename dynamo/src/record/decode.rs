@@ -14,7 +14,7 @@ use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
-        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, Version,
+        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, Version, applied,
         register::{Ballot, Register},
     },
 };
@@ -134,7 +134,8 @@ impl<'r> Parts<'r> {
         let (spent, body) = body.split_at_checked(spent_count * SPENT_BYTES)?;
         let (body, key) = body.split_at_checked(body.len().checked_sub(key_bytes)?)?;
         let (versions, bucket) = body.split_at_checked(body.len().checked_sub(bucket_bytes)?)?;
-        if version_count.checked_mul(VERSION_BYTES)? > versions.len() || spent_count > SPENT_RECENT_MAX {
+        let spent_max = if acceptor.is_empty() { SPENT_RECENT_MAX } else { applied::ENTRIES_MAX };
+        if version_count.checked_mul(VERSION_BYTES)? > versions.len() || spent_count > spent_max {
             return None;
         }
         let (entries, spent) = (entries.as_chunks().0, spent.as_chunks().0);

@@ -31,6 +31,11 @@ impl<R: Rows> Work<'_, R> {
                 "another write of the key may be under way; nothing was done, delete the key again first",
             ));
         }
+        // New owners take the floor when they fence the partition, so it must not rise after that.
+        let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
+        if is_moving && stored.record.object.register.is_some() && !bug::is_on(Bug::RegisterReapedWhileMoving) {
+            return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));
+        }
         if stored.record.object.live().any(|version| !version.is_expired(clock)) {
             return Ok(refuse("the record has a live version; nothing was done, delete it first"));
         }

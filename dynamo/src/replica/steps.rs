@@ -22,7 +22,7 @@ impl PartitionRow {
     /// The state of the partition, for other nodes.
     pub fn status(&self) -> PartitionStatus {
         let Self { view, full_epoch: full, is_moved, records, copied, .. } = *self;
-        PartitionStatus { view, full_epoch: full, is_moved, records, copied }
+        PartitionStatus { view, full_epoch: full, is_moved, records, copied, floor_clock: self.floor.clock }
     }
 
     /// Whether another row of the partition differs in more than its counts, which every write changes.
@@ -52,6 +52,7 @@ impl Replica {
             MoveOperation::Fill { view, epoch } => row.full_epoch = row.full_epoch.max(view.hi).max(epoch),
             MoveOperation::Copied { .. } if row.is_moved => return Ok(ReplicaReply::Stale(row.view)),
             MoveOperation::Copied { below, .. } => row.copied = row.copied.max(below),
+            MoveOperation::RaiseFloor { clock, .. } => row.floor.clock = row.floor.clock.max(clock),
             MoveOperation::Drop { records_max, .. } => {
                 return self.drop_some(rows, partition, &view, records_max, changed);
             }

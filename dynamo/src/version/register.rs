@@ -25,9 +25,6 @@ use crate::{
     layout::View,
 };
 
-/// Operations that a register remembers in total: those of the clients that wrote it last.
-pub const APPLIED_MAX: usize = 64;
-
 /// Orders the proposals for one key. No two proposals have the same ballot: whoever asks for promises has a random number as
 /// its proposer, and raises the counter with each proposal that follows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -120,7 +117,7 @@ const REMOVED: Actor = Actor(0);
 /// What makes an object a register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Register {
-    /// The last operations that led to the value, the latest first.
+    /// The last writes that led to the value, in the stored form of [`super::applied::Applied`].
     pub applied: Vec<OpId>,
     /// The acceptor accepts nothing below this ballot. Not part of the value: every replica has its own.
     pub promised: Ballot,
@@ -133,6 +130,11 @@ impl Object {
     pub fn ballot(&self) -> Ballot {
         let ballots = self.context.iter().map(|(actor, seq)| Ballot { counter: seq, proposer: actor.0 });
         ballots.max().unwrap_or_default()
+    }
+
+    /// Whether a proposer has written it. Otherwise it is empty, stands for a removed record, or is from before its bucket was strong.
+    pub fn was_proposed(&self) -> bool {
+        self.ballot().counter >= Ballot::FIRST
     }
 
     /// What acceptors have promised to the writer of the value together with it.

@@ -2,7 +2,7 @@
 
 use dynamo::{
     layout::{Level, NodeIndex},
-    operation::{Consistency, ErrorCode, Failure, Receipt},
+    operation::{Consistency, ErrorCode, Failure, Receipt, StaleStamp},
 };
 
 use super::{lenient_text, list_length, malformed};
@@ -19,6 +19,11 @@ pub fn encode_failure(mut error: wire::error::Builder<'_>, failure: &Failure) {
     error.set_retry_after_ms(failure.retry_after_ms);
     error.set_need(failure.need);
     error.set_got(failure.got);
+    if let Some(stale) = &failure.stale_stamp {
+        let mut wire = error.reborrow().init_stale_stamp();
+        wire.set_now(stale.now);
+        wire.set_least(stale.least);
+    }
     if !failure.owners.is_empty() {
         encode_nodes(error.init_owners(list_length(failure.owners.len())), &failure.owners);
     }
@@ -26,7 +31,9 @@ pub fn encode_failure(mut error: wire::error::Builder<'_>, failure: &Failure) {
 
 /// Reads a failure. Reading one can't fail: as the schema says, an unknown code becomes [`ErrorCode::Internal`].
 pub fn decode_failure(error: wire::error::Reader<'_>) -> Failure {
+    let stale = error.has_stale_stamp().then(|| error.get_stale_stamp().ok()).flatten();
     Failure {
+        stale_stamp: stale.map(|stale| Box::new(StaleStamp { now: stale.get_now(), least: stale.get_least() })),
         code: error.get_code().map_or(ErrorCode::Internal, error_code),
         message: lenient_text(error.get_message()).into(),
         retryable: error.get_retryable(),

@@ -181,6 +181,7 @@ fn encode_partition_status(mut wire: wire::standing::Builder<'_>, status: &Parti
     wire.set_is_moved(status.is_moved);
     wire.set_records(status.records);
     wire.set_copied(status.copied);
+    wire.set_floor_clock(status.floor_clock);
 }
 
 fn decode_partition_status(wire: wire::standing::Reader<'_>) -> Result<PartitionStatus, Failure> {
@@ -191,5 +192,6 @@ fn decode_partition_status(wire: wire::standing::Reader<'_>) -> Result<Partition
         is_moved: wire.get_is_moved(),
         records: wire.get_records(),
         copied: wire.get_copied(),
+        floor_clock: wire.get_floor_clock(),
     })
 }

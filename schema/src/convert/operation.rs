@@ -1,7 +1,8 @@
-//! Client operations: get, put and delete, single and in batches.
+//! Client operations: get, put, delete and increment, single and in batches.
 
 use bytes::Bytes;
 use dynamo::{
+    condition::{Condition, Increment, Waiter},
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_bucket_name},
     operation::{Action, Address, Basis, Consistency, Failure, Operation},
     token,
@@ -71,7 +72,21 @@ pub fn encode_operations<'a>(
 
 pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation) {
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
+    let condition = Condition::of(&operation.action);
     match &operation.action {
+        Action::Put { op_id, seen_clock, ttl_ms, .. } if let Some(Condition::Increment(add)) = condition => {
+            let mut increment = wire.init_increment();
+            increment.set_bucket(bucket);
+            increment.set_key(key);
+            increment.set_by(add.by);
+            increment.set_magnitude_max(add.magnitude_max);
+            increment.set_resets_ttl(add.resets_ttl);
+            increment.set_op_client(op_id.client);
+            increment.set_op_sequence(op_id.sequence);
+            increment.set_seen_clock(*seen_clock);
+            increment.set_ttl_ms(*ttl_ms);
+            encode_consistency(increment.init_consistency(), &operation.consistency);
+        }
         Action::Get { without_values } => {
             let mut get = wire.init_get();
             if *bucket.as_bytes() != *BUCKET_DEFAULT.as_bytes() {
@@ -93,6 +108,13 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
                 Basis::Beside => put.set_beside(true),
                 // Also `token::ABSENT`, instead of `ifAbsent`: a node of the first release refuses that context, but would ignore
                 // the field and let every caller take a lock.
+                Basis::Context(_) if let Some(Condition::Absent(Some(waiter))) = condition => {
+                    put.set_context(&token::ABSENT);
+                    let mut wire = put.reborrow().init_waiter();
+                    wire.set_id(waiter.id);
+                    wire.set_waited_ms(waiter.waited_ms);
+                    wire.set_patience_ms(waiter.patience_ms);
+                }
                 Basis::Context(context) => put.set_context(context),
             }
             put.set_op_client(op_id.client);
@@ -205,6 +227,9 @@ impl Reading {
             Ok(wire::operation::Get(get)) => self.get(get.map_err(|error| malformed("get", error))?),
             Ok(wire::operation::Put(put)) => self.put(put.map_err(|error| malformed("put", error))?),
             Ok(wire::operation::Delete(delete)) => self.delete(delete.map_err(|error| malformed("delete", error))?),
+            Ok(wire::operation::Increment(increment)) => {
+                self.increment(increment.map_err(|error| malformed("increment", error))?)
+            }
             Err(unknown) => {
                 Err(invalid("operation", format_args!("kind {} is unknown to this node", unknown.0)).into())
             }
@@ -235,6 +260,15 @@ impl Reading {
                 return Err(invalid("beside", "a put replaces what its context covers, or nothing, not both").into());
             }
         };
+        let basis = match basis {
+            Basis::Context(context) if put.has_waiter() && self.gather.get(context) == token::ABSENT => {
+                let wire = put.get_waiter().map_err(|error| malformed("waiter", error))?;
+                let waiter =
+                    Waiter { id: wire.get_id(), waited_ms: wire.get_waited_ms(), patience_ms: wire.get_patience_ms() };
+                Basis::Context(self.add(&Condition::Absent(Some(waiter)).context())?)
+            }
+            basis => basis,
+        };
         let hash = whole(put.get_value_hash_high(), put.get_value_hash_low());
         Ok(Draft {
             bucket: self.bucket(put.get_bucket())?,
@@ -247,6 +281,24 @@ impl Reading {
                 op_id: OpId { client: put.get_op_client(), sequence: put.get_op_sequence() },
                 seen_clock: put.get_seen_clock(),
                 ttl_ms: put.get_ttl_ms(),
+            },
+        })
+    }
+
+    fn increment(&mut self, wire: wire::increment::Reader<'_>) -> Result<Draft, Refusal> {
+        let add =
+            Increment { by: wire.get_by(), magnitude_max: wire.get_magnitude_max(), resets_ttl: wire.get_resets_ttl() };
+        Ok(Draft {
+            bucket: self.bucket(wire.get_bucket())?,
+            key: self.key(wire.get_key())?,
+            consistency: decode_consistency(wire.get_consistency())?,
+            action: DraftAction::Put {
+                value: self.add(&[])?,
+                hash: None,
+                basis: Basis::Context(self.add(&Condition::Increment(add).context())?),
+                op_id: OpId { client: wire.get_op_client(), sequence: wire.get_op_sequence() },
+                seen_clock: wire.get_seen_clock(),
+                ttl_ms: wire.get_ttl_ms(),
             },
         })
     }

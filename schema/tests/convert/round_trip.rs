@@ -118,6 +118,8 @@ fn error_code() -> impl Strategy<Value = ErrorCode> {
 fn failure() -> impl Strategy<Value = Failure> {
     (error_code(), ".{0,40}", any::<(bool, bool, u32, u8, u8)>(), nodes()).prop_map(
         |(code, message, (retryable, maybe_applied, retry_after_ms, need, got), owners)| Failure {
+            stale_stamp: retryable
+                .then(|| Box::new(dynamo::operation::StaleStamp { now: need.into(), least: got.into() })),
             code,
             message: message.into(),
             retryable,

@@ -30,6 +30,7 @@ impl Driver {
                 hops: 0,
             };
             header.encode(wire.reborrow().init_header());
+            wire.set_can_stamp(true);
             let count = engine.operations(call).count();
             convert::encode_operations(wire.init_operations(count as u32), engine.operations(call));
             count

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use dynamo::{
+    condition::Condition,
     layout::NodeIndex,
     operation::{Action, ErrorCode, Failure, Outcome, Reply, value_hash},
 };
@@ -27,6 +28,9 @@ const AVOID_MAX: Duration = Duration::from_secs(1);
 
 /// The most nodes that an error names.
 const ASKED_MAX: usize = 5;
+
+/// After so many attempts, a write whose stamp was refused pauses before the next.
+const RESTAMPS_AT_ONCE: u32 = 8;
 
 /// How long a draining node is avoided.
 const AVOID_DRAINING: Duration = Duration::from_secs(1);
@@ -87,6 +91,13 @@ impl Engine {
         if entry.attempt != ticket.attempt || !under_way {
             return;
         }
+        if let AttemptError::Refused(Failure { stale_stamp: Some(stale), .. }) = &error {
+            let lane = entry.lane(&mut self.stamps, now);
+            self.stamps.correct(lane, **stale, now);
+            if !entry.maybe_applied {
+                return self.restamp(now, ticket, error);
+            }
+        }
         let failed_at = entry.last;
         let next = retry::next(entry.kind, &error, entry.repeats);
         let was_sent = matches!(entry.stage, Stage::Sent { .. });
@@ -133,6 +144,15 @@ impl Engine {
             }
             NextStep::Alone | NextStep::GiveUp => self.fail(now, ticket, false),
         }
+    }
+
+    /// Sends a write again whose stamp was refused, which gives it a new one. That is no retry: the node is well.
+    fn restamp(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
+        self.leave_link(ticket);
+        let Some(entry) = self.table.get_mut(ticket) else { return };
+        (entry.sent, entry.last_error) = (entry.sent.saturating_sub(1), Some(error));
+        let (link, is_first) = (entry.last, entry.attempt <= RESTAMPS_AT_ONCE);
+        if is_first { self.again(now, ticket, link, |_| {}) } else { self.pause(now, ticket, link) }
     }
 
     /// Completes an operation with its error.
@@ -228,6 +248,9 @@ impl Engine {
         self.leave_link(ticket);
         let entry = self.table.remove(ticket)?;
         self.released += 1;
+        if let Some(lane) = entry.lane {
+            self.stamps.free_lane(&entry.submission.operation.address.store_key, lane);
+        }
         if entry.stage != Stage::Waiting {
             self.in_flight -= 1;
         }
@@ -326,9 +349,11 @@ impl Engine {
 /// Whether a reply is of the kind that was asked for.
 fn answers(entry: &Entry, reply: &Reply) -> bool {
     let writes = entry.kind == Kind::Write;
+    let adds = matches!(Condition::of(&entry.submission.operation.action), Some(Condition::Increment(_)));
     match &reply.outcome {
+        Outcome::Found { .. } if adds => true,
         Outcome::Found { .. } | Outcome::NotFound { .. } => !writes,
-        Outcome::Stored { .. } => writes,
+        Outcome::Stored { .. } => writes && !adds,
         Outcome::Failed(_) => true,
     }
 }

@@ -4,12 +4,16 @@
 use std::{sync::Arc, time::Instant};
 
 use dynamo::{
-    layout::NodeIndex,
+    condition::Condition,
+    layout::{Layout, NodeIndex},
     operation::{Action, Basis, ErrorCode, Failure},
     token,
 };
 
-use crate::{Completer, engine::link::LinkId, retry::AttemptError, routing::Kind, submission::Submission};
+use super::stamps::{Lane, Stamps};
+use crate::{
+    Completer, engine::link::LinkId, random::Random, retry::AttemptError, routing::Kind, submission::Submission,
+};
 
 /// Identifies an operation and an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,6 +70,8 @@ pub(crate) struct Entry {
     pub(super) prefer: Option<LinkId>,
     /// The last error.
     pub(super) last_error: Option<AttemptError>,
+    /// Of a write in a strong bucket, from its first attempt on.
+    pub(super) lane: Option<Lane>,
 }
 
 #[derive(Default)]
@@ -101,6 +107,7 @@ impl Entry {
             last: None,
             prefer: None,
             last_error: None,
+            lane: None,
         }
     }
 }
@@ -119,9 +126,31 @@ impl Entry {
     }
 
     fn expects_nothing(&self) -> bool {
-        match &self.submission.operation.action {
-            Action::Put { basis: Basis::Context(context), .. } => **context == token::ABSENT,
-            _ => false,
+        let (Action::Put { basis: Basis::Context(context), .. }
+        | Action::Delete { basis: Basis::Context(context), .. }) = &self.submission.operation.action
+        else {
+            return false;
+        };
+        Condition::parse(context).is_some() || token::covered(context).is_ok_and(|covered| covered.is_empty())
+    }
+
+    pub(super) fn is_strong_write(&self, layout: &Layout) -> bool {
+        self.kind == Kind::Write
+            && !layout.buckets.is_empty()
+            && str::from_utf8(&self.submission.operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
+    }
+
+    /// The lane of a write in a strong bucket; taken if it has none yet.
+    pub(super) fn lane(&mut self, stamps: &mut Stamps, now: Instant) -> &mut Lane {
+        self.lane.get_or_insert_with(|| stamps.take_lane(self.submission.operation.address.store_key, now))
+    }
+
+    /// Gives a write a new id. No attempt with the one before may have been applied.
+    pub(super) fn stamp(&mut self, stamps: &mut Stamps, now: Instant, random: &mut Random) {
+        let lane = self.lane(stamps, now);
+        let stamped = stamps.next(lane, now, random);
+        if let Action::Put { op_id, .. } | Action::Delete { op_id, .. } = &mut self.submission.operation.action {
+            *op_id = stamped;
         }
     }
 

@@ -84,8 +84,15 @@ impl Bench {
 
     fn with(nodes: u16, in_flight_max: usize, attempts_max: Option<u32>, fail_fast: bool) -> Self {
         let attempt_timeout = Duration::from_millis(500);
-        let settings =
-            Settings { attempt_timeout, attempts_max, fail_fast, in_flight_max, zone: None, random_node: false };
+        let settings = Settings {
+            attempt_timeout,
+            attempts_max,
+            fail_fast,
+            in_flight_max,
+            zone: None,
+            random_node: false,
+            wall: Some(Duration::from_secs(1_700_000_000)),
+        };
         let now = Instant::now();
         Self {
             engine: Engine::new(settings, Arc::new(layout(nodes)), Random::new(5), now),

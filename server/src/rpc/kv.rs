@@ -178,7 +178,15 @@ impl kv::Server for Kv {
         let arrival = Arrival::now(&self.intake.driver);
         let request = params.get()?.get_request()?;
         let operations = request.get_operations()?;
-        let decode = |value_bytes_max| decode_operations(operations, value_bytes_max);
+        let decode = |value_bytes_max| {
+            let mut decoded = decode_operations(operations, value_bytes_max)?;
+            if request.get_can_stamp() {
+                arrival
+                    .driver
+                    .ask_for_stamps(&mut decoded, request.get_header().map_or(0, |header| header.get_epoch()));
+            }
+            Ok(decoded)
+        };
         // The decoder refuses a batch above the limit, with its own message.
         let begun = self.begin(&arrival, request.get_header(), operations.len() as usize, decode);
         // Everything was copied out of the message; its memory must not be held until the replies have come.

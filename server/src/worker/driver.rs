@@ -9,6 +9,7 @@ mod counting;
 mod disks;
 mod parts;
 mod peers;
+mod proposers;
 mod shared;
 mod slow;
 mod traced;
@@ -65,7 +66,7 @@ const REPAIR_MS: u64 = 2_000;
 /// The state of a client's batch until its last operation has finished.
 #[derive(Debug)]
 struct Client {
-    /// Its operations: what they do, their keys, and their buckets.
+    /// Its operations: what they do, their keys, and their buckets. Empty if another worker counts them.
     kinds: Vec<(Kind, StoreKey, Bytes)>,
     began: Instant,
     late_answers: Vec<LateAnswer>,
@@ -113,6 +114,8 @@ pub(crate) struct Driver {
 /// The state that changes while effects are carried out.
 struct State {
     coordinator: Coordinator,
+    /// Whether the coordinator was told that the cluster has stamped writes.
+    has_stamps: bool,
     clients: PendingCalls<Reply, Client>,
     links: Links,
     /// Local reads of this round: their calls, and their operations.
@@ -156,6 +159,7 @@ impl Driver {
         config.timeout_max_ms = u64::from(node.config.deadlines.maximum_ms);
         let state = State {
             coordinator: Coordinator::new(config),
+            has_stamps: false,
             clients: PendingCalls::new(),
             links: Links::default(),
             reads: (Vec::new(), Vec::new()),
@@ -287,15 +291,25 @@ impl Driver {
         call: PendingCallId,
         first: usize,
         operations: impl IntoIterator<Item = Result<Operation, Failure>>,
-        Terms { hops, deadline, .. }: Terms,
+        terms @ Terms { hops, deadline, .. }: Terms,
     ) {
-        let now_wall_ms = wall_ms();
+        let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
+        let mut for_others = proposers::ForOthers::new();
         self.advance(|now, state, effects| {
+            if !state.has_stamps && self.has_stamps() {
+                state.has_stamps = true;
+                state.coordinator.enable_stamps();
+            }
             self.look_at_disk(state);
             state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
                 match operation {
+                    Ok(operation) if let Some(worker) = self.other_proposer(&operation, known.layout()) => {
+                        let (tickets, operations) = for_others.entry(worker).or_default();
+                        tickets.push(ticket);
+                        operations.push(operation);
+                    }
                     Ok(operation) => {
                         let request = RequestId(ticket.0);
                         let input = Input::Client { request, operation, hops, deadline, now_wall_ms };
@@ -305,6 +319,7 @@ impl Driver {
                 }
             }
         });
+        self.send_to_proposers(for_others, terms);
     }
 
     /// Receives the results of local writes, for ever.
@@ -533,8 +548,9 @@ impl Driver {
     fn reply(&self, state: &mut State, ticket: Ticket, reply: Reply) {
         if let Some(client) = state.clients.companion(ticket) {
             let took = state.ended_at.get_or_insert_with(Instant::now).saturating_duration_since(client.began);
-            let (kind, ..) = &client.kinds[ticket.index()];
-            self.count(*kind, &reply.outcome, took, client.is_forwarded);
+            if let Some((kind, ..)) = client.kinds.get(ticket.index()) {
+                self.count(*kind, &reply.outcome, took, client.is_forwarded);
+            }
             if matches!(reply.outcome, Outcome::Stored { .. })
                 && ticket.index() == 0
                 && client.admitted.as_ref().is_some_and(|admitted| admitted.is_single(client.began))

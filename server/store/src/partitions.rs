@@ -74,7 +74,11 @@ impl Store {
             Some(read_row(&shard.tables, (bits, prefix)).unwrap_or(known).status())
         });
         let first = statuses.next()?;
-        Some(statuses.fold(first, |all, part| PartitionStatus { records: all.records + part.records, ..all }))
+        Some(statuses.fold(first, |all, part| PartitionStatus {
+            records: all.records + part.records,
+            floor_clock: all.floor_clock.max(part.floor_clock),
+            ..all
+        }))
     }
 
     /// Whether the node still has records of a partition that it has not handed over. A node that is no longer an owner

@@ -6,13 +6,12 @@ use alloc::{collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
 
-use super::propose;
+use super::{Change, Expected, Mutation, Round, Rules};
 use crate::{
     bug::{Bug, assert_noticed},
     ident::OpId,
     layout::View,
     random::Random,
-    replica::{MintBasis, Write},
     version::{
         Content, Object,
         register::{Ballot, Floor},
@@ -175,11 +174,12 @@ impl World {
         let content =
             if proposer.is_delete { Content::Tombstone } else { Content::Value { bytes: Bytes::new(), hash: 0 } };
         let op_id = OpId { client: whose as u64 + 1, sequence: 1 };
-        let write = Write { content, basis: MintBasis::Local, op_id, seen_clock: 0, wall_ms, expires: 0 };
+        let change = Change { mutation: Mutation::Set(content, Expected::Anything), op_id, seen_clock: 0, expires: 0 };
         proposer.replaces = (number(current), current.versions.first().map_or(0, |version| version.clock));
-        let ballot = proposer.ballot;
-        let (proposal, _) = propose(current, Some(&write), ballot, ballot.next(ballot.proposer));
-        self.send(whose, &proposal);
+        let rules = Rules { wall_ms, may_open_lanes: false, lanes_max: 1, is_chosen: true };
+        let mut round = Round::new(current, proposer.ballot, rules);
+        round.decide(&change, false, false);
+        self.send(whose, &round.proposal());
     }
 
     /// A value has taken effect, and so has what it replaced.

@@ -34,6 +34,9 @@ impl Driver {
     /// Counts the result of a client's operation.
     pub(super) fn count(&self, kind: Kind, outcome: &Outcome, took: Duration, is_forwarded: bool) {
         let counters = &self.counters;
+        // An increment is a put that is answered with its sum.
+        let stored = Outcome::Stored { context: None, siblings: 1, clock: 0 };
+        let outcome = if matches!((kind, outcome), (Kind::Put(_), Outcome::Found { .. })) { &stored } else { outcome };
         if !is_forwarded && let Kind::Get(asked) | Kind::Put(asked) | Kind::Delete(asked) = kind {
             self.node.operation_metrics[self.number].note(asked, outcome, took);
         }

@@ -1,0 +1,95 @@
+//! The reply to an operation on a strong bucket, once a majority has the value by which it was decided.
+
+use alloc::{boxed::Box, string::ToString, vec};
+
+use bytes::Bytes;
+
+use super::super::{
+    context::{OperationState, Shared},
+    proposal::{Change, Decision, Expected, Mutation},
+    reading::show,
+};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    layout::ConflictRule,
+    operation::{Action, ErrorCode, Failure, Outcome, Sibling, StaleStamp, value_hash},
+    token,
+    version::Object,
+};
+
+/// `is_in_doubt`: an earlier round of this operation has proposed its write.
+pub(super) fn outcome(
+    change: Option<&Change>,
+    (decision, is_in_doubt): (Decision, bool),
+    value: &Object,
+    state: &mut OperationState,
+    shared: &mut Shared,
+) -> Outcome {
+    let store_key = state.operation.address.store_key;
+    let (wall_ms, key) = (state.wall_ms(shared.now), &shared.config.token_key);
+    let context = || token::seal(key, &store_key, &value.seen_value());
+    // After a retry, or in a round of increments, another write may have made the version. Its clock must not be taken for this
+    // one's fencing token.
+    let own = value.versions.first().filter(|version| Some(version.op_id) == change.map(|change| change.op_id));
+    let clock = own.map_or(0, |version| version.clock);
+    let failure = match decision {
+        Decision::Read => {
+            let without_values = matches!(state.operation.action, Action::Get { without_values: true });
+            return show(value, ConflictRule::Strong, hlc::clock_of(wall_ms), without_values, context());
+        }
+        Decision::Applied { sum: None } => {
+            return Outcome::Stored { context: own.map(|_| context()), siblings: value.live().count() as u16, clock };
+        }
+        Decision::Applied { sum: Some(sum) } => {
+            let (value, expires) = (Bytes::from(sum.to_string()), own.map_or(0, |version| version.expires));
+            let sibling = Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock, expires };
+            return Outcome::Found { siblings: vec![sibling], context: own.map(|_| context()).unwrap_or_default() };
+        }
+        // A majority has a value without this write, so no earlier round of this node can take effect any more. Another node that
+        // was asked before may still apply it, unless the conflict is final.
+        Decision::Conflict { is_certain } => {
+            let is_final = change.is_some_and(Change::is_conflict_final);
+            if state.maybe_applied && !(is_final && is_certain) {
+                return Outcome::Failed(uncertain());
+            }
+            state.maybe_applied = false;
+            let mut failure = Failure { maybe_applied: !is_certain, ..conflict(change) };
+            if let Some(waiter) = change.and_then(Change::waiter) {
+                let taken_at = value.value_at(hlc::clock_of(wall_ms)).map(|version| hlc::wall_ms_of(version.clock));
+                let held_ms = taken_at.map_or(0, |taken_at| wall_ms.saturating_sub(taken_at));
+                failure.retry_after_ms = shared.registers.locks.refuse(store_key, waiter, held_ms, shared.now) as u32;
+            }
+            failure
+        }
+        Decision::Invalid(failure) => failure,
+        Decision::Refused(Some(stale)) if !is_in_doubt || bug::is_on(Bug::ProposerHidesDoubt) => stale_stamp(stale),
+        Decision::Refused(Some(stale)) => stale_stamp(stale).after_another(),
+        Decision::Refused(None) => Failure { retryable: false, ..uncertain() },
+    };
+    Outcome::Failed(failure)
+}
+
+/// The refusal of a write that needs another stamp. With the same operation id it would be refused again.
+pub fn stale_stamp(stale: StaleStamp) -> Failure {
+    let message = "the key can't tell whether it has seen this write: the write is late, or a clock is wrong; nothing was written";
+    Failure { retryable: false, stale_stamp: Some(Box::new(stale)), ..Failure::new(ErrorCode::QuorumTimeout, message) }
+}
+
+fn uncertain() -> Failure {
+    let message = "another attempt of this write may have been applied, or may still be; get the key and decide anew";
+    Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
+}
+
+pub(super) fn conflict(change: Option<&Change>) -> Failure {
+    let message = match change.map(|change| &change.mutation) {
+        Some(Mutation::Set(_, Expected::NoValue(Some(_)))) => {
+            "another client has the lock, or has waited longer for it; nothing was written"
+        }
+        Some(Mutation::Set(_, Expected::NoValue(None))) => "the key has a value already; nothing was written",
+        _ => {
+            "the key does not have the value that this write was to replace; nothing was written, get the key and decide anew"
+        }
+    };
+    Failure::new(ErrorCode::Conflict, message)
+}

@@ -1,0 +1,123 @@
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::{Change, Decision, Expected, Mutation, Round, Rules};
+use crate::{
+    bug::{Bug, assert_noticed},
+    condition::Increment,
+    hlc::{AHEAD_MS_MAX, clock_of},
+    ident::OpId,
+    operation::StaleStamp,
+    version::{Content, Object, applied::LANES_MAX, register::Floor},
+};
+
+const WALL_MS: u64 = 1_700_000_000_000;
+const NOW: u64 = clock_of(WALL_MS);
+const RULES: Rules = Rules { wall_ms: WALL_MS, may_open_lanes: true, lanes_max: LANES_MAX, is_chosen: true };
+const STORED: Option<Decision> = Some(Decision::Applied { sum: None });
+
+fn set(lane: u64, stamp: u64, text: &'static str, expected: Expected) -> Change {
+    let content = Content::Value { bytes: Bytes::from(text), hash: 0 };
+    Change { mutation: Mutation::Set(content, expected), op_id: OpId::stamped(lane, stamp), seen_clock: 0, expires: 0 }
+}
+
+fn add(lane: u64, stamp: u64, expires: u64, resets_ttl: bool) -> Change {
+    let mutation = Mutation::Add(Increment { by: 1, magnitude_max: 0, resets_ttl });
+    Change { mutation, op_id: OpId::stamped(lane, stamp), seen_clock: 0, expires }
+}
+
+fn sum(sum: i64) -> Option<Decision> {
+    Some(Decision::Applied { sum: Some(sum) })
+}
+
+/// Runs a round that is accepted.
+fn run(value: &mut Object, rules: Rules, changes: &[Change]) -> Vec<Option<Decision>> {
+    let mut round = Round::new(value, value.ballot().next(1), rules);
+    let decisions = changes.iter().map(|change| round.decide(change, false, false)).collect();
+    *value = round.proposal();
+    decisions
+}
+
+#[test]
+fn a_round_applies_one_put_and_decides_what_needs_no_version() {
+    let first = set(1, NOW, "a", Expected::NoValue(None));
+    let others = [first.clone(), set(2, NOW, "b", Expected::NoValue(None)), set(3, NOW, "c", Expected::Anything)];
+    let decisions = run(&mut Object::new(), RULES, &[[first].as_slice(), &others].concat());
+    assert_eq!(decisions, [STORED, STORED, Some(Decision::Conflict { is_certain: true }), None]);
+}
+
+#[test]
+fn a_round_applies_increments_for_half_of_the_lanes_and_a_retry_gets_its_own_sum() {
+    let mut value = Object::new();
+    let changes: Vec<Change> = (1..=33).map(|lane| add(lane, NOW, 0, false)).collect();
+    let expected: Vec<_> = (1..=32).map(sum).chain([None]).collect();
+    assert_eq!(run(&mut value, RULES, &changes), expected);
+    assert_eq!(run(&mut value, RULES, &changes), (1..=33).map(sum).collect::<Vec<_>>());
+}
+
+#[test]
+fn increments_and_puts_do_not_share_a_version() {
+    let (put, increment) = (set(1, NOW, "7", Expected::Anything), add(2, NOW, 0, false));
+    assert_eq!(run(&mut Object::new(), RULES, &[put.clone(), increment.clone()]), [STORED, None]);
+    assert_eq!(run(&mut Object::new(), RULES, &[increment, put]), [sum(1), None]);
+}
+
+#[test]
+fn a_value_that_may_lack_a_majority_is_proposed_unchanged() {
+    let changes = [set(1, NOW, "7", Expected::Anything), add(2, NOW, 0, false)];
+    assert_eq!(run(&mut Object::new(), Rules { is_chosen: false, ..RULES }, &changes), [None, None]);
+}
+
+#[test]
+fn the_time_to_live_of_an_increment_applies_when_it_creates_the_key() {
+    let (mut value, at) = (Object::new(), |ms| clock_of(WALL_MS + ms));
+    let mut count = |ms, resets_ttl| {
+        let rules = Rules { wall_ms: WALL_MS + ms, ..RULES };
+        let decision = run(&mut value, rules, &[add(1, at(ms), at(ms + 1_000), resets_ttl)]).remove(0);
+        (decision, value.versions[0].expires)
+    };
+    assert_eq!([count(0, false), count(999, false)], [(sum(1), at(1_000)), (sum(2), at(1_000))]);
+    assert_eq!([count(1_000, false), count(1_500, true)], [(sum(1), at(2_000)), (sum(2), at(2_500))]);
+}
+
+#[test]
+fn a_stamp_may_be_half_a_second_ahead_or_just_above_the_clock_of_the_key() {
+    let (mut value, limit) = (Object::new(), clock_of(WALL_MS + AHEAD_MS_MAX));
+    let mut put = |wall_ms, stamp| {
+        run(&mut value, Rules { wall_ms, ..RULES }, &[set(stamp, stamp, "", Expected::Anything)]).remove(0)
+    };
+    assert_eq!(put(WALL_MS, limit + 1), Some(Decision::Refused(Some(StaleStamp { now: NOW, least: 1 }))));
+    assert_eq!(put(WALL_MS, limit), STORED);
+    // The next proposer's clock is an hour behind.
+    let Some(Decision::Refused(Some(stale))) = put(WALL_MS - 3_600_000, limit + clock_of(2)) else { panic!() };
+    assert_eq!(put(WALL_MS - 3_600_000, stale.least), STORED);
+}
+
+fn a_write_is_refused_after_its_key_was_reaped() {
+    let (mut value, mut floor) = (Object::new(), Floor::default());
+    let late = set(1, NOW + clock_of(400), "taken", Expected::NoValue(None));
+    let delete = Change { mutation: Mutation::Set(Content::Tombstone, Expected::Anything), ..add(2, NOW, 0, false) };
+    for change in [late.clone(), delete] {
+        assert_eq!(run(&mut value, RULES, &[change]), [STORED]);
+    }
+    floor.raise(&value);
+    let mut shown = Object::new().into_register().shown_above(&floor).unwrap();
+    assert!(matches!(run(&mut shown, RULES, &[late])[0], Some(Decision::Refused(Some(_)))));
+}
+
+#[test]
+fn a_floor_that_does_not_cover_the_stamps_is_noticed() {
+    for bug in [Bug::ClockBelowStamp, Bug::FloorIsNoWatermark, Bug::StampsIgnored] {
+        assert_noticed(bug, a_write_is_refused_after_its_key_was_reaped);
+    }
+}
+
+#[test]
+fn a_register_gets_no_lanes_while_an_older_node_may_have_to_read_it() {
+    let (mut value, rules) = (Object::new(), Rules { may_open_lanes: false, ..RULES });
+    let put = set(1, NOW, "a", Expected::NoValue(None));
+    assert_eq!(run(&mut value, rules, &[put.clone(), put.clone()]), [STORED, STORED]);
+    assert_eq!(value.register.as_ref().unwrap().applied, [put.op_id]);
+    assert_eq!(run(&mut value, RULES, &[put]), [STORED], "it is still recognised after the upgrade");
+}

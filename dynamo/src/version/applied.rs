@@ -1,0 +1,167 @@
+//! What a register remembers of the writes that led to its value, so that none is applied twice (`docs/protocol.md`,
+//! "Retries in strong buckets").
+//!
+//! A stamped write ([`OpId::stamped`]) belongs to a *lane*, in which its client has one write of the key in flight. The
+//! register keeps the last stamp of each lane. When there are too many, the lowest is evicted and raises the *watermark*,
+//! and no stamp up to the watermark is applied any more. So a retry is recognised or refused, however late it comes.
+//!
+//! Writes of older clients have no stamp. They have a table of their own, which can forget without noticing.
+//!
+//! Stored as [`Register::applied`](super::register::Register::applied): the unstamped writes, latest first; then, once a
+//! stamped write has come, [`OpId::NONE`], the watermark, and each lane followed by its sum if it has one.
+
+use alloc::vec::Vec;
+
+use crate::{
+    bug::{self, Bug},
+    ident::OpId,
+};
+
+/// Lanes that a register remembers.
+pub const LANES_MAX: usize = 64;
+
+/// Unstamped writes that a register remembers in total, and of one client.
+const UNSTAMPED_MAX: usize = 64;
+const UNSTAMPED_BY_CLIENT_MAX: usize = 4;
+
+/// Entries of the stored form.
+pub const ENTRIES_MAX: usize = UNSTAMPED_MAX + 2 + 2 * LANES_MAX;
+
+/// The sequence of an entry whose client is the sum of the lane before it. No stamp is that low.
+const SUM: u64 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Applied {
+    unstamped: Vec<OpId>,
+    /// `None` until the first stamped write.
+    watermark: Option<u64>,
+    lanes: Vec<Lane>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Lane {
+    last: OpId,
+    /// The result of the last write, if it was an increment.
+    sum: Option<i64>,
+}
+
+/// What a register knows of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recall {
+    Applied {
+        sum: Option<i64>,
+    },
+    NotApplied,
+    /// Not among the remembered writes, but it has no stamp and others were forgotten.
+    ProbablyNotApplied,
+    /// It may have been applied and forgotten, so it must not be applied.
+    TooOld,
+}
+
+impl Applied {
+    pub fn decode(entries: &[OpId]) -> Self {
+        let mut parts = entries.splitn(2, OpId::is_none);
+        let mut applied = Self { unstamped: parts.next().unwrap_or_default().to_vec(), ..Self::default() };
+        let Some((watermark, lanes)) = parts.next().and_then(<[OpId]>::split_first) else { return applied };
+        applied.watermark = Some(watermark.sequence);
+        for &entry in lanes {
+            match applied.lanes.last_mut() {
+                Some(lane) if entry.sequence == SUM => lane.sum = Some(entry.client.cast_signed()),
+                _ => applied.lanes.push(Lane { last: entry, sum: None }),
+            }
+        }
+        applied
+    }
+
+    pub fn encode(self) -> Vec<OpId> {
+        let mut entries = self.unstamped;
+        if let Some(watermark) = self.watermark {
+            entries.extend([OpId::NONE, OpId { client: 0, sequence: watermark }]);
+        }
+        for Lane { last, sum } in self.lanes {
+            entries.push(last);
+            entries.extend(sum.map(|sum| OpId { client: sum.cast_unsigned(), sequence: SUM }));
+        }
+        entries
+    }
+
+    /// Whether it has lanes. Nodes before cluster version 3 can't read such a register.
+    pub fn has_lanes(&self) -> bool {
+        self.watermark.is_some()
+    }
+
+    /// Adds lanes, unless it has them. `clock` is that of the value, which is above the stamp of every earlier write. After a reap it
+    /// is that of the partition's floor.
+    pub fn open_lanes(&mut self, clock: u64) {
+        self.watermark.get_or_insert(if bug::is_on(Bug::FloorIsNoWatermark) { 0 } else { clock });
+    }
+
+    pub fn recall(&self, op_id: OpId) -> Recall {
+        // Also a stamped write, if it was applied before the cluster had lanes.
+        if self.unstamped.contains(&op_id) {
+            return Recall::Applied { sum: None };
+        }
+        let Some(watermark) = self.watermark.filter(|_| op_id.is_stamped()) else {
+            return self.recall_unstamped(op_id);
+        };
+        match self.lanes.iter().find(|lane| lane.last.client == op_id.client) {
+            Some(lane) if lane.last == op_id => Recall::Applied { sum: lane.sum },
+            Some(lane) if lane.last.sequence > op_id.sequence && !bug::is_on(Bug::OvertakenIsApplied) => Recall::TooOld,
+            _ if op_id.sequence == watermark && bug::is_on(Bug::StampAtWatermarkApplied) => Recall::NotApplied,
+            _ if op_id.sequence <= watermark => Recall::TooOld,
+            _ => Recall::NotApplied,
+        }
+    }
+
+    /// A client's writes are forgotten in their order, so a remembered one before it shows that it was not applied.
+    fn recall_unstamped(&self, op_id: OpId) -> Recall {
+        let of_client = || self.unstamped.iter().filter(|known| known.client == op_id.client);
+        if of_client().any(|known| known.sequence < op_id.sequence) {
+            return Recall::NotApplied;
+        }
+        match of_client().count() {
+            UNSTAMPED_BY_CLIENT_MAX.. if bug::is_on(Bug::OvertakenCountsAsDone) => Recall::Applied { sum: None },
+            UNSTAMPED_BY_CLIENT_MAX.. => Recall::TooOld,
+            _ if self.unstamped.len() >= UNSTAMPED_MAX => Recall::ProbablyNotApplied,
+            _ => Recall::NotApplied,
+        }
+    }
+
+    /// Notes that a write was applied. `lanes_max` is at most [`LANES_MAX`].
+    pub fn remember(&mut self, op_id: OpId, sum: Option<i64>, lanes_max: usize) {
+        let Some(watermark) = self.watermark.as_mut().filter(|_| op_id.is_stamped()) else {
+            return self.remember_unstamped(op_id);
+        };
+        self.lanes.retain(|lane| lane.last.client != op_id.client);
+        let at = self.lanes.partition_point(|lane| lane.last.sequence > op_id.sequence);
+        self.lanes.insert(at, Lane { last: op_id, sum });
+        if let Some(evicted) = self.lanes.get(lanes_max).filter(|_| !bug::is_on(Bug::EvictionKeepsWatermark)) {
+            *watermark = evicted.last.sequence.max(*watermark);
+        }
+        self.lanes.truncate(lanes_max);
+    }
+
+    fn remember_unstamped(&mut self, op_id: OpId) {
+        let known = &mut self.unstamped;
+        known.insert(0, op_id);
+        // The lowest of the client, not the one that was applied first: what is forgotten must be below what is kept.
+        let of_client = || (0..known.len()).filter(|at| known[*at].client == op_id.client);
+        if of_client().count() > UNSTAMPED_BY_CLIENT_MAX
+            && let Some(lowest) = of_client().min_by_key(|at| known[*at].sequence)
+        {
+            known.remove(lowest);
+        }
+        if known.len() > UNSTAMPED_MAX {
+            // The last write of a client says more than one before it.
+            let is_lowest_of_several = |at: &usize| {
+                let mut own = known.iter().filter(|other| other.client == known[*at].client);
+                own.clone().count() > 1 && own.all(|other| other.sequence >= known[*at].sequence)
+            };
+            let oldest = (0..known.len()).rev().find(is_lowest_of_several);
+            known.remove(oldest.unwrap_or(UNSTAMPED_MAX));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

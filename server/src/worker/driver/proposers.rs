@@ -1,0 +1,92 @@
+//! Each key of a strong bucket has one worker that proposes its writes, whichever connection they come on. Two workers would refuse each
+//! other's ballots like two nodes, and could not share a round or a lock's queue. A write is admitted, counted and answered where it arrived.
+
+use std::{collections::BTreeMap, rc::Rc, time::Instant};
+
+use dynamo::{
+    coordinator::stale_stamp,
+    hlc,
+    layout::Layout,
+    operation::{Action, Failure, Operation, StaleStamp},
+    upgrade::Feature,
+};
+use tokio::{sync::oneshot, task::spawn_local};
+
+use super::{Client, Driver, Results, Terms, Ticket, TracedWrites};
+use crate::clock::wall_ms;
+
+/// Writes for other workers, by worker.
+pub(super) type ForOthers = BTreeMap<usize, (Vec<Ticket>, Vec<Operation>)>;
+
+impl Driver {
+    pub(super) fn has_stamps(&self) -> bool {
+        self.node.membership.own_versions().cluster >= Feature::Stamps.since()
+    }
+
+    /// The worker that has to carry out an operation, if it is another one.
+    pub(super) fn other_proposer(&self, operation: &Operation, layout: &Layout) -> Option<usize> {
+        let (workers, key) = (self.node.counters.len(), &operation.address.store_key.0);
+        let worker = usize::from(u16::from_le_bytes([key[30], key[31]])) % workers;
+        (worker != self.number && is_strong_write(operation, layout)).then_some(worker)
+    }
+
+    /// Has other workers carry out writes, and passes their replies on.
+    pub(super) fn send_to_proposers(self: &Rc<Self>, writes: ForOthers, terms: Terms) {
+        for (worker, (tickets, operations)) in writes {
+            let driver = Rc::clone(self);
+            spawn_local(async move {
+                let (answer, answered) = oneshot::channel();
+                let propose = move |other: &Rc<Self>| drop(answer.send(other.propose_for_other(operations, terms)));
+                driver.node.worker_tasks.give(worker, propose).await;
+                // Without replies the node has stopped.
+                let replies = match answered.await {
+                    Ok(Results::Now(replies)) => replies,
+                    Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),
+                    Err(_) => Vec::new(),
+                };
+                driver.advance(|_, state, _| {
+                    tickets.into_iter().zip(replies).for_each(|(ticket, reply)| driver.reply(state, ticket, reply));
+                });
+            });
+        }
+    }
+
+    fn propose_for_other(self: &Rc<Self>, operations: Vec<Operation>, terms: Terms) -> Results<super::Reply> {
+        let operations: Vec<_> = operations.into_iter().map(Ok).collect();
+        let client = Client {
+            kinds: Vec::new(),
+            began: Instant::now(),
+            late_answers: Vec::new(),
+            is_forwarded: true,
+            span: self.span(&operations, terms),
+            traced_writes: TracedWrites::default(),
+            admitted: None,
+        };
+        let call = self.state.borrow_mut().clients.begin(operations.len(), client);
+        self.start(call, 0, operations, terms);
+        self.state.borrow_mut().clients.results(call)
+    }
+
+    /// Refuses the writes that a client would have stamped if its layout had shown their bucket as strong.
+    pub(crate) fn ask_for_stamps(&self, operations: &mut [Result<Operation, Failure>], client_epoch: u64) {
+        let known = self.ring_snapshot();
+        if client_epoch >= known.ring.epoch() || !self.has_stamps() {
+            return;
+        }
+        for operation in operations {
+            if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
+                &*operation
+                && !op_id.is_stamped()
+                && is_strong_write(write, known.layout())
+            {
+                *operation = Err(stale_stamp(StaleStamp { now: hlc::clock_of(wall_ms()), least: 0 }));
+            }
+        }
+    }
+}
+
+fn is_strong_write(operation: &Operation, layout: &Layout) -> bool {
+    !matches!(operation.action, Action::Get { .. })
+        && !layout.buckets.is_empty()
+        && str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
+}
