@@ -25,12 +25,14 @@ use crate::{
     invariant::{Invariant, Violation},
 };
 use losses::Losses;
+use numbers::Numbers;
 use registers::Registers;
 use rings::Ownership;
 
 pub mod dots;
 mod judging;
 mod losses;
+pub mod numbers;
 mod records;
 pub mod registers;
 mod rings;
@@ -149,6 +151,8 @@ pub struct Oracle {
     losses: Losses,
     /// If all keys are in a strong bucket: what was seen of them. Then there are no siblings to judge.
     registers: Option<Registers>,
+    /// The same by key, if they hold numbers.
+    numbers: Vec<Numbers>,
     violation: Option<Violation>,
     /// Events that a test has to meet to prove much.
     pub seen: Sometimes,
@@ -189,11 +193,16 @@ impl Oracle {
             by_value: HashMap::new(),
             dots: HashMap::new(),
             losses: Losses::default(),
+            numbers: (0..count).map(|_| Numbers::default()).collect(),
             registers: is_strong.then_some(Registers::new(count)),
             violation: None,
             seen: Sometimes::default(),
             judged: 0,
         }
+    }
+
+    pub fn numbers(&mut self, key: KeyNumber) -> &mut Numbers {
+        &mut self.numbers[key]
     }
 
     /// What was seen of the keys of a strong bucket.

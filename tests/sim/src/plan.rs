@@ -5,8 +5,10 @@
 use crate::random::Random;
 
 mod faults;
+mod strong;
 
 pub use faults::{Fault, Faults};
+pub use strong::Strong;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
@@ -88,6 +90,7 @@ pub struct Plan {
     pub accepts_loss: bool,
     /// Whether all keys are in a strong bucket.
     pub is_strong: bool,
+    pub strong: Strong,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -116,16 +119,6 @@ impl Plan {
         let (mut plan, mut random) = (Self::draw(seed, true), Random::new(seed ^ LOSSES));
         plan.faults.draw_losses(&mut random);
         plan.accepts_loss = random.chance(500);
-        plan
-    }
-
-    /// The plan of a seed whose keys are in a strong bucket. Nodes are never force-removed: what an operator gives up may be
-    /// part of the order of changes.
-    pub fn strong(seed: u64, changes_ring: bool) -> Self {
-        let mut plan = Self { is_strong: true, ..Self::draw(seed, changes_ring) };
-        // Few clients would hardly ever meet at a key.
-        plan.keys = plan.keys.min(6);
-        plan.limits.value_bytes_max = plan.limits.value_bytes_max.max(80);
         plan
     }
 
@@ -193,6 +186,7 @@ impl Plan {
             faults: Faults::draw(&mut random, changes_ring),
             accepts_loss: false,
             is_strong: false,
+            strong: Strong::PLAIN,
         };
         if plan.faults.change_ring() {
             plan.nodes += random.between(2, SPARES_MAX) as usize;

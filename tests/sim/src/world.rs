@@ -37,6 +37,7 @@ mod losing;
 mod moving;
 mod network;
 mod node;
+mod numbers;
 mod operator;
 mod peers;
 mod queue;

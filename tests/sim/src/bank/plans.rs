@@ -31,7 +31,9 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterLeadKeptAcrossViews, COPIED_IN_BETWEEN),
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
-    (Bug::RemovedRegisterForgetsPromise, "nobody removes tombstones of registers here"),
+    (Bug::RegisterReapedWhileMoving, "a ring must start to change between the operator's check and the reap"),
+    (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
+    (Bug::ClockBelowStamp, "the stamp must be ahead of the delete that follows it"),
     (Bug::RegisterConflictWithoutAgreement, COPIED_IN_BETWEEN),
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
     (Bug::ViewWithoutBits, "a child has a configuration of its parent's name only while it has the same owners"),
@@ -87,10 +89,39 @@ const STRONG: &[Bug] = &[
     Bug::RegisterKeepsLostLead,
 ];
 
+/// Failpoints of retries in strong buckets, which need numbers and stalled requests.
+const RETRIES: &[Bug] = &[
+    Bug::RemovedRegisterForgetsPromise,
+    Bug::StampsIgnored,
+    Bug::OvertakenCountsAsDone,
+    Bug::OvertakenIsApplied,
+    Bug::EvictionKeepsWatermark,
+    Bug::StampAtWatermarkApplied,
+    Bug::FloorIsNoWatermark,
+    Bug::FloorNotHandedOver,
+    Bug::ProposerHidesDoubt,
+    Bug::RestampInDoubt,
+    Bug::RetryGetsPresentSum,
+];
+
 /// The plan of a seed in which a failpoint can be detected.
 pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
     if STRONG.contains(&bug) {
         return Plan::strong(seed, false);
+    }
+    if RETRIES.contains(&bug) {
+        let mut plan = Plan::strong(seed, bug == Bug::FloorNotHandedOver);
+        plan.faults.set(Fault::Stall, 60);
+        (plan.strong.has_numbers, plan.strong.old_clients) = (true, 0);
+        match bug {
+            Bug::OvertakenCountsAsDone => (plan.clients, plan.strong.old_clients, plan.strong.overlaps) = (2, 2, true),
+            Bug::FloorNotHandedOver => {
+                plan.faults.set(Fault::Replace, 8_000);
+                plan.faults.set(Fault::ClockJump, 3_000);
+            }
+            _ => {}
+        }
+        return plan;
     }
     let Some((_, stress)) = MOVING.iter().find(|(other, _)| *other == bug) else { return Plan::new(seed) };
     let mut plan = Plan::changing(seed);

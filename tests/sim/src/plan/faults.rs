@@ -58,10 +58,12 @@ pub enum Fault {
     /// A node is force-removed: a lost one, one that is away and comes back, or a healthy one; alone, together with
     /// another one, or with a replacement.
     ForceRemove,
+    /// A request of a client, or one that a node forwards, arrives up to minutes late. Only in strong buckets.
+    Stall,
 }
 
 impl Fault {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -90,6 +92,7 @@ impl Fault {
         Self::ChangeN,
         Self::DoubleQ,
         Self::ForceRemove,
+        Self::Stall,
     ];
 
     pub const RING: [Self; 9] = [
@@ -125,7 +128,13 @@ impl Fault {
     pub fn is_episode(self) -> bool {
         !matches!(
             self,
-            Self::Loss | Self::Duplicate | Self::Reorder | Self::Damage | Self::CommitFailure | Self::ClockDrift
+            Self::Loss
+                | Self::Duplicate
+                | Self::Reorder
+                | Self::Damage
+                | Self::CommitFailure
+                | Self::ClockDrift
+                | Self::Stall
         )
     }
 
@@ -139,7 +148,7 @@ impl Fault {
             Self::Cut | Self::OneWayCut => (700, 6_000),
             Self::Isolate => (2_000, 15_000),
             Self::Clog => (1_000, 8_000),
-            Self::Loss | Self::Duplicate | Self::Reorder => (2, 60),
+            Self::Loss | Self::Duplicate | Self::Reorder | Self::Stall => (2, 60),
             Self::Damage => (1, 15),
             Self::CommitFailure => (1, 8),
             Self::DiskFull | Self::SlowDisk => (2_000, 12_000),
@@ -167,7 +176,7 @@ impl Faults {
         // Runs differ in the number of kinds, not only in the kinds.
         let share = *random.pick(&[100, 250, 400, 600]);
         let mut faults = Self::NONE;
-        for fault in Fault::ALL.into_iter().filter(|fault| *fault != Fault::ForceRemove) {
+        for fault in Fault::ALL.into_iter().filter(|fault| !matches!(fault, Fault::ForceRemove | Fault::Stall)) {
             let rate = fault.draw(random);
             let share = match fault {
                 Fault::Wipe | Fault::Restore => share / 2,

@@ -16,7 +16,7 @@ use quorate::{
 use schema::convert::{NodeLimits, ReplyHeader};
 
 use super::{
-    World,
+    WALL_MS, World,
     network::flipped,
     queue::{Body, Event, Party},
     ring::{identity, number},
@@ -36,6 +36,8 @@ pub(super) struct Client {
     pending: BTreeMap<u64, Pending>,
     /// By key: the contexts that it received, the latest last.
     pub(super) contexts: Vec<Vec<Bytes>>,
+    /// By key of a strong bucket: the last number that it saw, with its context.
+    pub(super) numbers: BTreeMap<usize, (i64, Bytes)>,
     pub(super) seen_clock: u64,
     armed_us: Option<u64>,
     /// A failed write that may be retried unchanged.
@@ -50,7 +52,7 @@ struct Pending {
     deadline_us: u64,
     /// Its context belongs to another key or is damaged.
     is_forged: bool,
-    /// Of a strong bucket: what had been seen of the key when it began.
+    /// Of a strong bucket: what had been seen of the key when it began, or the number of its call.
     began: usize,
 }
 
@@ -62,11 +64,14 @@ impl std::fmt::Debug for Client {
 
 impl Client {
     pub(super) fn new(at: usize, plan: &Plan, layout: &Arc<Layout>, random: &mut Random) -> Self {
+        let skew_ms = if plan.strong.skew_ms > 0 { random.below(2 * plan.strong.skew_ms) } else { 0 };
         let settings = MachineSettings {
             attempt_timeout: Duration::from_millis((plan.timeout_ms / 3).max(150)),
             attempts_max: None,
             in_flight_max: 16,
             zone: Some(format!("z{}", at % plan.zones)),
+            wall: (at >= plan.strong.old_clients)
+                .then(|| Duration::from_millis(WALL_MS + skew_ms - plan.strong.skew_ms)),
         };
         Self {
             machine: Machine::new(settings, Arc::clone(layout), random.draw()),
@@ -74,6 +79,7 @@ impl Client {
             sequence: 0,
             pending: BTreeMap::new(),
             contexts: vec![Vec::new(); plan.keys],
+            numbers: BTreeMap::new(),
             seen_clock: 0,
             armed_us: None,
             again: None,
@@ -114,6 +120,12 @@ impl World {
             let (operation, is_forged) = self.draw(client);
             self.submit_operation(client, operation, is_forged, self.plan.timeout_ms);
         }
+        if self.plan.strong.overlaps && self.is_stormy && self.begun < self.plan.operations {
+            // Several in quick succession, then a long pause.
+            let pause_ms = if self.random.chance(900) { 10 } else { 10 * self.plan.think_ms };
+            let at_us = self.now_us + self.random.around(pause_ms * 1_000);
+            self.queue.push(at_us, Event::Turn(client));
+        }
         self.advance_client(client);
     }
 
@@ -123,7 +135,11 @@ impl World {
         let deadline_us = self.now_us + timeout_ms * 1_000;
         let (now, deadline) = (self.now(), Duration::from_micros(deadline_us));
         let key = self.oracle.number(&operation.address.store_key);
-        let began = if self.plan.is_strong { self.oracle.registers().seen(key) } else { 0 };
+        let began = match self.plan.is_strong {
+            true if self.plan.strong.has_numbers => self.begin_number(key, &operation.action),
+            true => self.oracle.registers().seen(key),
+            false => 0,
+        };
         let client = &mut self.clients[client];
         client.sequence += 1;
         let token = client.sequence;
@@ -137,6 +153,9 @@ impl World {
         {
             self.figures.sometimes.asked_again += 1;
             return (operation, false);
+        }
+        if self.plan.strong.has_numbers {
+            return (self.draw_number(client), false);
         }
         if self.plan.is_strong {
             return (self.draw_register(client), false);
@@ -335,7 +354,7 @@ impl World {
         self.figures.count_result(&result);
         self.remember_result(client, &pending, &result);
         self.clients[client].last = Some(result.map_err(drop));
-        if self.is_stormy && self.clients[client].pending.is_empty() {
+        if self.is_stormy && self.clients[client].pending.is_empty() && !self.plan.strong.overlaps {
             let at_us = self.now_us + self.random.around(self.plan.think_ms * 1_000);
             self.queue.push(at_us, Event::Turn(client));
         }
@@ -343,6 +362,9 @@ impl World {
 
     fn remember_result(&mut self, client: usize, pending: &Pending, result: &Result<Reply, Error>) {
         let operation = &pending.operation;
+        if self.plan.strong.has_numbers {
+            return self.judge_number(client, operation, pending.began, result);
+        }
         if self.plan.is_strong {
             return self.judge_register(client, operation, pending.began, result);
         }

@@ -40,6 +40,9 @@ impl World {
     pub(super) fn converge(&mut self) {
         self.trace.line(self.now_us, || "the storm is over".to_owned());
         self.heal();
+        if self.network.stalled_until_us > self.now_us {
+            self.run_for((self.network.stalled_until_us - self.now_us).div_ceil(1_000));
+        }
         if self.plan.faults.change_ring() && !self.wait_until_stable() {
             return;
         }
@@ -54,7 +57,8 @@ impl World {
         if self.plan.is_strong {
             // These reads may write: a value that was copied has to be accepted first.
             (0..self.plan.keys).for_each(|key| self.read_everywhere(key));
-            if let Err(what) = self.oracle.registers().judge_end() {
+            let numbers = (0..self.plan.keys).try_for_each(|key| self.oracle.numbers(key).judge_end());
+            if let Err(what) = self.oracle.registers().judge_end().and(numbers) {
                 self.oracle.broken(Invariant::I13, || what);
             }
             // An owner that these writes did not reach is synced later.

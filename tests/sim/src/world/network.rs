@@ -16,8 +16,13 @@ use crate::plan::Fault;
 /// The interval at which a waiting request is checked again.
 const HOLD_US: u64 = 20_000;
 
+/// The longest stalls of requests.
+const STALLS_US: [u64; 3] = [2_000_000, 20_000_000, 180_000_000];
+
 #[derive(Debug)]
 pub(super) struct Network {
+    /// When the last stalled request arrives.
+    pub(super) stalled_until_us: u64,
     parties: usize,
     /// How many partitions separate one party from another.
     cuts: Vec<u32>,
@@ -27,7 +32,12 @@ pub(super) struct Network {
 
 impl Network {
     pub(super) fn new(parties: usize) -> Self {
-        Self { parties, cuts: vec![0; parties * parties], clogged_until_us: vec![0; parties * parties] }
+        Self {
+            stalled_until_us: 0,
+            parties,
+            cuts: vec![0; parties * parties],
+            clogged_until_us: vec![0; parties * parties],
+        }
     }
 
     pub(super) fn cut(&mut self, from: Party, to: Party) {
@@ -83,7 +93,12 @@ impl World {
             let delay_us = self.delay_us(from, to);
             self.queue.push(self.now_us + delay_us, Event::Arrive(message.clone()));
         }
-        let delay_us = self.delay_us(from, to);
+        let mut delay_us = self.delay_us(from, to);
+        if matches!(message.body, Body::Call { .. } | Body::Forward { .. }) && self.befalls(Fault::Stall) {
+            let longest_us = *self.random.pick(&STALLS_US);
+            delay_us += self.random.below(longest_us);
+            self.network.stalled_until_us = self.network.stalled_until_us.max(self.now_us + delay_us);
+        }
         self.queue.push(self.now_us + delay_us, Event::Arrive(message));
     }
 

@@ -174,6 +174,8 @@ impl World {
             late_replies_max: limits.lingering_max,
             hedge_after_ms: limits.hedge_after_ms,
             proposer: self.incarnations,
+            has_stamps: true,
+            lanes_max: self.plan.strong.lanes_max,
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))
         };
         let acceptor = self.restored_acceptor(node);

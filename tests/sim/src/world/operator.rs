@@ -20,6 +20,9 @@ impl World {
             return;
         }
         self.queue.push(self.now_us + LOOK_EVERY_MS * 1_000, Event::LookToReap);
+        if self.plan.strong.has_numbers {
+            return self.reap_numbers();
+        }
         let key = self.random.index(self.plan.keys);
         let store_key = self.oracle.address(key).store_key;
         let Some((owners, record)) = self.agreed(key, &store_key) else { return };

@@ -77,6 +77,8 @@ impl World {
         let context: Option<Bytes> = context.cloned();
         context.iter().for_each(|context| self.clients[client].remember(key, context));
         if let (Action::Put { .. }, Err(error)) = (&operation.action, result)
+            // A client that stamps chooses the ids itself, and retries until its deadline.
+            && client < self.plan.strong.old_clients
             && error.retryable()
             && self.random.chance(400)
         {

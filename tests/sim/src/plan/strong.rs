@@ -1,0 +1,59 @@
+//! What only runs with a strong bucket draw. The numbers are from a stream of their own, so other runs do not depend on them.
+
+use dynamo::version::applied::LANES_MAX;
+
+use super::{Fault, Plan};
+use crate::random::Random;
+
+const STREAM: u64 = 0x57a3;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Strong {
+    /// Whether keys hold numbers that clients put, increment and delete ([`crate::oracle::numbers`]). Otherwise clients replace
+    /// what they have read ([`crate::oracle::registers`]).
+    pub has_numbers: bool,
+    /// Lanes that a register remembers. With few, it forgets all the time.
+    pub lanes_max: usize,
+    /// The first so many clients are older ones, which stamp nothing. Nothing is reaped then: their late duplicates may return.
+    pub old_clients: usize,
+    /// Whether a client starts operations while others of its own are in flight.
+    pub overlaps: bool,
+    /// How far the clock of a client may be off, in milliseconds.
+    pub skew_ms: u64,
+}
+
+impl Strong {
+    pub const PLAIN: Self =
+        Self { has_numbers: false, lanes_max: LANES_MAX, old_clients: 0, overlaps: false, skew_ms: 0 };
+}
+
+impl Plan {
+    /// The plan of a seed whose keys are in a strong bucket. Operators force-remove nodes only if a majority remains: what they
+    /// give up otherwise may be part of the order of changes.
+    pub fn strong(seed: u64, changes_ring: bool) -> Self {
+        let (mut plan, mut random) =
+            (Self { is_strong: true, ..Self::draw(seed, changes_ring) }, Random::new(seed ^ STREAM));
+        plan.limits.value_bytes_max = plan.limits.value_bytes_max.max(80);
+        plan.strong = Strong {
+            has_numbers: random.chance(700),
+            lanes_max: if random.chance(600) { random.between(2, 4) as usize } else { LANES_MAX },
+            old_clients: if random.chance(200) { random.index(plan.clients) + 1 } else { 0 },
+            overlaps: random.chance(400),
+            skew_ms: *random.pick(&[0, 0, 20, 2_000, 600_000]),
+        };
+        if random.chance(100) {
+            (plan.clients, plan.keys, plan.strong.old_clients) = (random.between(100, 300) as usize, 1, 0);
+        }
+        // Few clients would hardly ever meet at a key. But a key must also stay deleted while all its owners are replaced.
+        if !(changes_ring && plan.strong.has_numbers) {
+            plan.keys = plan.keys.min(6);
+        }
+        if random.chance(500) {
+            plan.faults.set(Fault::Stall, random.between(5, 100) as u32);
+        }
+        if changes_ring {
+            plan.faults.draw_losses(&mut random);
+        }
+        plan
+    }
+}
