@@ -4,8 +4,8 @@
 //!
 //! An [`Object`] is what a replica stores under one key and what nodes send to each other, always whole: a part of it
 //! under the context of the whole would make a peer drop the siblings that were left out. [`merge`] unites objects,
-//! [`put`] applies a write, [`Object::present`] selects what a read returns. Nothing here uses a clock to decide what is
-//! kept, draws random numbers, or knows the format on disk ([`crate::record`]).
+//! [`put`] applies a write, [`Object::present`] selects what a read returns. Only [`prune`] uses a clock to decide
+//! what is kept. Nothing here draws random numbers, or knows the format on disk ([`crate::record`]).
 
 use alloc::vec::Vec;
 
@@ -16,6 +16,7 @@ use crate::{ident::OpId, layout::ConflictRule};
 
 pub mod context;
 pub mod merge;
+pub mod prune;
 pub mod put;
 pub mod register;
 
@@ -72,7 +73,7 @@ pub struct Version {
     pub op_id: OpId,
     /// Hybrid logical clock of the write ([`crate::hlc`]).
     pub clock: u64,
-    /// The clock at which the version expires; 0 for never. Only reads use it.
+    /// The clock at which the version expires; 0 for never. Merging ignores it.
     pub expires: u64,
     pub content: Content,
 }

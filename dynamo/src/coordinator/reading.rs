@@ -338,7 +338,8 @@ impl Reading {
                 }
             },
         };
-        Write { content: Content::Tombstone, basis, op_id, seen_clock, wall_ms: state.now_wall_ms, expires: 0 }
+        let rule = state.consistency.rule;
+        Write { content: Content::Tombstone, basis, rule, op_id, seen_clock, wall_ms: state.now_wall_ms, expires: 0 }
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

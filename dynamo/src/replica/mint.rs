@@ -15,7 +15,8 @@ use crate::{
     operation::{Address, ErrorCode, Failure},
     record::{self, RecordError},
     version::{
-        self, Content, Object, SIBLINGS_MAX, Version,
+        self, Object, SIBLINGS_MAX, Version,
+        prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
     },
 };
@@ -82,7 +83,8 @@ pub(crate) fn mint(
     let clock = hlc::next(write.wall_ms, known);
     let size = Size::of(&object);
     object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
-    if let Err(failure) = check_growth(limits, size, Size::of(&object), &write.content) {
+    let new = NewVersion { clock, expires: write.expires, content: &write.content };
+    if let Err(failure) = make_room(&mut object, size, limits, write.rule, now, new) {
         return Minting::Ended(ReplicaReply::Failed(failure));
     }
     let dot = actors.mint(partition);
@@ -154,24 +156,42 @@ impl Size {
     }
 }
 
-/// Checks that a version with `content` may be added to an object from which it has removed what it replaces.
-fn check_growth(limits: &Limits, before: Size, left: Size, content: &Content) -> Result<(), Failure> {
-    if content.len() > limits.value_bytes_max {
+/// Checks that a version may be added to an object from which it has removed what it replaces. At the limits, versions
+/// that no read shows give way, so a write is refused only for siblings that a client can see and merge.
+fn make_room(
+    object: &mut Object,
+    before: Size,
+    limits: &Limits,
+    rule: ConflictRule,
+    now: u64,
+    new: NewVersion<'_>,
+) -> Result<(), Failure> {
+    if new.content.len() > limits.value_bytes_max {
         return Err(Failure::new(
             ErrorCode::TooLarge,
             "the value is longer than this node accepts; nothing was done, keep large data elsewhere and store a link",
         ));
     }
-    let versions = left.versions + 1;
-    let value_bytes = left.value_bytes + content.len();
-    // Writes that make an object smaller are always allowed, or a key above a limit could never get below it.
-    let too_many = versions > SIBLINGS_MAX && versions > before.versions;
-    let too_long = value_bytes > OBJECT_BYTES_MAX.max(limits.value_bytes_max) && value_bytes > before.value_bytes;
-    if too_many || too_long {
-        return Err(Failure::new(
-            ErrorCode::TooManySiblings,
-            "the key has too many siblings, or too large ones; nothing was done, get it, merge them, and put with its context",
-        ));
+    let has_room = |left: &Object| {
+        let versions = left.versions.len() + 1;
+        let value_bytes = left.value_bytes() + new.content.len();
+        // Writes that make an object smaller are always allowed, or a key above a limit could never get below it.
+        let too_many = versions > SIBLINGS_MAX && versions > before.versions;
+        let too_long = value_bytes > OBJECT_BYTES_MAX.max(limits.value_bytes_max) && value_bytes > before.value_bytes;
+        !too_many && !too_long
+    };
+    if has_room(object) {
+        return Ok(());
     }
-    Ok(())
+    object.prune(rule, now, new, has_room);
+    // One value may need up to three versions, which can exceed the limit of bytes.
+    let is_one_value = rule == ConflictRule::LastWriterWins
+        || object.present(rule, now).all(|version| version.content == *new.content);
+    if is_one_value || has_room(object) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        ErrorCode::TooManySiblings,
+        "the key has too many siblings, or too large ones; nothing was done, get it, merge them, and put with its context",
+    ))
 }

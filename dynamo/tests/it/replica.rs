@@ -344,9 +344,8 @@ fn a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not() {
 #[test]
 fn live_values_of_one_key_have_a_limit_together() {
     let (address, mut node) = key_and_node();
-    let long = "x".repeat(1 << 20);
-    for _ in 0..4 {
-        node.mint(put_beside(&address, &long));
+    for letter in ["a", "b", "c", "d"] {
+        node.mint(put_beside(&address, &letter.repeat(1 << 20)));
     }
     assert_eq!(refused(node.apply(put_beside(&address, "y"))), ErrorCode::TooManySiblings);
     let longer = "x".repeat((1 << 20) + 1);

@@ -320,3 +320,14 @@ fn a_blind_delete_ends_by_its_deadline_in_its_second_half_too() {
     assert!(desk.failure().maybe_applied);
     assert!(desk.is_done());
 }
+
+#[test]
+fn a_write_takes_the_conflict_rule_of_its_bucket_to_the_replica() {
+    use crate::layout::{BucketProperties, ConflictRule};
+    let mut layout = layout(1, 1);
+    let properties = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
+    layout.buckets.insert("carts".into(), properties);
+    let mut desk = TestCoordinator::with(1, 1, |config| config.ring = ring_of(layout));
+    desk.put(Level::One);
+    assert_eq!(desk.local_write().1.rule, ConflictRule::LastWriterWins);
+}

@@ -1,0 +1,72 @@
+//! Makes room in an object that has reached its limits, by dropping versions that add nothing to a read: the losers
+//! where the last writer wins, and elsewhere tombstones, expired values and further copies of one value.
+//!
+//! Only the replica that mints a version prunes; merging never does. The dots stay covered by the context, so every
+//! other replica, of any release, drops these versions as if they had been overwritten. A version gives way only to one
+//! that is above it in a total order, so replicas that prune concurrently never drop each other's survivors. For the
+//! same reason pruned operations are not remembered as overwritten: that would also drop their twins, which may be the
+//! survivors elsewhere.
+
+use alloc::vec::Vec;
+
+use super::{Content, Dot, Object, SPENT_MAX, Version};
+use crate::layout::ConflictRule;
+
+/// How many of the newest hidden versions stay if there is room, so that their retries are recognised as long as those
+/// of overwritten versions are.
+pub const HIDDEN_KEPT: usize = SPENT_MAX;
+
+/// A version that is about to be minted, and has no dot yet.
+#[derive(Clone, Copy, Debug)]
+pub struct NewVersion<'c> {
+    pub clock: u64,
+    /// The clock at which it expires; 0 for never.
+    pub expires: u64,
+    pub content: &'c Content,
+}
+
+impl Object {
+    /// Drops the versions that add nothing to a read at the clock `now` once `new` is added, the oldest first: all but
+    /// [`HIDDEN_KEPT`], and these too until the object `has_room`.
+    pub fn prune(&mut self, rule: ConflictRule, now: u64, new: NewVersion<'_>, has_room: impl Fn(&Self) -> bool) {
+        let hidden = self.versions.iter().filter(|version| !self.is_needed(version, rule, now, new));
+        let mut hidden: Vec<(u64, Dot)> = hidden.map(rank).collect();
+        hidden.sort_unstable();
+        let surplus = hidden.len().saturating_sub(HIDDEN_KEPT);
+        for (dropped, (_, dot)) in hidden.into_iter().enumerate() {
+            if dropped >= surplus && has_room(self) {
+                return;
+            }
+            self.versions.retain(|version| version.dot != dot);
+        }
+    }
+
+    /// The latest version is needed whatever it is, because it may hide others. Of equal values, clients report the
+    /// clock of the latest and the expiry of the one that lives longest.
+    fn is_needed(&self, version: &Version, rule: ConflictRule, now: u64, new: NewVersion<'_>) -> bool {
+        let is_before_new = version.clock < new.clock;
+        if !is_before_new && self.versions.iter().all(|other| rank(other) <= rank(version)) {
+            return true;
+        }
+        if rule == ConflictRule::LastWriterWins || version.content.bytes().is_none() || version.is_expired(now) {
+            return false;
+        }
+        let is_equal = |content: &Content| content.digest() == version.content.digest() && *content == version.content;
+        let has_later = (is_before_new && is_equal(new.content))
+            || self.versions.iter().any(|other| rank(other) > rank(version) && is_equal(&other.content));
+        let lifetime = |version: &Version| (end_of_life(version.expires), rank(version));
+        let is_outlived_by_new = (end_of_life(new.expires), new.clock) > (end_of_life(version.expires), version.clock);
+        let is_outlived = (is_outlived_by_new && is_equal(new.content))
+            || self.versions.iter().any(|other| lifetime(other) > lifetime(version) && is_equal(&other.content));
+        !(has_later && is_outlived)
+    }
+}
+
+/// The order in which the last writer wins.
+fn rank(version: &Version) -> (u64, Dot) {
+    (version.clock, version.dot)
+}
+
+fn end_of_life(expires: u64) -> u64 {
+    if expires == 0 { u64::MAX } else { expires }
+}
