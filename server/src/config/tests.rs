@@ -179,6 +179,14 @@ fn is_example(rest: &str) -> bool {
 }
 
 #[test]
+fn a_conflict_rule_has_the_spellings_of_the_command() {
+    for rule in ["lww", "LWW", "last-writer-wins", "Last-Writer-Wins"] {
+        let config = load(&format!("[buckets]\ncarts = {{ conflict_rule = '{rule}' }}\n")).unwrap();
+        assert_eq!(config.buckets["carts"].conflict_rule, ConflictRule::LastWriterWins);
+    }
+}
+
+#[test]
 fn a_file_sets_members_and_buckets() {
     let config = load(
         "name = 'b'\n[cluster]\nname = 'shop'\nsecret = '0123456789abcdef'\n\

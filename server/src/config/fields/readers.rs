@@ -92,9 +92,9 @@ fn level(value: &Value) -> Result<Level, String> {
 fn conflict_rule(value: &Value) -> Result<ConflictRule, String> {
     match word(value).as_deref() {
         Some("siblings") => Ok(ConflictRule::Siblings),
-        Some("lww") => Ok(ConflictRule::LastWriterWins),
+        Some("lww" | "last-writer-wins") => Ok(ConflictRule::LastWriterWins),
         Some("strong") => Ok(ConflictRule::Strong),
-        Some(_) | None => Err("write \"siblings\", \"lww\" or \"strong\"".into()),
+        Some(_) | None => Err("write \"siblings\", \"lww\" (\"last-writer-wins\") or \"strong\"".into()),
     }
 }
 
