@@ -32,6 +32,7 @@ mod proposing;
 pub(crate) mod reachable;
 mod ring_calls;
 mod ring_snapshot;
+pub(crate) mod rollout;
 pub(crate) mod secrets;
 mod staged;
 pub mod tolerance;
@@ -40,7 +41,7 @@ mod versions;
 
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicU32, AtomicUsize, Ordering},
+    atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
 use dynamo::{
@@ -89,6 +90,8 @@ pub(crate) struct Membership {
     deciding: Mutex<()>,
     /// The longest record that is accepted from another node; recomputed when the ring changes.
     record_bytes_max: AtomicUsize,
+    /// The epoch of the current ring.
+    epoch: AtomicU64,
     /// What this node remembers of the peers that connected to it.
     pub(crate) known_peers: KnownPeers,
     /// Addresses at which peers were found.
@@ -134,6 +137,7 @@ impl Membership {
             directory: u128::from_be_bytes(store.identity().directory),
             positions_at_start: store.positions(),
             record_bytes_max: AtomicUsize::new(record_bytes_max(&config, &known)),
+            epoch: AtomicU64::new(known.ring.epoch()),
             ring_snapshot: watch::Sender::new(Arc::new(known)),
             deciding: Mutex::new(()),
             known_peers,
@@ -180,6 +184,11 @@ impl Membership {
 
     fn now(&self) -> Tick {
         self.clock.now()
+    }
+
+    /// The newest epoch, without a lock. It is set just before its snapshot is published.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.epoch.load(Ordering::Acquire)
     }
 
     /// The longest record that is accepted from another node.

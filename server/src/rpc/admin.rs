@@ -10,7 +10,7 @@ use capnp::Error;
 use dynamo::{
     access::Limits,
     ident::NodeId,
-    layout::View,
+    layout::{ConflictRule, View},
     operation::{Address, ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -31,7 +31,7 @@ use wire::ConnectionHandle;
 use super::{Arrival, unreadable};
 use crate::{
     access::{Caller, audit, describe, hide_from},
-    membership::{change_descriptions, committing, overview, planning, unblocked, upgrading},
+    membership::{change_descriptions, committing, overview, planning, rollout, unblocked, upgrading},
     worker::Driver,
 };
 
@@ -74,6 +74,7 @@ impl Admin {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
         let act = change_descriptions::bucket(&change.bucket, &change.properties);
+        let strong = (change.properties.conflict_rule == ConflictRule::Strong).then(|| change.bucket.clone());
         let decision = committing::set_bucket(&node.membership, &node.ring_client(), change).await;
         match &decision {
             Ok(decided) if decided.changes.is_empty() => {}
@@ -83,7 +84,18 @@ impl Admin {
             }
             Err(failure) => self.note(failure.maybe_applied.then(|| format!("setBucket, perhaps: {act}"))),
         }
-        decision
+        let decided = decision?;
+        rollout::confirm(&node.membership, &node.ring_client(), decided.epoch, strong.as_deref()).await?;
+        Ok(decided)
+    }
+
+    async fn decide_plan(&self, commit: CommitRequest) -> Result<CommitResult, Failure> {
+        let node = &self.driver.node;
+        let decision = committing::commit(&node.membership, &node.ring_client(), commit).await;
+        self.note_author(&decision).await;
+        let decided = decision?;
+        rollout::confirm_commit(&node.membership, &node.ring_client(), &decided).await?;
+        Ok(decided)
     }
 
     async fn change_users(&self, request: UsersRequest) -> Result<Users, Failure> {
@@ -377,13 +389,9 @@ impl admin::Server for Admin {
         let commit = CommitRequest::decode(params.get()?.get_request()?);
         drop(params);
         let decision = match commit {
-            Ok(commit) => {
-                let node = &self.driver.node;
-                committing::commit(&node.membership, &node.ring_client(), commit).await
-            }
+            Ok(commit) => self.decide_plan(commit).await,
             Err(failure) => Err(failure),
         };
-        self.note_author(&decision).await;
         CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
         Ok(())
     }

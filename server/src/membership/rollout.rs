@@ -1,0 +1,93 @@
+//! Delays the reply to a change of buckets until the members have applied its layout, because each node coordinates by the properties in
+//! its own layout.
+//!
+//! A member that lacks a strong bucket accepts writes without a majority's decision, and can do so alone. Nothing can stop it from afar, so
+//! making a bucket strong succeeds only if every member confirms it. Other properties promise nothing that an absent member could break.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use dynamo::operation::{ErrorCode, Failure};
+use schema::convert::CommitResult;
+
+use super::{
+    Membership, RingCalls,
+    member_reports::{MemberReports, collect_reports},
+};
+use crate::name_list::subject;
+
+/// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(4);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// How often a member that does not answer is asked to confirm a strong bucket: one that is merely busy may miss a round.
+const SILENT_ROUNDS: usize = 2;
+
+/// Waits for the members after a commit, if its layout changes buckets.
+pub(crate) async fn confirm_commit(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    decision: &CommitResult,
+) -> Result<(), Failure> {
+    if decision.is_conflict {
+        return Ok(());
+    }
+    let (ring, epoch) = (node.ring(), decision.epoch);
+    let Some((before, after)) = ring.layout(epoch.saturating_sub(1)).zip(ring.layout(epoch)) else {
+        let message = format!("epoch {epoch} is decided, but this node could not apply it yet; try another node");
+        let failure = Failure::with_message(ErrorCode::Unavailable, message);
+        return Err(Failure { retryable: true, maybe_applied: true, ..failure });
+    };
+    if before.buckets == after.buckets {
+        return Ok(());
+    }
+    let strong = after.buckets.keys().find(|name| after.is_strong(name) && !before.is_strong(name));
+    confirm(node, peers, epoch, strong.map(String::as_str)).await
+}
+
+/// Waits until the members that answer have applied an epoch. If it has the `strong` bucket, fails unless all members have.
+pub(crate) async fn confirm(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    epoch: u64,
+    strong: Option<&str>,
+) -> Result<(), Failure> {
+    let (until, mut rounds) = (Instant::now() + ROLLOUT_TIMEOUT, 0);
+    let why = loop {
+        // The request carries this node's epoch, which makes its receivers fetch the layout.
+        let reports = match collect_reports(node, peers).await {
+            Ok(reports) => reports,
+            Err(failure) => break format!("the members could not be asked ({})", failure.message),
+        };
+        rounds += 1;
+        let behind = members_behind(node, &reports, epoch);
+        let silent = if strong.is_some() { reports.away_names() } else { Vec::new() };
+        if behind.is_empty() && silent.is_empty() {
+            return Ok(());
+        }
+        if Instant::now() >= until || (behind.is_empty() && rounds >= SILENT_ROUNDS) {
+            break format!("{} not confirmed it", subject(&[behind, silent].concat(), "has", "have"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    let Some(bucket) = strong else {
+        tracing::warn!(epoch, %why, "some members may still use the earlier properties of buckets");
+        return Ok(());
+    };
+    let message = format!(
+        "it is decided that {bucket} is strong, but {why}. A node that missed the change may accept writes by the earlier rule, which can be \
+         lost. Do not rely on the bucket until `quorate bucket set {bucket} --conflict-rule strong` succeeds, which needs every member to \
+         answer or to be removed"
+    );
+    Err(Failure { retryable: false, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
+}
+
+/// The names of the members that answered with an earlier epoch.
+fn members_behind(node: &Membership, reports: &MemberReports, epoch: u64) -> Vec<String> {
+    let known = node.ring_snapshot();
+    let behind = reports.answers.iter().filter(|(_, answer)| answer.rebalance_report.epoch < epoch);
+    behind.map(|(id, _)| known.name_of(*id).to_owned()).collect()
+}
