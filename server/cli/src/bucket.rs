@@ -26,6 +26,7 @@ use super::{
     arguments::{self, Cluster},
     auth::{LimitArguments, ask, limits_as_json, limits_text},
     client::{self, Limits, Session, UsersRequest},
+    coverage,
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -118,7 +119,9 @@ fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
             Err(error) if error.code == "forbidden" && name.is_none() => look_as_owner(session).await?.ok_or(error),
             found => found,
         };
-        Ok((found?, session.layout()))
+        let found = found?;
+        coverage::warn_if_partial(session).await;
+        Ok((found, session.layout()))
     })?;
     if cluster.output == Output::Json {
         output::print_json(&list_as_json(&found, &layout, name))?;
@@ -147,7 +150,7 @@ type Buckets = BTreeMap<String, (Content, Limits)>;
 
 /// What is in one bucket, or in all, with its limits.
 async fn look(session: &Session, name: Option<&str>) -> Result<Buckets, CommandError> {
-    let contents = count(session, name).await?;
+    let contents = count(session, name, Consistency::default()).await?;
     // Only operators and a bucket's owners may see its limits.
     let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await;
     let limits: BTreeMap<String, Limits> = users.map(|users| users.buckets).unwrap_or_default().into_iter().collect();
@@ -191,9 +194,12 @@ fn list_as_json(found: &Buckets, layout: &Layout, name: Option<&str>) -> Value {
 }
 
 /// Counts the keys of one bucket, or of all.
-async fn count(session: &Session, name: Option<&str>) -> Result<BTreeMap<String, Content>, CommandError> {
-    let (mut scan, mut contents) =
-        (pin!(session.scan(name, Consistency::default())), BTreeMap::<String, Content>::new());
+async fn count(
+    session: &Session,
+    name: Option<&str>,
+    consistency: Consistency,
+) -> Result<BTreeMap<String, Content>, CommandError> {
+    let (mut scan, mut contents) = (pin!(session.scan(name, consistency)), BTreeMap::<String, Content>::new());
     while let Some(scanned) = scan.next().await {
         let scanned = scanned?;
         let content = contents.entry(scanned.bucket).or_default();

@@ -61,3 +61,37 @@ fn a_bucket_that_can_not_be_created_keeps_no_limits() {
     let bucket = cluster.run(&["bucket", "describe", "carts", "--output", "json"]).expect(0).json();
     assert_eq!(bucket["limits"]["stored_bytes"], 0);
 }
+
+#[test]
+fn a_strong_bucket_is_reported_only_when_every_node_has_it() {
+    let mut cluster = Cluster::start(3);
+    cluster.run(&["bucket", "create", "first", "--conflict-rule", "strong"]).expect(0);
+    cluster.kill(2);
+    cluster.run(&["bucket", "create", "carts", "--conflict-rule", "lww"]).expect(0);
+    cluster.run(&["bucket", "drop", "first", "--yes"]).expect(0);
+    let is_unconfirmed = |arguments: &[&str]| cluster.run(arguments).expect(7).err.contains("n3 has not confirmed");
+    assert!(is_unconfirmed(&["bucket", "create", "names", "--conflict-rule", "strong"]));
+    let check = ["bucket", "set", "names", "--conflict-rule", "strong"];
+    assert!(is_unconfirmed(&check));
+    cluster.run(&["ring", "stage", "bucket", "seats", "--conflict-rule", "strong"]).expect(0);
+    let plan = cluster.run(&["ring", "plan"]).expect(0);
+    let line = plan.text().lines().find_map(|line| line.split_once("quorate ring commit ")).expect("it is printed").1;
+    let commit: Vec<&str> = ["ring", "commit"].into_iter().chain(line.split_whitespace().take(4)).collect();
+    assert!(is_unconfirmed(&commit) && is_unconfirmed(&commit));
+
+    cluster.restart(2);
+    wait_until("every node confirms it", || cluster.run(&check).code == 0);
+}
+
+#[test]
+fn commands_that_scan_say_when_keys_may_be_missing() {
+    let mut cluster = Cluster::start(4);
+    cluster.kill(2);
+    assert_eq!(cluster.run(&["bucket", "list"]).expect(0).err, "");
+    cluster.kill(3);
+    for command in [&["kv", "scan"][..], &["bucket", "empty", "default", "--yes"], &["bucket", "drop", "default"]] {
+        cluster.run(&[command, &["--fail-fast"]].concat()).expect(6);
+    }
+    cluster.run(&["kv", "scan", "--level", "available"]).expect(0);
+    assert!(cluster.run(&["bucket", "list"]).expect(0).err.contains("keys may be missing"));
+}

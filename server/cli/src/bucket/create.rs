@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use clap::Args;
-use dynamo::layout::{BucketProperties, ConflictRule};
+use dynamo::{
+    layout::{BucketProperties, ConflictRule},
+    operation::Consistency,
+};
 
 use super::{count, old_clients, show};
 use crate::{
@@ -24,6 +27,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(
     after_help = "Buckets that work like all others need no creating: they exist as soon as something is written to them.
+A strong bucket must be confirmed by every node. If one does not answer, the exit code is 7, and `quorate bucket set` checks again.
 
 Examples:
   quorate bucket create carts --level quorum
@@ -76,7 +80,9 @@ impl Create {
             CommandError::new(Exit::Refused, message).next("quorate bucket set changes its properties")
         };
         client::with_session(&self.cluster, async |session| {
-            if session.layout().buckets.contains_key(name) || !count(session, Some(name)).await?.is_empty() {
+            if session.layout().buckets.contains_key(name)
+                || !count(session, Some(name), Consistency::default()).await?.is_empty()
+            {
                 return Err(exists());
             }
             old_clients::warn(session, &properties).await;

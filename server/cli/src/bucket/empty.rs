@@ -21,6 +21,7 @@ use super::{
 use crate::{
     arguments::{self, Cluster},
     client::{self, Key, Limits, Session},
+    coverage,
     exit::{CommandError, Exit},
     output::{self, Output},
     progress::{Progress, Unit},
@@ -35,7 +36,7 @@ const SHOW_EVERY: u64 = 1_000;
 /// Delete all keys of a bucket. Without --yes it counts them, and asks on a terminal.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "What is written meanwhile may stay. The deletes leave tombstones, which `quorate reap` removes, except in strong buckets. Interrupted, it can be started again.
+    after_help = "What is written meanwhile may stay. The deletes leave tombstones, which `quorate reap` removes, except in strong buckets. Interrupted, it can be started again. If too few owners answer to find every key, the exit code is 6.
 
 Examples:
   quorate bucket empty sessions
@@ -93,7 +94,11 @@ impl Drop {
                 Ok(BucketProperties { conflict_rule, ..BucketProperties::default() })
             };
             let name = &self.deletion.name;
-            set_properties(session, name, usual).await?;
+            match set_properties(session, name, usual).await {
+                // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
+                Err(error) if error.exit == Exit::MaybeApplied && session.layout().is_strong(name) => {}
+                set => drop(set?),
+            }
             match replace_limits(session, name, Limits::default()).await {
                 Err(error) if error.code == "forbidden" => {
                     eprintln!("the limits of {name} stay: only operators remove them")
@@ -114,14 +119,17 @@ impl Deletion {
     ) -> Result<Exit, CommandError> {
         let name = &self.name;
         let (keys, is_deleted) = client::with_session(&self.cluster, async |session| {
+            // By the properties that the keys were written with, which `before` may remove.
+            let level = coverage::level(&session.layout(), Some(name));
+            let consistency = coverage::require(session, Some(name), level).await?;
             if !self.yes {
-                let keys = count(session, Some(name)).await?.values().map(|content| content.keys).sum();
+                let keys = count(session, Some(name), consistency).await?.values().map(|content| content.keys).sum();
                 if !self.is_confirmed(verb, keys)? {
                     return Ok((keys, false));
                 }
             }
             before(session).await?;
-            Ok((self.delete_keys(session).await?, true))
+            Ok((self.delete_keys(session, consistency).await?, true))
         })?;
         let shown = output::grouped(keys);
         match self.cluster.output {
@@ -147,11 +155,11 @@ impl Deletion {
         Ok(answer.trim() == name)
     }
 
-    async fn delete_keys(&self, session: &Session) -> Result<u64, CommandError> {
+    async fn delete_keys(&self, session: &Session, consistency: Consistency) -> Result<u64, CommandError> {
         let layout = session.layout();
         let partitions = u64::from(layout.partitions());
         let (mut progress, mut partition) = (Progress::new("deleting", Unit::Partitions, Some(partitions), 0), 0);
-        let scan = session.scan(Some(&self.name), Consistency::default());
+        let scan = session.scan(Some(&self.name), consistency);
         let (mut scan, mut deletes, mut deleted) = (pin!(scan), FuturesUnordered::new(), 0);
         let mut is_scanned = false;
         while !is_scanned || !deletes.is_empty() {
@@ -162,7 +170,7 @@ impl Deletion {
                         partition = layout.partition(&StoreKey::of(self.name.as_bytes(), &key).id());
                         deletes.push(async move {
                             let key = Key { bucket: &self.name, key: &key };
-                            session.delete(key, None, Consistency::default()).await
+                            session.delete(key, None, consistency).await
                         });
                     }
                     None => is_scanned = true,
