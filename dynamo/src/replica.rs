@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     ident::{NodeId, OpId, StoreKey},
-    layout::View,
+    layout::{ConflictRule, View},
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
@@ -171,6 +171,8 @@ pub struct Write {
     /// Its content. A value's hash has already been checked.
     pub content: Content,
     pub basis: MintBasis,
+    /// The bucket's rule, which says what may be pruned to make room.
+    pub rule: ConflictRule,
     /// Identifies the operation across retries.
     pub op_id: OpId,
     /// The highest clock the client has seen; 0 for none.

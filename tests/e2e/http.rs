@@ -159,8 +159,12 @@ fn keys_are_written_read_merged_and_deleted_with_curl() {
 
 #[test]
 fn conditions_hold_in_strong_buckets() {
-    let nodes = Nodes::start(1, &["buckets={names={conflict_rule=\"strong\"}}"]);
+    let nodes = Nodes::start(1, &[]);
     let key = nodes.url("/v1/buckets/names/keys/ann");
+    // The interface's own client connects before the bucket is strong.
+    curl(&key, &[]).expect(404);
+    let create = ["bucket", "create", "names", "--conflict-rule", "strong"];
+    run_with(quorate_at(&nodes.nodes[0].address, &create), b"").expect(0);
     let put =
         |condition: &str, value: &str| curl(&key, &["--request", "PUT", "--header", condition, "--data-binary", value]);
     put("If-None-Match: *", "17").expect(204);

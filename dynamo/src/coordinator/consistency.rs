@@ -34,6 +34,8 @@ pub(super) struct ResolvedConsistency {
     pub(super) is_strong: bool,
     /// Whether what a read returns must be on a majority before the reply.
     pub(super) is_atomic: bool,
+    /// The bucket's conflict rule when the operation began.
+    pub(super) rule: ConflictRule,
 }
 
 impl RequiredReplies {
@@ -82,7 +84,7 @@ impl ResolvedConsistency {
         let read = if is_atomic { RequiredReplies::Majority } else { wanted(asked.r, bucket.r) };
         let write = wanted(asked.w, bucket.w);
         let owners = if n == replicas { usize::MAX } else { usize::from(n) };
-        Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic })
+        Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
     }
 
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
@@ -101,6 +103,7 @@ impl ResolvedConsistency {
             is_sloppy: false,
             is_strong: true,
             is_atomic: false,
+            rule: ConflictRule::Strong,
         })
     }
 }

@@ -8,6 +8,7 @@ mod layout;
 mod moves;
 mod planner;
 mod protocol;
+mod pruning;
 mod replica;
 mod replicas;
 mod rows;

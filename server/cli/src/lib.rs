@@ -10,6 +10,7 @@ pub mod client;
 pub mod clients;
 pub mod completions;
 pub mod config;
+mod coverage;
 pub mod dev;
 pub mod encoding;
 pub mod exit;

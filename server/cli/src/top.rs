@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::{
     arguments::{self, Cluster},
     client::{self, HotKey, HotKeys, Session, sleep},
+    coverage,
     encoding::{cell, insert_json},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
@@ -150,6 +151,7 @@ impl Top {
     }
 
     async fn largest(&self, session: &Session) -> Result<Exit, CommandError> {
+        coverage::warn_if_partial(session).await;
         let mut scan = pin!(session.scan(None, Consistency::default()));
         let (mut keys, mut buckets) = (BTreeSet::new(), BTreeMap::<String, Size>::new());
         while let Some(scanned) = scan.next().await {

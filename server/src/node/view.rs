@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use dynamo::operation::Failure;
+use dynamo::{layout::Layout, operation::Failure};
 use schema::convert::TraceContext;
 use wire::Tls;
 
@@ -58,6 +58,10 @@ impl NodeView {
         // A port that the system chose is in no configuration.
         let own = Some(own).filter(|own| *own != here && !own.ends_with(":0"));
         own.into_iter().chain([here]).collect()
+    }
+
+    pub fn layout(&self) -> Arc<Layout> {
+        self.parts.membership.layout()
     }
 
     pub fn tls(&self) -> Option<Arc<Tls>> {

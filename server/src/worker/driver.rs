@@ -258,6 +258,10 @@ impl Driver {
         began: Instant,
         mut admitted: Option<Admitted>,
     ) -> Results<Reply> {
+        // The node may have confirmed a layout that this worker has not been woken for yet.
+        if self.node.membership.epoch() > self.ring_snapshot().ring.epoch() {
+            self.follow(&self.node.membership.ring_snapshot());
+        }
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
         if terms.hops == 0 && self.node.hot_keys.is_counting() {

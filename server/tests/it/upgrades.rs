@@ -103,6 +103,13 @@ async fn make_strong(client: &Client) -> Result<CommitResult, Failure> {
     CommitResult::decode(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
 }
 
+/// The change is decided, but the absent founder can't confirm it.
+async fn make_strong_without_last_founder(client: &Client) {
+    let failure = make_strong(client).await.unwrap_err();
+    assert!(failure.maybe_applied && failure.message.contains("n2 has not confirmed"), "{failure:?}");
+    until(async || client.status().await.epoch == 2).await;
+}
+
 async fn finalize(client: &Client) -> Result<ClusterVersion, Failure> {
     let response = client.admin.finalize_upgrade_request().send().promise.await.unwrap();
     decode_finalized(response.get().unwrap().get_reply().unwrap())
@@ -135,6 +142,19 @@ fn unknown_settings_are_stored_and_passed_on_and_lower_no_version() {
         (0..2).for_each(|node| cluster.end_node(node));
         cluster.start_node(1);
         assert_eq!(settings_of(&cluster, 1).await, merged);
+    });
+}
+
+#[test]
+fn every_node_treats_a_bucket_as_strong_once_that_is_reported() {
+    local(async {
+        let cluster = Cluster::start(3);
+        cluster.settle(0).await;
+        let clients = [cluster.client(0).await, cluster.client(1).await, cluster.client(2).await];
+        make_strong(&clients[0]).await.unwrap();
+        for client in clients.iter().rev() {
+            assert_eq!(client.status().await.epoch, 2);
+        }
     });
 }
 
@@ -191,7 +211,7 @@ fn a_feature_is_refused_with_the_name_of_the_member_that_lacks_it() {
         );
         assert_eq!(client.status().await.epoch, 1);
         Peer::connect(&cluster, 0, last, Release::Previous).await.unwrap();
-        assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
+        make_strong_without_last_founder(&client).await;
     });
 }
 
@@ -201,7 +221,7 @@ fn a_new_ring_has_the_newest_version_once_its_founders_have_met() {
         let (mut cluster, last) = without_last_founder(3).await;
         let client = cluster.client(0).await;
         // The last founder may still turn out to run c68df649, which has strong buckets.
-        assert_eq!(make_strong(&client).await.unwrap().epoch, 2);
+        make_strong_without_last_founder(&client).await;
         assert_eq!(client.counter("cluster_version").await, 2);
         assert!(Peer::connect(&cluster, 0, last, Release::First).await.is_err());
         // A prepared node takes no old node that is not a member, but does not stop it either.

@@ -70,7 +70,7 @@ proptest! {
         let store_key = StoreKey::of(b"carts", &key.to_le_bytes());
         let owners: Vec<NodeIndex> = layout.owners(layout.partition(&store_key.id())).collect();
         let in_use = in_use.min(owners.len());
-        let consistency = ResolvedConsistency { owners: in_use, read: ONE, write: ONE, is_sloppy: true, is_strong: false, is_atomic: false };
+        let consistency = ResolvedConsistency { owners: in_use, read: ONE, write: ONE, is_sloppy: true, is_strong: false, is_atomic: false, rule: Default::default() };
         let found_by = |me: u16| {
             let mut shared = shared_of(&layout, me, &away);
             let mut route = route_of(&shared, &store_key, &consistency);
@@ -100,7 +100,7 @@ proptest! {
         let layout = any_layout(9, 3, &draws);
         let store_key = StoreKey::of(b"carts", &key.to_le_bytes());
         let owners: Vec<NodeIndex> = layout.owners(layout.partition(&store_key.id())).collect();
-        let consistency = ResolvedConsistency { owners: 3, read: RequiredReplies::Majority, write: RequiredReplies::Majority, is_sloppy: true, is_strong: false, is_atomic: false };
+        let consistency = ResolvedConsistency { owners: 3, read: RequiredReplies::Majority, write: RequiredReplies::Majority, is_sloppy: true, is_strong: false, is_atomic: false, rule: Default::default() };
         if !owners.contains(&NodeIndex(me)) {
             let mut shared = shared_of(&layout, me, &owners.iter().map(|owner| owner.0).collect());
             let mut route = route_of(&shared, &store_key, &consistency);

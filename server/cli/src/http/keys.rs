@@ -12,7 +12,7 @@ use axum::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    layout::{ConflictRule, Layout},
+    layout::Layout,
     operation::{Address, Outcome, Receipt, Reply, Sibling},
 };
 use tokio::time::timeout;
@@ -178,7 +178,7 @@ async fn put(
         (context, is_sibling) => context.or(is_sibling.then_some(Context::EMPTY)),
     };
     let session = gateway.session(origin, &head.headers).await?;
-    let (condition, context) = agreed(condition(&head.headers, &path.bucket, &session.layout())?, context)?;
+    let (condition, context) = agreed(condition(&head.headers, is_strong(gateway, &session, &path.bucket))?, context)?;
     let value = receive(gateway, &head.headers, body).await?;
     let put = bucket(&session, &path.bucket, &parameters).put(path.key, value).n(parameters.consistency.n);
     let put = context.into_iter().fold(put, |put, context| put.context(context));
@@ -199,7 +199,7 @@ async fn delete(
     );
     let context = context(headers)?;
     let session = gateway.session(origin, headers).await?;
-    let (condition, context) = agreed(condition(headers, &path.bucket, &session.layout())?, context)?;
+    let (condition, context) = agreed(condition(headers, is_strong(gateway, &session, &path.bucket))?, context)?;
     let delete = bucket(&session, &path.bucket, &parameters).delete(path.key).n(parameters.consistency.n);
     let delete = context.into_iter().fold(delete, |delete, context| delete.context(context));
     Ok(written(origin, &delete.await.map_err(|error| failed_write(&error, condition))?, &session))
@@ -247,13 +247,18 @@ fn is_length_error(error: &axum::Error) -> bool {
     std::error::Error::source(error).is_some_and(|source| source.is::<http_body_util::LengthLimitError>())
 }
 
+/// Either layout may be the newer one, and a bucket that is strong stays so.
+fn is_strong(gateway: &Gateway, session: &Session, bucket: &str) -> bool {
+    session.layout().is_strong(bucket) || gateway.node.layout().is_strong(bucket)
+}
+
 /// What a write has to find, by its conditional headers: `If-None-Match: *` no value, `If-Match` the state with this ETag.
 /// Only strong buckets can keep a condition.
-fn condition(headers: &HeaderMap, bucket: &str, layout: &Layout) -> Result<Option<Context>, Problem> {
+fn condition(headers: &HeaderMap, is_strong: bool) -> Result<Option<Context>, Problem> {
     let conditions = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
     let mut found = conditions.iter().filter_map(|name| headers.get(name).map(|value| (name, value)));
     let Some((name, value)) = found.next() else { return Ok(None) };
-    if layout.bucket(bucket).conflict_rule != ConflictRule::Strong {
+    if !is_strong {
         return Err(Problem::new(
             "unsupported",
             format!(

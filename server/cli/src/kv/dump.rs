@@ -2,8 +2,6 @@
 //! resumed. With --data it reads the data directory of a stopped node, without starting it: a node that ran apart from its
 //! ring, or that the others refuse, must not be started again, and what it acknowledged meanwhile may exist nowhere else.
 
-mod coverage;
-
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufWriter, Seek, SeekFrom, Write},
@@ -33,6 +31,7 @@ use super::{
 use crate::{
     arguments::{self, Cluster, Replicas},
     client::{self, Error, Scanned, Session},
+    coverage,
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
     output,

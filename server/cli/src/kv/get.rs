@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
-use dynamo::operation::Sibling;
+use dynamo::{layout::Level, operation::Sibling};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
@@ -12,6 +12,7 @@ use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster, Replicas},
     client::{self, Lookup, ReceiptText, Scanned, Session},
+    coverage,
     encoding::{cell, insert_clock, insert_json},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
@@ -144,6 +145,9 @@ const FLUSH_EVERY: u64 = 64;
     after_help = "Keys come partition by partition, in the order of their MD5 identifiers, and are printed as they come. With \
 --output json every key is a JSON object on a line of its own. --level one is faster, and may miss keys that one replica lacks.
 
+Without --level, a scan that would run at `available` runs at `quorum`, and fails with exit code 6 if owners or their hints are missing.
+--level available lists what can be reached.
+
 Examples:
   quorate kv scan --limit 20
   quorate kv scan --bucket carts --prefix user: --output json"
@@ -175,7 +179,12 @@ impl Scan {
 
     async fn scan(self) -> Result<Exit, CommandError> {
         let session = Session::connect(&self.cluster).await?;
-        let mut keys = std::pin::pin!(session.scan(self.bucket.as_deref(), self.replicas.consistency()));
+        let (bucket, mut consistency) = (self.bucket.as_deref(), self.replicas.consistency());
+        let is_sloppy = bucket.is_none_or(|name| session.layout().bucket(name).level == Level::Available);
+        if is_sloppy && consistency.level.is_none() && consistency.r == 0 {
+            consistency = coverage::require(&session, bucket, Level::Quorum).await?;
+        }
+        let mut keys = std::pin::pin!(session.scan(bucket, consistency));
         let mut out = BufWriter::new(io::stdout().lock());
         if self.cluster.output == Output::Table && output::is_terminal() {
             writeln!(out, "{}", row("BUCKET", "VALUES", "BYTES", "KEY"))?;

@@ -339,7 +339,7 @@ function drawBuckets() {
     entry({ name: 'bucket', 'aria-label': 'Bucket', placeholder: 'Bucket', required: true, pattern: '[A-Za-z0-9._\\-]{1,64}' }),
     el('button', { type: 'submit' }, 'Open'));
   const bucket = ({ bucket: name, keys: number, value_bytes: size, level, r, w, conflict_rule: rule }) => {
-    const properties = [level, r > 0 && `r=${r}`, w > 0 && `w=${w}`, rule === 'lww' ? 'last writer wins' : 'siblings are kept'];
+    const properties = [level, r > 0 && `r=${r}`, w > 0 && `w=${w}`, { lww: 'last writer wins', siblings: 'siblings are kept' }[rule] ?? rule];
     return el('li', { 'data-key': name }, el('a', { href: link(name) }, el('b', {}, name),
       el('span', {}, `${several(number, 'key')}, ${bytes(size)}`),
       el('small', {}, properties.filter(Boolean).join(', '))));
