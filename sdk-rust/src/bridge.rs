@@ -38,6 +38,7 @@ mod events;
 pub mod log;
 mod outbox;
 mod pages;
+mod request;
 mod tasks;
 mod waiter;
 
@@ -54,11 +55,13 @@ use crate::{Client, Completer, Error, Explanation, Lookup, Scanned, Stats, Store
 pub use crate::{
     entry::{DeleteEntry, PutEntry},
     events::Event,
+    lock::LockHandle,
     update::Update,
 };
 pub use call::{Ticket, connect};
 pub use outbox::Outbox;
 pub use pages::{ScanOptions, ScanPages, WatchOptions};
+pub use request::{LockCall, Request};
 pub use waiter::Waiter;
 
 /// Prepares this process after a `fork`. The child's only thread must call it before anything else of this crate: locks
@@ -112,6 +115,7 @@ pub enum Ask {
     /// Write a value: [`Answer::Stored`].
     Put(PutEntry),
     /// Take a lock ([`Lock`](crate::Lock)) within this time, or renew it if the entry has its context: [`Answer::Stored`].
+    /// Unlike [`Request::Lock`], it leaves the order of calls and their cancellation to the caller.
     Hold(PutEntry, Duration),
     /// Write a value if the key has this one, in a strong bucket: [`Answer::Stored`].
     CompareAndSet(PutEntry, Bytes),

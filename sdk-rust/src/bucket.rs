@@ -9,8 +9,8 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::BUCKET_DEFAULT,
-    layout::Level,
-    operation::{Action, Address, Basis, Operation, Reply},
+    layout::{BucketProperties, ConflictRule, Level},
+    operation::{Action, Address, Basis, Consistency, Operation, Reply},
 };
 use schema::convert::TraceContext;
 
@@ -27,11 +27,22 @@ pub struct Bucket {
     handle: Arc<Handle>,
     name: Bytes,
     defaults: Defaults,
+    /// The client's default level, if it has one.
+    client_level: Consistency,
 }
 
 impl Bucket {
     pub(crate) fn new(handle: Arc<Handle>, name: &str, defaults: Defaults) -> Self {
-        Self { handle, name: name_bytes(name), defaults }
+        Self { handle, name: name_bytes(name), defaults, client_level: Consistency::default() }
+    }
+
+    pub(crate) fn with_client_level(self, client_level: Consistency) -> Self {
+        Self { client_level, ..self }
+    }
+
+    /// For calls that only strong buckets take, which the client may not know to be strong yet.
+    pub(crate) fn without_client_level(&self) -> Self {
+        self.clone().with_client_level(Consistency::default())
     }
 
     pub(crate) fn named(&self, name: &str) -> Self {
@@ -46,8 +57,34 @@ impl Bucket {
         &self.name
     }
 
+    /// The defaults of its requests under the present layout.
     pub(crate) fn defaults(&self) -> Defaults {
-        self.defaults
+        let consistency = self.consistency(|| {
+            let layout = self.handle.shared.layout();
+            layout.buckets.get(self.name()).is_none_or(|properties| leaves_level_to(properties, self.client_level))
+        });
+        Defaults { consistency, ..self.defaults }
+    }
+
+    /// The consistency of a scan of all buckets, which has one level for all: the client's, unless that weakens a bucket.
+    pub(crate) fn consistency_of_all_buckets(&self) -> Consistency {
+        self.consistency(|| {
+            let layout = self.handle.shared.layout();
+            let is_weak = matches!(self.client_level.level, Some(Level::One | Level::Available));
+            !is_weak || layout.buckets.values().all(|properties| leaves_level_to(properties, self.client_level))
+        })
+    }
+
+    /// What was set on this handle, with the client's level if the handle has none and that level applies.
+    fn consistency(&self, client_level_applies: impl FnOnce() -> bool) -> Consistency {
+        let mut consistency = self.defaults.consistency;
+        if consistency.level.is_none() && self.client_level.level.is_some() && client_level_applies() {
+            consistency.level = self.client_level.level;
+            if self.client_level.is_atomic() {
+                consistency.set_atomic();
+            }
+        }
+        consistency
     }
 
     /// Its name.
@@ -190,7 +227,7 @@ impl Bucket {
 
     pub(crate) fn operation(&self, key: impl IntoBytes, action: Action) -> Operation {
         let address = Address::new(self.name.clone(), key.into_bytes());
-        Operation { address, consistency: self.defaults.consistency, action }
+        Operation { address, consistency: self.defaults().consistency, action }
     }
 
     /// Whether it is a strong bucket, as far as the client knows.
@@ -226,7 +263,7 @@ impl Bucket {
 
     fn request(&self, key: impl IntoBytes, action: Action) -> Request {
         let address = Address::new(self.name.clone(), key.into_bytes());
-        Request::new(Arc::clone(&self.handle), self.defaults, address, action)
+        Request::new(Arc::clone(&self.handle), self.defaults(), address, action)
     }
 }
 
@@ -234,6 +271,20 @@ impl fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Bucket").field("name", &self.name()).finish_non_exhaustive()
     }
+}
+
+/// Whether a client's default level applies to a bucket that was created with these properties.
+///
+/// The layout does not say whether `available` was chosen or is the default, so a client may raise it, but not lower it.
+/// `atomic` can't be a bucket's level, and only adds to `quorum`.
+fn leaves_level_to(properties: &BucketProperties, client: Consistency) -> bool {
+    let is_plain = properties.conflict_rule != ConflictRule::Strong && (properties.r, properties.w) == (0, 0);
+    is_plain
+        && match properties.level {
+            Level::Available => client.level != Some(Level::One),
+            Level::Quorum => client.is_atomic(),
+            Level::One | Level::All => false,
+        }
 }
 
 /// Whether it is a valid bucket name is checked with each operation, which then returns the error.

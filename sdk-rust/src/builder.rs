@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use dynamo::{layout::Level, operation::Consistency};
+
 use crate::{
     Error,
     credentials::{Credentials, TokenSource},
@@ -33,11 +35,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// The settings of a client. Those that are not set have the defaults of [`Client::connect`](crate::Client::connect).
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `connect`"]
-pub struct Builder(Config);
+pub struct Builder(Config, Consistency);
 
 impl Default for Builder {
     fn default() -> Self {
-        Self(Config {
+        let config = Config {
             endpoints: Vec::new(),
             name: concat!("quorate-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
             zone: None,
@@ -55,7 +57,8 @@ impl Default for Builder {
             #[cfg(feature = "traces")]
             traces_endpoint: None,
             tracer: None,
-        })
+        };
+        Self(config, Consistency::default())
     }
 }
 
@@ -129,6 +132,19 @@ impl Builder {
         self
     }
 
+    /// The consistency level for buckets that have none of their own in the cluster. A level on a request or on a
+    /// [`Bucket`](crate::Bucket) takes precedence over both.
+    pub fn level(mut self, level: Level) -> Self {
+        self.1 = Consistency { level: Some(level), ..Consistency::default() };
+        self
+    }
+
+    /// Like [`Builder::level`], with the level `atomic`; see [`Get::atomic`](crate::Get::atomic).
+    pub fn atomic(mut self) -> Self {
+        self.1 = Consistency::ATOMIC;
+        self
+    }
+
     /// The timeout of an operation, retries included; 2 s unless set.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.0.timeout = timeout;
@@ -197,6 +213,10 @@ impl Builder {
     /// The longest that [`Builder::connect`] can take, however many endpoints there are.
     pub fn connect_within(&self) -> Duration {
         endpoints::connect_within(&self.0)
+    }
+
+    pub(crate) fn client_level(&self) -> Consistency {
+        self.1
     }
 
     pub(crate) fn into_config(mut self) -> Result<Config, Error> {

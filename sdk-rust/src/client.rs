@@ -48,6 +48,10 @@ impl Client {
         Self { bucket: Bucket::new(Arc::new(Handle::new(shared)), BUCKET_DEFAULT, defaults) }
     }
 
+    pub(crate) fn with_level(self, level: Consistency) -> Self {
+        Self { bucket: self.bucket.with_client_level(level) }
+    }
+
     /// A bucket by name. It can be given defaults for its requests.
     pub fn bucket(&self, name: &str) -> Bucket {
         self.bucket.named(name)
@@ -146,7 +150,7 @@ impl Client {
     /// and closes the connections. All clones are closed with this one.
     pub async fn close(&self) {
         let ended = self.shared().ended();
-        self.shared().close();
+        self.bucket.close_client();
         let _ = ended.await;
     }
 
@@ -185,8 +189,11 @@ impl Builder {
     /// (`wrong_cluster`), whichever of them answers first.
     pub async fn connect(self) -> Result<Client, Error> {
         let (sender, receiver) = oneshot::channel();
+        let level = self.client_level();
         // If the caller has dropped the future, dropping the client closes it.
-        bootstrap::start(self.into_config()?, move |shared| drop(sender.send(shared.map(Client::new))));
+        bootstrap::start(self.into_config()?, move |shared| {
+            drop(sender.send(shared.map(|shared| Client::new(shared).with_level(level))));
+        });
         receiver.await.map_err(|_| Error::internal("the I/O thread ended before it was ready"))?
     }
 }

@@ -1,58 +1,66 @@
-//! Locks: keys of strong buckets that one client has for a limited time.
+//! Locks: keys of strong buckets that one client holds for a limited time.
+//!
+//! Each lock has a [`task`] on an I/O thread that makes all its writes, one after the other. Callers only send it
+//! commands, so cancelling a call never interrupts a write.
+
+mod acquire;
+mod task;
 
 use std::{
     pin::Pin,
-    sync::{Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use dynamo::operation::Action;
-use tokio::{sync::oneshot, task::spawn_local};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::spawn_local,
+    time::timeout,
+};
 
-use crate::{Bucket, Context, DeleteEntry, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, random::Random};
+use self::task::{Command, Phase, State, Task};
+use crate::{Bucket, Error, IntoBytes, PutEntry, Stored, deadline};
 
-/// The pause before a lock that somebody else has is looked at again. It doubles each time.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-
-/// The shortest time to live of a lock: that of any value.
-const TTL_MIN: Duration = Duration::from_millis(1);
-
-/// A lock that this client has taken, by [`Bucket::lock`]. It ends when it is released, or after its time to live. The
-/// program learns of the latter only by its own clock, and may be frozen until long after it. So send [`Lock::token`] with
-/// every write that the lock protects, and refuse there every token below the highest one so far.
+/// A lock that this client has taken with [`Bucket::lock`]. It ends when it is released, or after its time to live. A
+/// program may be paused until long after that, so send [`Lock::token`] with every write that the lock protects, and have
+/// the receiver refuse tokens below the highest one it has seen.
 ///
-/// Dropping it releases nothing.
+/// Calls on a lock run one after the other, and one that has started runs to its end even if its future is dropped.
+/// Dropping the lock stops automatic renewal and releases nothing.
 #[derive(Debug)]
 pub struct Lock {
-    bucket: Bucket,
-    entry: PutEntry,
+    handle: LockHandle,
+    key: Bytes,
     token: u64,
-    held: Mutex<Held>,
 }
 
-/// The last write that took or renewed a lock.
-#[derive(Clone, Debug)]
-struct Held {
-    context: Context,
-    /// When the lock ends.
-    until: Instant,
-    is_released: bool,
-}
-
-/// A lock that is to be taken: a request of [`Bucket::lock`].
+/// A lock that is to be taken: a request of [`Bucket::lock`]. If its future is dropped and the lock is granted all the
+/// same, the client releases it.
 #[derive(Clone, Debug)]
 #[must_use = "a lock is taken when its request is awaited"]
 pub struct LockRequest {
     bucket: Bucket,
     entry: PutEntry,
     wait: Duration,
+    auto_renew: bool,
 }
 
+/// A lock from the moment it is requested, for clients in other languages: see
+/// [`Request::Lock`](crate::bridge::Request::Lock).
+#[derive(Clone, Debug)]
+pub struct LockHandle {
+    bucket: Bucket,
+    commands: mpsc::UnboundedSender<Command>,
+    state: watch::Receiver<State>,
+}
+
+/// Abandons a lock when it is dropped, unless the handle was taken out.
+struct AbandonOnDrop(Option<LockHandle>);
+
 impl Bucket {
-    /// Takes a lock: a key that nobody else can take until it is released or `ttl` is over. Only strong buckets can promise
-    /// that; others refuse it.
+    /// Takes a lock: a key that no other caller can take until it is released or `ttl` is over. Only strong buckets can
+    /// promise that; others refuse it.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -64,95 +72,81 @@ impl Bucket {
     /// ```
     pub fn lock(&self, key: impl IntoBytes, ttl: Duration) -> LockRequest {
         let entry = PutEntry::new(key, format!("process {}", std::process::id())).ttl(ttl);
-        LockRequest { bucket: self.clone(), entry, wait: Duration::ZERO }
+        LockRequest { bucket: self.clone(), entry, wait: Duration::ZERO, auto_renew: false }
     }
 
-    /// Takes a lock within `wait`, or renews it if the entry has its context. To be called on an I/O thread.
-    ///
-    /// Renewing is tried until the lock ends, as one operation: what another attempt has done is recognised, and is no
-    /// conflict.
+    /// Takes a lock within `wait`, or renews it if the entry has its context, for a caller that keeps the context itself.
     pub(crate) async fn hold(&self, entry: PutEntry, wait: Duration) -> Result<Stored, Error> {
-        if entry.ttl.is_none_or(|ttl| ttl < TTL_MIN) {
-            return Err(Error::invalid("a lock has a time to live of a millisecond at least; nothing was locked"));
+        if entry.context.is_some() {
+            acquire::ttl_of(&entry)?;
+            return acquire::renew(self, entry, deadline::after(wait.max(self.defaults().timeout))).await;
         }
-        let stored = if entry.context.is_some() {
-            let until = deadline::after(wait.max(self.defaults().timeout));
-            self.carry_out(self.put_operation(entry)?, until).await.and_then(Stored::from_reply)?
-        } else {
-            self.put_when_absent(entry.if_absent(), wait).await?
-        };
-        // Without a context, somebody else has written since the attempt that succeeded.
-        match stored.context {
-            Some(_) => Ok(stored),
-            None => Err(Error::conflict("the lock had ended before its answer came, and somebody else has taken it")),
-        }
+        let request = LockRequest { bucket: self.clone(), entry, wait, auto_renew: false };
+        request.acquire().await.map(|(_, stored)| stored)
     }
 
-    /// Writes an entry as soon as its key has no value, or fails with [`Error::Conflict`] when `wait` is over.
-    async fn put_when_absent(&self, entry: PutEntry, wait: Duration) -> Result<Stored, Error> {
-        let (until, timeout) = (deadline::after(wait), self.defaults().timeout);
-        let (mut random, mut pause) = (Random::from_system(), PAUSE_MIN);
-        loop {
-            let refused = match self.put_or_take_back(entry.clone()).await {
-                Err(error @ Error::Conflict(_)) => error,
-                ended => return ended,
-            };
-            // To look costs less than to try.
-            loop {
-                let left = until.saturating_duration_since(Instant::now());
-                if left.is_zero() {
-                    let is_certain = !refused.maybe_applied();
-                    return Err(if is_certain { Error::conflict("somebody else has the lock") } else { refused });
-                }
-                let drawn = Duration::from_micros(random.below(pause.as_micros() as u64));
-                tokio::time::sleep((pause / 2 + drawn).min(left)).await;
-                pause = (pause * 2).min(PAUSE_MAX);
-                let look = self.operation(entry.key.clone(), Action::Get { without_values: true });
-                let seen = Lookup::from_reply(self.carry_out(look, deadline::after(timeout)).await?)?;
-                if let Lookup::Absent(_) = seen {
-                    break;
-                }
-            }
+    /// Closes the client once the tasks of its locks have finished their writes, which they do within one timeout.
+    /// Closing at once would leave a lock held whose request was cancelled just before.
+    pub(crate) fn close_client(&self) {
+        let handle = self.handle();
+        let (shared, closing) = (Arc::clone(&handle.shared), handle.closing.clone());
+        closing.send_replace(true);
+        let is_deferred = closing.receiver_count() > 0
+            && handle.shared.queues[0].push_job(Box::new(move |_| {
+                spawn_local(async move {
+                    closing.closed().await;
+                    shared.close();
+                });
+            }));
+        if !is_deferred {
+            handle.shared.close();
         }
-    }
-}
-
-impl Bucket {
-    /// Puts an entry. If nobody waits for the result any more, it is deleted again: a lock without a holder would keep
-    /// everybody away for its whole time to live.
-    async fn put_or_take_back(&self, entry: PutEntry) -> Result<Stored, Error> {
-        let (bucket, until) = (self.clone(), deadline::after(self.defaults().timeout));
-        let (sender, result) = oneshot::channel();
-        let (key, put) = (entry.key.clone(), self.put_operation(entry)?);
-        spawn_local(async move {
-            let put = bucket.carry_out(put, until).await.and_then(Stored::from_reply);
-            if let Err(Ok(Stored { context: Some(context), .. })) = sender.send(put)
-                && let Ok(delete) = bucket.delete_operation(DeleteEntry { key, context: Some(context) })
-            {
-                // If it fails, the lock ends by itself.
-                _ = bucket.carry_out(delete, deadline::after(bucket.defaults().timeout)).await;
-            }
-        });
-        result.await.unwrap_or_else(|_| Err(Error::closed()))
     }
 }
 
 impl LockRequest {
-    /// How long to wait while somebody else has the lock. Unless set, that is an error at once.
+    /// How long to wait while the lock is held or its key is unavailable. Unless set, a held lock is an error at once.
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait, ..self }
     }
 
-    /// The value that the key has meanwhile, for whoever asks who has the lock. Unless set, it names the process.
+    /// The value of the key while the lock is held. Unless set, it names the process.
     pub fn holder(mut self, holder: impl IntoBytes) -> Self {
         self.entry.value = holder.into_bytes();
         self
     }
 
-    async fn take(self) -> Result<Lock, Error> {
-        let Self { bucket, entry, wait } = self;
-        let (stored, held) = hold(&bucket, &entry, None, wait).await?;
-        Ok(Lock { bucket, entry, token: stored.clock, held: Mutex::new(held) })
+    /// Whether the client renews the lock after each third of its time to live, until it is released, lost or dropped.
+    /// [`Lock::wait_lost`] reports a loss.
+    pub fn auto_renew(self, auto_renew: bool) -> Self {
+        Self { auto_renew, ..self }
+    }
+
+    /// Starts to take the lock, for a client in another language.
+    #[doc(hidden)]
+    pub fn begin(self) -> LockHandle {
+        let Self { bucket, entry, wait, auto_renew } = self;
+        let (commands, received) = mpsc::unbounded_channel();
+        let (published, state) = watch::channel(State::default());
+        let task = Task {
+            bucket: bucket.without_client_level(),
+            entry,
+            auto_renew,
+            commands: received,
+            state: published,
+            closing: bucket.handle().closing.subscribe(),
+        };
+        // If the thread has ended, the task is dropped, and every call on the handle fails with `ClientClosed`.
+        bucket.handle().shared.queues[0].push_job(Box::new(move |_| drop(spawn_local(task.run(wait)))));
+        LockHandle { bucket, commands, state }
+    }
+
+    async fn acquire(self) -> Result<(LockHandle, Stored), Error> {
+        let handle = self.begin();
+        let mut guard = AbandonOnDrop(Some(handle.clone()));
+        let stored = handle.acquired().await?;
+        guard.0 = None;
+        Ok((handle, stored))
     }
 }
 
@@ -161,66 +155,113 @@ impl IntoFuture for LockRequest {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.take())
+        let key = self.entry.key.clone();
+        Box::pin(async move { self.acquire().await.map(|(handle, stored)| Lock { handle, key, token: stored.clock }) })
     }
 }
 
 impl Lock {
     /// Its key.
     pub fn key(&self) -> &Bytes {
-        &self.entry.key
+        &self.key
     }
 
-    /// The fencing token: higher than that of everybody who has had this lock before.
+    /// The fencing token: higher than that of every earlier holder.
     pub fn token(&self) -> u64 {
         self.token
     }
 
-    /// Has it last for its whole time to live again, from now on. It is tried until the lock ends. [`Error::Conflict`]: it had
-    /// ended, and somebody else has taken it since.
+    /// Whether the lock is still held, as far as this client knows: it was not released, no renewal was refused, and its
+    /// time to live has not passed on this machine's clock. It asks no node.
+    pub fn is_held(&self) -> bool {
+        self.handle.is_held()
+    }
+
+    /// Waits until the lock is no longer [held](Lock::is_held). Returns `true` if it was lost and `false` if it was released.
+    pub async fn wait_lost(&self) -> Result<bool, Error> {
+        self.handle.wait_lost().await
+    }
+
+    /// Restarts its time to live. It is retried until the lock expires. [`Error::Conflict`]: the lock was released, deleted,
+    /// or taken by another holder after it had expired.
     pub async fn renew(&self) -> Result<(), Error> {
-        let Held { context, until, .. } = self.held();
-        let left = until.saturating_duration_since(Instant::now());
-        let (_, held) = hold(&self.bucket, &self.entry, Some(context), left).await?;
-        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = held;
-        Ok(())
+        self.handle.renew().await
     }
 
-    /// Lets others take it at once. [`Error::Conflict`]: it had ended, and somebody else has taken it since. Once released, it
-    /// stays so.
+    /// Lets others take it at once; releasing it again does nothing. [`Error::Conflict`]: the lock was deleted, or taken by
+    /// another holder after it had expired.
     pub async fn release(&self) -> Result<(), Error> {
-        let Held { context, is_released, .. } = self.held();
-        if !is_released {
-            self.bucket.delete(self.entry.key.clone()).context(context).await?;
-            self.held.lock().unwrap_or_else(PoisonError::into_inner).is_released = true;
-        }
-        Ok(())
-    }
-
-    fn held(&self) -> Held {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.handle.release().await
     }
 }
 
-async fn hold(
-    bucket: &Bucket,
-    entry: &PutEntry,
-    context: Option<Context>,
-    wait: Duration,
-) -> Result<(Stored, Held), Error> {
-    let (holder, entry, began) = (bucket.clone(), PutEntry { context, ..entry.clone() }, Instant::now());
-    let ttl = entry.ttl.unwrap_or_default();
-    let (mut sender, result) = oneshot::channel();
-    let work = move |_| async move {
-        tokio::select! {
-            held = holder.hold(entry, wait) => drop(sender.send(held)),
-            // The future that waits for it was dropped.
-            () = sender.closed() => {}
+impl LockHandle {
+    /// Gives up a lock that its caller no longer waits for: it is released if it was granted, or once it is.
+    pub fn abandon(&self) {
+        drop(self.send(Command::Release));
+    }
+
+    /// See [`Lock::is_held`].
+    pub fn is_held(&self) -> bool {
+        self.state.borrow().is_held_at(Instant::now())
+    }
+
+    /// Whether it was released.
+    pub fn is_released(&self) -> bool {
+        self.state.borrow().phase == Phase::Released
+    }
+
+    /// The write that took the lock.
+    pub(crate) async fn acquired(&self) -> Result<Stored, Error> {
+        let mut state = self.state.clone();
+        let acquired =
+            state.wait_for(|state| state.acquired.is_some()).await.ok().and_then(|state| state.acquired.clone());
+        acquired.unwrap_or_else(|| Err(Error::closed()))
+    }
+
+    pub(crate) async fn wait_lost(&self) -> Result<bool, Error> {
+        let mut state = self.state.clone();
+        let ended = state.wait_for(|state| matches!(state.phase, Phase::Lost | Phase::Released)).await;
+        ended.map(|state| state.phase == Phase::Lost).map_err(|_| Error::closed())
+    }
+
+    /// Queues a renewal at once; the future only waits for it.
+    pub(crate) fn renew(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (reply, handle) = (self.send(Command::Renew), self.clone());
+        async move {
+            match reply.await {
+                Ok(result) => result,
+                Err(_) if handle.is_released() => Err(Error::conflict("the lock was released; take it again")),
+                Err(_) => Err(Error::closed()),
+            }
         }
-    };
-    bucket.handle().shared.on_thread(0, work).await?;
-    let stored = result.await.unwrap_or_else(|_| Err(Error::closed()))?;
-    let context = stored.context.clone().ok_or_else(|| Error::internal("a lock without a context"))?;
-    // It lasts longer if it was taken at the end of the wait.
-    Ok((stored, Held { context, until: began + ttl, is_released: false }))
+    }
+
+    /// Queues the release at once; the future only waits for it.
+    pub(crate) fn release(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (reply, handle) = (self.send(Command::Release), self.clone());
+        // One timeout for a renewal ahead of it, which may be retried for much longer, and one for the release itself.
+        let limit = self.bucket.defaults().timeout.saturating_mul(2).min(deadline::TIMEOUT_MAX);
+        async move {
+            match handle.bucket.handle().shared.on_thread(0, move |_| timeout(limit, reply)).await {
+                Ok(Ok(Ok(result))) => result,
+                _ if handle.is_released() => Ok(()),
+                Ok(Err(_)) => Err(acquire::unavailable("the lock is released once they do, or else expires")),
+                Ok(Ok(Err(_))) | Err(_) => Err(Error::closed()),
+            }
+        }
+    }
+
+    /// The reply is dropped if the task has ended, or ends before the command's turn.
+    fn send(&self, command: fn(task::Reply) -> Command) -> oneshot::Receiver<Result<(), Error>> {
+        let (sender, reply) = oneshot::channel();
+        _ = self.commands.send(command(sender));
+        reply
+    }
+}
+
+impl Drop for AbandonOnDrop {
+    fn drop(&mut self) {
+        self.0.iter().for_each(LockHandle::abandon);
+    }
 }

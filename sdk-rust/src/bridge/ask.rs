@@ -10,8 +10,8 @@ use bytes::Bytes;
 use dynamo::operation::{Action, Operation, Reply};
 
 use super::{
-    Answer, Ask, CallOptions, DeleteEntry, Pinged, PutEntry, ScanOptions, ScanPages, Sink, Ticket, WatchOptions, batch,
-    tasks,
+    Answer, Ask, CallOptions, DeleteEntry, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages, Sink, Ticket,
+    WatchOptions, batch, tasks,
 };
 use crate::{
     Bucket, Client, Completer, Error, Lookup, Stored, deadline, handle::Handle, request::Defaults, trace::Trace,
@@ -45,13 +45,14 @@ impl Bucket {
             }),
             Ask::CompareAndSet(entry, expected) => {
                 tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
-                    bucket.timeout(defaults.timeout).put_if_equal(entry, expected).await.map(Answer::Stored)
+                    let bucket = bucket.without_client_level().timeout(defaults.timeout);
+                    bucket.put_if_equal(entry, expected).await.map(Answer::Stored)
                 })
             }
-            Ask::Increment(key, by) => tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
-                let total = bucket.timeout(defaults.timeout).increment(key, by).await?;
-                Ok(Answer::Values(vec![total.to_string().into()]))
-            }),
+            Ask::Increment(key, by) => {
+                let increment = Request::Increment { key, by, ttl_if_new: None, bucket_ttl: None, magnitude_max: None };
+                self.call(increment, options, token, sink)
+            }
             Ask::Delete(entry) => call.one(call.delete(entry)?),
             Ask::GetMany { keys } => {
                 let get = |key| Ok(call.operation(key, Action::Get { without_values: false }));
@@ -98,6 +99,52 @@ impl Bucket {
             }),
             Ask::Ping => tasks::begin(&call, move |bucket| ping(bucket, defaults)),
             Ask::Close => Ok(tasks::close(&call)),
+        }
+    }
+
+    /// Like [`Bucket::ask`], for any [`Request`].
+    pub fn call<S: Sink + 'static>(
+        &self,
+        request: Request,
+        options: &CallOptions,
+        token: u64,
+        sink: &Arc<S>,
+    ) -> Result<Ticket, Error> {
+        let builder = || {
+            let defaults = self.defaults().with(options);
+            CallBuilder {
+                bucket: self,
+                defaults,
+                deadline: deadline::after(defaults.timeout),
+                token,
+                sink,
+                update: None,
+            }
+        };
+        match request {
+            Request::Ask(ask) => self.ask(ask, options, token, sink),
+            Request::Lock(lock, LockCall::Release) if lock.is_released() => {
+                // This needs no I/O thread, so it also succeeds after the client was closed.
+                let call = builder();
+                sink.expect(token, call.deadline, false);
+                sink.deliver(token, Ok(Answer::Values(Vec::new())));
+                sink.flush();
+                Ok(self.handle().shared.next_id().into())
+            }
+            Request::Lock(lock, call) => {
+                // The lock has deadlines of its own.
+                let answer = call.start(lock);
+                tasks::begin(&builder().of_several(Duration::MAX), move |_| answer)
+            }
+            Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max } => {
+                let call = builder().of_several(Duration::ZERO);
+                let timeout = call.defaults.timeout;
+                tasks::begin(&call, move |bucket| async move {
+                    let bucket = bucket_ttl.into_iter().fold(bucket.without_client_level().timeout(timeout), Self::ttl);
+                    let total = bucket.add(key, by, ttl_if_new, magnitude_max).await?;
+                    Ok(Answer::Values(vec![total.to_string().into()]))
+                })
+            }
         }
     }
 

@@ -25,11 +25,12 @@ pub struct Ticket {
 /// nothing was begun and that the sink receives nothing.
 pub fn connect<S: Sink + 'static>(builder: Builder, token: u64, sink: &Arc<S>) -> Result<(), Error> {
     let deadline = deadline::after(builder.connect_within());
+    let level = builder.client_level();
     let config = builder.into_config()?;
     sink.expect(token, deadline, false);
     let sink = Arc::clone(sink);
     bootstrap::start(config, move |shared| {
-        let client = shared.map(Client::new);
+        let client = shared.map(|shared| Client::new(shared).with_level(level));
         if sink.is_wanted(token) {
             sink.deliver(token, client.map(Answer::Connected));
             sink.flush();

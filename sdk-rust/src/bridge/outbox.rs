@@ -90,9 +90,9 @@ impl Completer for Outbox {
 
     fn flush(&self) {
         let contents = self.lock();
-        let somebody_to_wake = !contents.abandoned && !contents.ended.is_empty();
+        let has_answers = !contents.abandoned && !contents.ended.is_empty();
         drop(contents);
-        if somebody_to_wake && !self.attended.load(Ordering::SeqCst) && !self.woken.swap(true, Ordering::SeqCst) {
+        if has_answers && !self.attended.load(Ordering::SeqCst) && !self.woken.swap(true, Ordering::SeqCst) {
             (self.wake)();
         }
     }

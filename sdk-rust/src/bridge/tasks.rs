@@ -51,6 +51,6 @@ pub(super) fn close<S: Sink + 'static>(asking: &CallBuilder<'_, S>) -> Ticket {
             sink.flush();
         }
     });
-    shared.close();
+    asking.bucket.close_client();
     ticket
 }

@@ -1,0 +1,128 @@
+//! The writes that take and renew a lock, and the wait for one that is held.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use dynamo::operation::{ErrorCode, Failure};
+
+use crate::{Bucket, Error, PutEntry, Stored, deadline, random::Random};
+
+/// How often a lock is renewed within its time to live: a renewal then has two thirds of it to succeed.
+pub(super) const RENEWALS_PER_TTL: u32 = 3;
+
+/// The shortest time to live of a lock: that of any value.
+const TTL_MIN: Duration = Duration::from_millis(1);
+
+/// How long a node is asked to hold an attempt in its queue of waiters: the most that it allows.
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The pause between attempts that fail without having been queued. It doubles each time.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// The last write that took or renewed a lock.
+pub(super) struct Grant {
+    /// It always has a context.
+    pub(super) stored: Stored,
+    /// When the write was submitted; its time to live began no earlier.
+    pub(super) at: Instant,
+}
+
+/// The time to live of a lock's entry, if it is valid.
+pub(super) fn ttl_of(entry: &PutEntry) -> Result<Duration, Error> {
+    let ttl = entry.ttl.filter(|ttl| *ttl >= TTL_MIN).map(|ttl| ttl.min(deadline::TIMEOUT_MAX));
+    ttl.ok_or_else(|| Error::invalid("a lock has a time to live of a millisecond at least; nothing was locked"))
+}
+
+/// Tries to take a lock until `until`, and starts no attempt once `is_wanted` is false.
+///
+/// Give the bucket a timeout that outlasts the wait. An attempt is then one operation through a whole outage, and nodes
+/// recognise its retries. A second operation would conflict with a first one that was applied without an answer.
+pub(super) async fn acquire(
+    bucket: &Bucket,
+    entry: &PutEntry,
+    until: Instant,
+    is_wanted: &Cell<bool>,
+) -> Result<Grant, Error> {
+    let (ttl, began, mut random) = (ttl_of(entry)?, Instant::now(), Random::from_system());
+    let waiter = random.next().max(1);
+    let (mut pause, mut is_in_doubt) = (Duration::ZERO, false);
+    while is_wanted.get() {
+        let at = Instant::now();
+        let queue_timeout = until.saturating_duration_since(at).min(QUEUE_TIMEOUT);
+        let put = bucket.put_in_turn(entry.clone().if_absent(), waiter, at - began, queue_timeout).await;
+        let granted = match put.and_then(still_current) {
+            // After a slow attempt, little or nothing may be left of the time to live.
+            Ok(stored) if at.elapsed() > ttl / RENEWALS_PER_TTL && is_wanted.get() => {
+                refresh(bucket, entry, Grant { stored, at }).await
+            }
+            put => put.map(|stored| Grant { stored, at }),
+        };
+        let error = match granted {
+            Ok(grant) => return Ok(grant),
+            Err(error @ Error::Conflict(_)) if !error.maybe_applied() => Error::conflict("the lock is already held"),
+            Err(error) => error,
+        };
+        is_in_doubt |= error.maybe_applied();
+        let left = until.saturating_duration_since(Instant::now());
+        if left.is_zero() || !is_worth_waiting(&error) {
+            return Err(error.with_doubt(is_in_doubt));
+        }
+        // One early conflict means that it is this waiter's turn. Several in a row come from a node without a queue.
+        if at.elapsed() >= QUEUE_TIMEOUT / 2 {
+            pause = Duration::ZERO;
+            continue;
+        }
+        if !pause.is_zero() {
+            let jitter = Duration::from_micros(random.below(pause.as_micros() as u64));
+            tokio::time::sleep((pause / 2 + jitter).min(left)).await;
+        }
+        pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+    }
+    Err(Error::closed())
+}
+
+/// Writes an entry again under its context. It is one operation until `until`, so that a retry is no conflict.
+pub(super) async fn renew(bucket: &Bucket, entry: PutEntry, until: Instant) -> Result<Stored, Error> {
+    let reply = bucket.carry_out(bucket.put_operation(entry)?, until).await?;
+    still_current(Stored::from_reply(reply)?)
+}
+
+/// The error for a caller whose time is up while its write is still being retried.
+pub(super) fn unavailable(consequence: &str) -> Error {
+    let message = format!("too few owners of the lock's key answer; {consequence}");
+    let failure = Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::Unavailable, message) };
+    Error::from_failure(failure)
+}
+
+async fn refresh(bucket: &Bucket, entry: &PutEntry, grant: Grant) -> Result<Grant, Error> {
+    let (at, entry) = (Instant::now(), PutEntry { context: grant.stored.context.clone(), ..entry.clone() });
+    match renew(bucket, entry, deadline::after(bucket.defaults().timeout)).await {
+        Ok(stored) => Ok(Grant { stored, at }),
+        Err(error @ Error::Conflict(_)) => Err(error),
+        // The lock was granted all the same, and has to reach a caller that can release it.
+        Err(_) => Ok(grant),
+    }
+}
+
+/// A retry is answered without a context if the key was written again since the attempt that succeeded.
+fn still_current(stored: Stored) -> Result<Stored, Error> {
+    match stored.context {
+        Some(_) => Ok(stored),
+        None => Err(Error::conflict("the lock expired before its answer arrived, and another holder has taken it")),
+    }
+}
+
+fn is_worth_waiting(error: &Error) -> bool {
+    match error {
+        Error::Conflict(_) => true,
+        Error::Timeout(_)
+        | Error::Unavailable(_)
+        | Error::QuorumTimeout(_)
+        | Error::Overloaded(_)
+        | Error::Connection(_) => error.retryable(),
+        _ => false,
+    }
+}
