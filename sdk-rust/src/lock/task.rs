@@ -14,7 +14,7 @@ use tokio::{
 use super::acquire::{self, Grant, RENEWALS_PER_TTL};
 use crate::{Bucket, DeleteEntry, Error, PutEntry, Stored, deadline};
 
-/// How long an attempt is still retried after its caller has given up, to release the lock if it was granted. Long enough
+/// How long a write is still retried after it is no longer wanted, to release the lock if it was applied. Long enough
 /// for a restart, and short enough that the attempts of a caller that keeps trying do not pile up.
 const CLEANUP_MAX: Duration = Duration::from_secs(30);
 
@@ -129,11 +129,7 @@ impl Task {
                 command = self.commands.recv() => command,
                 () = closing_starts(&mut self.closing) => None,
                 () = sleep_until(due.into()), if renews => {
-                    let expires = grant.at + ttl;
-                    // A loss that the holder may have seen is final.
-                    if self.is_held() && self.renew(&mut grant, expires).await.is_ok() && self.is_held() {
-                        self.publish(Phase::HeldUntil(grant.at + ttl));
-                    }
+                    self.renew_automatically(&mut grant, ttl).await;
                     retry_at = Instant::now() + ttl / RETRIES_PER_TTL;
                     continue;
                 }
@@ -151,14 +147,30 @@ impl Task {
                 Some(Command::Release(reply)) => {
                     self.auto_renew = false;
                     let released = self.release(&grant, timeout).await;
-                    let is_over = released.is_ok();
-                    _ = reply.send(released);
-                    if is_over {
+                    if released.is_ok() {
+                        self.publish(Phase::Released);
+                        _ = reply.send(released);
                         return;
                     }
+                    _ = reply.send(released);
                 }
                 None => return,
             }
+        }
+    }
+
+    /// A loss that the holder may have seen is final, so a renewal that succeeds after the lock expired is undone.
+    async fn renew_automatically(&self, grant: &mut Grant, ttl: Duration) {
+        let cleanup = ttl.min(CLEANUP_MAX);
+        let until = grant.at + ttl + cleanup;
+        if !self.is_held() || self.renew(grant, until).await.is_err() {
+            return;
+        }
+        if self.is_held() {
+            self.publish(Phase::HeldUntil(grant.at + ttl));
+        } else {
+            // If this fails, the lock expires.
+            _ = self.release(grant, cleanup).await;
         }
     }
 
@@ -172,9 +184,7 @@ impl Task {
     async fn release(&self, grant: &Grant, timeout: Duration) -> Result<(), Error> {
         let entry = DeleteEntry { key: self.entry.key.clone(), context: grant.stored.context.clone() };
         let reply = self.bucket.carry_out(self.bucket.delete_operation(entry)?, deadline::after(timeout)).await;
-        reply.and_then(Stored::from_reply).inspect_err(|error| self.note_refusal(error))?;
-        self.publish(Phase::Released);
-        Ok(())
+        reply.and_then(Stored::from_reply).map(drop).inspect_err(|error| self.note_refusal(error))
     }
 
     fn is_held(&self) -> bool {

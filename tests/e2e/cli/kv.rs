@@ -233,6 +233,8 @@ fn a_strong_bucket_keeps_conditions_and_is_dumped_and_loaded_with_all_others() {
     put("24", &["--if-value", "19"]).expect(0);
     let increment = |options: &[&str]| cluster.run(&[&["kv", "increment", "ann"], options].concat());
     assert_eq!(increment(&["--bucket", "names", "--by", "-5"]).expect(0).text(), "19\n");
+    cluster.run(&["kv", "increment", "rate", "--bucket", "names", "--by", "5", "--ttl", "1ms"]).expect(0);
+    wait_until("the counter expires", || cluster.run(&["kv", "get", "rate", "--bucket", "names"]).out.is_empty());
     assert!(increment(&[]).expect(8).err.contains("not strong"));
     cluster.run(&["kv", "delete", "--bucket", "names", "gone"]).expect(0);
     wait_until("its tombstone is removed", || cluster.run(&["reap", "--bucket", "names", "gone", "--yes"]).code == 0);
@@ -281,7 +283,7 @@ fn a_command_runs_while_nobody_else_gets_its_lock() {
     assert_eq!(first["siblings"][0]["value"], "worker 1");
     wait_until("the lock is renewed", || seen()["siblings"][0]["clock"] != first["siblings"][0]["clock"]);
     let refused = run(&[], "echo it runs").expect(8);
-    assert!(refused.out.is_empty() && refused.err.contains("somebody else has the lock"), "{refused:?}");
+    assert!(refused.out.is_empty() && refused.err.contains("the lock is already held"), "{refused:?}");
     File::create(&end).unwrap();
     run(&["--wait", "1m"], "true").expect(0);
     assert!(holder.wait().unwrap().success());

@@ -43,11 +43,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Args)]
 #[command(
     after_help = "The lock is renewed until the command and all that it has started have ended; the exit code is that of the command. If
-somebody else has the lock, the command is not run, and the exit code is 8. If the lock is taken away or can't be renewed in time, all
+the lock is already held, the command is not run, and the exit code is 8. If the lock is taken away or can't be renewed in time, all
 these processes are stopped, and the exit code is 8 or 6. They are also stopped if this process is killed. They get SIGTERM, and SIGKILL
 after 10 s or just before the lock expires, whichever comes first.
 
-QUORATE_LOCK_TOKEN is the fencing token: higher than that of everybody who has had the lock before. What the command writes to
+QUORATE_LOCK_TOKEN is the fencing token: higher than that of every earlier holder. What the command writes to
 should refuse lower ones than it has seen.
 
 Examples:
@@ -67,11 +67,11 @@ pub struct Lock {
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = arguments::duration)]
     ttl: Duration,
 
-    /// How long to wait while somebody else has the lock. Unless given, the command ends at once.
+    /// How long to wait while the lock is held or its key is unavailable. Unless given, the command ends at once.
     #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
     wait: Option<Duration>,
 
-    /// The value of the key meanwhile, for whoever asks who has the lock; default: this process.
+    /// The value of the key while the lock is held; default: this process.
     #[arg(long, value_name = "TEXT")]
     holder: Option<String>,
 
@@ -107,11 +107,13 @@ impl Lock {
 
     fn explain(&self, error: Error) -> CommandError {
         match error {
-            Error::Conflict(_) => {
-                CommandError::new(Exit::Refused, "somebody else has the lock; the command was not run")
-                    .next(format!("quorate kv get {} shows who; --wait waits for it", self.key.repeated()))
-            }
-            other => other.into(),
+            Error::Conflict(_) => CommandError::new(Exit::Refused, "the lock is already held; the command was not run")
+                .next(format!("quorate kv get {} shows the holder; --wait waits for it", self.key.repeated())),
+            // The command was not run, whether or not the lock was granted.
+            other => match CommandError::from(other) {
+                error if error.exit == Exit::MaybeApplied => CommandError { exit: Exit::Unavailable, ..error },
+                error => error,
+            },
         }
     }
 
@@ -181,7 +183,7 @@ impl Lock {
                         _ = writeln!(io::stderr(), "note: {name} has ended; {note}");
                     }
                     Some(Report::Ended(_) | Report::Expired) if is_taken => {
-                        return Err(lost(Exit::Refused, "somebody has taken or deleted it"));
+                        return Err(lost(Exit::Refused, "another client has taken or deleted it"));
                     }
                     Some(Report::Ended(code)) => return Ok(code),
                     Some(Report::Expired) => return Err(lost(Exit::Unavailable, &why_expired)),

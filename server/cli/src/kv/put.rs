@@ -160,13 +160,12 @@ pub(crate) fn stored_as_json(did: &str, written: &Stored, receipt: &ReceiptText)
 
 /// Add to a number in a strong bucket, and print the result.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "A key without a value counts as 0. Everybody who counts gets another result, whichever nodes fail.
+#[command(after_help = "A key without a value counts as 0. Every call gets a result of its own, whichever nodes fail.
 
 Examples:
   quorate kv increment visits --bucket counters
-  quorate kv increment stock --bucket counters --by -3"
-)]
+  quorate kv increment stock --bucket counters --by -3
+  quorate kv increment requests/ann --bucket counters --ttl 1m")]
 pub struct Increment {
     #[command(flatten)]
     key: KeyArguments,
@@ -174,6 +173,10 @@ pub struct Increment {
     /// What to add.
     #[arg(long, value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
+
+    /// The time to live if this call creates the key. Later increments keep the expiry.
+    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    ttl: Option<Duration>,
 
     #[command(flatten)]
     cluster: Cluster,
@@ -183,7 +186,11 @@ impl Increment {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
         client::with_session(&self.cluster, async |session| {
-            let total = session.whole_bucket(&self.key.bucket).increment(key, self.by).await?;
+            let bucket = session.whole_bucket(&self.key.bucket);
+            let total = match self.ttl {
+                Some(ttl) => bucket.increment_with_ttl(key, self.by, ttl).await?,
+                None => bucket.increment(key, self.by).await?,
+            };
             match self.cluster.output {
                 Output::Json => output::print_json(&json!({ "number": total }))?,
                 Output::Table => output::print_line(total.to_string())?,
