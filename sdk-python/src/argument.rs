@@ -13,7 +13,7 @@ use pyo3::{
     },
 };
 use quorate::{
-    Bucket, Consistency, Level,
+    Bucket, Builder, Consistency, Level,
     bridge::{CallOptions, DeleteEntry, PutEntry},
 };
 
@@ -80,6 +80,11 @@ pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
 /// A bucket with this level as its default.
 pub(crate) fn at_level(bucket: Bucket, level: Consistency) -> Bucket {
     if level.is_atomic() { bucket.atomic() } else { level.level.into_iter().fold(bucket, Bucket::level) }
+}
+
+/// A client with this level as its default.
+pub(crate) fn client_at_level(builder: Builder, level: Consistency) -> Builder {
+    if level.is_atomic() { builder.atomic() } else { level.level.into_iter().fold(builder, Builder::level) }
 }
 
 /// A text.

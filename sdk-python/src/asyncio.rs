@@ -23,8 +23,8 @@ use pyo3::{
     types::{IntoPyDict, PyAnyMethods, PyDict, PyWeakrefReference},
 };
 use quorate::{
-    Builder, Consistency, Error,
-    bridge::{self, Answer, Ask, CallOptions, Ended, Outbox},
+    Builder, Error,
+    bridge::{self, Answer, CallOptions, Ended, Outbox, Request},
 };
 
 use crate::{answer::Absence, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log};
@@ -57,7 +57,7 @@ struct Mailbox {
 /// Makes a call; its future belongs to the running loop.
 pub(crate) fn call<'py>(
     caller: &Bound<'py, AsyncBucket>,
-    ask: Ask,
+    request: Request,
     options: &CallOptions,
     absence: Absence,
 ) -> PyResult<Bound<'py, PyAny>> {
@@ -66,7 +66,7 @@ pub(crate) fn call<'py>(
     let token = mailbox.calls().next_token();
     // The call comes first, so that there is no future if it fails; its answer can't be missed, because this thread
     // drains answers later.
-    let ticket = caller.get().place().ask(py, ask, options, token, mailbox.outbox.here()?)?;
+    let ticket = caller.get().place().ask(py, request, options, token, mailbox.outbox.here()?)?;
     let future = mailbox.future(&event_loop)?;
     let purpose = Purpose::Call { caller: caller.clone().unbind(), ticket, absence };
     let lonely = {
@@ -81,12 +81,12 @@ pub(crate) fn call<'py>(
 }
 
 /// Connects; the future belongs to the running loop.
-pub(crate) fn connect(py: Python<'_>, builder: Builder, level: Option<Consistency>) -> PyResult<Bound<'_, PyAny>> {
+pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<Bound<'_, PyAny>> {
     let (event_loop, mailbox) = running(py)?;
     let token = mailbox.calls().next_token();
     bridge::connect(builder, token, mailbox.outbox.here()?).map_err(|cause| error::raised(py, &cause))?;
     let future = mailbox.future(&event_loop)?;
-    mailbox.calls().insert(token, Open { future: future.clone().unbind(), purpose: Purpose::Connection { level } });
+    mailbox.calls().insert(token, Open { future: future.clone().unbind(), purpose: Purpose::Connection });
     Ok(future)
 }
 
@@ -251,8 +251,8 @@ impl Drop for Mailbox {
 fn resolve(py: Python<'_>, open: Open, result: Result<Answer, Error>) {
     let outcome = error::guarded(py, || match open.purpose {
         Purpose::Call { caller, absence, .. } => caller.get().place().outcome(py, result, absence),
-        Purpose::Connection { level } => {
-            let place = blocking::place(py, result, level)?;
+        Purpose::Connection => {
+            let place = blocking::place(py, result)?;
             Ok(Bound::new(py, AsyncBucket::new(place))?.into_any())
         }
     });

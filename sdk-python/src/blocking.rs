@@ -9,8 +9,8 @@ use std::{
 
 use pyo3::{Bound, PyAny, PyResult, Python};
 use quorate::{
-    Builder, Consistency, Error,
-    bridge::{self, Answer, Ask, CallOptions, Waiter},
+    Builder, Error,
+    bridge::{self, Answer, CallOptions, Request, Waiter},
 };
 
 use crate::{answer::Absence, client_bucket::ClientBucket, error, fork};
@@ -27,12 +27,12 @@ thread_local! {
 pub(crate) fn call<'py>(
     py: Python<'py>,
     place: &ClientBucket,
-    ask: Ask,
+    request: Request,
     options: &CallOptions,
     absence: Absence,
 ) -> PyResult<Bound<'py, PyAny>> {
     let waiter = waiter();
-    let ticket = place.ask(py, ask, options, 0, &waiter)?;
+    let ticket = place.ask(py, request, options, 0, &waiter)?;
     match wait(py, &waiter) {
         Ok(result) => {
             keep(waiter);
@@ -46,20 +46,16 @@ pub(crate) fn call<'py>(
 }
 
 /// Connects, and waits for the client or an error.
-pub(crate) fn connect(py: Python<'_>, builder: Builder, level: Option<Consistency>) -> PyResult<ClientBucket> {
+pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<ClientBucket> {
     let waiter = Waiter::new();
     bridge::connect(builder, 0, &waiter).map_err(|cause| error::raised(py, &cause))?;
-    place(py, wait(py, &waiter)?, level)
+    place(py, wait(py, &waiter)?)
 }
 
 /// The client bucket from the answer of a connect call.
-pub(crate) fn place(
-    py: Python<'_>,
-    result: Result<Answer, Error>,
-    level: Option<Consistency>,
-) -> PyResult<ClientBucket> {
+pub(crate) fn place(py: Python<'_>, result: Result<Answer, Error>) -> PyResult<ClientBucket> {
     match result.map_err(|cause| error::raised(py, &cause))? {
-        Answer::Connected(client) => Ok(ClientBucket::of_client(client, level)),
+        Answer::Connected(client) => Ok(ClientBucket::of_client(client)),
         _ => Err(error::unforeseen(py, "the native client returned no connection")),
     }
 }

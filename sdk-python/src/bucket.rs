@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, Python, pyclass, pymethods};
-use quorate::bridge::{Ask, CallOptions, DeleteEntry, PutEntry, ScanOptions, WatchOptions};
+use quorate::bridge::{Ask, CallOptions, DeleteEntry, LockCall, PutEntry, Request, ScanOptions, WatchOptions};
 
 use crate::{
     answer::Absence,
@@ -13,6 +13,7 @@ use crate::{
     client_bucket::{ClientBucket, Defaults},
     error,
     fork::ProcessBound,
+    lock::LockHandle,
     log,
     scanned::{ScanPages, Update},
     session::Session,
@@ -34,11 +35,11 @@ impl Bucket {
 
     fn call<'py>(
         this: &Bound<'py, Self>,
-        ask: Ask,
+        request: impl Into<Request>,
         options: &CallOptions,
         absence: Absence,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let outcome = blocking::call(this.py(), &this.get().0, ask, options, absence);
+        let outcome = blocking::call(this.py(), &this.get().0, request.into(), options, absence);
         log::pass_on(this.py());
         outcome
     }
@@ -55,11 +56,11 @@ impl AsyncBucket {
 
     fn call<'py>(
         this: &Bound<'py, Self>,
-        ask: Ask,
+        request: impl Into<Request>,
         options: &CallOptions,
         absence: Absence,
     ) -> PyResult<Bound<'py, PyAny>> {
-        asyncio::call(this, ask, options, absence)
+        asyncio::call(this, request.into(), options, absence)
     }
 }
 
@@ -182,35 +183,64 @@ macro_rules! methods {
                 error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
             }
 
-            #[pyo3(signature = (key, by, timeout, /))]
+            #[pyo3(signature = (key, by, ttl, timeout, /))]
             fn increment<'py>(
                 this: &Bound<'py, Self>,
                 key: &Bound<'py, PyAny>,
                 by: &Bound<'py, PyAny>,
+                ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(None, None, None, None, timeout)?;
-                let ask = Ask::Increment(argument::data(key, "key")?, argument::integer(by, "by")?);
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                let request = Request::Increment {
+                    key: argument::data(key, "key")?,
+                    by: argument::integer(by, "by")?,
+                    ttl_if_new: argument::duration(ttl, "ttl")?,
+                    bucket_ttl: None,
+                    magnitude_max: None,
+                };
+                error::guarded(this.py(), || Self::call(this, request, &options, Absence::None))
             }
 
-            #[pyo3(signature = (key, holder, context, ttl, wait, /))]
-            fn hold<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                holder: &Bound<'py, PyAny>,
-                context: Optional<'_, 'py>,
-                ttl: &Bound<'py, PyAny>,
-                wait: &Bound<'py, PyAny>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let entry = PutEntry {
-                    key: argument::data(key, "key")?,
-                    value: argument::data(holder, "holder")?,
-                    context: argument::context(context)?,
-                    ttl: argument::duration(Some(ttl), "ttl")?,
-                };
-                let ask = Ask::Hold(entry, argument::duration(Some(wait), "wait")?.unwrap_or_default());
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Absence::None))
+            #[pyo3(signature = (key, ttl, wait, holder, auto_renew, /))]
+            fn begin_lock(
+                &self,
+                key: &Bound<'_, PyAny>,
+                ttl: &Bound<'_, PyAny>,
+                wait: &Bound<'_, PyAny>,
+                holder: Optional<'_, '_>,
+                auto_renew: bool,
+            ) -> PyResult<LockHandle> {
+                let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
+                let wait = argument::duration(Some(wait), "wait")?.unwrap_or_default();
+                let holder = holder.map(|holder| argument::data(holder, "holder")).transpose()?;
+                let lock = self.0.native()?.lock(argument::data(key, "key")?, ttl).wait(wait).auto_renew(auto_renew);
+                let lock = holder.into_iter().fold(lock, quorate::LockRequest::holder);
+                Ok(LockHandle(ProcessBound::new(lock.begin())))
+            }
+
+            #[pyo3(signature = (lock, /))]
+            fn acquire<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
+                let request = lock.request(LockCall::Acquire)?;
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+            }
+
+            #[pyo3(signature = (lock, /))]
+            fn renew<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
+                let request = lock.request(LockCall::Renew)?;
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+            }
+
+            #[pyo3(signature = (lock, /))]
+            fn release<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
+                let request = lock.request(LockCall::Release)?;
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+            }
+
+            #[pyo3(signature = (lock, /))]
+            fn wait_lost<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
+                let request = lock.request(LockCall::WaitLost)?;
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
             }
 
             #[pyo3(signature = (key, context, level, w, n, timeout, /))]

@@ -6,8 +6,8 @@ use pyo3::{
     Bound, Py, PyAny, PyResult, PyTraverseError, PyVisit, Python, exceptions::PyTypeError, types::PyAnyMethods,
 };
 use quorate::{
-    Client, Consistency, Error, Layout,
-    bridge::{Answer, Ask, CallOptions, Sink, Ticket},
+    Client, Error, Layout,
+    bridge::{Answer, CallOptions, Request, Sink, Ticket},
 };
 
 use crate::{
@@ -21,8 +21,6 @@ use crate::{
 pub(crate) struct ClientBucket {
     own: ProcessBound<Own>,
     name: String,
-    /// The client's level, which is the default of its buckets.
-    level: Option<Consistency>,
     resolver: Option<Py<PyAny>>,
 }
 
@@ -46,16 +44,15 @@ pub(crate) struct Defaults<'a, 'py> {
 
 impl ClientBucket {
     /// The bucket that the client's own methods use.
-    pub(crate) fn of_client(client: Client, level: Option<Consistency>) -> Self {
+    pub(crate) fn of_client(client: Client) -> Self {
         let bucket = client.default_bucket().clone();
-        let bucket = level.into_iter().fold(bucket, argument::at_level);
-        Self { own: ProcessBound::new(Own { client, bucket }), name: "default".to_owned(), level, resolver: None }
+        Self { own: ProcessBound::new(Own { client, bucket }), name: "default".to_owned(), resolver: None }
     }
 
     /// Another bucket of the same client.
     pub(crate) fn bucket(&self, name: &str, defaults: &Defaults<'_, '_>) -> PyResult<Self> {
         let client = self.own.here()?.client.clone();
-        let level = defaults.level.map(argument::level_by_name).transpose()?.or(self.level);
+        let level = defaults.level.map(argument::level_by_name).transpose()?;
         let (r, w) = (argument::replicas(defaults.r, "r")?, argument::replicas(defaults.w, "w")?);
         let bucket = level.into_iter().fold(client.bucket(name).replicas(r, w), argument::at_level);
         let timeout = argument::duration(defaults.timeout, "timeout")?;
@@ -70,7 +67,7 @@ impl ClientBucket {
             return Err(PyTypeError::new_err("resolver: a function expected, from a list of values to one value"));
         }
         let resolver = defaults.resolver.map(|resolver| resolver.clone().unbind());
-        Ok(Self { own: ProcessBound::new(Own { client, bucket }), name: name.to_owned(), level: self.level, resolver })
+        Ok(Self { own: ProcessBound::new(Own { client, bucket }), name: name.to_owned(), resolver })
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -89,12 +86,12 @@ impl ClientBucket {
     pub(crate) fn ask<S: Sink + 'static>(
         &self,
         py: Python<'_>,
-        ask: Ask,
+        request: Request,
         options: &CallOptions,
         token: u64,
         sink: &Arc<S>,
     ) -> PyResult<Ticket> {
-        let asked = self.own.here()?.bucket.ask(ask, options, token, sink);
+        let asked = self.own.here()?.bucket.call(request, options, token, sink);
         asked.map_err(|cause| error::raised(py, &cause))
     }
 

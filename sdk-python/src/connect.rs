@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use pyo3::{Bound, PyAny, PyResult, Python, exceptions::PyTypeError, pyfunction, types::PyAnyMethods};
-use quorate::{Builder, Client, Consistency};
+use quorate::{Builder, Client};
 
 use crate::{
     argument::{self, Optional},
@@ -38,10 +38,10 @@ pub(crate) fn connect(
 ) -> PyResult<Bucket> {
     let times = [timeout, attempt_timeout, connect_timeout];
     let counts = [in_flight, waiting, io_threads];
-    let (builder, level) = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
+    let builder = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
     let builder = traces_endpoint.into_iter().fold(identify(builder, identity), Builder::traces_endpoint);
     log::install(py)?;
-    let place = error::guarded(py, || blocking::connect(py, builder, level));
+    let place = error::guarded(py, || blocking::connect(py, builder));
     log::pass_on(py);
     place.map(Bucket::new)
 }
@@ -69,10 +69,10 @@ pub(crate) fn connect_async<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let times = [timeout, attempt_timeout, connect_timeout];
     let counts = [in_flight, waiting, io_threads];
-    let (builder, level) = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
+    let builder = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
     let builder = traces_endpoint.into_iter().fold(identify(builder, identity), Builder::traces_endpoint);
     log::install(py)?;
-    error::guarded(py, || asyncio::connect(py, builder, level))
+    error::guarded(py, || asyncio::connect(py, builder))
 }
 
 /// What a client shows the nodes: the files of the authority, the certificate and its key, the nodes' name, a token, and a file
@@ -96,7 +96,7 @@ fn builder(
     [in_flight, waiting, io_threads]: [&Bound<'_, PyAny>; 3],
     zone: Optional<'_, '_>,
     name: Optional<'_, '_>,
-) -> PyResult<(Builder, Option<Consistency>)> {
+) -> PyResult<Builder> {
     let time = |time, what| argument::duration(Some(time), what).map(Option::unwrap_or_default);
     let attempts = attempts.map(|attempts| argument::size(attempts, "attempts")).transpose()?;
     let Ok(fail_fast) = fail_fast.extract() else { return Err(PyTypeError::new_err("fail_fast: bool expected")) };
@@ -113,7 +113,7 @@ fn builder(
     let attempts = attempts.map(|attempts| u32::try_from(attempts).unwrap_or(u32::MAX));
     let builder = attempts.into_iter().fold(builder, Builder::attempts);
     let builder = text(zone, "zone")?.into_iter().fold(builder, Builder::zone);
-    Ok((builder, level.map(argument::level_by_name).transpose()?))
+    Ok(level.map(argument::level_by_name).transpose()?.into_iter().fold(builder, argument::client_at_level))
 }
 
 fn text(text: Optional<'_, '_>, what: &str) -> PyResult<Option<String>> {

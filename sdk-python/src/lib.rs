@@ -15,6 +15,7 @@ mod context;
 mod error;
 mod fork;
 mod found;
+mod lock;
 mod log;
 mod scanned;
 mod session;
@@ -38,6 +39,7 @@ mod _native {
         context::Context,
         fork::forked,
         found::{Absent, Found, Stored},
+        lock::LockHandle,
         scanned::{ScanPages, Scanned, Update},
         session::Session,
     };

@@ -33,9 +33,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "put": ({"key", "value", "context", "ttl_ms"}, (*WRITE, "context", "ttl")),
     "delete": ({"key", "context"}, (*WRITE, "context")),
     "update": ({"key", "add", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
-    "increment": ({"key", "by"}, ("by",)),
+    "increment": ({"key", "by", "ttl_ms"}, ("by", "ttl")),
     "compare_and_set": ({"key", "expected", "value"}, ()),
-    "lock": ({"key", "ttl_ms", "wait_ms", "holder"}, ("ttl", "wait", "holder")),
+    "lock": ({"key", "ttl_ms", "wait_ms", "holder", "auto_renew"}, ("ttl", "wait", "holder", "auto_renew")),
+    "wait_lost": ({"lock"}, ()),
     "renew": ({"lock"}, ()),
     "release": ({"lock"}, ()),
     "get_many": ({"keys"}, READ),
@@ -54,7 +55,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
 }
 """The fields of each call's step besides those of all, and the options that its method takes."""
 
-SETTINGS = {"endpoints", "attempts", "fail_fast", "in_flight", "waiting", "zone"}
+SETTINGS = {"endpoints", "level", "attempts", "fail_fast", "in_flight", "waiting", "zone"}
 SETTINGS_IN_MS = {"timeout_ms", "attempt_timeout_ms", "connect_timeout_ms"}
 
 
@@ -152,11 +153,11 @@ class Scenario:
         if name == "close":
             await self._called(client.close)
             return pattern.Done("closed")
-        if name in ("renew", "release"):
+        if name in ("renew", "release", "wait_lost"):
             if step["lock"] not in self._locks:
                 raise Slip(f"no lock was saved as {step['lock']}")
-            await self._called(getattr(self._locks[step["lock"]], name))
-            return pattern.Done("renewed" if name == "renew" else "released")
+            is_lost = await self._called(getattr(self._locks[step["lock"]], name))
+            return pattern.Done("renewed" if name == "renew" else "lost" if is_lost else "released")
         if name == "changes":
             return await self._changes(step)
         about = client if name in ("scan_all", "watch_all", "stats", "ping") else self._bucket_of(step, client)

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from os import PathLike, getpid
-from time import monotonic
+from os import PathLike
 from types import TracebackType
 from typing import Self
 
@@ -226,11 +225,13 @@ class Bucket:
         finally:
             update.end()
 
-    def increment(self, key: Data, by: int = 1, *, timeout: float | None = None) -> int:
+    def increment(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> int:
         """Adds to a number and returns the result; a key without a value counts as 0.
 
-        The value is the number as text, so that `put` sets it and `get` reads it. Only strong buckets can count; others refuse it. The
-        number expires when the one before would have, or after the bucket's `ttl` if it has one.
+        The value is the number as text, so that `put` sets it and `get` reads it. Only strong buckets can count; others refuse it.
+
+        `ttl` applies only if this call creates the key, so a rate limiter resets that many seconds after its first request. Without
+        it the number keeps its expiry, unless the bucket has a `ttl`, which every increment sets again.
 
         >>> visits = db.bucket("strong")
         >>> visits.increment("visits of ann")
@@ -238,7 +239,7 @@ class Bucket:
         >>> visits.increment("visits of ann", 9)
         10
         """
-        total = self._calls.increment(key, by, timeout)
+        total = self._calls.increment(key, by, ttl, timeout)
         return int(total[0])
 
     def compare_and_set(
@@ -255,23 +256,37 @@ class Bucket:
         """
         return self._calls.compare_and_set(key, expected, value, ttl, timeout)
 
-    def lock(self, key: Data, *, ttl: float, wait: float = 0, holder: Data | None = None) -> Lock:
-        """Takes a lock: a key that nobody else can take until it is released or `ttl` seconds are over.
+    def lock(
+        self, key: Data, *, ttl: float, wait: float = 0, holder: Data | None = None, auto_renew: bool = False
+    ) -> Lock:
+        """Takes a lock: a key that no other caller can take until it is released or `ttl` seconds are over.
 
-        Only strong buckets can promise that; others refuse it. If somebody else still has it after `wait` seconds, that is a
-        `ConflictError`. `holder` is the value of the key meanwhile, for whoever asks who has it; unless set, it names the process.
+        Only strong buckets can promise that; others refuse it. The call waits up to `wait` seconds while the lock is held or its key
+        is unavailable; a lock that is still held then is a `ConflictError`. If the call is interrupted and the lock is granted all the
+        same, the client releases it. `holder` is the value of the key while the lock is held; unless set, it names the process.
+
+        With `auto_renew` the client renews the lock after each third of `ttl`, until it is released, lost or garbage-collected.
 
         >>> with db.bucket("strong").lock("report", ttl=30) as lock:
         ...     lock.token > 0
         True
         """
-        holder = f"process {getpid()}" if holder is None else holder
-        began = monotonic()
-        stored = self._hold(key, holder, None, ttl, wait)
-        return Lock(self, (key, holder, ttl), stored, began)
+        handle = self._calls.begin_lock(key, ttl, wait, holder, auto_renew)
+        try:
+            stored = self._calls.acquire(handle)
+            return Lock(self, handle, key, stored.clock)
+        except BaseException:
+            handle.abandon()
+            raise
 
-    def _hold(self, key: Data, holder: Data, context: Context | None, ttl: float, wait: float) -> Stored:
-        return self._calls.hold(key, holder, context, ttl, wait)
+    def _renew(self, handle: _native.LockHandle) -> None:
+        self._calls.renew(handle)
+
+    def _release(self, handle: _native.LockHandle) -> None:
+        self._calls.release(handle)
+
+    def _wait_lost(self, handle: _native.LockHandle) -> bool:
+        return self._calls.wait_lost(handle)
 
     def scan(
         self,
@@ -324,19 +339,18 @@ class Bucket:
 
 
 class Lock:
-    """A lock that this program has taken, by `Bucket.lock`. The end of the `with` block releases it.
+    """A lock that this program has taken with `Bucket.lock`. The end of the `with` block releases it.
 
-    It also ends after its time to live. The program learns of that only by its own clock, and may be frozen until long after it.
-    So send `token` with every write that the lock protects, and refuse there every token below the highest one so far.
+    It also ends after its time to live. A program may be paused until long after that, so send `token` with every write that the
+    lock protects, and have the receiver refuse tokens below the highest one it has seen.
+
+    Calls on a lock run one after the other, and one that has started runs to its end even if its caller is interrupted.
     """
 
-    __slots__ = ("__weakref__", "_bucket", "_context", "_holder", "_is_released", "_key", "_token", "_ttl", "_until")
+    __slots__ = ("__weakref__", "_bucket", "_handle", "_key", "_token")
 
-    def __init__(self, bucket: Bucket, entry: tuple[Data, Data, float], stored: Stored, began: float) -> None:
-        self._bucket = bucket
-        self._key, self._holder, self._ttl = entry
-        self._token, self._context = stored.clock, stored.context
-        self._until, self._is_released = began + self._ttl, False
+    def __init__(self, bucket: Bucket, handle: _native.LockHandle, key: Data, token: int) -> None:
+        self._bucket, self._handle, self._key, self._token = bucket, handle, key, token
 
     @property
     def key(self) -> Data:
@@ -345,34 +359,40 @@ class Lock:
 
     @property
     def token(self) -> int:
-        """The fencing token: higher than that of everybody who has had this lock before."""
+        """The fencing token: higher than that of every earlier holder."""
         return self._token
 
-    def renew(self) -> None:
-        """Has it last for its whole time to live again, from now on. It is tried until the lock ends.
+    @property
+    def is_held(self) -> bool:
+        """Whether it is still held, as far as this client knows; no node is asked.
 
-        `ConflictError`: it had ended, and somebody else has taken it since.
+        False once it was released, a renewal was refused, or its time to live has passed on this machine's clock.
         """
-        began = monotonic()
-        left = max(self._until - began, 0)
-        hold = self._bucket._hold  # pyright: ignore[reportPrivateUsage] (it is for locks alone)
-        stored = hold(self._key, self._holder, self._context, self._ttl, left)
-        self._context, self._until = stored.context, began + self._ttl
+        return self._handle.is_held()
+
+    def wait_lost(self) -> bool:
+        """Waits until it is no longer held. Returns `True` if it was lost and `False` if it was released."""
+        return self._bucket._wait_lost(self._handle)  # pyright: ignore[reportPrivateUsage] (it is for locks alone)
+
+    def renew(self) -> None:
+        """Restarts its time to live. It is retried until the lock expires.
+
+        `ConflictError`: the lock was released, deleted, or taken by another holder after it had expired.
+        """
+        self._bucket._renew(self._handle)  # pyright: ignore[reportPrivateUsage] (it is for locks alone)
 
     def release(self) -> None:
-        """Lets others take it at once. Once released, it stays so.
+        """Lets others take it at once; releasing it again does nothing.
 
-        `ConflictError`: it had ended, and somebody else has taken it since.
+        `ConflictError`: the lock was deleted, or taken by another holder after it had expired.
         """
-        if not self._is_released:
-            self._bucket.delete(self._key, context=self._context)
-            self._is_released = True
+        self._bucket._release(self._handle)  # pyright: ignore[reportPrivateUsage] (it is for locks alone)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._key!r}, token={self._token})"
 
     def __enter__(self) -> Self:
-        if self._is_released:
+        if self._handle.is_released():
             raise InvalidRequestError("the lock was released: take it again, with `lock`", "invalid_request")
         return self
 
@@ -555,6 +575,8 @@ def connect(
     traces_endpoint: str | None = None,
 ) -> Client:
     """Connects to the cluster of the nodes at `endpoints`: `host:port`, several separated by commas or in an iterable.
+
+    `level` is for buckets that have no level of their own in the cluster.
 
     One node is enough; more help while nodes are down. `timeout` is for a call, retries included, `attempt_timeout` for one attempt
     and `connect_timeout` for a connection, in seconds. While no owner of its key can serve a call, it is retried until its timeout,

@@ -7,10 +7,7 @@ use std::{
 };
 
 use pyo3::{Bound, Py, PyAny, PyTraverseError, PyVisit};
-use quorate::{
-    Consistency,
-    bridge::{Ended, Ticket},
-};
+use quorate::bridge::{Ended, Ticket};
 
 use super::lookout::Habit;
 use crate::{answer::Absence, bucket::AsyncBucket};
@@ -24,7 +21,7 @@ pub(super) struct Open {
 /// How an answer is to be converted.
 pub(super) enum Purpose {
     Call { caller: Py<AsyncBucket>, ticket: Ticket, absence: Absence },
-    Connection { level: Option<Consistency> },
+    Connection,
 }
 
 /// The open calls of one loop.
@@ -99,7 +96,7 @@ impl Calls {
             visit.call(&open.future)?;
             match &open.purpose {
                 Purpose::Call { caller, .. } => visit.call(caller)?,
-                Purpose::Connection { .. } => {}
+                Purpose::Connection => {}
             }
         }
         Ok(())

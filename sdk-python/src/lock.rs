@@ -1,0 +1,34 @@
+//! The handle of a lock, from the moment it is requested.
+
+use pyo3::{PyResult, pyclass, pymethods};
+use quorate::bridge::{self, LockCall, Request};
+
+use crate::fork::ProcessBound;
+
+/// A lock that is requested or was granted.
+#[pyclass(frozen, module = "quorate._native")]
+pub(crate) struct LockHandle(pub(crate) ProcessBound<bridge::LockHandle>);
+
+impl LockHandle {
+    pub(crate) fn request(&self, call: LockCall) -> PyResult<Request> {
+        Ok(Request::Lock(self.0.here()?.clone(), call))
+    }
+}
+
+#[pymethods]
+impl LockHandle {
+    /// Releases the lock if it was granted, or once it is.
+    fn abandon(&self) {
+        self.0.get().into_iter().for_each(bridge::LockHandle::abandon);
+    }
+
+    /// Whether it is held, as far as the client knows. A child of `fork` holds none of its parent's locks.
+    fn is_held(&self) -> bool {
+        self.0.get().is_some_and(bridge::LockHandle::is_held)
+    }
+
+    /// Whether it was released.
+    fn is_released(&self) -> PyResult<bool> {
+        Ok(self.0.here()?.is_released())
+    }
+}
