@@ -31,6 +31,10 @@ export declare class Native {
   takeApart(count: number): Array<Buffer>
   /** Cancels a call that was made as a withdrawable one. */
   withdraw(slot: number, generation: number): void
+  /** Starts to take a lock. */
+  lock(request: Uint8Array): NativeLock
+  /** Makes a call on a lock. */
+  lockCall(slot: number, generation: number, withdrawable: boolean, lock: NativeLock, call: number): void
   /** Begins an update. */
   update(request: Uint8Array): NativeUpdate
   /** Reads the values to merge. */
@@ -47,6 +51,14 @@ export declare class Native {
   ring(): Ring
   /** The names of the nodes, by node index. */
   nodeNames(): Array<string>
+}
+
+/** A lock that is requested or was granted. */
+export declare class NativeLock {
+  /** Releases the lock if it was granted, or once it is. */
+  abandon(): void
+  /** Whether it is held, as far as the client knows. */
+  isHeld(): boolean
 }
 
 /** The log subscription of one environment, until it is garbage-collected. */
@@ -94,6 +106,8 @@ export declare function checkContext(bytes: Uint8Array): Failure | null
 export interface ConnectOptions {
   /** Addresses, separated by commas. */
   endpoints: string
+  /** The default level, numbered as in requests. */
+  level: number
   /** Timeout of a call. */
   timeoutMs: number
   /** Timeout of one attempt. */

@@ -15,7 +15,9 @@ use napi::{
 use napi_derive::napi;
 use quorate::{
     Bucket, Error,
-    bridge::{self, Answer, Ask, CallOptions, Ended, Outbox, ScanPages, Sink, Ticket, Update},
+    bridge::{
+        self, Answer, Ask, CallOptions, Ended, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket, Update,
+    },
 };
 
 use crate::{
@@ -29,6 +31,9 @@ use crate::{
 
 /// The token of events. No call has it, because slots are numbered from 0.
 const EVENTS: u64 = u32::MAX as u64;
+
+/// The calls on a lock, in the order in which `../src/lock.ts` numbers them.
+const LOCK_CALLS: [LockCall; 4] = [LockCall::Acquire, LockCall::Renew, LockCall::Release, LockCall::WaitLost];
 
 /// A client and the answers that TypeScript has not drained yet.
 #[napi(custom_finalize)]
@@ -50,6 +55,25 @@ struct Connected {
     client: quorate::Client,
     bucket: Bucket,
     target: Target,
+}
+
+/// A lock that is requested or was granted.
+#[napi]
+pub struct NativeLock(LockHandle);
+
+#[napi]
+impl NativeLock {
+    /// Releases the lock if it was granted, or once it is.
+    #[napi(catch_unwind)]
+    pub fn abandon(&self) {
+        self.0.abandon();
+    }
+
+    /// Whether it is held, as far as the client knows.
+    #[napi(catch_unwind)]
+    pub fn is_held(&self) -> bool {
+        self.0.is_held()
+    }
 }
 
 /// An update of a key under way.
@@ -142,8 +166,12 @@ impl Native {
         let mut rest = requests.get(..length as usize).ok_or_else(misused)?;
         while !rest.is_empty() {
             let request = request::read(&mut rest).map_err(|_| misused())?;
-            let RequestKind::Answer(ask) = request.want else { return Err(misused()) };
-            self.ask(ask, &request.options, &request.target, request.token, request.withdrawable)?;
+            let call = match request.want {
+                RequestKind::Answer(ask) => Request::Ask(ask),
+                RequestKind::Increment(increment) => increment,
+                _ => return Err(misused()),
+            };
+            self.ask(call, &request.options, &request.target, request.token, request.withdrawable)?;
         }
         Ok(())
     }
@@ -198,6 +226,31 @@ impl Native {
         if let (Some(ticket), Some(connected)) = (ticket, &self.connected) {
             connected.client.withdraw(ticket);
         }
+    }
+
+    /// Starts to take a lock.
+    #[napi(catch_unwind)]
+    pub fn lock(&mut self, mut request: &[u8]) -> napi::Result<NativeLock> {
+        let request = request::read(&mut request).map_err(|_| misused())?;
+        let RequestKind::Lock { entry, wait, auto_renew } = request.want else { return Err(misused()) };
+        let bucket = self.connected()?.bucket(&request.target)?.clone();
+        let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
+        let lock = bucket.lock(entry.key, entry.ttl.unwrap_or_default()).holder(entry.value);
+        Ok(NativeLock(lock.wait(wait).auto_renew(auto_renew).begin()))
+    }
+
+    /// Makes a call on a lock.
+    #[napi(catch_unwind)]
+    pub fn lock_call(
+        &mut self,
+        slot: u32,
+        generation: u32,
+        withdrawable: bool,
+        lock: &NativeLock,
+        call: u32,
+    ) -> napi::Result<()> {
+        let call = *LOCK_CALLS.get(call as usize).ok_or_else(misused)?;
+        self.ask_again(Request::Lock(lock.0.clone(), call), token(slot, generation), withdrawable)
     }
 
     /// Begins an update.
@@ -273,21 +326,21 @@ impl Native {
     }
 
     /// Makes a call with the bucket and options of the update or scan that it continues.
-    fn ask_again(&mut self, ask: Ask, token: u64, withdrawable: bool) -> napi::Result<()> {
+    fn ask_again(&mut self, request: impl Into<Request>, token: u64, withdrawable: bool) -> napi::Result<()> {
         let target = self.connected()?.target.clone();
-        self.ask(ask, &CallOptions::default(), &target, token, withdrawable)
+        self.ask(request.into(), &CallOptions::default(), &target, token, withdrawable)
     }
 
     fn ask(
         &mut self,
-        ask: Ask,
+        request: Request,
         options: &CallOptions,
         target: &Target,
         token: u64,
         withdrawable: bool,
     ) -> napi::Result<()> {
         let outbox = Arc::clone(&self.outbox);
-        match self.connected()?.bucket(target)?.ask(ask, options, token, &outbox) {
+        match self.connected()?.bucket(target)?.call(request, options, token, &outbox) {
             Ok(ticket) if withdrawable => drop(self.tickets.insert(token, ticket)),
             Ok(_) => {}
             Err(error) => self.refuse(token, Some(error)),

@@ -17,10 +17,17 @@ const NO_CONTEXT: u32 = u32::MAX;
 const LENGTH_BYTES: u32 = 4;
 
 /// The levels in the order in which requests number them, from 1.
-const LEVELS: [Level; 4] = [Level::One, Level::Available, Level::Quorum, Level::All];
+pub(crate) const LEVELS: [Level; 4] = [Level::One, Level::Available, Level::Quorum, Level::All];
 
 /// The number of the level `atomic`, which [`Level`] does not have.
-const ATOMIC: u8 = 5;
+pub(crate) const ATOMIC: u8 = 5;
+
+/// The flag of a lock that is renewed automatically.
+const LOCK_AUTO_RENEW: u8 = 1;
+
+/// The flag of an increment whose result becomes a JavaScript number, and `Number.MAX_SAFE_INTEGER`.
+const INCREMENT_NUMBER: u8 = 1;
+const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
 /// Flags of a scan.
 const SCAN_VALUES: u8 = 1;
@@ -67,6 +74,10 @@ impl Target {
 pub(crate) enum RequestKind {
     /// A call with one answer.
     Answer(Ask),
+    /// An increment, which has one answer too.
+    Increment(quorate::bridge::Request),
+    /// A lock to take.
+    Lock { entry: PutEntry, wait: Duration, auto_renew: bool },
     /// An update of a key, step by step, with the time to live of its result if that is set.
     Update(Bytes, Option<Duration>),
     /// A scan, page by page.
@@ -120,9 +131,13 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         11 => RequestKind::Answer(Ask::Close),
         12 => RequestKind::Update(text(rest)?, time(rest)?),
         13 => RequestKind::Scan(scan(flags, &options)),
-        14 => RequestKind::Answer(Ask::Hold(put(rest)?, time(rest)?.unwrap_or_default())),
+        14 => RequestKind::Lock {
+            entry: put(rest)?,
+            wait: time(rest)?.unwrap_or_default(),
+            auto_renew: flags & LOCK_AUTO_RENEW != 0,
+        },
         15 => RequestKind::Answer(Ask::CompareAndSet(put(rest)?, text(rest)?)),
-        16 => RequestKind::Answer(Ask::Increment(text(rest)?, rest.try_get_i64_le()?)),
+        16 => RequestKind::Increment(increment(rest, flags)?),
         17 => RequestKind::Watch(WatchOptions {
             prefix: text(rest)?,
             since: String::from_utf8_lossy(&text(rest)?).into_owned(),
@@ -139,6 +154,16 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
 fn put(rest: &mut Bytes) -> Result<PutEntry, Malformed> {
     let (key, value, context) = (text(rest)?, text(rest)?, context(rest)?);
     Ok(PutEntry { key, value, context, ttl: time(rest)? })
+}
+
+fn increment(rest: &mut Bytes, flags: u8) -> Result<quorate::bridge::Request, Malformed> {
+    Ok(quorate::bridge::Request::Increment {
+        key: text(rest)?,
+        by: rest.try_get_i64_le()?,
+        ttl_if_new: time(rest)?,
+        bucket_ttl: time(rest)?,
+        magnitude_max: (flags & INCREMENT_NUMBER != 0).then_some(SAFE_INTEGER_MAX),
+    })
 }
 
 fn delete(rest: &mut Bytes) -> Result<DeleteEntry, Malformed> {

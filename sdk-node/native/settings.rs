@@ -5,6 +5,8 @@ use std::time::Duration;
 use napi_derive::napi;
 use quorate::{Builder, Client};
 
+use crate::request::{ATOMIC, LEVELS};
+
 /// The default name by which the nodes log this client.
 const NAME: &str = concat!("quorate-node/", env!("CARGO_PKG_VERSION"));
 
@@ -13,6 +15,8 @@ const NAME: &str = concat!("quorate-node/", env!("CARGO_PKG_VERSION"));
 pub struct ConnectOptions {
     /// Addresses, separated by commas.
     pub endpoints: String,
+    /// The default level, numbered as in requests.
+    pub level: u32,
     /// Timeout of a call.
     pub timeout_ms: f64,
     /// Timeout of one attempt.
@@ -53,6 +57,11 @@ impl ConnectOptions {
     pub(crate) fn into_builder(self) -> Builder {
         let name = if self.name.is_empty() { NAME.to_owned() } else { self.name };
         let mut builder = Client::builder().endpoints(&self.endpoints).name(name);
+        let named = (self.level as usize).checked_sub(1).and_then(|at| LEVELS.get(at).copied());
+        builder = named.into_iter().fold(builder, Builder::level);
+        if self.level == u32::from(ATOMIC) {
+            builder = builder.atomic();
+        }
         builder = milliseconds(self.timeout_ms).into_iter().fold(builder, Builder::timeout);
         builder = milliseconds(self.attempt_timeout_ms).into_iter().fold(builder, Builder::attempt_timeout);
         builder = milliseconds(self.connect_timeout_ms).into_iter().fold(builder, Builder::connect_timeout);

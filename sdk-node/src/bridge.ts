@@ -118,9 +118,10 @@ export class Bridge {
     signal?: AbortSignal,
     resolver?: Resolver,
     write?: (request: RequestWriter) => void,
+    flags = 0,
   ): Promise<T> {
     return this.call(read, signal, resolver, (...call) => {
-      this.request.begin(ask, settings);
+      this.request.begin(ask, settings, flags);
       write?.(this.request);
       this.#submit(...call);
     });

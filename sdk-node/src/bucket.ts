@@ -9,14 +9,16 @@ import type { Bridge, Read } from './bridge.js';
 import type { QuorateError } from './errors.js';
 import { Absent, Found, Stored, toBuffer } from './found.js';
 import type { Scanned } from './found.js';
-import { Lock } from './lock.js';
-import { levelNumber, milliseconds, replicas, wrongType } from './options.js';
+import { acquire } from './lock.js';
+import type { Lock } from './lock.js';
+import { checkedSignal, levelNumber, milliseconds, replicas, wrongType } from './options.js';
 import type {
   BucketOptions,
   CallOptions,
   CompareAndSetOptions,
   DeleteEntry,
   DeleteOptions,
+  IncrementOptions,
   Key,
   LockOptions,
   PutEntry,
@@ -32,9 +34,11 @@ import type {
 } from './options.js';
 import { Kind } from './reply.js';
 import type { Reply } from './reply.js';
-import { Ask, deleteOf, itemsOf, kept, putOf, ScanFlag, settingsOf, textOf } from './request.js';
+import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, ScanFlag, settingsOf, textOf } from './request.js';
 import type { Defaults, Delete, Put, RequestWriter } from './request.js';
 import { Session } from './session.js';
+import * as names from './unknown-options.js';
+import type { OptionNames } from './unknown-options.js';
 import { inTime } from './update.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
@@ -101,17 +105,17 @@ export class Bucket {
 
   /** Reads a key: `null` when it has no values. */
   get(key: Key, options?: ReadOptions): Promise<Found | null> {
-    return this.#ask(Ask.Get, options, readFound, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Get, names.CALL_OPTIONS, options, readFound, () => textOf('key', key), writeText);
   }
 
   /** Reads a key. Without values, the result still has a context, with which a put replaces exactly what was read. */
   lookup(key: Key, options?: ReadOptions): Promise<Found | Absent> {
-    return this.#ask(Ask.Get, options, readLookup, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Get, names.CALL_OPTIONS, options, readLookup, () => textOf('key', key), writeText);
   }
 
   /** Whether a key has values, without reading them. */
   exists(key: Key, options?: ReadOptions): Promise<boolean> {
-    return this.#ask(Ask.Exists, options, readExists, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Exists, names.CALL_OPTIONS, options, readExists, () => textOf('key', key), writeText);
   }
 
   /**
@@ -119,18 +123,19 @@ export class Bucket {
    * coordinator has at that moment. With `Context.EMPTY` it replaces nothing and adds a sibling.
    */
   put(key: Key, value: Value, options?: PutOptions): Promise<Stored> {
-    return this.#ask(Ask.Put, options, readStored, () => putOf(key, value, options, this.defaults.ttlMs), writePut);
+    const read = (): Put => putOf(key, value, options, this.defaults.ttlMs);
+    return this.#ask(Ask.Put, names.PUT_OPTIONS, options, readStored, read, writePut);
   }
 
   /** Deletes a key: with the context of a read, the versions that were read; without one, those that a read at its level returns. */
   delete(key: Key, options?: DeleteOptions): Promise<Stored> {
-    return this.#ask(Ask.Delete, options, readStored, () => deleteOf(key, options), writeDelete);
+    return this.#ask(Ask.Delete, names.DELETE_OPTIONS, options, readStored, () => deleteOf(key, options), writeDelete);
   }
 
   /** Reads many keys. Returns a result for each, in their order: its values, `null`, or its error. */
   getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<Array<Found | null | QuorateError>> {
     const read = (): Key[] => itemsOf('keys', keys, (key) => kept(textOf('key', key)));
-    return this.#ask(Ask.GetMany, options, readFoundMany, read, (request, keys) => {
+    return this.#ask(Ask.GetMany, names.CALL_OPTIONS, options, readFoundMany, read, (request, keys) => {
       request.list(keys, (key) => request.text(key));
     });
   }
@@ -147,11 +152,12 @@ export class Bucket {
           throw wrongType('entry', 'a pair of key and value, or an object with both', entry);
         }
         const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry);
+        names.PUT_ENTRY.check(rest);
         const put = putOf(key, value, rest, 'ttlMs' in rest ? 0 : ttlMs);
         return { ...put, key: kept(put.key), value: kept(put.value) };
       });
     };
-    return this.#ask(Ask.PutMany, options, readStoredMany, read, (request, puts) => {
+    return this.#ask(Ask.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, read, (request, puts) => {
       request.list(puts, (put) => request.put(put));
     });
   }
@@ -164,7 +170,7 @@ export class Bucket {
         const { key, context } = deleteOf(isKey ? entry : entry?.key, isKey ? undefined : entry);
         return { key: kept(key), context };
       });
-    return this.#ask(Ask.DeleteMany, options, readStoredMany, read, (request, deletes) => {
+    return this.#ask(Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
       request.list(deletes, (each) => request.delete(each));
     });
   }
@@ -180,6 +186,7 @@ export class Bucket {
     if (typeof merge !== 'function') {
       throw wrongType('merge', 'a function', merge);
     }
+    names.CHANGE_OPTIONS.check(options);
     const { bridge, defaults } = this;
     const { native, request } = bridge;
     const [settings, signal, text] = [settingsOf(defaults, options), options?.signal, textOf('key', key)];
@@ -206,22 +213,35 @@ export class Bucket {
   }
 
   /**
-   * Adds to a number and returns the result, exact up to `Number.MAX_SAFE_INTEGER`; a key without a value counts as 0. The value is
-   * the number as text, so that `put` sets it and `get` reads it. Only strong buckets can count; others refuse it.
+   * Adds to a number and returns the result; a key without a value counts as 0. The value is the number as text, so that `put` sets it
+   * and `get` reads it. Only strong buckets can count; others refuse it.
    *
-   * The number expires when the one before would have, or after the bucket's `ttlMs` if it has one.
+   * A result beyond `Number.MAX_SAFE_INTEGER` is an `InvalidRequestError`, and nothing is written: pass a `bigint` for those.
+   *
+   * `ttlMs` applies only if this call creates the key. Without it the number keeps its expiry, unless the bucket has a `ttlMs`, which
+   * every increment sets again.
    */
-  increment(key: Key, by = 1, options?: CallOptions): Promise<number> {
-    const read = (): [Key, bigint] => {
-      if (!Number.isSafeInteger(by)) {
-        throw wrongType('by', 'a whole number', by);
+  increment(key: Key, by?: number, options?: IncrementOptions): Promise<number>;
+  /** Adds a `bigint` and returns one, exact in the range of a signed 64-bit integer. */
+  increment(key: Key, by: bigint, options?: IncrementOptions): Promise<bigint>;
+  // Repeated, because an argument of type `any` selects the first signature, while `ReturnType` and callbacks use the last.
+  increment(key: Key, by?: number, options?: IncrementOptions): Promise<number>;
+  increment(key: Key, by: number | bigint = 1, options?: IncrementOptions): Promise<number | bigint> {
+    const isBig = typeof by === 'bigint';
+    const read = (): [Key, number] => {
+      if (isBig ? BigInt.asIntN(64, by) !== by : !Number.isSafeInteger(by)) {
+        throw wrongType('by', 'a whole number, or a bigint of 64 bits', by);
       }
-      return [textOf('key', key), BigInt(by)];
+      return [textOf('key', key), milliseconds('ttlMs', options?.ttlMs)];
     };
-    return this.#ask(Ask.Increment, options, readNumber, read, (request, [text, added]) => {
+    const write = (request: RequestWriter, [text, ttlIfNewMs]: [Key, number]): void => {
       request.text(text);
-      request.integer(added);
-    });
+      request.integer(BigInt(by));
+      request.time(ttlIfNewMs);
+      request.time(this.defaults.ttlMs);
+    };
+    const readSum = (reply: Reply): number | bigint => (isBig ? BigInt : Number)(String(readValues(reply)[0]));
+    return this.#ask(Ask.Increment, names.CHANGE_OPTIONS, options, readSum, read, write, isBig ? 0 : INCREMENT_NUMBER);
   }
 
   /**
@@ -231,41 +251,37 @@ export class Bucket {
    */
   compareAndSet(key: Key, expected: Value, value: Value, options?: CompareAndSetOptions): Promise<Stored> {
     const read = (): [Put, Value] => [putOf(key, value, options, this.defaults.ttlMs), textOf('expected', expected)];
-    return this.#ask(Ask.CompareAndSet, options, readStored, read, (request, [put, text]) => {
+    return this.#ask(Ask.CompareAndSet, names.CHANGE_OPTIONS, options, readStored, read, (request, [put, text]) => {
       request.put(put);
       request.text(text);
     });
   }
 
   /**
-   * Takes a lock: a key that nobody else can take until it is released or `ttlMs` are over. Only strong buckets can promise that;
-   * others refuse it. If somebody else still has it after `waitMs`, that is a `ConflictError`.
+   * Takes a lock: a key that no other caller can take until it is released or `ttlMs` are over. Only strong buckets can promise that;
+   * others refuse it. If it is still held after `waitMs`, that is a `ConflictError`.
    *
    * ```ts
    * await using lock = await strong.lock('report', { ttlMs: 30_000, waitMs: 10_000 });
    * ```
    */
   async lock(key: Key, options: LockOptions): Promise<Lock> {
-    const { ttlMs: ttl, waitMs: wait, holder = `process ${process.pid}`, signal } = options ?? {};
+    names.LOCK_OPTIONS.check(options);
+    const { ttlMs: ttl, waitMs: wait, holder = `process ${process.pid}`, autoRenew = false, timeoutMs, signal } = options ?? {};
     const [ttlMs, waitMs] = [milliseconds('ttlMs', ttl), wait === 0 ? 0 : milliseconds('waitMs', wait)];
     if (ttlMs === 0) {
       throw wrongType('ttlMs', 'a number of milliseconds above 0', ttl);
     }
     const put = putOf(kept(textOf('key', key)), kept(textOf('holder', holder)), undefined, ttlMs);
-    const began = performance.now();
-    return new Lock(this, put, await this.hold(put, waitMs, signal), began);
-  }
-
-  /**
-   * Takes a lock, or renews it under its context.
-   *
-   * @internal
-   */
-  hold(put: Put, waitMs: number, signal?: AbortSignal): Promise<Stored> {
-    return this.#ask(Ask.Hold, { signal }, readStored, () => put, (request) => {
-      request.put(put);
-      request.time(waitMs);
-    });
+    const settings = settingsOf(this.defaults, { timeoutMs });
+    if (signal !== undefined) {
+      checkedSignal(signal).throwIfAborted();
+    }
+    const { native, request } = this.bridge;
+    request.begin(Ask.Lock, settings, autoRenew ? LOCK_AUTO_RENEW : 0);
+    request.put(put);
+    request.time(waitMs);
+    return acquire(this.bridge, native.lock(request.single()), put.key, autoRenew, signal);
   }
 
   /** The keys of this bucket, in no particular order: `for await (const { key } of bucket.scan())`. */
@@ -275,6 +291,7 @@ export class Bucket {
 
   /** The changes of this bucket from now on, or since another watch. */
   watch(options?: WatchOptions): Watch {
+    names.WATCH_OPTIONS.check(options);
     return this.watchFor(options, 0);
   }
 
@@ -302,40 +319,45 @@ export class Bucket {
 
   /** Which partition and owners a key has, and which nodes would coordinate its requests now. */
   explain(key: Key, options?: CallOptions): Promise<Explanation> {
-    return this.#ask(Ask.Explain, options, readExplanation, () => textOf('key', key), writeText);
+    return this.#ask(Ask.Explain, names.CALL_OPTIONS, options, readExplanation, () => textOf('key', key), writeText);
   }
 
   /** @internal */
   protected scanFor(options: ScanOptions | undefined, flags: number): AsyncGenerator<Scanned, void, void> {
+    names.SCAN_OPTIONS.check(options);
     const { native, request } = this.bridge;
-    const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, options?.values === true];
+    const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, Boolean(options?.values)];
+    const prefix = Buffer.from(textOf('prefix', options?.prefix ?? ''));
     request.begin(Ask.Scan, settings, flags | (values ? ScanFlag.Values : 0));
-    return this.#pages(native.scan(request.single()), signal);
+    return this.#pages(native.scan(request.single()), prefix, signal);
   }
 
-  async *#pages(scan: ReturnType<Bridge['native']['scan']>, signal: AbortSignal | undefined): AsyncGenerator<Scanned, void, void> {
+  async *#pages(scan: ReturnType<Bridge['native']['scan']>, prefix: Buffer, signal?: AbortSignal): AsyncGenerator<Scanned, void, void> {
     const { bridge } = this;
     for (;;) {
       const page = await bridge.call(readPage, signal, this.#resolver, (...call) => bridge.native.scanPage(...call, scan));
       if (page.length === 0) {
         return;
       }
-      yield* page;
+      yield* prefix.length === 0 ? page : page.filter(({ key }) => prefix.equals(key.subarray(0, prefix.length)));
     }
   }
 
   /** All arguments are read before the request is started, because getters and iterators of the application may make calls themselves. */
   #ask<T, W>(
     ask: Ask,
+    known: OptionNames,
     options: CallOptions | undefined,
     read: Read<T>,
     wanted: () => W,
     write: (request: RequestWriter, wanted: W) => void,
+    flags = 0,
   ): Promise<T> {
     try {
+      known.check(options);
       const { bridge } = this;
       const [settings, signal, what] = [settingsOf(this.defaults, options), options?.signal, wanted()];
-      return bridge.ask(ask, settings, read, signal, this.#resolver, (request) => write(request, what));
+      return bridge.ask(ask, settings, read, signal, this.#resolver, (request) => write(request, what), flags);
     } catch (error) {
       return Promise.reject(error);
     }
@@ -368,10 +390,6 @@ function readExists(reply: Reply): boolean {
 
 function readStored(reply: Reply, _kind: Kind, bridge: Bridge): Stored {
   return new Stored(reply, bridge.nodeNames);
-}
-
-function readNumber(reply: Reply): number {
-  return Number(readValues(reply)[0]);
 }
 
 function readUpdated(reply: Reply, kind: Kind, bridge: Bridge): Stored | undefined {

@@ -9,10 +9,11 @@ import { Bucket } from './bucket.js';
 import type { Scanned } from './found.js';
 import { listen, unlisten } from './log.js';
 import type { LogRecord } from './log.js';
-import { milliseconds, wrongType } from './options.js';
-import type { BucketOptions, CallOptions, ClientOptions, Level, ScanOptions, WatchOptions } from './options.js';
+import { levelNumber, milliseconds, wrongType } from './options.js';
+import type { BucketOptions, CallOptions, ClientOptions, ScanOptions, WatchOptions } from './options.js';
 import { Kind } from './reply.js';
 import { Ask, ScanFlag, settingsOf } from './request.js';
+import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
@@ -44,12 +45,10 @@ export interface ClientEvents {
  */
 export class Client extends Bucket {
   readonly #events = new EventEmitter();
-  readonly #level: Level | undefined;
   #closed: Promise<void> | undefined;
 
-  private constructor(bridge: Bridge, level: Level | undefined) {
-    super(bridge, DEFAULT_BUCKET, { level });
-    this.#level = level;
+  private constructor(bridge: Bridge) {
+    super(bridge, DEFAULT_BUCKET, {});
     const events = this.#events;
     bridge.onEvent = (kind, reply) => {
       if (kind === Kind.Topology) {
@@ -66,8 +65,10 @@ export class Client extends Bucket {
     if (typeof options !== 'object' || options === null) {
       throw wrongType('connect', "an address like '127.0.0.1:7601', or settings", options);
     }
+    CLIENT_OPTIONS.check(options);
     const bridge = new Bridge({
       endpoints: addresses(options.endpoints),
+      level: levelNumber(options.level),
       timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
       attemptTimeoutMs: milliseconds('attemptTimeoutMs', options.attemptTimeoutMs),
       connectTimeoutMs: milliseconds('connectTimeoutMs', options.connectTimeoutMs),
@@ -86,7 +87,7 @@ export class Client extends Bucket {
       tokenFile: text('tokenFile', options.tokenFile),
       tracesEndpoint: text('tracesEndpoint', options.tracesEndpoint),
     });
-    const client = new Client(bridge, options.level);
+    const client = new Client(bridge);
     try {
       await bridge.call(() => {}, options.signal, undefined, (slot, generation) => bridge.native.connect(slot, generation));
     } catch (error) {
@@ -98,7 +99,8 @@ export class Client extends Bucket {
 
   /** A bucket by name. It can be given defaults for its calls. */
   bucket(name: string, options: BucketOptions = {}): Bucket {
-    return new Bucket(this.bridge, name, { ...options, level: options.level ?? this.#level });
+    BUCKET_OPTIONS.check(options);
+    return new Bucket(this.bridge, name, options);
   }
 
   /** The keys of every bucket, in no particular order. */
@@ -108,6 +110,7 @@ export class Client extends Bucket {
 
   /** The changes of every bucket from now on, or since another watch. */
   watchAll(options?: WatchOptions): Watch {
+    WATCH_OPTIONS.check(options);
     return this.watchFor(options, ScanFlag.AllBuckets);
   }
 
@@ -118,11 +121,13 @@ export class Client extends Bucket {
 
   /** The client's statistics and its view of the nodes. */
   async stats(options?: CallOptions): Promise<Stats> {
+    CALL_OPTIONS.check(options);
     return this.bridge.ask(Ask.Stats, settingsOf(this.defaults, options), readStats, options?.signal);
   }
 
   /** The response time of each node. */
   async ping(options?: CallOptions): Promise<Pings> {
+    CALL_OPTIONS.check(options);
     return this.bridge.ask(Ask.Ping, settingsOf(this.defaults, options), readPings, options?.signal);
   }
 

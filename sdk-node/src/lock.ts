@@ -1,61 +1,76 @@
-/** Locks: keys of strong buckets that one client has for a limited time. */
+/** Locks: keys of strong buckets that one client holds for a limited time. The Rust client keeps their state. */
 
 import { inspect } from 'node:util';
 
-import type { Bucket } from './bucket.js';
-import type { Context } from './context.js';
-import type { Stored } from './found.js';
-import { contextBytes } from './options.js';
+import type { NativeLock } from '../native.js';
+
+import type { Bridge, Read } from './bridge.js';
+import { Stored } from './found.js';
 import type { Key } from './options.js';
-import type { Put } from './request.js';
+
+/** The calls on a lock, as `native/client.rs` numbers them. */
+enum Call {
+  Acquire,
+  Renew,
+  Release,
+  WaitLost,
+}
+
+/** Locks that are renewed automatically. Garbage collection would end their renewal at an arbitrary moment. */
+const renewing = new Set<Lock>();
 
 /**
- * A lock that this program has taken, by {@link Bucket.lock}. `await using` releases it at the end of the block.
+ * A lock that this program has taken with `bucket.lock`. `await using` releases it at the end of the block.
  *
- * It also ends after its time to live. The program learns of that only by its own clock, and may be frozen until long after it. So
- * send `token` with every write that the lock protects, and refuse there every token below the highest one so far.
+ * It also ends after its time to live. A program may be paused until long after that, so send `token` with every write that the lock
+ * protects, and have the receiver refuse tokens below the highest one it has seen.
+ *
+ * Calls on a lock run one after the other.
  */
 export class Lock {
   /** Its key. */
   readonly key: Key;
-  /** The fencing token: higher than that of everybody who has had this lock before. */
+  /** The fencing token: higher than that of every earlier holder. */
   readonly token: bigint;
-  readonly #bucket: Bucket;
-  readonly #put: Put;
-  /** Of the last write that took or renewed it: those always have one. */
-  #context: Context;
-  /** When it ends, by `performance.now()`. */
-  #until: number;
-  #isReleased = false;
+  readonly #bridge: Bridge;
+  readonly #native: NativeLock;
 
   /** @internal */
-  constructor(bucket: Bucket, put: Put, stored: Stored, began: number) {
-    this.key = put.key;
-    this.token = stored.clock;
-    this.#bucket = bucket;
-    this.#put = put;
-    this.#context = stored.context as Context;
-    this.#until = began + put.ttlMs;
+  constructor(bridge: Bridge, native: NativeLock, key: Key, token: bigint) {
+    this.key = key;
+    this.token = token;
+    this.#bridge = bridge;
+    this.#native = native;
   }
 
   /**
-   * Has it last for its whole time to live again, from now on. It is tried until the lock ends. `ConflictError`: it had ended, and
-   * somebody else has taken it since.
+   * Whether it is still held, as far as this client knows: it was not released, no renewal was refused, and its time to live has not
+   * passed on this machine's clock. It asks no node.
    */
-  async renew(): Promise<void> {
-    const began = performance.now();
-    const put = { ...this.#put, context: contextBytes(this.#context) };
-    const stored = await this.#bucket.hold(put, Math.max(this.#until - began, 0));
-    this.#context = stored.context as Context;
-    this.#until = began + put.ttlMs;
+  get isHeld(): boolean {
+    return this.#native.isHeld();
   }
 
-  /** Lets others take it at once. Once released, it stays so. `ConflictError`: it had ended, and somebody else has taken it since. */
+  /** Waits until it is no longer held: `true` if it was lost, `false` if it was released. The wait keeps the process alive. */
+  async waitLost(options?: { readonly signal?: AbortSignal | undefined }): Promise<boolean> {
+    return call(this.#bridge, this.#native, Call.WaitLost, (reply) => reply.u8() !== 0, options?.signal);
+  }
+
+  /**
+   * Restarts its time to live. It is retried until the lock expires. `ConflictError`: the lock was released, deleted, or taken by
+   * another holder after it had expired.
+   */
+  async renew(): Promise<void> {
+    await call(this.#bridge, this.#native, Call.Renew, () => {});
+  }
+
+  /**
+   * Lets others take it at once; releasing it again does nothing. `ConflictError`: the lock was deleted, or taken by another holder
+   * after it had expired.
+   */
   async release(): Promise<void> {
-    if (!this.#isReleased) {
-      await this.#bucket.delete(this.key, { context: this.#context });
-      this.#isReleased = true;
-    }
+    renewing.delete(this);
+    await call(this.#bridge, this.#native, Call.Release, () => {});
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -65,4 +80,33 @@ export class Lock {
   [inspect.custom](): string {
     return `Lock(${inspect(this.key)}, token ${this.token})`;
   }
+}
+
+/**
+ * Waits until a requested lock is granted.
+ *
+ * @internal
+ */
+export async function acquire(bridge: Bridge, native: NativeLock, key: Key, autoRenew: boolean, signal?: AbortSignal): Promise<Lock> {
+  // At once, so that a `close` right after the abort still releases the lock.
+  const abandon = (): void => native.abandon();
+  signal?.addEventListener('abort', abandon, { once: true });
+  try {
+    const { clock } = await call(bridge, native, Call.Acquire, (reply) => new Stored(reply, bridge.nodeNames), signal);
+    signal?.throwIfAborted();
+    const lock = new Lock(bridge, native, key, clock);
+    if (autoRenew) {
+      renewing.add(lock);
+    }
+    return lock;
+  } catch (error) {
+    abandon();
+    throw error;
+  } finally {
+    signal?.removeEventListener('abort', abandon);
+  }
+}
+
+function call<T>(bridge: Bridge, native: NativeLock, kind: Call, read: Read<T>, signal?: AbortSignal): Promise<T> {
+  return bridge.call(read, signal, undefined, (...slot) => bridge.native.lockCall(...slot, native, kind));
 }

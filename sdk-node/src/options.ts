@@ -28,6 +28,8 @@ export interface CallOptions {
   readonly n?: number | undefined;
   /** The timeout of the call, retries included, in milliseconds. */
   readonly timeoutMs?: number | undefined;
+  /** The session that the call belongs to; the bucket's unless set. */
+  readonly session?: Session | undefined;
   /** Cancels the call, which then rejects with the signal's reason. A write that was sent may still be carried out. */
   readonly signal?: AbortSignal | undefined;
 }
@@ -93,14 +95,24 @@ export interface CompareAndSetOptions extends CallOptions {
   readonly ttlMs?: number | undefined;
 }
 
+/** The options of an increment. */
+export interface IncrementOptions extends CallOptions {
+  /** The time to live in milliseconds, if this call creates the key. Later increments keep the expiry. */
+  readonly ttlMs?: number | undefined;
+}
+
 /** The options of a lock. */
 export interface LockOptions {
   /** The time to live of the lock, in milliseconds: it ends then, whatever has become of its holder. */
   readonly ttlMs: number;
-  /** How long to wait while somebody else has the lock, in milliseconds. Unless set, that is an error at once. */
+  /** How long to wait while the lock is held or its key is unavailable, in milliseconds. Unless set, a held lock is an error at once. */
   readonly waitMs?: number | undefined;
-  /** The value of the key meanwhile, for whoever asks who has the lock. Unless set, it names the process. */
+  /** The value of the key while the lock is held. Unless set, it names the process. */
   readonly holder?: Value | undefined;
+  /** Renews the lock after each third of its time to live, until it is released or lost. `lock.waitLost()` reports a loss. */
+  readonly autoRenew?: boolean | undefined;
+  /** The timeout of each call on the lock, in milliseconds. */
+  readonly timeoutMs?: number | undefined;
   /** Cancels the call, which then rejects with the signal's reason. If the lock is taken all the same, it is released again. */
   readonly signal?: AbortSignal | undefined;
 }
@@ -109,6 +121,8 @@ export interface LockOptions {
 export interface ScanOptions extends ReadOptions {
   /** Also read the values. */
   readonly values?: boolean | undefined;
+  /** Only keys that begin with it. The client filters them, so this costs as much as a full scan. */
+  readonly prefix?: Key | undefined;
 }
 
 /** The options of a watch. */
@@ -152,7 +166,7 @@ export interface BucketOptions {
 export interface ClientOptions {
   /** The addresses of nodes, `host:port`, as a list or separated by commas. One is enough; more help while nodes are down. */
   readonly endpoints: string | Iterable<string>;
-  /** The consistency level, unless a bucket or a call has its own. */
+  /** The consistency level for buckets that have none of their own, in the cluster or in their options. */
   readonly level?: Level | undefined;
   /** The timeout of a call, retries included; 2,000 ms unless set. */
   readonly timeoutMs?: number | undefined;

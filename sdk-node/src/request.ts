@@ -7,7 +7,7 @@ import { types } from 'node:util';
 
 import { contextBytes, levelNumber, milliseconds, replicas, wrongType } from './options.js';
 import type { DeleteOptions, Key, PutOptions, ReadOptions, Value, WriteOptions } from './options.js';
-import type { Session } from './session.js';
+import { Session } from './session.js';
 
 /** The kind of a request. */
 export enum Ask {
@@ -24,7 +24,7 @@ export enum Ask {
   Close,
   Update,
   Scan,
-  Hold,
+  Lock,
   CompareAndSet,
   Increment,
   Watch,
@@ -35,6 +35,12 @@ export enum ScanFlag {
   Values = 1,
   AllBuckets = 2,
 }
+
+/** The flag of a lock that is renewed automatically. */
+export const LOCK_AUTO_RENEW = 1;
+
+/** The flag of an increment whose result has to be a safe integer. */
+export const INCREMENT_NUMBER = 1;
 
 /** Set in a request's flags if its trace, the number of its session, and how old its answer may be, follow the bucket's name. */
 const TRACED = 0x100;
@@ -122,7 +128,7 @@ export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOption
     timeoutMs: milliseconds('timeoutMs', options.timeoutMs) || bucket.timeoutMs,
     ttlMs: bucket.ttlMs,
     trace: bucket.trace,
-    session: bucket.session,
+    session: options.session instanceof Session ? options.session : bucket.session,
     maxStalenessMs: bucket.maxStalenessMs,
   };
 }

@@ -29,9 +29,10 @@ const CALLS: Record<string, string[]> = {
   put: ['key', 'value', 'context', 'ttl_ms'],
   delete: ['key', 'context'],
   update: ['key', 'add', 'ttl_ms'],
-  increment: ['key', 'by'],
+  increment: ['key', 'by', 'ttl_ms'],
   compare_and_set: ['key', 'expected', 'value'],
-  lock: ['key', 'ttl_ms', 'wait_ms', 'holder'],
+  lock: ['key', 'ttl_ms', 'wait_ms', 'holder', 'auto_renew'],
+  wait_lost: ['lock'],
   renew: ['lock'],
   release: ['lock'],
   get_many: ['keys'],
@@ -54,6 +55,7 @@ const OPTIONS: Record<string, string> = { level: 'level', r: 'r', w: 'w', n: 'n'
 const CALL_FIELDS = ['level', 'r', 'w', 'n', 'timeout_ms'];
 const SETTINGS: Record<string, keyof ClientOptions> = {
   endpoints: 'endpoints',
+  level: 'level',
   timeout_ms: 'timeoutMs',
   attempt_timeout_ms: 'attemptTimeoutMs',
   connect_timeout_ms: 'connectTimeoutMs',
@@ -203,11 +205,12 @@ export class Scenario {
       increment: () => bucket.increment(pattern.data(step.key), step.by as number | undefined, options),
       compare_and_set: () => bucket.compareAndSet(pattern.data(step.key), pattern.data(step.expected), pattern.data(step.value), options),
       lock: () => {
-        const { ttl_ms: ttlMs, wait_ms: waitMs, holder } = step;
-        return bucket.lock(pattern.data(step.key), { ttlMs, waitMs, holder } as LockOptions);
+        const { ttl_ms: ttlMs, wait_ms: waitMs, holder, auto_renew: autoRenew } = step;
+        return bucket.lock(pattern.data(step.key), { ttlMs, waitMs, holder, autoRenew } as LockOptions);
       },
       renew: async () => this.#lock(step).renew().then(() => ({ is: 'renewed' })),
       release: async () => this.#lock(step).release().then(() => ({ is: 'released' })),
+      wait_lost: async () => ({ is: (await this.#lock(step).waitLost()) ? 'lost' : 'released' }),
       get_many: () => bucket.getMany(keys(), options),
       put_many: () => bucket.putMany((step.entries as Json[][]).map((entry) => [pattern.data(entry[0]), pattern.data(entry[1])]), options),
       delete_many: () => bucket.deleteMany(keys(), options),

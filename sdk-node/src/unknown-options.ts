@@ -1,0 +1,143 @@
+/**
+ * Checks the names of options; `options.ts` checks their values. An unknown option is a `TypeError` if ignoring it would change
+ * what is stored, returned or encrypted. Any other causes one warning, because programs pass objects that have other uses too.
+ */
+
+import { types } from 'node:util';
+
+import { Context } from './context.js';
+import { wrongType } from './options.js';
+
+/** Something that must not be ignored: its names as {@link normalised} returns them, and the options that provide it. */
+interface Feature {
+  readonly names: RegExp;
+  readonly options: readonly string[];
+  /** What to do where the method has none of these options. */
+  readonly advice: string;
+}
+
+/** The most names that are warned about, since an application may generate them without end. */
+const WARNINGS_MAX = 100;
+
+const warned = new Set<string>();
+
+/** The options that a method takes, and the features that it must not ignore. */
+export class OptionNames {
+  readonly #known: ReadonlySet<string>;
+
+  constructor(
+    known: string,
+    private readonly features: readonly Feature[],
+    private readonly warns = true,
+  ) {
+    this.#known = new Set(known.split(' '));
+  }
+
+  /** Throws or warns if there are unknown options. */
+  check(options: unknown): void {
+    if (options === undefined || options === null) {
+      return;
+    }
+    if (typeof options !== 'object' || options instanceof Context || types.isUint8Array(options)) {
+      throw wrongType('options', 'an object', options);
+    }
+    for (const name in options) {
+      if (!this.#known.has(name)) {
+        this.#checkUnknown(name, options as Record<string, unknown>);
+      }
+    }
+  }
+
+  #checkUnknown(name: string, given: Record<string, unknown>): void {
+    const value = given[name];
+    if (value === undefined || value === null) {
+      return;
+    }
+    const plain = normalised(name);
+    const feature = this.features.find((each) =>
+      each === VERSIONS ? value instanceof Context : each.names.test(plain),
+    );
+    // A value such as `tls: false` asks for nothing, and `tls: true` beside `tlsCa` for nothing more.
+    if (feature !== undefined && value) {
+      const instead = feature.options.filter((option) => this.#known.has(option));
+      if (!instead.some((option) => given[option])) {
+        throw new TypeError(
+          `${name}: unsupported option; ${instead.length > 0 ? `use ${instead.join(' or ')}` : feature.advice}`,
+        );
+      }
+    }
+    if (this.warns && !warned.has(name) && warned.size < WARNINGS_MAX) {
+      warned.add(name);
+      const message = `${name}: Quorate ignores this option here; the options are ${[...this.#known].join(', ')}`;
+      process.emitWarning(message, { code: 'QUORATE_UNKNOWN_OPTION' });
+    }
+  }
+}
+
+/** A name without case, separators and a unit of time: `ttl` for `TTL_SECONDS`. */
+function normalised(name: string): string {
+  return name
+    .toLowerCase()
+    .replaceAll(/[_-]/g, '')
+    .replace(/(?<=..)(ms|millis|(milli)?sec(ond)?s?)$/, '');
+}
+
+function feature(names: string, options: string[], advice = 'remove it'): Feature {
+  return { names: new RegExp(`^(${names.replaceAll(' ', '|')})$`), options, advice };
+}
+
+const TTL = feature('ttls? timetolive', ['ttlMs'], 'set ttlMs on the bucket');
+const EXPIRY = feature('expir.* maxage [ep]x', ['ttlMs'], 'set ttlMs on the bucket');
+const LEVELS = feature('level consistency(level)?', ['level']);
+const CONDITION = feature(
+  'if(not)?(absent|exists|match) [nx]x assibling',
+  ['context'],
+  'use put with a context, or compareAndSet',
+);
+/** Recognised by the class of its value, because applications have other things called `context`. */
+const VERSIONS = feature('', ['context'], 'only put, delete and the entries of batches take a context');
+const PREFIX = feature('(key)?prefix startswith', ['prefix']);
+
+const CALL = 'level r w n timeoutMs signal session';
+const WRITE = [LEVELS, CONDITION, VERSIONS];
+const EXPIRING = [TTL, EXPIRY];
+
+export const CALL_OPTIONS = new OptionNames(CALL, [LEVELS]);
+export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs`, [...WRITE, ...EXPIRING]);
+export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, WRITE);
+export const DELETE_MANY_OPTIONS = new OptionNames(CALL, WRITE);
+/** Of `putMany`, `update`, `compareAndSet` and `increment`. */
+export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING]);
+/** Entries are often records of the application, with any other fields. */
+export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS], false);
+export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal', [
+  feature('wait', ['waitMs']),
+  feature('(auto)?renew keepalive', ['autoRenew']),
+]);
+export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix`, [
+  LEVELS,
+  PREFIX,
+  feature('(with|include)values', ['values']),
+  feature('limit start(after)? after end reverse match', [], 'a scan lists all keys, in no particular order'),
+]);
+export const WATCH_OPTIONS = new OptionNames('prefix since resync timeoutMs signal', [
+  PREFIX,
+  feature('key', ['prefix']),
+  feature('(resume)?token from after (start)?revision', ['since']),
+]);
+export const BUCKET_OPTIONS = new OptionNames('level r w timeoutMs ttlMs resolver traceparent session maxStalenessMs', [
+  LEVELS,
+  ...EXPIRING,
+]);
+export const CLIENT_OPTIONS = new OptionNames(
+  'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast inFlight waiting ioThreads zone name ' +
+    'tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal',
+  [
+    LEVELS,
+    feature('(use)?(tls|ssl) secure (tls|ssl)?ca(cert)?(file)?', ['tlsCa']),
+    feature('(tls|ssl)?cert(ificate)?(file)?', ['tlsCertificate']),
+    feature('(tls|ssl)key(file)?', ['tlsKey']),
+    feature('tlsservername', ['tlsServerName']),
+    feature('(auth)?token(file)? password', ['token', 'tokenFile']),
+  ],
+);

@@ -1,0 +1,113 @@
+/** Options that the client does not know, numbers beyond 2^53, and a lock whose request is aborted. */
+
+import assert from 'node:assert/strict';
+import { after, before, it } from 'node:test';
+
+import { type Client, Context, InvalidRequestError } from 'quorate';
+import type { Bucket } from 'quorate';
+import { LocalCluster } from 'quorate/testing';
+
+import { NODE_SETTINGS, PATIENT } from './world.js';
+
+let cluster: LocalCluster;
+let db: Client;
+let strong: Bucket;
+
+before(async () => {
+  cluster = await LocalCluster.start({
+    nodes: 1,
+    settings: { ...NODE_SETTINGS, buckets: '{strong={conflict_rule="strong"}}' },
+  });
+  db = await cluster.client(PATIENT);
+  strong = db.bucket('strong');
+});
+
+after(async () => {
+  await db?.close();
+  await cluster?.close();
+});
+
+function wrong(value: unknown): never {
+  return value as never;
+}
+
+it('an option is refused if ignoring it would change the result', async () => {
+  const expiry = { ttl: 60, ttl_ms: 60, ttlSeconds: 60, EX: 60, expiresIn: 60 };
+  const context = Context.EMPTY;
+  const cases: Array<[(options: never) => unknown, object]> = [
+    [(options) => db.get('refused', options), { consistency: 'all' }],
+    [(options) => db.put('refused', 'a', options), { ...expiry, ifAbsent: true, ctx: context }],
+    [(options) => db.putMany([['refused', 'a']], options), { ...expiry, context }],
+    [(options) => db.putMany([{ key: 'refused', value: 'a', ...(options as object) }]), { ttl: 60 }],
+    [(options) => db.deleteMany(['refused'], options), { context }],
+    [(options) => db.update('refused', () => 'a', options), expiry],
+    [(options) => strong.increment('refused', 1, options), expiry],
+    [(options) => strong.lock('refused', { ttlMs: 60, ...(options as object) }), { wait: 5, auto_renew: true }],
+    [(options) => db.scan(options), { limit: 1, keyPrefix: 'a' }],
+    [(options) => db.watch(options), { key: 'a', token: 'a' }],
+    [(options) => db.bucket('b', options), expiry],
+    [(options) => cluster.client(options), { tls: true, tls_ca: 'ca.pem', password: 'secret' }],
+  ];
+  for (const [run, options] of cases) {
+    for (const [name, value] of Object.entries(options)) {
+      const expected = { name: 'TypeError', message: new RegExp(`^${name}: unsupported option; `) };
+      await assert.rejects(async () => run(wrong({ [name]: value })), expected, `${name} in ${run}`);
+    }
+  }
+  assert.throws(() => db.watch(wrong('prefix')), TypeError);
+  await assert.rejects(db.put('refused', 'a', wrong(context)), TypeError);
+  assert.equal(await db.get('refused'), null);
+});
+
+it('other unknown options cause one warning each, for at most 100 names', async () => {
+  const warned: string[] = [];
+  const { emitWarning } = process;
+  process.emitWarning = (message: string | Error): void => void warned.push(String(message).replace(/:.*/, ''));
+  try {
+    const shared = { ttlMs: 3_600_000, ttl: 3600, requestId: 7, nx: false, unset: undefined };
+    await db.bucket('tolerant', shared).put('a', 'a', shared);
+    await db.get('a', wrong(shared));
+    await db.putMany([wrong({ key: 'b', value: 'b', expiresAt: new Date(), owner: 'ann' })]);
+    await (await cluster.client(wrong({ ...PATIENT, tls: false }))).close();
+    assert.deepEqual(warned, ['ttl', 'requestId', 'nx', 'ttlMs', 'tls']);
+    db.bucket('b', Object.fromEntries(Array.from({ length: 101 }, (_, at) => [`name${at}`, 1])));
+    assert.equal(warned.length, 100);
+  } finally {
+    process.emitWarning = emitWarning;
+  }
+});
+
+it('a scan honours a prefix', async () => {
+  const bucket = db.bucket('prefixed');
+  await bucket.putMany(['ann/1', 'ann', 'bob/ann/1'].map((key) => [key, 'v'] as const));
+  const seen = [];
+  for await (const { key } of bucket.scan({ prefix: 'ann/' })) seen.push(String(key));
+  assert.deepEqual(seen, ['ann/1']);
+});
+
+it('an increment is exact, or writes nothing', async () => {
+  for (const sign of [1, -1]) {
+    const limit = sign * Number.MAX_SAFE_INTEGER;
+    await strong.put('limit', String(limit - sign));
+    assert.equal(await strong.increment('limit', sign), limit);
+    await assert.rejects(strong.increment('limit', sign), InvalidRequestError);
+    assert.equal(await strong.increment('limit', BigInt(2 * sign)), BigInt(limit) + BigInt(2 * sign));
+  }
+  await assert.rejects(strong.increment('limit', 2n ** 63n), TypeError);
+});
+
+it('the time to live of a bucket reaches its increments', async () => {
+  await db.bucket('strong', { ttlMs: 3_600_000 }).increment('hourly');
+  assert.ok((await strong.get('hourly'))?.expiresAt);
+});
+
+it('a lock whose request is aborted is not left held', async () => {
+  const client = await cluster.client(PATIENT);
+  const stop = new AbortController();
+  const request = client.bucket('strong').lock('aborted', { ttlMs: 3_600_000, signal: stop.signal });
+  // The event loop is blocked while the lock is granted.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 100);
+  stop.abort();
+  await Promise.all([assert.rejects(request, { name: 'AbortError' }), client.close()]);
+  assert.equal(await strong.exists('aborted'), false);
+});
