@@ -3,6 +3,8 @@
 
 mod examples;
 mod go_client;
+mod levels;
+mod locks;
 mod parity;
 mod scenarios;
 mod testing_page;

@@ -57,6 +57,7 @@ pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<
             "fail_fast" => builder.fail_fast(value.as_bool().unwrap_or_default()),
             "in_flight" => builder.in_flight(number as usize),
             "waiting" => builder.waiting(number as usize),
+            "level" => level(settings)?.into_iter().fold(builder, quorate::Builder::level),
             "zone" => builder.zone(value.as_str().unwrap_or_default()),
             unknown => return Err(format!("no setting is called {unknown}")),
         };
@@ -84,7 +85,7 @@ impl Scenario<'_> {
             "put" | "delete" | "update" => self.write(name, step, &client, &bucket).await,
             "increment" | "compare_and_set" => self.change(name, step, &client, &bucket).await,
             "lock" => self.lock(step, &bucket).await,
-            "renew" | "release" => self.change_lock(name, step).await,
+            "renew" | "release" | "wait_lost" => self.change_lock(name, step).await,
             "get_many" | "put_many" | "delete_many" => self.many(name, step, &client, &bucket).await,
             "watch" | "watch_all" => self.watch(name, step, &client, &bucket).await,
             "changes" => self.changes(step).await,
@@ -171,10 +172,14 @@ impl Scenario<'_> {
     }
 
     async fn change(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "by", "expected", "value"])?;
+        self.check_call(step, &["key", "by", "ttl_ms", "expected", "value"])?;
         let key = bytes(&step["key"])?;
         if name == "increment" {
-            let total = bucket.increment(key, step["by"].as_i64().unwrap_or(1)).await;
+            let by = step["by"].as_i64().unwrap_or(1);
+            let total = match milliseconds(step, "ttl_ms") {
+                Some(ttl) => bucket.increment_with_ttl(key, by, ttl).await,
+                None => bucket.increment(key, by).await,
+            };
             return Ok(total.map(|total| json!({ "is": "number", "number": total })));
         }
         let stored = bucket.compare_and_set(key, bytes(&step["expected"])?, bytes(&step["value"])?).await;
@@ -185,9 +190,9 @@ impl Scenario<'_> {
     }
 
     async fn lock(&self, step: &Value, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "ttl_ms", "wait_ms", "holder"])?;
+        self.check_call(step, &["key", "ttl_ms", "wait_ms", "holder", "auto_renew"])?;
         let ttl = milliseconds(step, "ttl_ms").ok_or("ttl_ms is a number")?;
-        let mut lock = bucket.lock(bytes(&step["key"])?, ttl);
+        let mut lock = bucket.lock(bytes(&step["key"])?, ttl).auto_renew(step["auto_renew"] == true);
         if let Some(wait) = milliseconds(step, "wait_ms") {
             lock = lock.wait(wait);
         }
@@ -207,6 +212,9 @@ impl Scenario<'_> {
         let lock = saved.ok_or_else(|| format!("no lock was saved as {}", step["lock"]))?;
         Ok(match name {
             "renew" => lock.renew().await.map(|()| json!({ "is": "renewed" })),
+            "wait_lost" => {
+                lock.wait_lost().await.map(|is_lost| json!({ "is": if is_lost { "lost" } else { "released" } }))
+            }
             _ => lock.release().await.map(|()| json!({ "is": "released" })),
         })
     }
