@@ -156,7 +156,9 @@ fn put(address: &Address, sequence: u64) -> WriteOperation {
         op_id: OpId { client: 7, sequence },
         seen_clock: 0,
         wall_ms: 1_700_000_000_000,
-        expires: 0, rule: Default::default() };
+        expires: 0,
+        rule: Default::default(),
+    };
     WriteOperation::Mint { view: view(address), address: address.clone(), write }
 }
 

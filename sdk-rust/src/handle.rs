@@ -6,12 +6,15 @@ use std::{
 };
 
 use dynamo::{ident::OpId, operation::Operation};
+use tokio::sync::watch;
 
 use crate::{Completer, Error, Session, driver::Shared, outlet::Outlet, trace::Trace};
 
 /// Through it operations are submitted. Dropping the last clone closes the client.
 pub(crate) struct Handle {
     pub(crate) shared: Arc<Shared>,
+    /// Tells the tasks of locks that the client is to be closed. Each has a receiver for as long as it runs.
+    pub(crate) closing: watch::Sender<bool>,
     /// The session that its operations belong to.
     session: Option<Session>,
     /// How old the answers to its reads may be; `None` if all of them ask nodes.
@@ -24,13 +27,20 @@ pub(crate) struct Handle {
 
 impl Handle {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
-        Self { shared, session: None, max_staleness: None, own: None, fresh: None }
+        Self { shared, closing: watch::Sender::new(false), session: None, max_staleness: None, own: None, fresh: None }
     }
 
     fn with(self: &Arc<Self>, session: Option<Session>, max_staleness: Option<Duration>) -> Arc<Self> {
         let fresh = max_staleness.map(|_| self.with(session.clone(), None));
         let own = Some(Arc::clone(self.own()));
-        Arc::new(Self { shared: Arc::clone(&self.shared), session, max_staleness, own, fresh })
+        Arc::new(Self {
+            shared: Arc::clone(&self.shared),
+            closing: self.closing.clone(),
+            session,
+            max_staleness,
+            own,
+            fresh,
+        })
     }
 
     /// A handle whose operations belong to a session.

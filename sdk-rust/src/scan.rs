@@ -136,6 +136,7 @@ impl Scan {
     /// Keys of every bucket.
     pub(crate) fn all_buckets(mut self) -> Self {
         self.all_buckets = true;
+        self.consistency = Consistency { n: self.consistency.n, ..self.bucket.consistency_of_all_buckets() };
         self
     }
 

@@ -29,7 +29,7 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64, Error> {
-        self.add(key.into_bytes(), by, None, None).await
+        self.without_client_level().add(key.into_bytes(), by, None, None).await
     }
 
     /// Like [`increment`](Bucket::increment), and a number that this call creates expires after `ttl`. Later calls leave its expiry
@@ -45,7 +45,7 @@ impl Bucket {
     /// # }
     /// ```
     pub async fn increment_with_ttl(&self, key: impl IntoBytes, by: i64, ttl: Duration) -> Result<i64, Error> {
-        self.add(key.into_bytes(), by, Some(ttl), None).await
+        self.without_client_level().add(key.into_bytes(), by, Some(ttl), None).await
     }
 
     /// A sum that is further from zero than `magnitude_max` is refused.
@@ -133,7 +133,7 @@ impl Bucket {
         expected: impl IntoBytes,
         value: impl IntoBytes,
     ) -> Result<Stored, Error> {
-        self.put_if_equal(PutEntry::new(key, value), expected.into_bytes()).await
+        self.without_client_level().put_if_equal(PutEntry::new(key, value), expected.into_bytes()).await
     }
 
     pub(crate) async fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Result<Stored, Error> {

@@ -94,16 +94,7 @@ impl Bucket {
         key: impl IntoBytes,
         mut merge: impl FnMut(&[Bytes]) -> V,
     ) -> Result<Stored, Error> {
-        self.change(key.into_bytes(), |values| Ok(merge(values).into_bytes())).await
-    }
-
-    /// An update whose merge may fail, and then ends it.
-    pub(crate) async fn change(
-        &self,
-        key: Bytes,
-        mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, Error>,
-    ) -> Result<Stored, Error> {
-        let update = EndedOnDrop(Arc::new(Update::new(self.clone(), key, self.defaults())));
+        let update = EndedOnDrop(Arc::new(Update::new(self.clone(), key.into_bytes(), self.defaults())));
         let update = &update.0;
         loop {
             let values = if update.has_turn() {
@@ -113,7 +104,7 @@ impl Bucket {
                 let update = Arc::clone(update);
                 self.handle().shared.on_thread(0, |_| async move { update.read_in_turn().await }).await??
             };
-            let merged = merge(&values)?;
+            let merged = merge(&values).into_bytes();
             let ended = if let Some(result) = update.leave_to_next(&merged) {
                 let update = Arc::clone(update);
                 self.handle().shared.on_thread(0, |_| async move { update.written_by_next(result).await }).await??

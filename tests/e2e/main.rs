@@ -19,6 +19,7 @@ mod cli {
     mod testkit;
 }
 mod consistency {
+    mod retries;
     mod scans;
     mod sessions;
     mod strong;
@@ -26,7 +27,7 @@ mod consistency {
 }
 mod faults {
     mod amnesia;
-    mod clocks;
+    pub(crate) mod clocks;
     mod detection;
     mod failures;
     mod hostile;

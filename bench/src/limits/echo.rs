@@ -211,7 +211,9 @@ impl kv::Server for Echo {
                     stored.set_siblings(1);
                     stored.set_context(&[0; CONTEXT_BYTES]);
                 }
-                operation::Which::Delete(_) => return Err(capnp::Error::failed("deletes are unsupported".into())),
+                operation::Which::Delete(_) | operation::Which::Increment(_) => {
+                    return Err(capnp::Error::failed("only gets and puts are supported".into()));
+                }
             }
             result.init_receipt().init_answered(1);
         }

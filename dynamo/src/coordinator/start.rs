@@ -212,7 +212,9 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
                 op_id,
                 seen_clock,
                 wall_ms: state.now_wall_ms,
-                expires: expiry(state.now_wall_ms, ttl_ms), rule: state.consistency.rule };
+                expires: expiry(state.now_wall_ms, ttl_ms),
+                rule: state.consistency.rule,
+            };
             if write.basis == MintBasis::Local
                 && state.route.must_catch_up(&state.consistency, may_have_missed_writes(state, shared))
                 && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
@@ -229,7 +231,15 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
         Action::Delete { basis: ref basis @ Basis::Context(_), op_id, seen_clock } => {
             let basis = open_basis(basis, &address.store_key, shared)?;
             let content = Content::Tombstone;
-            let write = Write { content, basis, op_id, seen_clock, wall_ms: state.now_wall_ms, expires: 0, rule: state.consistency.rule };
+            let write = Write {
+                content,
+                basis,
+                op_id,
+                seen_clock,
+                wall_ms: state.now_wall_ms,
+                expires: 0,
+                rule: state.consistency.rule,
+            };
             Writing::begin(write, state, shared).map(Stage::Writing)
         }
     }

@@ -145,7 +145,15 @@ fn a_retry_mints_nothing_whatever_target_it_names() {
     let named = |target| {
         let op_id = OpId { client: 1, sequence: 1 };
         let basis = MintBasis::Local;
-        let write = Write { content: value("v"), basis, op_id, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() };
+        let write = Write {
+            content: value("v"),
+            basis,
+            op_id,
+            seen_clock: 0,
+            wall_ms: 1_000,
+            expires: 0,
+            rule: Default::default(),
+        };
         HintOperation::Mint { view: view(&address), target, address: address.clone(), write }
     };
     let first = node.mint(named(A));

@@ -139,7 +139,15 @@ pub(crate) fn keep(target: NodeId, address: &Address, object: &Object) -> HintOp
 }
 
 pub(crate) fn put(target: NodeId, address: &Address, text: &str, basis: MintBasis) -> HintOperation {
-    let write = Write { content: value(text), basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() };
+    let write = Write {
+        content: value(text),
+        basis,
+        op_id: OpId::NONE,
+        seen_clock: 0,
+        wall_ms: 1_000,
+        expires: 0,
+        rule: Default::default(),
+    };
     HintOperation::Mint { view: view(address), target, address: address.clone(), write }
 }
 

@@ -15,10 +15,7 @@ pub(super) const RENEWALS_PER_TTL: u32 = 3;
 /// The shortest time to live of a lock: that of any value.
 const TTL_MIN: Duration = Duration::from_millis(1);
 
-/// How long a node is asked to hold an attempt in its queue of waiters: the most that it allows.
-const QUEUE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The pause between attempts that fail without having been queued. It doubles each time.
+/// The pause between attempts when the node names none, because it is an older one or unavailable. It doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
@@ -47,12 +44,12 @@ pub(super) async fn acquire(
     is_wanted: &Cell<bool>,
 ) -> Result<Grant, Error> {
     let (ttl, began, mut random) = (ttl_of(entry)?, Instant::now(), Random::from_system());
-    let waiter = random.next().max(1);
-    let (mut pause, mut is_in_doubt) = (Duration::ZERO, false);
+    let waiter = random.next();
+    let (mut pause, mut is_in_doubt) = (PAUSE_MIN, false);
     while is_wanted.get() {
         let at = Instant::now();
-        let queue_timeout = until.saturating_duration_since(at).min(QUEUE_TIMEOUT);
-        let put = bucket.put_in_turn(entry.clone().if_absent(), waiter, at - began, queue_timeout).await;
+        let put = bucket.put_in_turn(entry.clone(), waiter, at - began, until.saturating_duration_since(at)).await;
+        let named_pause = put.as_ref().err().map(Error::retry_after).filter(|pause| !pause.is_zero());
         let granted = match put.and_then(still_current) {
             // After a slow attempt, little or nothing may be left of the time to live.
             Ok(stored) if at.elapsed() > ttl / RENEWALS_PER_TTL && is_wanted.get() => {
@@ -70,16 +67,9 @@ pub(super) async fn acquire(
         if left.is_zero() || !is_worth_waiting(&error) {
             return Err(error.with_doubt(is_in_doubt));
         }
-        // One early conflict means that it is this waiter's turn. Several in a row come from a node without a queue.
-        if at.elapsed() >= QUEUE_TIMEOUT / 2 {
-            pause = Duration::ZERO;
-            continue;
-        }
-        if !pause.is_zero() {
-            let jitter = Duration::from_micros(random.below(pause.as_micros() as u64));
-            tokio::time::sleep((pause / 2 + jitter).min(left)).await;
-        }
-        pause = (pause * 2).clamp(PAUSE_MIN, PAUSE_MAX);
+        let drawn_pause = pause / 2 + Duration::from_micros(random.below(pause.as_micros() as u64));
+        pause = (pause * 2).min(PAUSE_MAX);
+        tokio::time::sleep(named_pause.unwrap_or(drawn_pause).min(left)).await;
     }
     Err(Error::closed())
 }

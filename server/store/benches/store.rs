@@ -153,7 +153,15 @@ impl<'s> Worker<'s> {
         self.write(keys.iter().map(|key| {
             let (address, content, sequence) = self.value(*key);
             let op_id = OpId { client: 1, sequence };
-            let write = Write { content, basis: MintBasis::Local, op_id, seen_clock: 0, wall_ms: 1, expires: 0, rule: Default::default() };
+            let write = Write {
+                content,
+                basis: MintBasis::Local,
+                op_id,
+                seen_clock: 0,
+                wall_ms: 1,
+                expires: 0,
+                rule: Default::default(),
+            };
             WriteOperation::Mint { view: view(&address), address, write }
         }))
     }

@@ -58,7 +58,15 @@ fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
         let submissions = some.iter().map(|number| {
             let (address, content) = (address(*number), Content::Value { bytes: Bytes::from_static(b"v"), hash: 1 });
             let (basis, view) = (MintBasis::Local, view(address.store_key.id().prefix(BITS)));
-            let write = Write { content, basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1, expires: 0, rule: Default::default() };
+            let write = Write {
+                content,
+                basis,
+                op_id: OpId::NONE,
+                seen_clock: 0,
+                wall_ms: 1,
+                expires: 0,
+                rule: Default::default(),
+            };
             Submission { token: Some(*number), operation: WriteOperation::Mint { view, address, write } }
         });
         store.submit(0, &queue, submissions.collect()).unwrap();

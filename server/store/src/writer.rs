@@ -396,7 +396,15 @@ mod tests {
         let value = Content::Value { bytes: Bytes::from_static(b"v"), hash: 1 };
         let mint = |content: &Content| {
             let (content, basis) = (content.clone(), MintBasis::Local);
-            let write = Write { content, basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 0, expires: 0, rule: Default::default() };
+            let write = Write {
+                content,
+                basis,
+                op_id: OpId::NONE,
+                seen_clock: 0,
+                wall_ms: 0,
+                expires: 0,
+                rule: Default::default(),
+            };
             WriteOperation::Mint { view, address: address.clone(), write }
         };
         let merge = |content: &Content| {

@@ -4,7 +4,7 @@
 use quorate_tests::{cluster::Cluster, command::ask, preload, skip};
 
 /// Adds an hour to the time of day.
-const LATER: &str = r#"
+pub(crate) const LATER: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <time.h>

@@ -24,8 +24,15 @@ const BUCKETS: [&str; 3] = ["carts", "logs", "empty"];
 
 fn write(bucket: &str, key: u32, content: Content) -> WriteOperation {
     let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), Bytes::from(format!("key {key}")));
-    let write =
-        Write { content, basis: MintBasis::Local, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() };
+    let write = Write {
+        content,
+        basis: MintBasis::Local,
+        op_id: OpId::NONE,
+        seen_clock: 0,
+        wall_ms: 1_000,
+        expires: 0,
+        rule: Default::default(),
+    };
     WriteOperation::Mint { view: view_of(&address.store_key), address, write }
 }
 

@@ -43,7 +43,15 @@ pub(crate) fn keep(target: NodeId, key: &str, object: &Object) -> HintOperation 
 pub(crate) fn mint(target: NodeId, key: &str, bytes: impl Into<Bytes>) -> HintOperation {
     let address = address(key);
     let (content, basis) = (value(bytes), MintBasis::Local);
-    let write = Write { content, basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() };
+    let write = Write {
+        content,
+        basis,
+        op_id: OpId::NONE,
+        seen_clock: 0,
+        wall_ms: 1_000,
+        expires: 0,
+        rule: Default::default(),
+    };
     HintOperation::Mint { view: view_of(&address.store_key), target, address, write }
 }
 

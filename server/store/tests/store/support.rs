@@ -64,7 +64,15 @@ pub(crate) fn value(bytes: impl Into<Bytes>) -> Content {
 pub(crate) fn mint(key: &str, content: Content, basis: MintBasis) -> WriteOperation {
     let address = address(key);
     let view = view_of(&address.store_key);
-    let write = Write { content, basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() };
+    let write = Write {
+        content,
+        basis,
+        op_id: OpId::NONE,
+        seen_clock: 0,
+        wall_ms: 1_000,
+        expires: 0,
+        rule: Default::default(),
+    };
     WriteOperation::Mint { view, address, write }
 }
 

@@ -94,11 +94,11 @@ impl World {
             return;
         }
         for key in 0..self.plan.keys {
-            let (address, owners) = (self.oracle.address(key).clone(), self.oracle.owners(key).to_vec());
-            let store_key = address.store_key;
+            let (store_key, owners) = (self.oracle.address(key).store_key, self.oracle.owners(key).to_vec());
             let dead_digest = |node: &usize| {
                 let node = Some(&self.nodes[*node]).filter(|node| node.process.is_some())?;
-                let (object, digest) = record::read(&address, node.disk.records.get(&store_key)?).ok()?;
+                let record::Record { object, digest, .. } =
+                    record::decode(&store_key, node.disk.records.get(&store_key)?).ok()?;
                 let is_dead = object.value_at(0).is_none() && !object.versions.is_empty();
                 (is_dead && object.is_settled()).then_some(digest)
             };

@@ -62,7 +62,15 @@ impl World {
         let consistency = Consistency { level: Some(Level::One), ..Consistency::default() };
         self.oracle.asked(&Operation { address: address.clone(), consistency, action });
         let content = Content::Value { bytes: value, hash };
-        let write = Write { content, basis: MintBasis::Local, op_id, seen_clock: 0, wall_ms, expires: 0, rule: Default::default() };
+        let write = Write {
+            content,
+            basis: MintBasis::Local,
+            op_id,
+            seen_clock: 0,
+            wall_ms,
+            expires: 0,
+            rule: Default::default(),
+        };
         self.submit(node, Origin::Here(None), WriteOperation::Mint { view, address, write });
     }
 

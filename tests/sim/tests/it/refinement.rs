@@ -146,7 +146,15 @@ fn minted_elsewhere(random: &mut Random, source: &mut [Simulated], address: &Add
     let content = if random.chance(300) { Content::Tombstone } else { Content::Value { bytes, hash } };
     let basis = if random.chance(200) { MintBasis::Beside } else { MintBasis::Local };
     let op_id = OpId { client: 1, sequence: random.draw() };
-    let write = Write { content, basis, op_id, seen_clock: 0, wall_ms: random.below(1_000_000), expires: 0, rule: Default::default() };
+    let write = Write {
+        content,
+        basis,
+        op_id,
+        seen_clock: 0,
+        wall_ms: random.below(1_000_000),
+        expires: 0,
+        rule: Default::default(),
+    };
     let operation = WriteOperation::Mint { view, address: address.clone(), write };
     match source[at].run(&[operation]).remove(0) {
         ReplicaReply::Minted(minted) => minted.record,
