@@ -102,10 +102,21 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         // An empty store takes no time, so the pause is made here.
         is_undisturbed &= !pause(driver, period.min(PAUSE_MAX)).await;
     }
+    audit_pages(driver).await;
     verify_hints(driver).await;
     let now = node.clock.now();
     show(&|scrub| *scrub = ScrubProgress { is_running: false, done: total, total, ended_at: Some(now), ..*scrub });
     is_undisturbed
+}
+
+/// Checks the pages that hold no records, on a thread that may wait for the disk. The store logs what it finds.
+async fn audit_pages(driver: &Rc<Driver>) {
+    let node = Arc::clone(&driver.node);
+    match tokio::task::spawn_blocking(move || node.store.audit_pages()).await {
+        Ok(true) => {}
+        Ok(false) => driver.node.maintenance.show(|seen| seen.scrub.failed += 1),
+        Err(error) => tracing::error!(%error, "the audit of the store's pages panicked"),
+    }
 }
 
 /// Verifies the hints, on a thread that may wait for the disk. There are hints only while nodes are down. Damaged ones are set aside, and

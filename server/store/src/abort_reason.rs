@@ -21,6 +21,8 @@ pub(super) enum AbortReason {
     Other(String),
     /// The commit failed: whether it took effect is unknown.
     Commit(String),
+    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other nodes.
+    DamagedCommit(String),
 }
 
 impl AbortReason {
@@ -51,9 +53,8 @@ impl AbortReason {
             // applied.
             StorageErrorKind::Full => true,
             // The disk ran full while LMDB wrote pages; it had not begun to write the header.
-            StorageErrorKind::Damage | StorageErrorKind::Other => {
-                space.is_disk_full(&error) && !has_failed(tables.env())
-            }
+            StorageErrorKind::Other => space.is_disk_full(&error) && !has_failed(tables.env()),
+            StorageErrorKind::Damage => return Self::DamagedCommit(error.to_string()),
         };
         if is_full {
             return Self::Full;
@@ -73,6 +74,10 @@ impl AbortReason {
             Self::Other(what) => {
                 health.failed(part, &*what);
                 ReplicaReply::Failed(error::stopped(&what))
+            }
+            Self::DamagedCommit(what) => {
+                health.damaged(part, &*what);
+                ReplicaReply::Failed(error::unknown(&what))
             }
             Self::Commit(what) => {
                 health.failed(part, &*what);

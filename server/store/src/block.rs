@@ -65,6 +65,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         self.keys.iter().position(|other| other == key).map(|at| self.record(at))
     }
 
+    /// Whether a key lies between its first and its last one, so that no other block can have it.
+    pub(super) fn spans(&self, key: &[u8]) -> bool {
+        self.range().is_some_and(|(first, last)| first[..] <= *key && *key <= last[..])
+    }
+
     /// Its first and its last key.
     pub(super) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
         self.keys.first().zip(self.keys.last())

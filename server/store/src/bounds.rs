@@ -1,71 +1,82 @@
-//! Checks that the bytes of a value lie inside the mapped file. LMDB takes the address and length of a value from its
-//! page unchecked; on a damaged page they may point anywhere, and reading there could end the process. Comparing
-//! addresses reads nothing.
+//! Where LMDB has mapped a file, so that [`super::pages`] can read single entries without a system call.
 //!
-//! LMDB does not say where it mapped a file, so the operating system is asked. Where it can't tell, only the length of
-//! a value is checked.
+//! LMDB does not say where that is, so the operating system is asked. Where it can't tell, pages are read from the file.
 
-use std::{fs, path::Path};
+use std::{fs, marker::PhantomData, path::Path, ptr, slice, sync::Arc};
 
 use heed::{Env, WithoutTls};
 
-/// The longest possible record: seven owners' worth of the longest object of the largest configurable value, and its
-/// head.
-const RECORD_BYTES_MAX: usize = 8 * (16 << 20);
+use super::pages::FileState;
 
-/// Where an environment's file is mapped.
-#[derive(Clone, Copy, Debug)]
+/// Where an environment's file is mapped, and what is remembered of it.
+#[derive(Clone, Debug)]
 pub(super) struct Mapping {
-    first: Option<usize>,
-    page_bytes: usize,
+    /// The first address, and the one behind the last.
+    addresses: Option<(usize, usize)>,
+    pub(super) page_bytes: usize,
+    pub(super) state: Arc<FileState>,
+}
+
+/// The map of an environment that stays open for `'e`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Memory<'e> {
+    first: usize,
+    end: usize,
+    env: PhantomData<&'e ()>,
 }
 
 impl Mapping {
     /// Finds the mapping of an open environment; `other` is an earlier mapping of the same file.
-    pub(super) fn of(env: &Env<WithoutTls>, file: &Path, other: Option<&Self>) -> Self {
+    pub(super) fn of(env: &Env<WithoutTls>, file: &Path, state: Arc<FileState>, other: Option<&Self>) -> Self {
         let page_bytes = env.unnamed_database_stat().page_size as usize;
-        let first = fs::read_to_string("/proc/self/maps").ok().and_then(|maps| {
+        let addresses = fs::read_to_string("/proc/self/maps").ok().and_then(|maps| {
             let file = file.to_str()?;
             // address-end permissions offset device inode path
             maps.lines().find_map(|line| {
-                let (numbers, _) = line.split_once(file).filter(|(_, behind)| behind.is_empty())?;
-                let (first, rest) = numbers.split_once('-')?;
-                let is_start = rest.split_whitespace().nth(2).is_some_and(|offset| offset.bytes().all(|b| b == b'0'));
-                let first = usize::from_str_radix(first, 16).ok().filter(|_| is_start);
-                first.filter(|_| other.is_none_or(|other| other.first != first))
+                let mut fields = line.strip_suffix(file)?.split_whitespace();
+                let (first, end) = fields.next()?.split_once('-')?;
+                let is_start = fields.nth(1)?.bytes().all(|digit| digit == b'0');
+                // With more fields, the path is only the end of another file's.
+                let is_file = fields.count() == 2;
+                let addresses = (usize::from_str_radix(first, 16).ok()?, usize::from_str_radix(end, 16).ok()?);
+                let is_new = other.is_none_or(|other| other.addresses != Some(addresses));
+                (is_start && is_file && is_new).then_some(addresses)
             })
         });
-        Self { first, page_bytes }
+        Self { addresses, page_bytes, state }
     }
 
-    /// The current bounds. A snapshot that was taken before this call sees only pages within them.
-    pub(super) fn bounds(&self, env: &Env<WithoutTls>) -> Bounds {
-        let info = env.info();
-        let Some(first) = self.first else { return Bounds { first: 0, end: usize::MAX, page_bytes: self.page_bytes } };
-        Bounds { first, end: first + (info.last_page_number + 1) * self.page_bytes, page_bytes: self.page_bytes }
+    /// Finds the mapping of the same file in an environment that was opened beside this one's.
+    pub(super) fn reopened(&self, env: &Env<WithoutTls>, file: &Path) -> Self {
+        let found = Self::of(env, file, Arc::clone(&self.state), Some(self));
+        // Unless the first mapping is known, the two can't be told apart.
+        Self { addresses: self.addresses.and(found.addresses), ..found }
     }
-}
 
-/// The addresses of a file's pages.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
-    first: usize,
-    end: usize,
-    page_bytes: usize,
-}
+    /// `_env` must be the environment that this mapping was found for.
+    pub(super) fn memory<'e>(&self, _env: &'e Env<WithoutTls>) -> Option<Memory<'e>> {
+        self.addresses.map(|(first, end)| Memory { first, end, env: PhantomData })
+    }
 
-impl Bounds {
-    /// Where in the file a value begins, and the length of a page; `None` if that is unknown, or a transaction has the value in memory.
+    /// Where in the file a value of LMDB begins, and the length of a page; `None` if that is unknown, or a transaction has the
+    /// value in memory.
     pub(super) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
-        let is_mapped = self.first > 0 && self.contains(value);
-        is_mapped.then(|| ((value.as_ptr() as usize - self.first) as u64, self.page_bytes as u64))
+        let ((first, end), start) = (self.addresses?, value.as_ptr() as usize);
+        (first..end).contains(&start).then(|| ((start - first) as u64, self.page_bytes as u64))
     }
+}
 
-    /// Whether a value from a read transaction lies within the file's pages.
-    pub(super) fn contains(&self, value: &[u8]) -> bool {
-        let start = value.as_ptr() as usize;
-        value.len() <= RECORD_BYTES_MAX
-            && start >= self.first
-            && start.checked_add(value.len()).is_some_and(|end| end <= self.end)
+impl<'e> Memory<'e> {
+    /// Bytes of the file; `None` if they are not mapped. They must lie within the file, and the caller must hold a read
+    /// transaction while it uses them.
+    #[allow(unsafe_code)]
+    pub(super) fn read(self, at: u64, length: usize) -> Option<&'e [u8]> {
+        let start = self.first.checked_add(usize::try_from(at).ok()?)?;
+        if start.checked_add(length)? > self.end {
+            return None;
+        }
+        // SAFETY: the range lies within LMDB's read-only map, which is never resized and stays until the environment is
+        // closed. LMDB does not write the pages that a read transaction sees: it gives out its own values on the same terms.
+        Some(unsafe { slice::from_raw_parts(ptr::with_exposed_provenance::<u8>(start), length) })
     }
 }

@@ -23,14 +23,14 @@ use super::{
     abort_reason::AbortReason,
     bug::{self, Bug},
     changeset::{Changed, Changeset, Key},
-    error::OpenError,
+    error::{OpenError, StorageErrorKind},
     filesystem,
     overlay::Overlay,
     packing::RecordChanges,
-    read_ahead,
+    pages, read_ahead,
     readable::Readable,
     space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
-    tables::{RECORDS, STAMPS, encode_stamp, replace, stamp},
+    tables::{RECORDS, STAMP_IN_BLOCKS, STAMPS, encode_stamp, replace, stamp},
     view::Journalled,
 };
 
@@ -119,6 +119,15 @@ pub(super) struct CommitLog<T, D: Disk = Folder> {
     heavy_at: Instant,
 }
 
+/// A journal that was opened.
+pub(super) struct Recovered<D: Disk = Folder> {
+    pub(super) journal: Journal<D>,
+    /// Why the tables can't be written, if they are damaged.
+    pub(super) damage: Option<String>,
+    /// What the journal has and the tables could not take because of that. It belongs into the overlay.
+    pub(super) unstored: Changeset,
+}
+
 /// When to begin a checkpoint again after one that found no space: after a while, or as soon as the disk has more.
 #[derive(Clone, Copy, Debug)]
 struct Retry {
@@ -190,7 +199,7 @@ pub(super) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, Open
 
 /// Opens the journal of an environment, and brings into the tables what only the journal has. A damaged journal has lost
 /// nobody knows which writes, so the environment can't be opened then.
-pub(super) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Journal, OpenError> {
+pub(super) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Recovered, OpenError> {
     let path = tables.env().path().join(FOLDER);
     open_with(tables, |from, visit| Journal::open(&path, &settings(identity), from, visit))
 }
@@ -199,7 +208,7 @@ pub(super) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Jour
 fn open_with<T: Journalled, D: Disk>(
     tables: &T,
     open_journal: impl FnOnce(Position, &mut dyn FnMut(Position, &[u8])) -> Result<Journal<D>, JournalError>,
-) -> Result<Journal<D>, OpenError> {
+) -> Result<Recovered<D>, OpenError> {
     let path = tables.env().path().join(FOLDER);
     let transaction = tables.env().read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
     let damaged = |detail: &str| OpenError::Damaged { path: path.clone(), detail: detail.to_owned() };
@@ -218,11 +227,16 @@ fn open_with<T: Journalled, D: Disk>(
     if !missing.is_empty() {
         tracing::info!(path = %path.display(), entries = missing.len(), "replaying the journal");
         // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by others.
-        let replayed = store_replayed(tables, &missing, journal.end());
-        replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?;
+        match store_replayed(tables, &missing, journal.end()) {
+            Err(error) if StorageErrorKind::of(&error) == StorageErrorKind::Damage => {
+                return Ok(Recovered { journal, damage: Some(error.to_string()), unstored: missing });
+            }
+            replayed => replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?,
+        }
         journal.release(journal.end());
     }
-    Ok(journal)
+    let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
+    Ok(Recovered { journal, damage, unstored: Changeset::default() })
 }
 
 fn settings(identity: [u8; 16]) -> Settings {
@@ -279,6 +293,9 @@ fn store_part<'c, T: Journalled>(
     let entries: Vec<_> = entries.collect();
     let keys = entries.iter().filter(|(name, ..)| *name == RECORDS).filter_map(|(_, key, _)| key[..].try_into().ok());
     read_ahead::fetch_if_missing(tables, &keys.map(StoreKey).collect::<Vec<_>>());
+    let changes = entries.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
+    let stamps = [STAMP_IN_BLOCKS, STAMP_JOURNAL].map(|name| (STAMPS, name.as_bytes(), None));
+    pages::check_before_write(tables, changes.chain(stamps))?;
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
     for (name, key, changed) in entries {
@@ -293,7 +310,9 @@ fn store_part<'c, T: Journalled>(
         let position = encode_stamp(STAMP_JOURNAL, &end.0.to_le_bytes());
         tables.table(STAMPS).put(&mut transaction, STAMP_JOURNAL.as_bytes(), &position)?;
     }
-    transaction.commit()
+    transaction.commit()?;
+    pages::seal(tables);
+    Ok(())
 }
 
 impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
@@ -347,6 +366,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
             Err(AbortReason::Full) if need.is_delete => return Ok(()),
             // Nothing of this group was tried.
             Err(AbortReason::Commit(what)) => return Err(AbortReason::Other(what)),
+            Err(AbortReason::DamagedCommit(what)) => return Err(AbortReason::Damage(what)),
             Err(aborted) => return Err(aborted),
         }
         let usage = self.measure(space).map_err(AbortReason::by_engine)?;

@@ -7,6 +7,7 @@
 //! data/FORMAT          the directory's format, for people and for other versions of the software
 //! data/node/           LMDB: the node's identity, its layouts, and other stamps
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
+//! data/shard-0/DAMAGED damage was found in this shard, so a start verifies all of it
 //! data/hints/          LMDB: hints for other nodes ([`super::hints`])
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`super::commit_log`])
 //! ```
@@ -34,13 +35,14 @@ use std::{
 
 use dynamo::{ident::NodeId, upgrade::ClusterVersion};
 use heed::RwTxn;
-use journal::Journal;
 
 use super::{
-    StoreConfig, StoreIdentity, commit_log,
+    StoreConfig, StoreIdentity,
+    commit_log::{self, Recovered},
     error::OpenError,
     filesystem, hints,
     lock::{LOCK_FILE, Lock},
+    pages::Pages,
     readable::{Readable, has_failed},
     space::{Ballast, with_ballast_released},
     tables::{DATA_FILE, Environment, STAMP_CLOSED, Table, Tables, put_stamp, stamp, stamp_if_any},
@@ -129,8 +131,8 @@ impl Directory {
             return Err(OpenError::Missing { path: path.join(DATA_FILE) });
         }
         let node = Environment::open(&path, NODE_MAP_BYTES)?;
-        if node.is_truncated {
-            return Err(OpenError::Damaged { path: path.join(DATA_FILE), detail: "it is truncated".to_owned() });
+        if let Some(damage) = node.state.findings.damage.clone() {
+            return Err(OpenError::page(path.join(DATA_FILE))(damage));
         }
         let identity = read_identity(&path, &node)?;
         check_owner(&root, config, &identity)?;
@@ -160,7 +162,7 @@ impl Directory {
     }
 
     /// Opens all shards, and brings into their tables what only their journals have.
-    pub(super) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Journal)>, OpenError> {
+    pub(super) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Recovered)>, OpenError> {
         let open = |shard| commit_log::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
         let opened = (0..self.identity.shards).map(open).collect::<Result<Vec<_>, _>>()?;
         if self.format == Format::WithoutBlocks {
@@ -178,7 +180,7 @@ impl Directory {
     }
 
     /// Opens the journal of a shard or of the hints, and brings into their tables what only the journal has.
-    pub(super) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<Journal, OpenError> {
+    pub(super) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<Recovered, OpenError> {
         let identity = journal_identity(&self.identity, number);
         if self.format == Format::WithoutJournals {
             commit_log::create(tables, identity)?;
@@ -251,14 +253,16 @@ impl Directory {
     /// A stamp that every node has had since its directory was created.
     pub(super) fn stamp(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
-        let transaction = node.env.read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
+        let transaction =
+            audit(node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
         stamp(&path, &node.stamps, &transaction, name).map(<[u8]>::to_vec)
     }
 
     /// A stamp that may not exist.
     pub(super) fn stamp_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
-        let transaction = node.env.read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
+        let transaction =
+            audit(node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
         Ok(stamp_if_any(&path, &node.stamps, &transaction, name)?.map(<[u8]>::to_vec))
     }
 
@@ -266,6 +270,7 @@ impl Directory {
     pub(super) fn stamps_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
         let names = || {
             let node = self.node.for_reading();
+            audit(node)?;
             let transaction = node.env.read_txn()?;
             let found = node.stamps.prefix_iter(&transaction, prefix.as_bytes())?;
             let name =
@@ -313,6 +318,7 @@ impl Directory {
         change: impl Fn(&Table, &mut RwTxn<'_>) -> heed::Result<()>,
     ) -> Result<(), OpenError> {
         let write = || {
+            audit(&self.node)?;
             self.make_room(bytes)?;
             let mut transaction = self.node.env.write_txn()?;
             change(&self.node.stamps, &mut transaction)?;
@@ -337,6 +343,12 @@ impl Directory {
         is_had(end.next_multiple_of(NODE_STEP_BYTES)).or_else(|_| is_had(end)).map_err(io::Error::from)?;
         Ok(())
     }
+}
+
+/// The node's stamps take few pages and are seldom used, so all of them are checked before LMDB reads or writes any.
+fn audit(node: &Environment) -> heed::Result<()> {
+    let findings = Pages::of(&node.env, &node.file)?.audit()?;
+    findings.damage.map_or(Ok(()), |damage| Err(damage.into()))
 }
 
 fn create(directory: &Path) -> Result<PathBuf, OpenError> {

@@ -11,7 +11,7 @@ use std::{
 use dynamo::operation::{ErrorCode, Failure};
 use journal::JournalError;
 
-use super::filesystem;
+use super::{filesystem, pages::PageError};
 
 /// Why a data directory can't be opened. Files may have been created in it, but nothing that was acknowledged was changed.
 /// Nothing may be deleted to make the error go away without knowing what that loses.
@@ -116,13 +116,23 @@ impl OpenError {
         /// More than such a transaction takes.
         const NEEDED_BYTES: u64 = 32 << 20;
         move |error| match error {
-            heed::Error::Io(_) if filesystem::available_bytes(file) < NEEDED_BYTES => Self::Engine {
-                path: path.to_owned(),
-                action,
-                source: io::Error::from(io::ErrorKind::StorageFull).into(),
-            },
+            heed::Error::Io(_)
+                if PageError::within(&error).is_none() && filesystem::available_bytes(file) < NEEDED_BYTES =>
+            {
+                Self::Engine {
+                    path: path.to_owned(),
+                    action,
+                    source: io::Error::from(io::ErrorKind::StorageFull).into(),
+                }
+            }
             error => Self::engine(path, action)(error),
         }
+    }
+
+    /// Converts damage of pages.
+    pub(super) fn page(path: impl Into<PathBuf>) -> impl FnOnce(PageError) -> Self {
+        let path = path.into();
+        move |error| Self::Damaged { path, detail: error.to_string() }
     }
 
     /// Converts errors of LMDB; those that mean damage become [`OpenError::Damaged`].
@@ -167,6 +177,7 @@ impl StorageErrorKind {
                 heed::MdbError::Corrupted
                 | heed::MdbError::PageNotFound
                 | heed::MdbError::Invalid
+                | heed::MdbError::MapResized
                 | heed::MdbError::VersionMismatch
                 | heed::MdbError::Incompatible
                 | heed::MdbError::BadTxn
@@ -175,6 +186,7 @@ impl StorageErrorKind {
                 | heed::MdbError::PageFull
                 | heed::MdbError::Problem,
             ) => Self::Damage,
+            _ if PageError::within(error).is_some() => Self::Damage,
             _ => Self::Other,
         }
     }

@@ -3,11 +3,15 @@
 
 use std::{
     fmt::Display,
+    fs,
+    path::PathBuf,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicU8, Ordering},
     },
 };
+
+use super::filesystem;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Health {
@@ -27,6 +31,8 @@ pub enum Health {
 pub(super) struct SharedHealth {
     level: AtomicU8,
     health: Mutex<Health>,
+    /// A file that is created when damage is found, so that a restart does not forget it.
+    marker: Option<PathBuf>,
 }
 
 const SOUND: u8 = 0;
@@ -34,6 +40,22 @@ const DAMAGED: u8 = 1;
 const FAILED: u8 = 2;
 
 impl SharedHealth {
+    pub(super) fn with_marker(marker: PathBuf) -> Self {
+        Self { marker: Some(marker), ..Self::default() }
+    }
+
+    /// Whether this process or an earlier one has found damage.
+    pub(super) fn is_marked(&self) -> bool {
+        self.marker.as_ref().is_some_and(|marker| marker.exists())
+    }
+
+    /// To be called when the damage that an earlier process found is gone. If that fails, the next start looks again.
+    pub(super) fn unmark(&self) {
+        if let Some(marker) = &self.marker {
+            let _ = fs::remove_file(marker);
+        }
+    }
+
     pub(super) fn is_sound(&self) -> bool {
         self.level.load(Ordering::Acquire) == SOUND
     }
@@ -54,8 +76,11 @@ impl SharedHealth {
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(*health, Health::Damaged(_)) {
             tracing::error!(%part, what, "the store is damaged: it is read-only now, and the node should be replaced");
-            *health = Health::Damaged(what);
             self.level.store(DAMAGED, Ordering::Release);
+            if let Some(Err(error)) = self.marker.as_ref().map(|marker| filesystem::write_durably(marker, &what)) {
+                tracing::warn!(%part, %error, "the damage could not be recorded for the next start");
+            }
+            *health = Health::Damaged(what);
         }
     }
 

@@ -169,7 +169,10 @@ impl Writer {
                 Err(aborted) => {
                     let what = match aborted {
                         AbortReason::Full => "no space".to_owned(),
-                        AbortReason::Damage(what) | AbortReason::Other(what) | AbortReason::Commit(what) => what,
+                        AbortReason::Damage(what)
+                        | AbortReason::Other(what)
+                        | AbortReason::Commit(what)
+                        | AbortReason::DamagedCommit(what) => what,
                     };
                     let shard = self.shard.number;
                     tracing::warn!(

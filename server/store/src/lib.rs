@@ -8,7 +8,7 @@
 //! Its rules, and the modules that keep them:
 //! * one process per data directory (`lock`);
 //! * a data directory is complete or does not exist (`directory`);
-//! * damage is detected and never taken for missing data (`header`, `bounds`, `shard`, `verify`);
+//! * damage is detected and never taken for missing data (`header`, `pages`, `shard`, `verify`);
 //! * a full disk makes the store refuse writes, and loses nothing (`space`);
 //! * after a failed commit the writer never commits again (`writer`);
 //! * a reader misses nothing that moves from the journal into LMDB (`view`, `overlay`).
@@ -103,7 +103,7 @@ pub use verify::ScrubReport;
 pub use writer::{GROUP_BYTES_MAX, GROUP_WRITES_MAX};
 
 use bucket_sizes::{BucketSizes, Counted};
-use commit_log::CommitLog;
+use commit_log::{CommitLog, Recovered};
 use directory::{Directory, SHARDS_MAX};
 use feed::ViewFeeds;
 use readers::Readers;
@@ -226,16 +226,19 @@ impl Store {
         let mut store =
             Self { shards, readers, cache_counts: CacheCounts::default(), writers, hints, feeds, recent, directory };
         let cache_bytes = config.cache_bytes / u64::from(count);
-        for (number, (tables, journal)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
+        for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
+            let Recovered { journal, damage, unstored } = recovered;
             journals.push(journal);
             store.shards.push(Arc::new(Shard::new(
                 number,
                 tables,
+                (damage, unstored),
                 cache_bytes,
                 Arc::clone(&store.feeds),
                 Arc::clone(&store.recent),
             )?));
         }
+        store.shards().for_each(verify::verify_if_marked);
         store.directory.raise_format()?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer = start((config, is_fed), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;

@@ -5,13 +5,13 @@
 //! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and all
 //! readers know only records, and one table of them.
 
-use std::{collections::VecDeque, ops::ControlFlow};
+use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 
 use dynamo::record;
 
 use super::{
     block::{Block, BlockKey},
-    pages::{PageError, Pages, Visit},
+    pages::{Cursor, PageError, Pages, Visit},
     tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, stamp_content},
 };
 
@@ -25,49 +25,94 @@ const SHORT_BYTES_MAX: usize = 512;
 /// A walk reads ever more blocks at once, up to this.
 const BLOCKS_AT_ONCE_MAX: usize = 64;
 
-/// Tables as one transaction has them.
-pub(super) trait Source {
-    type Error;
+const DAMAGED_BLOCK: PageError = PageError::Content("a block of records is damaged");
 
-    /// Visits what a table stores, in the order of its keys, all or from `from` on. Returns whether it reached the end.
-    fn walk_stored(&self, table: &'static str, from: Option<&[u8]>, visit: &mut Visit<'_>)
-    -> Result<bool, Self::Error>;
-
-    fn damaged_block(&self) -> Self::Error;
-}
+/// A record as it is stored.
+type Stored<'p> = Cow<'p, [u8]>;
 
 /// The records of blocks, read ahead of a walk.
-struct Ahead<'s, S: Source> {
-    source: &'s S,
+struct Ahead<'s, 't> {
+    pages: &'s Pages<'t>,
     /// The keys of those that were read and not visited yet, each with the length of its record in `records`, from `at` on.
     keys: VecDeque<(BlockKey, usize)>,
     records: Vec<u8>,
     at: usize,
     /// From which key to read on; `None` at the end. An error counts only when the walk gets there.
-    rest: Option<Result<Vec<u8>, S::Error>>,
+    rest: Option<Result<Vec<u8>, PageError>>,
     /// The last key of the block that was read last.
     last: Option<BlockKey>,
     blocks_at_once: usize,
     unpacked: Vec<u8>,
 }
 
+/// The record of a key. `None` only if the pages prove that there is none.
+pub(super) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+    let long = pages.seek(RECORDS, key)?;
+    if long.key()? == Some(key) {
+        return long.value().map(Some);
+    }
+    if let Some(short) = find_in_blocks(&pages.seek(BLOCKS, key)?, key)? {
+        return Ok(Some(short));
+    }
+    for neighbour in long.neighbours()?.into_iter().flatten() {
+        // Keys are hashes, so only one that resembles this key can be what damage has left of it. That saves reading the others.
+        let other = neighbour.key()?.unwrap_or_default();
+        if other.len() != key.len() || other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
+            let claimed = record::claimed_key(record::unpacked(&neighbour.value()?, &mut Vec::new()));
+            if claimed.is_none_or(|claimed| claimed.0[..] != *other) {
+                return Err(PageError::Content("a record is stored under the key of another"));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The same among the short records, with a cursor that has sought the key in the table of blocks.
+pub(super) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+    if cursor.key()?.is_some()
+        && let ControlFlow::Break(found) = ask_block(cursor, key)?
+    {
+        return Ok(found);
+    }
+    for neighbour in cursor.neighbours()?.into_iter().flatten().rev() {
+        if let ControlFlow::Break(found) = ask_block(&neighbour, key)? {
+            return Ok(found);
+        }
+    }
+    Ok(None)
+}
+
+/// Breaks if the key lies between the first and the last key of a block. They have a checksum, so the block's answer is final.
+fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<Stored<'p>>>, PageError> {
+    fn ask<'b>(last: &[u8], bytes: &'b [u8], key: &[u8]) -> Result<ControlFlow<Option<&'b [u8]>>, PageError> {
+        let mut mended = Vec::new();
+        let block = Block::read(last, bytes, &mut mended).ok_or(DAMAGED_BLOCK)?;
+        Ok(if block.spans(key) { ControlFlow::Break(block.get(key)) } else { ControlFlow::Continue(()) })
+    }
+    let last = cursor.key()?.unwrap_or_default();
+    Ok(match cursor.value()? {
+        Cow::Borrowed(bytes) => ask(last, bytes, key)?.map_break(|found| found.map(Cow::Borrowed)),
+        Cow::Owned(bytes) => ask(last, &bytes, key)?.map_break(|found| found.map(|found| Cow::Owned(found.to_vec()))),
+    })
+}
+
 /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns whether it reached
 /// the end.
-pub(super) fn walk<S: Source>(
-    source: &S,
+pub(super) fn walk(
+    pages: &Pages<'_>,
     table: &'static str,
     from: Option<&[u8]>,
     visit: &mut Visit<'_>,
-) -> Result<bool, S::Error> {
+) -> Result<bool, PageError> {
     if table != RECORDS {
-        return source.walk_stored(table, from, visit);
+        return pages.walk(&pages.table(table)?, from, visit);
     }
     let (keys, records, unpacked) = Default::default();
     let rest = Some(Ok(from.unwrap_or(&[0]).to_vec()));
-    let mut ahead = Ahead { source, keys, records, at: 0, rest, last: None, blocks_at_once: 1, unpacked };
+    let mut ahead = Ahead { pages, keys, records, at: 0, rest, last: None, blocks_at_once: 1, unpacked };
     let mut goes_on = Ok(true);
-    source.walk_stored(RECORDS, from, &mut |key, stored| {
-        let visit_long = |ahead: &mut Ahead<'_, S>, visit: &mut Visit<'_>| {
+    pages.walk(&pages.table(RECORDS)?, from, &mut |key, stored| {
+        let visit_long = |ahead: &mut Ahead<'_, '_>, visit: &mut Visit<'_>| {
             visit(key, record::unpacked(stored, &mut ahead.unpacked)).is_continue()
         };
         goes_on = ahead.visit_before(Some(key), visit).map(|goes_on| goes_on && visit_long(&mut ahead, visit));
@@ -76,9 +121,9 @@ pub(super) fn walk<S: Source>(
     if goes_on? { ahead.visit_before(None, visit) } else { Ok(false) }
 }
 
-impl<S: Source> Ahead<'_, S> {
+impl Ahead<'_, '_> {
     /// Visits the records up to a key, or all. Returns whether `visit` wants more.
-    fn visit_before(&mut self, end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, S::Error> {
+    fn visit_before(&mut self, end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, PageError> {
         loop {
             while let Some((key, length)) = self.keys.front().copied() {
                 if end.is_some_and(|end| key[..] > *end) {
@@ -96,22 +141,27 @@ impl<S: Source> Ahead<'_, S> {
                 }
             }
             let Some(from) = self.rest.take().transpose()? else { return Ok(true) };
-            self.read(&from);
+            if let Err(error) = self.read(&from) {
+                self.rest = Some(Err(error));
+            }
         }
     }
 
-    fn read(&mut self, from: &[u8]) {
-        let Self { source, keys, records, rest, last: before, .. } = self;
+    fn read(&mut self, from: &[u8]) -> Result<(), PageError> {
+        let pages = self.pages;
+        let Self { keys, records, rest, last: before, .. } = self;
         let mut left = self.blocks_at_once;
         (self.at, self.blocks_at_once) = (0, (2 * left).min(BLOCKS_AT_ONCE_MAX));
         records.clear();
-        let walked = source.walk_stored(BLOCKS, Some(from), &mut |last, bytes| {
+        let (is_start, mut is_spanned) = (before.is_none(), false);
+        let walked = pages.walk(&pages.table(BLOCKS)?, Some(from), &mut |last, bytes| {
             let follows = |block: &Block<'_, '_>| before.as_ref() < block.range().map(|(first, _)| first);
             let mut mended = Vec::new();
             let Some(block) = Block::read(last, bytes, &mut mended).filter(follows) else {
-                *rest = Some(Err(source.damaged_block()));
+                *rest = Some(Err(DAMAGED_BLOCK));
                 return ControlFlow::Break(());
             };
+            is_spanned |= block.spans(from);
             *before = block.range().map(|(_, last)| *last);
             for (key, stored) in block.entries().filter(|(key, _)| key[..] >= *from) {
                 keys.push_back((*key, stored.len()));
@@ -124,28 +174,22 @@ impl<S: Source> Ahead<'_, S> {
             *rest = Some(Ok([last, &[0]].concat()));
             ControlFlow::Break(())
         });
-        if let Err(error) = walked {
-            *rest = Some(Err(error));
+        // A block whose key is damaged may have been passed over.
+        if is_start
+            && !is_spanned
+            && let Err(error) = pages.seek(BLOCKS, from).and_then(|cursor| find_in_blocks(&cursor, from))
+        {
+            keys.clear();
+            return Err(error);
         }
-    }
-}
-
-impl Source for Pages<'_> {
-    type Error = PageError;
-
-    fn walk_stored(&self, table: &'static str, from: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, PageError> {
-        self.walk(&self.table(table)?, from, visit)
-    }
-
-    fn damaged_block(&self) -> PageError {
-        PageError::Content("a block of records is damaged")
+        walked.map(drop)
     }
 }
 
 /// How many records the tables should have.
 pub(super) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
     let mut in_blocks = None;
-    pages.walk_stored(STAMPS, Some(STAMP_IN_BLOCKS.as_bytes()), &mut |_, stamp| {
+    pages.walk(&pages.table(STAMPS)?, Some(STAMP_IN_BLOCKS.as_bytes()), &mut |_, stamp| {
         in_blocks = counted(stamp);
         ControlFlow::Break(())
     })?;
@@ -156,7 +200,7 @@ pub(super) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
 /// Reads all blocks, for a shard whose count of their records is damaged.
 fn count_in_blocks(pages: &Pages<'_>) -> Result<u64, PageError> {
     let mut count = 0;
-    pages.walk_stored(BLOCKS, None, &mut |last, bytes| {
+    pages.walk(&pages.table(BLOCKS)?, None, &mut |last, bytes| {
         count += Block::read(last, bytes, &mut Vec::new()).map_or(0, |block| block.entries().len() as u64);
         ControlFlow::Continue(())
     })?;

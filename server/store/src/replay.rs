@@ -16,10 +16,10 @@ use super::{
     error::OpenError,
     forest::Forest,
     listing::{ListingLimits, list},
-    pages::Pages,
     readable::Readable,
     shard::PartitionRows,
-    tables::{CHANGES, STAMP_CLOSED, TREES, Tables, parse_node_key, stamp_if_any},
+    tables::{CHANGES, STAMP_CLOSED, STAMPS, TREES, Tables, parse_node_key, parse_stamp},
+    view::PagesView,
 };
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub(super) struct Replayed {
 pub(super) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<Replayed, OpenError> {
     let path = tables.env.path();
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
-    let pages = Pages::of(&tables.env, &tables.file).map_err(OpenError::engine(path, "begin a transaction"))?;
+    let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;
     let (trees, stored) = restore(&pages, rows);
     let mut forest = Forest::at(0);
     trees.into_iter().for_each(|(partition, tree)| forest.restore_tree(partition, tree));
@@ -63,27 +63,28 @@ pub(super) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<
 }
 
 /// The position at which the shard was last closed, according to its stamp; `None` if it never was.
-pub(super) fn closed_at(tables: &Tables) -> Result<Option<u64>, OpenError> {
+pub(super) fn closed_at(tables: &Readable<Tables>) -> Result<Option<u64>, OpenError> {
     let path = tables.env.path();
-    let read = tables.env.read_txn().map_err(OpenError::engine(path, "begin a transaction"))?;
-    let stamp = stamp_if_any(path, &tables.stamps, &read, STAMP_CLOSED)?;
-    Ok(stamp.and_then(|stamp| stamp.try_into().ok()).map(u64::from_le_bytes))
+    let view = tables.view().map_err(OpenError::engine(path, "begin a transaction"))?;
+    let stamp = view.get(STAMPS, STAMP_CLOSED.as_bytes());
+    let stamp = stamp.map_err(|error| OpenError::Damaged { path: path.to_owned(), detail: error.to_string() })?;
+    let Some(stamp) = stamp else { return Ok(None) };
+    let position = <[u8; 8]>::try_from(parse_stamp(path, STAMP_CLOSED, &stamp)?);
+    Ok(position.ok().map(u64::from_le_bytes))
 }
 
 /// Reads the stored copies. A tree whose copies can't be used stays empty, which its row will contradict.
-fn restore(pages: &Pages<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), MerkleTree>, Result<(), String>) {
+fn restore(pages: &PagesView<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), MerkleTree>, Result<(), String>) {
     let mut trees: HashMap<(u8, u32), MerkleTree> =
         rows.keys().map(|partition| (*partition, MerkleTree::new(partition.1, partition.0))).collect();
     let mut unusable = 0_u64;
-    let walked = pages.table(TREES).and_then(|table| {
-        pages.walk(&table, None, &mut |key, node| {
-            let restored = parse_node_key(key).map(|range| {
-                let mut owners = trees.values_mut().filter(|tree| tree.path().covers(&range));
-                owners.next().map_or(Ok(()), |tree| tree.restore(&range, node))
-            });
-            unusable += u64::from(!matches!(restored, Some(Ok(()))));
-            ControlFlow::Continue(())
-        })
+    let walked = pages.walk(TREES, None, &mut |key, node| {
+        let restored = parse_node_key(key).map(|range| {
+            let mut owners = trees.values_mut().filter(|tree| tree.path().covers(&range));
+            owners.next().map_or(Ok(()), |tree| tree.restore(&range, node))
+        });
+        unusable += u64::from(!matches!(restored, Some(Ok(()))));
+        ControlFlow::Continue(())
     });
     if unusable > 0 {
         tracing::warn!(nodes = unusable, "stored hash trees can't be used; they are rebuilt from the records");
@@ -94,10 +95,10 @@ fn restore(pages: &Pages<'_>, rows: &PartitionRows) -> (HashMap<(u8, u32), Merkl
 }
 
 /// Applies the log. Returns whether all entries could be read; fails if entries may be missing.
-fn read_log(pages: &Pages<'_>, forest: &mut Forest) -> Result<bool, String> {
-    let table = pages.table(CHANGES).map_err(|error| error.to_string())?;
+fn read_log(pages: &PagesView<'_>, forest: &mut Forest) -> Result<bool, String> {
+    let expected = pages.entries(CHANGES).map_err(|error| error.to_string())?;
     let (mut entries, mut last, mut is_read) = (0_u64, 0, true);
-    let walked = pages.walk(&table, None, &mut |key, entry| {
+    let walked = pages.walk(CHANGES, None, &mut |key, entry| {
         let Some(position) = change_log::position_of(key) else {
             is_read = false;
             return ControlFlow::Continue(());
@@ -114,8 +115,8 @@ fn read_log(pages: &Pages<'_>, forest: &mut Forest) -> Result<bool, String> {
         ControlFlow::Continue(())
     });
     walked.map_err(|error| format!("the change log: {error}"))?;
-    if entries != table.entries {
-        return Err(format!("the change log has {entries} entries, and there should be {}", table.entries));
+    if let Some(expected) = expected.filter(|expected| *expected != entries) {
+        return Err(format!("the change log has {entries} entries, and there should be {expected}"));
     }
     if !is_read {
         tracing::warn!("the change log is damaged; all hash trees are rebuilt from the records");

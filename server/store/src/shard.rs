@@ -19,6 +19,7 @@ use dynamo::{
 use rustc_hash::FxHashMap;
 
 use super::{
+    changeset::Changeset,
     commit_latency::CommitLatency,
     error::{OpenError, StorageErrorKind},
     feed::ViewFeeds,
@@ -26,7 +27,7 @@ use super::{
     health::SharedHealth,
     overlay::Overlays,
     packing,
-    pages::{PageError, Pages},
+    pages::PageError,
     queue::Queue,
     readable::{Readable, has_failed},
     recent_writes::RecentWrites,
@@ -40,6 +41,9 @@ const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 
 /// How often a waiting thread checks for it.
 const PUBLICATION_LOOK: Duration = Duration::from_micros(100);
+
+/// The file beside a shard's tables that says that damage was found in them.
+const DAMAGE_MARKER: &str = "DAMAGED";
 
 /// The rows of partitions, by bits and prefix.
 pub(super) type PartitionRows = FxHashMap<(u8, u32), PartitionRow>;
@@ -123,23 +127,25 @@ impl Drop for Committing<'_> {
 impl Shard {
     /// Reads the rows of a shard that was just opened, and restores its hash trees. An unreadable row means that an
     /// unknown part of the data is lost, so opening fails. If there are more or fewer records than the rows say, the
-    /// shard counts as damaged and is only read.
+    /// shard counts as damaged and is only read. So it does with `damage`, which has kept `unstored` out of the tables.
     pub(super) fn new(
         number: u8,
         tables: Tables,
+        (damage, unstored): (Option<String>, Changeset),
         cache_bytes: u64,
         feeds: Arc<ViewFeeds>,
         recent: Arc<RecentWrites>,
     ) -> Result<Self, OpenError> {
+        let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
+        let tables = Arc::new(Readable::with(tables, Overlays::with_cache(cache_bytes)));
+        tables.overlays.add(unstored);
         let (rows, found) = read_rows(&tables)?;
         let expected = rows.values().map(|row| row.records).sum::<u64>();
-        let health = SharedHealth::default();
-        if tables.is_truncated {
-            health.damaged(name(number), "the file was truncated when it was opened");
+        if let Some(what) = damage {
+            health.damaged(name(number), what);
         } else if expected != found {
             health.damaged(name(number), format!("the partitions say {expected} records, the table says {found}"));
         }
-        let tables = Arc::new(Readable::with(tables, Overlays::with_cache(cache_bytes)));
         let Replayed { forest, is_clean, damage } = replay(&tables, &rows)?;
         if let Some(what) = damage {
             health.damaged(name(number), what);
@@ -303,13 +309,13 @@ pub(super) fn partition_id(view: &View) -> (u8, u32) {
 }
 
 /// The rows of a shard, and the number of records according to its table.
-fn read_rows(tables: &Tables) -> Result<(PartitionRows, u64), OpenError> {
+fn read_rows(tables: &Readable<Tables>) -> Result<(PartitionRows, u64), OpenError> {
     let path = tables.env.path();
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
-    let pages = Pages::of(&tables.env, &tables.file).map_err(OpenError::engine(path, "begin a transaction"))?;
+    let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;
     let by_page = |error: PageError| damaged(error.to_string());
     let mut rows = Ok(PartitionRows::default());
-    let partitions = pages.table(PARTITIONS).map_err(by_page)?;
+    let entries = pages.entries(PARTITIONS).map_err(by_page)?;
     let visit = &mut |key: &[u8], row: &[u8]| {
         let Some((prefix, bits)) = parse_partition_key(key) else {
             rows = Err(damaged("a partition's row has a malformed key".to_owned()));
@@ -325,14 +331,13 @@ fn read_rows(tables: &Tables) -> Result<(PartitionRows, u64), OpenError> {
         }
         ControlFlow::Continue(())
     };
-    pages.walk(&partitions, None, visit).map_err(by_page)?;
+    pages.walk(PARTITIONS, None, visit).map_err(by_page)?;
     let rows = rows?;
-    if rows.len() as u64 != partitions.entries {
-        let detail =
-            format!("{} rows of partitions were found, and there should be {}", rows.len(), partitions.entries);
-        return Err(damaged(detail));
+    if let Some(entries) = entries.filter(|entries| *entries != rows.len() as u64) {
+        return Err(damaged(format!("{} rows of partitions were found, and there should be {entries}", rows.len())));
     }
-    let records = packing::records(&pages).map_err(by_page)?;
+    let stored = tables.stored_pages().map_err(OpenError::engine(path, "begin a transaction"))?;
+    let records = packing::records(&stored).map_err(by_page)?;
     Ok((rows, records))
 }
 

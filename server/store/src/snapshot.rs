@@ -131,14 +131,10 @@ impl<'s> Snapshot<'s> {
             // Once the shard has lost records, a missing one may be among them.
             Ok(Found::Absent) if shard.health.is_damaged() => Found::Corrupt,
             Ok(found) => found,
-            Err(error) => {
-                // LMDB closes a transaction that met damage; the next read needs a new one.
-                self.open[number] = None;
-                match shard.record_error(&error) {
-                    StorageErrorKind::Damage => Found::Corrupt,
-                    StorageErrorKind::Full | StorageErrorKind::Other => Found::Failed(read_failure(&error)),
-                }
-            }
+            Err(error) => match shard.record_error(&error) {
+                StorageErrorKind::Damage => Found::Corrupt,
+                StorageErrorKind::Full | StorageErrorKind::Other => Found::Failed(read_failure(&error)),
+            },
         }
     }
 
@@ -149,7 +145,7 @@ impl<'s> Snapshot<'s> {
             Ok(Some(record)) => record,
             Ok(None) => return Ok(Found::Absent),
             Err(ReadError::Engine(error)) => return Err(error),
-            Err(error @ (ReadError::OutOfBounds(_) | ReadError::Block)) => {
+            Err(ReadError::Page(error)) => {
                 shard.damaged(error.to_string());
                 return Ok(Found::Corrupt);
             }

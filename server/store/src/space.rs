@@ -17,7 +17,7 @@ use std::{
 
 use rustix::io::Errno;
 
-use super::{directory::BALLAST_FILE, error::OpenError, filesystem, tables::BLOCKS, view::Journalled};
+use super::{directory::BALLAST_FILE, error::OpenError, filesystem, pages::Pages, tables::BLOCKS, view::Journalled};
 
 /// From here on clients may not write values; peers may still replicate values that they have accepted.
 pub const SOFT_PERCENT: u64 = 85;
@@ -174,28 +174,27 @@ impl Space {
 
     /// Measures how full an environment is.
     pub(super) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
-        let (env, read) = (tables.env(), tables.env().read_txn()?);
-        let (mut live, mut depth, mut blocks_depth, mut blocks, mut page_bytes) = (0, 0, 0, 0, 0);
+        let (pages, page_bytes) = (Pages::copied(tables)?, tables.mapping().page_bytes as u64);
+        let (mut live_pages, mut depth, mut blocks_depth, mut blocks) = (0, 0, 0, 0);
         for name in T::TABLES {
-            let stat = tables.table(name).stat(&read)?;
-            live += stat.non_free_page_size();
-            page_bytes = u64::from(stat.page_size);
+            let tree = pages.table(name)?;
+            live_pages += tree.pages;
             match *name {
                 // A block is a page below the tree's leaves.
-                BLOCKS => (blocks_depth, blocks) = (stat.depth + stat.depth.min(1), stat.entries),
-                _ => depth = stat.depth.max(depth),
+                BLOCKS => (blocks_depth, blocks) = (tree.depth + tree.depth.min(1), tree.entries.min(pages.count())),
+                _ => depth = tree.depth.max(depth),
             }
         }
         let DiskSpace { available_bytes, occupied_bytes, .. } = self.disk();
         let disk = occupied_bytes.saturating_add(available_bytes / self.shards);
         Ok(SpaceUsage {
-            live_bytes: live as u64,
+            live_bytes: live_pages * page_bytes,
             capacity_bytes: self.budget_bytes.map_or(disk, |budget| budget.min(disk)),
-            end_bytes: (env.info().last_page_number as u64 + 1) * page_bytes,
+            end_bytes: pages.count() * page_bytes,
             page_bytes,
             depth: u64::from(depth + blocks_depth),
-            blocks: blocks as u64,
-            map_bytes: env.info().map_size as u64,
+            blocks,
+            map_bytes: tables.env().info().map_size as u64,
         })
     }
 

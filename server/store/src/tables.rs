@@ -1,4 +1,4 @@
-//! The LMDB environments and their tables at one glance: names, keys, values, and the only `unsafe` of this crate.
+//! The LMDB environments and their tables at one glance: names, keys, values, and how they are opened.
 //!
 //! | environment | table | key | value |
 //! |---|---|---|---|
@@ -25,9 +25,10 @@ use heed::{CommitOrAbort, Database, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn,
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
 use super::{
-    bounds::{Bounds, Mapping},
+    bounds::Mapping,
     error::OpenError,
-    header, pages,
+    header,
+    pages::{self, FileState, Findings, PageError},
     readable::Reopen,
     reader_table::ReaderTable,
     view::Journalled,
@@ -79,8 +80,7 @@ const STAMP_HEAD_BYTES: usize = 17;
 pub(super) struct Environment {
     pub(super) env: Env<WithoutTls>,
     pub(super) stamps: Table,
-    /// The file lacked pages that are in use when it was opened.
-    pub(super) is_truncated: bool,
+    pub(super) state: Arc<FileState>,
     /// The data file, for reserving space.
     pub(super) file: Arc<File>,
 }
@@ -94,7 +94,6 @@ pub(super) struct Tables {
     pub(super) changes: Table,
     pub(super) trees: Table,
     pub(super) stamps: Table,
-    pub(super) is_truncated: bool,
     pub(super) mapping: Mapping,
     /// The data file, for reading it page by page.
     pub(super) file: Arc<File>,
@@ -103,7 +102,7 @@ pub(super) struct Tables {
 impl Environment {
     /// Opens an environment, or creates it in an empty or absent directory, with its table of stamps.
     pub(super) fn open(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
-        let (env, is_truncated) = open_environment(directory, map_bytes, EnvFlags::empty())?;
+        let (env, state) = open_environment(directory, map_bytes, EnvFlags::empty())?;
         let create = || {
             env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
                 Ok(CommitOrAbort::<_, ()>::Commit(opener.create_database(transaction, Some(STAMPS))?))
@@ -111,7 +110,7 @@ impl Environment {
         };
         let stamps = create().map_err(OpenError::engine(directory, "open its tables"))?.unwrap_commit();
         let file = env.try_clone_inner_file().map_err(OpenError::engine(directory, "share the data file"))?;
-        Ok(Self { env, stamps, is_truncated, file: Arc::new(file) })
+        Ok(Self { env, stamps, state, file: Arc::new(file) })
     }
 }
 
@@ -122,14 +121,14 @@ impl Reopen for Environment {
 
     fn reopen(&self) -> Result<Self, OpenError> {
         let (env, [stamps]) = reopen(&self.env, [STAMPS])?;
-        Ok(Self { env, stamps, is_truncated: self.is_truncated, file: Arc::clone(&self.file) })
+        Ok(Self { env, stamps, state: Arc::clone(&self.state), file: Arc::clone(&self.file) })
     }
 }
 
 impl Tables {
     /// Creates the environment of a shard, or its missing tables.
     pub(super) fn create(directory: &Path, map_bytes: u64) -> Result<Self, OpenError> {
-        let Environment { env, is_truncated, .. } = Environment::open(directory, map_bytes)?;
+        let Environment { env, state, .. } = Environment::open(directory, map_bytes)?;
         let create = || {
             env.create_databases_and_commit(env.write_txn()?, |opener, transaction| -> heed::Result<_> {
                 for name in [RECORDS, PARTITIONS, CHANGES, TREES] {
@@ -139,7 +138,7 @@ impl Tables {
             })
         };
         create().map_err(OpenError::engine(directory, "create its tables"))?;
-        Self::new(env, is_truncated)
+        Self::new(env, state)
     }
 
     /// Opens the environment of a shard. A missing table is damage, and is not created again.
@@ -149,12 +148,12 @@ impl Tables {
             return Err(OpenError::Missing { path });
         }
         // Keys are hashes, so the pages around a missing one would only push others out of memory (`read_ahead` fetches the right ones).
-        let (env, is_truncated) = open_environment(directory, map_bytes, EnvFlags::NO_READ_AHEAD)?;
-        Self::new(env, is_truncated)
+        let (env, state) = open_environment(directory, map_bytes, EnvFlags::NO_READ_AHEAD)?;
+        Self::new(env, state)
     }
 
     /// Writes only to a shard that has never had a table of blocks.
-    fn new(env: Env<WithoutTls>, is_truncated: bool) -> Result<Self, OpenError> {
+    fn new(env: Env<WithoutTls>, state: Arc<FileState>) -> Result<Self, OpenError> {
         let path = env.path().join(DATA_FILE);
         let [records, partitions, changes, trees, stamps] =
             open_tables(&env, [RECORDS, PARTITIONS, CHANGES, TREES, STAMPS])?;
@@ -163,9 +162,10 @@ impl Tables {
             add_blocks(&env, &stamps).map_err(OpenError::of_write(&path, &file, "create the table of blocks"))?;
         }
         let [blocks] = open_tables(&env, [BLOCKS])?;
-        let mapping = Mapping::of(&env, &path, None);
-        let file = Arc::new(file);
-        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, is_truncated, mapping, file })
+        let mapping = Mapping::of(&env, &path, state, None);
+        let tables = Self { env, records, blocks, partitions, changes, trees, stamps, mapping, file: Arc::new(file) };
+        pages::seal(&tables);
+        Ok(tables)
     }
 }
 
@@ -192,9 +192,9 @@ impl Reopen for Tables {
     fn reopen(&self) -> Result<Self, OpenError> {
         let (env, [records, blocks, partitions, changes, trees, stamps]) =
             reopen(&self.env, [RECORDS, BLOCKS, PARTITIONS, CHANGES, TREES, STAMPS])?;
-        let mapping = Mapping::of(&env, &self.env.path().join(DATA_FILE), Some(&self.mapping));
-        let (is_truncated, file) = (self.is_truncated, Arc::clone(&self.file));
-        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, is_truncated, mapping, file })
+        let mapping = self.mapping.reopened(&env, &self.env.path().join(DATA_FILE));
+        let file = Arc::clone(&self.file);
+        Ok(Self { env, records, blocks, partitions, changes, trees, stamps, mapping, file })
     }
 }
 
@@ -216,8 +216,8 @@ impl Journalled for Tables {
         &self.file
     }
 
-    fn bounds(&self) -> Bounds {
-        self.mapping.bounds(&self.env)
+    fn mapping(&self) -> &Mapping {
+        &self.mapping
     }
 }
 
@@ -289,9 +289,24 @@ pub(super) fn stamp_if_any<'t>(
     transaction: &'t RoTxn<'_>,
     name: &str,
 ) -> Result<Option<&'t [u8]>, OpenError> {
+    let (key, failed) = (name.as_bytes(), |error: heed::Error| OpenError::engine(path, "read a stamp")(error));
+    if let Some(stamp) = stamps.get(transaction, key).map_err(failed)? {
+        return parse_stamp(path, name, stamp).map(Some);
+    }
+    for neighbour in [stamps.get_lower_than(transaction, key), stamps.get_greater_than(transaction, key)] {
+        let Some((other, stamp)) = neighbour.map_err(failed)? else { continue };
+        let differences = other.iter().zip(key).filter(|(left, right)| left != right).count();
+        if other.len() == key.len() && differences == 1 && stamp_content(name, stamp).is_some() {
+            let detail = format!("the name of the stamp {name:?} is damaged");
+            return Err(OpenError::Damaged { path: path.to_owned(), detail });
+        }
+    }
+    Ok(None)
+}
+
+/// The content of a stamp, or why it can't be used.
+pub(super) fn parse_stamp<'s>(path: &Path, name: &str, stamp: &'s [u8]) -> Result<&'s [u8], OpenError> {
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
-    let stamp = stamps.get(transaction, name.as_bytes()).map_err(OpenError::engine(path, "read a stamp"))?;
-    let Some(stamp) = stamp else { return Ok(None) };
     if stamp.len() < STAMP_HEAD_BYTES {
         return Err(damaged(format!("the stamp {name:?} is cut")));
     }
@@ -303,8 +318,7 @@ pub(super) fn stamp_if_any<'t>(
             known,
         });
     }
-    let content = stamp_content(name, stamp);
-    content.map(Some).ok_or_else(|| damaged(format!("the stamp {name:?} does not match its checksum")))
+    stamp_content(name, stamp).ok_or_else(|| damaged(format!("the stamp {name:?} does not match its checksum")))
 }
 
 /// The content of a stamp; `None` if it is damaged.
@@ -350,10 +364,14 @@ fn open_tables<const N: usize>(env: &Env<WithoutTls>, names: [&str; N]) -> Resul
 }
 
 /// Checks the file of an environment, restores its length if it was truncated, and lets LMDB map it.
-fn open_environment(directory: &Path, map_bytes: u64, flags: EnvFlags) -> Result<(Env<WithoutTls>, bool), OpenError> {
+fn open_environment(
+    directory: &Path,
+    map_bytes: u64,
+    flags: EnvFlags,
+) -> Result<(Env<WithoutTls>, Arc<FileState>), OpenError> {
     fs::create_dir_all(directory).map_err(OpenError::io(directory, "could not create the directory"))?;
     let path = directory.join(DATA_FILE);
-    let mut is_truncated = false;
+    let mut findings = Findings::default();
     let mut least_map_bytes = 0;
     if path.exists() {
         let io = |action| OpenError::io(path.clone(), action);
@@ -361,7 +379,10 @@ fn open_environment(directory: &Path, map_bytes: u64, flags: EnvFlags) -> Result
         let header = header::read(&path, &file)?;
         header::make_durable(&file, &header).map_err(io("could not make durable what the data file holds"))?;
         let length = file.metadata().map_err(io("could not inspect the data file"))?.size();
-        is_truncated = pages::is_truncated(&file, &header, length).map_err(io("could not read the data file"))?;
+        findings = pages::audit_file(&file, &header).map_err(OpenError::page(&path))?;
+        if pages::is_truncated(&file, &header, length) {
+            findings.damage = Some(PageError::Content("the file was truncated when it was opened"));
+        }
         if length < header.end() + SLACK_BYTES {
             file.set_len(header.end() + SLACK_BYTES).map_err(io("could not extend the data file"))?;
         }
@@ -374,7 +395,7 @@ fn open_environment(directory: &Path, map_bytes: u64, flags: EnvFlags) -> Result
     let region = ReaderTable::prepare(directory)?;
     let env = map(directory, map_bytes, flags).map_err(OpenError::engine(&path, "open the environment"))?;
     drop(region);
-    Ok((env, is_truncated))
+    Ok((env, Arc::new(FileState::new(findings))))
 }
 
 /// Opens and maps an environment.
@@ -387,9 +408,8 @@ fn open_environment(directory: &Path, map_bytes: u64, flags: EnvFlags) -> Result
 ///   so its readers need no locks.
 /// * The file is not on a remote file system: [`super::filesystem::check`].
 /// * The process does not fork: child processes are started by `exec` alone, and LMDB opens its files close-on-exec.
-/// * LMDB promises nothing about pages that it did not write (damage). So headers are checked before, the address of a
-///   value is checked before the value is read, records carry checksums, and the file's length is restored before anything
-///   is read. What remains can end this process by a signal: then the node is down, but it never returns wrong data.
+/// * LMDB promises nothing about pages that it did not write (damage). So the headers are checked and the file's length is
+///   restored before, and LMDB is given only pages that [`super::pages`] has checked.
 #[allow(unsafe_code)]
 pub(super) fn map(path: &Path, map_bytes: u64, flags: EnvFlags) -> heed::Result<Env<WithoutTls>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();

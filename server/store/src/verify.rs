@@ -73,15 +73,39 @@ impl Store {
     pub fn verify(&self) -> ScrubReport {
         let mut report = ScrubReport::default();
         for shard in self.shards() {
+            shard.queue.wait_for_checkpoint();
             report.add(verify_shard(shard));
         }
         report
     }
+
+    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are sound; a
+    /// shard where they are not counts as damaged from then on.
+    pub fn audit_pages(&self) -> bool {
+        self.shards().filter_map(audit).count() == 0
+    }
+}
+
+/// Verifies a shard that was just opened, if an earlier process found damage in it and opening did not.
+pub(super) fn verify_if_marked(shard: &Shard) {
+    if shard.health.is_sound() && shard.health.is_marked() {
+        tracing::warn!(shard = shard.number, "damage was found in this shard before; verifying all of it");
+        let report = verify_shard(shard);
+        if let Some(error) = report.errors.first() {
+            shard.damaged(error.as_str());
+        } else if shard.health.is_sound() {
+            shard.health.unmark();
+        }
+    }
+}
+
+fn audit(shard: &Shard) -> Option<String> {
+    shard.tables.audit().map(|error| shard.damaged(error.to_string()))
 }
 
 fn verify_shard(shard: &Shard) -> ScrubReport {
-    shard.queue.wait_for_checkpoint();
     let mut report = ScrubReport::default();
+    report.errors.extend(audit(shard));
     let partitions: BTreeMap<(u8, u32), ()> = shard.views().keys().map(|partition| (*partition, ())).collect();
     for (bits, prefix) in partitions.into_keys() {
         match shard.tables.stored_pages() {

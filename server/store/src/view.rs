@@ -2,30 +2,25 @@
 //! begins its transaction on the tables afterwards ([`super::overlay`] says why).
 
 use std::{
+    borrow::Cow,
     fs::File,
     ops::{Bound, ControlFlow, Deref},
 };
 
 use bytes::Bytes;
 use dynamo::record;
-use heed::{RoTxn, WithoutTls};
 
 use super::{
-    block::Block,
-    bounds::Bounds,
+    bounds::Mapping,
     bug::{self, Bug},
     changeset::{Changed, Key},
     error::StorageErrorKind,
-    filesystem,
     overlay::{Layers, first_of, merge},
-    packing::{self, Source},
+    packing,
     pages::{PageError, Pages, Visit},
     readable::{Readable, Reopen},
-    tables::{BLOCKS, RECORDS, Table},
+    tables::{RECORDS, Table},
 };
-
-/// The pages of a longer value are asked for at once: touching them would fetch one after the other.
-const LONG_VALUE_BYTES: usize = 8 << 10;
 
 /// Tables in front of which there is a journal.
 pub(super) trait Journalled: Reopen + Sync {
@@ -37,8 +32,8 @@ pub(super) trait Journalled: Reopen + Sync {
     /// The data file, for reading it page by page.
     fn file(&self) -> &File;
 
-    /// The addresses at which values may lie.
-    fn bounds(&self) -> Bounds;
+    /// Where the environment has mapped that file.
+    fn mapping(&self) -> &Mapping;
 }
 
 /// Why an entry can't be read.
@@ -46,11 +41,8 @@ pub(super) trait Journalled: Reopen + Sync {
 pub(super) enum ReadError {
     #[error("LMDB: {0}")]
     Engine(#[from] heed::Error),
-    /// A damaged page gives an impossible address for a value.
-    #[error("an entry of the table {0:?} lies outside of the file's pages")]
-    OutOfBounds(&'static str),
-    #[error("a block of records is damaged")]
-    Block,
+    #[error(transparent)]
+    Page(#[from] PageError),
 }
 
 impl ReadError {
@@ -58,7 +50,7 @@ impl ReadError {
     pub(super) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Engine(error) => StorageErrorKind::of(error),
-            Self::OutOfBounds(_) | Self::Block => StorageErrorKind::Damage,
+            Self::Page(_) => StorageErrorKind::Damage,
         }
     }
 }
@@ -67,8 +59,7 @@ impl ReadError {
 pub(super) struct View<'t, T> {
     layers: Layers,
     tables: &'t T,
-    transaction: RoTxn<'t, WithoutTls>,
-    bounds: Bounds,
+    pages: Pages<'t>,
 }
 
 /// A value, in memory of its own or in the map of the file.
@@ -77,7 +68,7 @@ pub(super) enum Value<'v> {
     Mapped(&'v [u8]),
 }
 
-/// Reads whole ranges, without trusting the pages of the file.
+/// Reads whole ranges.
 pub(super) struct PagesView<'t> {
     layers: Layers,
     pages: Pages<'t>,
@@ -87,14 +78,14 @@ impl<T: Journalled> Readable<T> {
     pub(super) fn view(&self) -> heed::Result<View<'_, T>> {
         let tables = self.for_reading();
         if bug::is_on(Bug::SnapshotBeforeOverlays) {
-            let transaction = tables.env().read_txn()?;
+            let pages = Pages::mapped(tables)?;
             bug::meanwhile();
-            return Ok(View { layers: self.overlays.layers(), tables, transaction, bounds: tables.bounds() });
+            return Ok(View { layers: self.overlays.layers(), tables, pages });
         }
         let layers = self.overlays.layers();
         bug::meanwhile();
-        let transaction = tables.env().read_txn()?;
-        Ok(View { layers, tables, transaction, bounds: tables.bounds() })
+        let pages = Pages::mapped(tables)?;
+        Ok(View { layers, tables, pages })
     }
 
     pub(super) fn pages(&self) -> heed::Result<PagesView<'_>> {
@@ -107,55 +98,48 @@ impl<T: Journalled> Readable<T> {
         self.while_whole(|| self.pages_of_tables())
     }
 
-    fn pages_of_tables(&self) -> heed::Result<Pages<'_>> {
+    /// Accounts for the pages of the file, and returns the first damage. If no snapshot is available, nothing is found.
+    pub(super) fn audit(&self) -> Option<PageError> {
         let tables = self.for_reading();
-        Pages::of(tables.env(), tables.file())
+        match Pages::of(tables.env(), tables.file()) {
+            Ok(pages) => pages.audit().map_or_else(Some, |findings| findings.damage),
+            Err(error) => PageError::within(&error).cloned(),
+        }
+    }
+
+    fn pages_of_tables(&self) -> heed::Result<Pages<'_>> {
+        Pages::copied(self.for_reading())
     }
 }
 
 impl<'t, T: Journalled> View<'t, T> {
     /// The tables alone, which may lack any committed change.
     pub(super) fn without_overlays(tables: &'t T) -> heed::Result<Self> {
-        let transaction = tables.env().read_txn()?;
-        Ok(Self { layers: Layers::default(), tables, transaction, bounds: tables.bounds() })
+        let pages = Pages::mapped(tables)?;
+        Ok(Self { layers: Layers::default(), tables, pages })
     }
 
     pub(super) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Value<'_>>, ReadError> {
         if let Some(changed) = self.layers.get(table, key) {
             return Ok(changed.map(Value::Owned));
         }
-        let stored = match self.tables.table(table).get(&self.transaction, key)? {
-            Some(stored) if table != RECORDS => return Ok(Some(Value::Mapped(self.within(table, stored)?))),
-            Some(stored) => Some(self.within(table, stored)?),
-            None if table == RECORDS => self.get_from_block(key)?,
-            None => None,
-        };
-        let mut unpacked = Vec::new();
-        Ok(stored.map(|stored| match record::unpack(stored, &mut unpacked) {
-            Some(_) => Value::Owned(unpacked.into()),
-            None => Value::Mapped(stored),
-        }))
-    }
-
-    fn get_from_block(&self, key: &[u8]) -> Result<Option<&[u8]>, ReadError> {
-        let found = self.tables.table(BLOCKS).get_greater_than_or_equal_to(&self.transaction, key)?;
-        let Some((last, bytes)) = found else { return Ok(None) };
-        Ok(Block::read(last, self.within(BLOCKS, bytes)?, &mut Vec::new()).ok_or(ReadError::Block)?.get(key))
-    }
-
-    /// A value that is about to be read, if it lies within the file.
-    fn within<'v>(&self, table: &'static str, value: &'v [u8]) -> Result<&'v [u8], ReadError> {
-        if value.len() > LONG_VALUE_BYTES
-            && let Some((at, _)) = self.bounds.place(value)
-        {
-            filesystem::fetch(self.tables.file(), at..at + value.len() as u64);
+        if table != RECORDS {
+            let cursor = self.pages.seek(table, key)?;
+            if cursor.key()? == Some(key) {
+                return Ok(Some(cursor.value()?.into()));
+            }
+            cursor.neighbours()?;
+            return Ok(None);
         }
-        if self.bounds.contains(value) { Ok(value) } else { Err(ReadError::OutOfBounds(table)) }
+        let Some(stored) = packing::find(&self.pages, key)? else { return Ok(None) };
+        let mut unpacked = Vec::new();
+        let is_packed = record::unpack(&stored, &mut unpacked).is_some();
+        Ok(Some(if is_packed { Value::Owned(unpacked.into()) } else { stored.into() }))
     }
 
     /// Whether no checkpoint has changed the tables since this view began.
     pub(super) fn is_current(&self) -> bool {
-        self.tables.env().info().last_txn_id == self.transaction.id()
+        self.tables.env().info().last_txn_id as u64 == self.pages.transaction()
     }
 
     /// Visits entries in the order of their keys, from a key on, until `visit` stops.
@@ -172,7 +156,8 @@ impl<'t, T: Journalled> View<'t, T> {
         visit: &mut Visit<'_>,
     ) -> Result<(), ReadError> {
         let next = |from: Bound<&[u8]>| first_of(next(from), self.layers.next(table, from));
-        merge::<ReadError>(next, Some(from), |visit| packing::walk(self, table, Some(from), visit), visit).map(drop)
+        merge::<PageError>(next, Some(from), |visit| packing::walk(&self.pages, table, Some(from), visit), visit)?;
+        Ok(())
     }
 
     /// The first entry from a key on.
@@ -186,25 +171,6 @@ impl<'t, T: Journalled> View<'t, T> {
     }
 }
 
-impl<T: Journalled> Source for View<'_, T> {
-    type Error = ReadError;
-
-    fn walk_stored(&self, table: &'static str, from: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, ReadError> {
-        let range: (Bound<&[u8]>, Bound<&[u8]>) = (from.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded);
-        for entry in self.tables.table(table).range(&self.transaction, &range)? {
-            let (key, value) = entry?;
-            if visit(key, self.within(table, value)?).is_break() {
-                return Ok(false);
-            }
-        }
-        Ok(true)
-    }
-
-    fn damaged_block(&self) -> ReadError {
-        ReadError::Block
-    }
-}
-
 impl PagesView<'_> {
     /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops.
     pub(super) fn walk(
@@ -215,6 +181,21 @@ impl PagesView<'_> {
     ) -> Result<bool, PageError> {
         let walk = |visit: &mut Visit<'_>| packing::walk(&self.pages, table, from, visit);
         merge(|from| self.layers.next(table, from), from, walk, visit)
+    }
+
+    /// How many entries a walk over a whole table must visit; `None` if the overlays change that table.
+    pub(super) fn entries(&self, table: &'static str) -> Result<Option<u64>, PageError> {
+        let stored = self.pages.table(table)?.entries;
+        Ok(self.layers.next(table, Bound::Unbounded).is_none().then_some(stored))
+    }
+}
+
+impl<'v> From<Cow<'v, [u8]>> for Value<'v> {
+    fn from(value: Cow<'v, [u8]>) -> Self {
+        match value {
+            Cow::Borrowed(value) => Self::Mapped(value),
+            Cow::Owned(value) => Self::Owned(value.into()),
+        }
     }
 }
 

@@ -68,7 +68,7 @@ impl Engine {
         disk.restart();
         let tables = Tables::open(directory, MAP_BYTES).map_err(|error| error.to_string())?;
         let open = |from, visit: &mut dyn FnMut(_, &[u8])| Journal::open_on(disk.clone(), &SETTINGS, from, visit);
-        let journal = open_with(&tables, open).map_err(|error| error.to_string())?;
+        let journal = open_with(&tables, open).map_err(|error| error.to_string())?.journal;
         let tables = Arc::new(Readable::with(tables, Overlays::with_cache(cache_bytes)));
         let log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).map_err(|error| error.to_string())?;
         Ok(Self { tables, log: Rc::new(RefCell::new(log)) })

@@ -21,13 +21,13 @@ use journal::Journal;
 use super::shared::NAME;
 use crate::{
     StoreIdentity,
-    bounds::{Bounds, Mapping},
-    commit_log,
+    bounds::Mapping,
+    commit_log::{self, Recovered},
     directory::{Directory, HINTS_NUMBER, journal_identity},
     error::OpenError,
     filesystem,
     health::SharedHealth,
-    pages::Pages,
+    pages::{self, Pages},
     readable::Reopen,
     tables::{DATA_FILE, Environment, STAMPS, Table, put_stamp, reopen, stamp},
     view::Journalled,
@@ -76,8 +76,8 @@ impl Journalled for HintTables {
         &self.file
     }
 
-    fn bounds(&self) -> Bounds {
-        self.mapping.bounds(&self.env)
+    fn mapping(&self) -> &Mapping {
+        &self.mapping
     }
 }
 
@@ -88,7 +88,7 @@ impl Reopen for HintTables {
 
     fn reopen(&self) -> Result<Self, OpenError> {
         let (env, [hints, aside, usages, stamps]) = reopen(&self.env, [HINTS, ASIDE, USAGES, STAMPS])?;
-        let mapping = Mapping::of(&env, &self.env.path().join(DATA_FILE), Some(&self.mapping));
+        let mapping = self.mapping.reopened(&env, &self.env.path().join(DATA_FILE));
         Ok(Self { env, hints, aside, usages, stamps, file: Arc::clone(&self.file), mapping })
     }
 }
@@ -117,13 +117,14 @@ pub(super) fn make(identity: &StoreIdentity, data: &Path, map_bytes: u64) -> Res
 /// unreadable row means that an unknown number of hints is lost, so opening fails. If the table has more or fewer hints
 /// than the rows say, the hints count as damaged and are only read.
 pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Journal), OpenError> {
-    let (is_truncated, tables, journal) = commit_log::with_space(map_bytes, |map_bytes| {
-        let (is_truncated, tables) = open_tables(directory, map_bytes)?;
+    // Damaged hints answer no read, and their owners sync: what the tables could not take stays in the journal.
+    let (tables, Recovered { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
+        let tables = open_tables(directory, map_bytes)?;
         let journal = directory.open_journal(&tables, HINTS_NUMBER)?;
-        Ok((is_truncated, tables, journal))
+        Ok((tables, journal))
     })?;
     let (path, file) = (tables.env.path(), tables.env.path().join(DATA_FILE));
-    let pages = Pages::of(&tables.env, &tables.file).map_err(OpenError::engine(path, "begin a transaction"))?;
+    let pages = Pages::copied(&tables).map_err(OpenError::engine(path, "begin a transaction"))?;
     let damaged = |detail: String| OpenError::Damaged { path: file.clone(), detail };
     let backlog = usages(&pages).map_err(damaged)?;
     let aside = set_aside(&pages).map_err(damaged)?;
@@ -131,16 +132,16 @@ pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Jou
     drop(pages);
     let health = SharedHealth::default();
     let expected: u64 = backlog.iter().map(|(_, usage)| usage.records).sum();
-    if is_truncated {
-        health.damaged(NAME, "the file was truncated when it was opened");
+    if let Some(what) = damage {
+        health.damaged(NAME, what);
     } else if expected != hints {
         health.damaged(NAME, format!("the rows say {expected} hints, the table says {hints}"));
     }
     Ok((Opened { tables, health, backlog, aside }, journal))
 }
 
-/// Opens the tables and checks that they belong to this directory. Returns also whether their file was truncated.
-fn open_tables(directory: &Directory, map_bytes: u64) -> Result<(bool, HintTables), OpenError> {
+/// Opens the tables and checks that they belong to this directory.
+fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, OpenError> {
     let path = &directory.data().join(ENVIRONMENT);
     let file = path.join(DATA_FILE);
     if !file.exists() {
@@ -156,7 +157,8 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<(bool, HintTable
         return Err(OpenError::WrongIdentity { path: path.to_owned(), what: "directory", found, expected });
     }
     drop(transaction);
-    Ok((environment.is_truncated, tables))
+    pages::seal(&tables);
+    Ok(tables)
 }
 
 /// Opens the tables. A missing table is damage, and is not created again.
@@ -182,7 +184,7 @@ fn tables(environment: &Environment, path: &Path) -> Result<HintTables, OpenErro
         }
     };
     let file = env.try_clone_inner_file().map_err(OpenError::engine(path, "share the data file"))?;
-    let mapping = Mapping::of(&env, path, None);
+    let mapping = Mapping::of(&env, path, Arc::clone(&environment.state), None);
     Ok(HintTables { env, hints, aside, usages, stamps: environment.stamps, file: Arc::new(file), mapping })
 }
 

@@ -52,6 +52,7 @@ impl Hints {
             },
             Err(error) => report.errors.push(error),
         }
+        report.errors.extend(self.shared.tables.audit().map(|error| self.shared.damaged(error.to_string())));
         if report.targets_wrong > 0 {
             let what = format!("a scrub found hints of {} nodes that differ from their rows", report.targets_wrong);
             self.shared.damaged(what);

@@ -178,7 +178,7 @@ fn a_block_whose_page_claims_its_neighbours_is_never_freed() {
     let keys = damaged(&tables, |_| {});
     let transaction = tables.env.read_txn().unwrap();
     let block = tables.blocks.get(&transaction, keys.last().unwrap()).unwrap().unwrap();
-    let ((at, _), block) = (tables.bounds().place(block).unwrap(), block.to_vec());
+    let ((at, _), block) = (tables.mapping().place(block).unwrap(), block.to_vec());
     drop(transaction);
     let file = File::options().write(true).open(directory.path().join(DATA_FILE)).unwrap();
     file.write_all_at(&5_u32.to_ne_bytes(), at - 4).unwrap();

@@ -10,7 +10,6 @@ use heed::RwTxn;
 use super::{SHORT_BYTES_MAX, counted};
 use crate::{
     block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry},
-    bounds::Bounds,
     bug::{self, Bug},
     pages,
     tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Table, put_stamp, replace},
@@ -69,8 +68,8 @@ impl RecordChanges {
         if self.changes.is_empty() {
             return Ok(());
         }
-        let (blocks, bounds, mut changes, mut added) = (tables.table(BLOCKS), tables.bounds(), &self.changes[..], 0);
-        let is_replaceable = |(_, bytes): &Stored<'_>| is_replaceable(tables, bounds, bytes);
+        let (blocks, mut changes, mut added) = (tables.table(BLOCKS), &self.changes[..], 0);
+        let is_replaceable = |(_, bytes): &Stored<'_>| is_replaceable(tables, bytes);
         let (mut own, mut neighbour, mut encoded) = (Taken::default(), Taken::default(), Vec::new());
         while let Some((first, _)) = changes.first() {
             let (found, count) = match blocks.get_greater_than_or_equal_to(transaction, first)? {
@@ -166,8 +165,8 @@ fn is_readable((last, bytes): &Stored<'_>) -> bool {
 
 /// When LMDB replaces a value that has its own page, it frees the pages that the head of this page names. If that is damaged, those of
 /// other blocks would be overwritten later.
-fn is_replaceable<T: Journalled>(tables: &T, bounds: Bounds, block: &[u8]) -> bool {
-    bounds.place(block).is_none_or(|(at, page_bytes)| pages::has_sound_head(tables.file(), at, page_bytes))
+fn is_replaceable<T: Journalled>(tables: &T, block: &[u8]) -> bool {
+    tables.mapping().place(block).is_none_or(|(at, page_bytes)| pages::has_sound_head(tables.file(), at, page_bytes))
 }
 
 /// Adds the entries of a neighbour, and returns the key under which that is stored; `None` if there is none, or if it overlaps them, as

@@ -1,0 +1,149 @@
+//! Accounts for the pages of a file: each is free or has one place in one tree. A damaged page number may lead to an old copy
+//! of the right page, which is sound in itself; only that the copy is also on the free list gives it away. And a damaged free
+//! list would make LMDB overwrite pages that are in use.
+//!
+//! Values are not read, and of large tables only the upper levels, so that a start takes bounded time.
+
+use std::{
+    fs::File,
+    ops::{ControlFlow, Range},
+};
+
+use super::{Cursor, PageError, Pages, Result, Tree};
+use crate::{header::Header, tables::STAMPS};
+
+/// A table's leaves are read if it has at most so many, and so are its branches: 16 MiB each. The leaves of a gigabyte of
+/// blocks are within that.
+const PAGES_READ_MAX: u64 = 4_096;
+
+/// What is wrong with a file.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The first damage that was found.
+    pub(crate) damage: Option<PageError>,
+    /// The pages that were met twice, in ascending order.
+    pub(super) suspects: Vec<u64>,
+}
+
+struct Audit {
+    /// A bit for each page that was met.
+    claimed: Vec<u64>,
+    pages: u64,
+    suspects: Vec<u64>,
+    pages_read_max: u64,
+    /// The first damage in the tree that is being read.
+    damage: Option<PageError>,
+}
+
+/// Audits a file that LMDB does not have open. Fails if LMDB must not open it.
+pub(crate) fn audit_file(file: &File, header: &Header) -> Result<Findings> {
+    Pages::closed(file, header, header.end())?.audit()
+}
+
+impl Pages<'_> {
+    /// Fails if the table of tables or the stamps are damaged, which LMDB reads by itself when a file is opened.
+    pub(crate) fn audit(&self) -> Result<Findings> {
+        self.audit_within(PAGES_READ_MAX)
+    }
+
+    pub(super) fn audit_within(&self, pages_read_max: u64) -> Result<Findings> {
+        let (roots, pages) = (&*self.roots, self.roots.pages);
+        let claimed = vec![0; pages.div_ceil(64) as usize];
+        let mut audit = Audit { claimed, pages, suspects: Vec::new(), pages_read_max, damage: None };
+        let listed = self.free_pages(|number| {
+            audit.claim(number..number.saturating_add(1));
+        });
+        let mut damage = listed.and(audit.tree(self, roots.free)).err();
+        audit.tree(self, roots.main)?;
+        for (name, tree) in &roots.tables {
+            match audit.tree(self, *tree) {
+                Err(error) if name == STAMPS.as_bytes() => return Err(error),
+                audited => damage = damage.or(audited.err()),
+            }
+        }
+        audit.suspects.sort_unstable();
+        Ok(Findings { damage, suspects: audit.suspects })
+    }
+
+    /// Visits the numbers of all free pages.
+    pub(super) fn free_pages(&self, mut visit: impl FnMut(u64)) -> Result<()> {
+        let is_whole = self.walk(&self.roots.free, None, &mut |transaction, list| {
+            // A count, and so many numbers of pages.
+            let mut numbers = list.as_chunks::<8>().0.iter().map(|number| u64::from_ne_bytes(*number));
+            match numbers.next() {
+                Some(count) if transaction.len() == 8 && count <= numbers.len() as u64 => {
+                    numbers.take(count as usize).for_each(&mut visit);
+                    ControlFlow::Continue(())
+                }
+                Some(_) | None => ControlFlow::Break(()),
+            }
+        })?;
+        if is_whole { Ok(()) } else { Err(PageError::Content("the list of free pages is malformed")) }
+    }
+}
+
+impl Audit {
+    /// Claims the pages of a tree. It goes on after damage, to find all suspects.
+    fn tree(&mut self, pages: &Pages<'_>, tree: Tree) -> Result<()> {
+        let depth = usize::from(tree.depth);
+        let levels = match (tree.branches <= self.pages_read_max, tree.leaves <= self.pages_read_max) {
+            (true, true) => depth,
+            (true, false) => depth.saturating_sub(1),
+            (false, _) => 1,
+        };
+        if depth > 0 && self.claim(tree.root..tree.root.saturating_add(1)) {
+            self.descend(&mut Cursor::above_root(pages.reader, tree), levels);
+        }
+        self.damage.take().map_or(Ok(()), Err)
+    }
+
+    /// Reads the page that a cursor leads to, if it is within so many levels.
+    fn descend(&mut self, cursor: &mut Cursor<'_>, levels: usize) {
+        let level = cursor.path.len();
+        if level < levels {
+            let audited = self.page(cursor, levels);
+            cursor.path.truncate(level);
+            self.damage = self.damage.take().or(audited.err());
+        }
+    }
+
+    fn page(&mut self, cursor: &mut Cursor<'_>, levels: usize) -> Result<()> {
+        let (level, page) = (cursor.path.len(), cursor.child()?);
+        let count = page.count;
+        cursor.path.push((page, 0));
+        cursor.check_page(level)?;
+        for at in 0..count {
+            cursor.move_to(at);
+            let page = &cursor.path[level].0;
+            let node = page.node(at)?;
+            if page.is_branch {
+                let child = node.child();
+                if self.claim(child..child + 1) {
+                    self.descend(cursor, levels);
+                }
+            } else if let Some(pages) = page.overflow(&node)? {
+                // LMDB shortens lists of free pages in place, so they may have more pages than they need.
+                self.claim(if cursor.tree.is_free_list { cursor.reader.freed_with(pages.start)? } else { pages });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether all these pages exist and are met for the first time.
+    fn claim(&mut self, pages: Range<u64>) -> bool {
+        if pages.start < 2 || pages.end > self.pages {
+            self.damage.get_or_insert(PageError::Page { page: pages.start, what: "no page has this number" });
+            return false;
+        }
+        let suspects = self.suspects.len();
+        for page in pages {
+            let (word, bit) = (&mut self.claimed[(page / 64) as usize], 1_u64 << (page % 64));
+            if *word & bit != 0 {
+                self.suspects.push(page);
+                self.damage.get_or_insert(PageError::Page { page, what: "it is used twice, or is both used and free" });
+            }
+            *word |= bit;
+        }
+        self.suspects.len() == suspects
+    }
+}

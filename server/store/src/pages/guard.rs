@@ -1,0 +1,125 @@
+//! The checks before a write transaction. LMDB would crash on a damaged page, or copy it into one that looks sound. So the
+//! pages that it is about to use are checked first: those on the way to each key, their siblings where it may rebalance them,
+//! and its own data (the headers, the table of tables and the free list), which must be as the last commit left them.
+
+use std::{ops::ControlFlow, sync::PoisonError};
+
+use rustc_hash::FxHashSet;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Cursor, PageError, Pages, Result, read_header};
+use crate::{
+    packing,
+    tables::{BLOCKS, RECORDS},
+    view::Journalled,
+};
+
+/// The pages that were checked for one transaction.
+#[derive(Default)]
+struct Checked {
+    pages: FxHashSet<u64>,
+    /// Those whose siblings were checked, too.
+    with_siblings: FxHashSet<u64>,
+}
+
+/// Checks what a transaction will use that makes these changes: each is a table, a key, and the length of the new value
+/// unless the key is deleted.
+pub(crate) fn check_before_write<'c, T: Journalled>(
+    tables: &T,
+    changes: impl Iterator<Item = (&'static str, &'c [u8], Option<usize>)>,
+) -> heed::Result<()> {
+    let state = &*tables.mapping().state;
+    if let Some(damage) = &state.findings.damage {
+        return Err(damage.clone().into());
+    }
+    let (pages, mut checked) = (Pages::mapped(tables)?, Checked::default());
+    let found = checksum(&pages)?;
+    let sealed = *state.seal.lock().unwrap_or_else(PoisonError::into_inner);
+    if sealed.is_some_and(|(transaction, sealed)| transaction == pages.transaction() && sealed != found) {
+        let what = "a header, the table of tables or the list of free pages has changed since the last commit";
+        return Err(PageError::Content(what).into());
+    }
+    for (table, key, length) in changes {
+        let cursor = pages.seek(table, key)?;
+        checked.path(&cursor)?;
+        if cursor.key()? == Some(key) {
+            checked.replaced(&cursor, length)?;
+        }
+        if table == RECORDS {
+            // A record that went into the wrong block would make that block answer for the keys of the right one.
+            let cursor = pages.seek(BLOCKS, key)?;
+            packing::find_in_blocks(&cursor, key)?;
+            checked.path(&cursor)?;
+            checked.siblings(&cursor)?;
+        }
+    }
+    Ok(())
+}
+
+/// Remembers LMDB's own data after a commit, or after opening. If they can't be read, the next check fails as well.
+pub(crate) fn seal<T: Journalled>(tables: &T) {
+    let sealed = Pages::mapped(tables).ok().and_then(|pages| Some((pages.transaction(), checksum(&pages).ok()?)));
+    *tables.mapping().state.seal.lock().unwrap_or_else(PoisonError::into_inner) = sealed;
+}
+
+fn checksum(pages: &Pages<'_>) -> Result<u64> {
+    let (reader, mut sum) = (pages.reader, 0);
+    let mut add = |bytes: &[u8]| sum = xxh3_64_with_seed(bytes, sum);
+    for page in [0, 1] {
+        add(&read_header(reader.file, page, reader.page_bytes)?);
+    }
+    for tree in [pages.roots.main, pages.roots.free] {
+        Cursor::seek(reader, tree, &[])?.for_each(|cursor| {
+            add(cursor.key()?.unwrap_or_default());
+            add(&cursor.value()?);
+            if let Some((leaf, at)) = cursor.entry()
+                && let Some(overflow) = leaf.overflow(&leaf.node(at)?)?
+            {
+                add(&reader.freed_with(overflow.start)?.end.to_le_bytes());
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+    }
+    Ok(sum)
+}
+
+impl Checked {
+    fn path(&mut self, cursor: &Cursor<'_>) -> Result<()> {
+        for (level, (page, _)) in cursor.path.iter().enumerate() {
+            if self.pages.insert(page.number) {
+                cursor.check_page(level)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// For an entry that is deleted, or replaced by a value of some length.
+    fn replaced(&mut self, cursor: &Cursor<'_>, length: Option<usize>) -> Result<()> {
+        let Some((leaf, at)) = cursor.entry() else { return Ok(()) };
+        let node = leaf.node(at)?;
+        if let Some(needed) = leaf.overflow(&node)?
+            && cursor.reader.freed_with(needed.start)? != needed
+        {
+            return Err(PageError::Page { page: needed.start, what: "it claims pages of other values" });
+        }
+        // Only deleting rebalances pages, and a value that shrinks may be deleted first.
+        if length.is_none_or(|length| length < node.value_bytes) { self.siblings(cursor) } else { Ok(()) }
+    }
+
+    /// The pages on both sides of each page of the path. A page that was merged with its sibling may be merged with the next.
+    fn siblings(&mut self, cursor: &Cursor<'_>) -> Result<()> {
+        for (level, (page, _)) in cursor.path.iter().enumerate().skip(1) {
+            if !self.with_siblings.insert(page.number) {
+                continue;
+            }
+            for is_forward in [false, true] {
+                let mut sibling = cursor.clone();
+                sibling.path.truncate(level + 1);
+                if sibling.step(is_forward)? {
+                    sibling.step(is_forward)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
