@@ -163,7 +163,7 @@ async fn verify(driver: &Rc<Driver>, partition: u32, speed: Speed) -> bool {
         if step.is_missing {
             tracing::warn!(
                 partition,
-                "records are missing: this shard of the store is read-only from now on; replace the node"
+                "records are missing: this shard of the store is read-only from now on; restart the node, and replace it if the shard stays damaged"
             );
             inputs.push(Input::Missing { partition });
         }

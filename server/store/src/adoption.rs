@@ -28,6 +28,10 @@ use super::{
 impl Writer {
     /// Creates and changes rows as requested.
     pub(super) fn adopt(&mut self, wanted: &RequiredRows) -> Result<(), Failure> {
+        // A node with a damaged shard must start, to report that and to serve its other shards.
+        if self.shard.health.is_damaged() && is_adopted(&self.shard, wanted) {
+            return Ok(());
+        }
         let outcome = match self.refusal() {
             Some(outcome) => outcome,
             None => match self.commit_adoption(wanted) {
@@ -106,6 +110,15 @@ impl Writer {
         let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: false, only_frees: false };
         self.log.prepare(&mut self.space, &survey, &need)?;
         ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)
+    }
+}
+
+/// Whether no row has to change.
+fn is_adopted(shard: &Shard, wanted: &RequiredRows) -> bool {
+    let known: Vec<PartitionRow> = shard.views().values().copied().collect();
+    match wanted {
+        RequiredRows::OfRing(adoption) => adoption.due(&known).is_empty(),
+        RequiredRows::OfViews(views) => views.iter().all(|view| is_held(&known, view)),
     }
 }
 

@@ -52,6 +52,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         (block.keys.last()? == last).then_some(block)
     }
 
+    /// What may be a block, with any bytes behind it. Only its records' own checksums tell.
+    pub(super) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
+        Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
+    }
+
     fn parse(bytes: &'b [u8]) -> Option<(Self, [u8; 4])> {
         let (count, rest) = bytes.split_first_chunk().filter(|_| bytes.len() <= BLOCK_BYTES_MAX)?;
         let (count, (stored, rest)) = (usize::from(u16::from_le_bytes(*count)), rest.split_first_chunk()?);

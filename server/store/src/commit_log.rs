@@ -285,7 +285,8 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
     })
 }
 
-fn store_part<'c, T: Journalled>(
+/// Brings entries into the tables with one transaction, and with them the journal's position `end`.
+pub(super) fn store_part<'c, T: Journalled>(
     tables: &T,
     entries: impl Iterator<Item = (&'static str, &'c Key, &'c Changed)>,
     end: Option<Position>,

@@ -7,7 +7,7 @@
 //! data/FORMAT          the directory's format, for people and for other versions of the software
 //! data/node/           LMDB: the node's identity, its layouts, and other stamps
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
-//! data/shard-0/DAMAGED damage was found in this shard, so a start verifies all of it
+//! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`super::salvage`])
 //! data/hints/          LMDB: hints for other nodes ([`super::hints`])
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`super::commit_log`])
 //! ```

@@ -18,8 +18,9 @@ pub enum Health {
     /// No problem is known.
     #[default]
     Sound,
-    /// The file has lost records, and it is unknown which. Valid records are still read, so that they can be copied;
-    /// missing keys count as unreadable, and nothing is written. The node should be replaced.
+    /// The file may have lost records, and it is unknown which. Valid records are still read, so that they can be copied;
+    /// missing keys count as unreadable, and nothing is written. The next start repairs a shard if it
+    /// finds all its records; otherwise the node should be replaced.
     Damaged(String),
     /// A commit failed, so this process does not know what the disk holds. Nothing more is written; committed data is
     /// read until the process is started again.
@@ -75,7 +76,7 @@ impl SharedHealth {
         let what = what.into();
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(*health, Health::Damaged(_)) {
-            tracing::error!(%part, what, "the store is damaged: it is read-only now, and the node should be replaced");
+            tracing::error!(%part, what, "the store is damaged: it is read-only now; restart the node to repair it, and replace the node if it stays damaged");
             self.level.store(DAMAGED, Ordering::Release);
             if let Some(Err(error)) = self.marker.as_ref().map(|marker| filesystem::write_durably(marker, &what)) {
                 tracing::warn!(%part, %error, "the damage could not be recorded for the next start");

@@ -8,7 +8,8 @@
 //! Its rules, and the modules that keep them:
 //! * one process per data directory (`lock`);
 //! * a data directory is complete or does not exist (`directory`);
-//! * damage is detected and never taken for missing data (`header`, `pages`, `shard`, `verify`);
+//! * damage is detected and never taken for missing data (`header`, `pages`, `shard`, `verify`), and repaired at the next
+//!   start if no record is lost (`salvage`);
 //! * a full disk makes the store refuse writes, and loses nothing (`space`);
 //! * after a failed commit the writer never commits again (`writer`);
 //! * a reader misses nothing that moves from the journal into LMDB (`view`, `overlay`).
@@ -70,6 +71,7 @@ mod record_cache;
 mod recount;
 mod replay;
 mod rows;
+mod salvage;
 mod sampling;
 mod scan;
 mod scrub;
@@ -201,19 +203,19 @@ pub struct Store {
 
 impl Store {
     /// Opens the store of a directory, or creates one if `config.founding` allows it. Blocks while it reads the rows of
-    /// all partitions.
+    /// all partitions, and while it repairs damaged shards.
     pub fn open(config: &StoreConfig) -> Result<Self, OpenError> {
-        with_ballast_released(&config.directory, || Self::open_feeding(config, true))
+        with_ballast_released(&config.directory, || Self::open_feeding(config, true, true))
     }
 
     /// Opens a store that does not update its hash trees. Only for measuring what updating them costs: such a store
     /// can't be synced, and must not be used for data.
     #[doc(hidden)]
     pub fn open_without_trees(config: &StoreConfig) -> Result<Self, OpenError> {
-        Self::open_feeding(config, false)
+        Self::open_feeding(config, false, false)
     }
 
-    fn open_feeding(config: &StoreConfig, is_fed: bool) -> Result<Self, OpenError> {
+    fn open_feeding(config: &StoreConfig, is_fed: bool, may_salvage: bool) -> Result<Self, OpenError> {
         config.check()?;
         let directory = Directory::open(config)?;
         let count = directory.identity.shards;
@@ -239,6 +241,14 @@ impl Store {
             )?));
         }
         store.shards().for_each(verify::verify_if_marked);
+        let salvaged =
+            store.shards().filter(|shard| may_salvage && shard.health.is_damaged() && salvage::salvage(shard));
+        let folders: Vec<PathBuf> = salvaged.map(|shard| shard.tables.env.path().to_owned()).collect();
+        if !folders.is_empty() {
+            folders.iter().try_for_each(|folder| filesystem::sync_directory(folder))?;
+            drop((journals, store, ballast));
+            return Self::open_feeding(config, is_fed, false);
+        }
         store.directory.raise_format()?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer = start((config, is_fed), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;

@@ -6,7 +6,8 @@
 //! * `page`: one page, and what makes it sound;
 //! * `cursor`: searches, and the proof that a key is absent;
 //! * `audit`: no page is used twice, checked before a file is opened and by the scrub;
-//! * `guard`: the checks before a write transaction.
+//! * `guard`: the checks before a write transaction;
+//! * `carving`: finding values in a file whose trees are damaged.
 //!
 //! The format is data format 1 on 64-bit machines of this byte order, which [`super::header`] has checked.
 
@@ -23,11 +24,13 @@ use heed::{Env, RoTxn, WithoutTls};
 use super::{header::Header, view::Journalled};
 
 mod audit;
+mod carving;
 mod cursor;
 mod guard;
 mod page;
 
 pub(super) use audit::{Findings, audit_file};
+pub(super) use carving::Candidate;
 pub(super) use cursor::Cursor;
 pub(super) use guard::{check_before_write, seal};
 pub(super) use page::has_sound_head;

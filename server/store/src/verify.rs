@@ -135,7 +135,7 @@ fn verify_shard(shard: &Shard) -> ScrubReport {
     report
 }
 
-fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
+pub(super) fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
     let (first, last) = (first_key(prefix, bits), last_key(prefix, bits));
     let mut report = ScrubReport { partitions: 1, ..ScrubReport::default() };
     let mut sum = 0_u128;

@@ -43,6 +43,7 @@ pub(crate) fn check_before_write<'c, T: Journalled>(
         let cursor = pages.seek(table, key)?;
         checked.path(&cursor)?;
         if cursor.key()? == Some(key) {
+            checked.value(&cursor)?;
             checked.replaced(&cursor, length)?;
         }
         if table == RECORDS {
@@ -51,9 +52,13 @@ pub(crate) fn check_before_write<'c, T: Journalled>(
             packing::find_in_blocks(&cursor, key)?;
             checked.path(&cursor)?;
             checked.siblings(&cursor)?;
+            checked.value(&cursor)?;
         }
     }
-    Ok(())
+    // A damaged page number may lead to an old copy, which LMDB would free a second time.
+    let mut stale = None;
+    pages.free_pages(|number| stale = stale.or(checked.pages.contains(&number).then_some(number)))?;
+    stale.map_or(Ok(()), |page| Err(PageError::Page { page, what: "it is both used and free" }.into()))
 }
 
 /// Remembers LMDB's own data after a commit, or after opening. If they can't be read, the next check fails as well.
@@ -89,6 +94,14 @@ impl Checked {
             if self.pages.insert(page.number) {
                 cursor.check_page(level)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Takes note of the first page of the entry's value, if that has its own.
+    fn value(&mut self, cursor: &Cursor<'_>) -> Result<()> {
+        if let Some((leaf, at)) = cursor.entry() {
+            self.pages.extend(leaf.overflow(&leaf.node(at)?)?.map(|pages| pages.start));
         }
         Ok(())
     }

@@ -9,15 +9,15 @@ use super::{PageError, Result};
 use crate::{bounds::Memory, filesystem};
 
 pub(super) const PAGE_HEAD_BYTES: usize = 16;
-const NODE_HEAD_BYTES: usize = 8;
+pub(super) const NODE_HEAD_BYTES: usize = 8;
 const POINTER_BYTES: usize = 8;
 
 /// A stored page has no other flag than its kind. With the flag "dirty", LMDB would write into its read-only map.
-const PAGE_BRANCH: u16 = 0x01;
+pub(super) const PAGE_BRANCH: u16 = 0x01;
 const PAGE_LEAF: u16 = 0x02;
 const PAGE_OVERFLOW: u16 = 0x04;
 
-const NODE_LARGE: u16 = 0x01;
+pub(super) const NODE_LARGE: u16 = 0x01;
 const NODE_TABLE: u16 = 0x02;
 
 /// The pages of a longer value are asked for at once: touching them would fetch one after the other.
@@ -115,7 +115,7 @@ impl<'p> Reader<'p> {
     }
 
     /// So many bytes from the beginning of a page on.
-    fn bytes(&self, first: u64, length: usize) -> Result<Cow<'p, [u8]>> {
+    pub(super) fn bytes(&self, first: u64, length: usize) -> Result<Cow<'p, [u8]>> {
         let error = |what| PageError::Page { page: first, what };
         if first < 2 || first.saturating_add(length.div_ceil(self.page_bytes) as u64) > self.end {
             return Err(error("no page has this number"));
@@ -233,7 +233,7 @@ pub(crate) fn has_sound_head(file: &File, at: u64, page_bytes: u64) -> bool {
 }
 
 /// How many pages a value has according to the head of its first one; `None` if that is no such head.
-fn counted_pages(number: u64, head: &[u8]) -> Option<u64> {
+pub(super) fn counted_pages(number: u64, head: &[u8]) -> Option<u64> {
     let counted = u32::from_ne_bytes([head[12], head[13], head[14], head[15]]);
     (long(head, 0) == number && half(head, 10) == PAGE_OVERFLOW).then_some(u64::from(counted))
 }

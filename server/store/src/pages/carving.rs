@@ -1,0 +1,71 @@
+//! Finds values without following the tree, by reading every page that is not free. What is found may be anything, so the caller
+//! must recognise its own values by their checksums.
+
+use rustc_hash::FxHashSet;
+
+use super::{
+    Pages, Result,
+    page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, counted_pages, half, long},
+};
+
+/// The length of the keys of records and blocks.
+const KEY_BYTES: usize = 32;
+
+/// What some bytes may be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Candidate {
+    /// All of a page behind its head: a value, and whatever follows it.
+    Page,
+    /// Exactly a value that shares its page.
+    Inline,
+    /// Exactly a value that has pages of its own. Its first page is a candidate, too.
+    Large,
+}
+
+/// Returns whether it recognises the bytes.
+type Recognise<'r> = dyn FnMut(Candidate, &[u8]) -> bool + 'r;
+
+impl Pages<'_> {
+    /// Offers all that may be a value under a key of 32 bytes. Fails if it is unknown which pages are free.
+    pub(crate) fn carve(&self, recognise: &mut Recognise<'_>) -> Result<()> {
+        let mut free = FxHashSet::default();
+        self.free_pages(|number| {
+            free.insert(number);
+        })?;
+        let (reader, mut next) = (self.reader, 2);
+        while next < self.roots.written_pages {
+            let number = next;
+            next += 1;
+            if free.contains(&number) {
+                continue;
+            }
+            let Ok(page) = reader.bytes(number, reader.page_bytes) else { continue };
+            if recognise(Candidate::Page, &page[PAGE_HEAD_BYTES..]) || half(&page, 10) == PAGE_BRANCH {
+                continue;
+            }
+            match counted_pages(number, &page) {
+                Some(pages) => next = next.max(number + pages),
+                None => carve_leaf(reader, &page, recognise),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Tries every place where a node may begin, because the page's count and offsets may be what is damaged.
+fn carve_leaf(reader: Reader<'_>, page: &[u8], recognise: &mut Recognise<'_>) {
+    let upper = usize::from(half(page, 14) & !1);
+    let mut at = if (PAGE_HEAD_BYTES..page.len()).contains(&upper) { upper } else { PAGE_HEAD_BYTES };
+    while let Some(rest) = page.get(at + NODE_HEAD_BYTES + KEY_BYTES..) {
+        let length = usize::from(half(page, at)) | usize::from(half(page, at + 2)) << 16;
+        let stored_bytes = match (usize::from(half(page, at + 6)) == KEY_BYTES, half(page, at + 4) & NODE_LARGE != 0) {
+            (false, _) => None,
+            (true, false) => rest.get(..length).filter(|value| recognise(Candidate::Inline, value)).map(<[u8]>::len),
+            (true, true) => rest.get(..8).and_then(|pointer| {
+                let pages = reader.bytes(long(pointer, 0), PAGE_HEAD_BYTES + length).ok()?;
+                recognise(Candidate::Large, &pages[PAGE_HEAD_BYTES..]).then_some(pointer.len())
+            }),
+        };
+        at += stored_bytes.map_or(2, |bytes| (NODE_HEAD_BYTES + KEY_BYTES + bytes).next_multiple_of(2));
+    }
+}
