@@ -57,7 +57,7 @@ pub(super) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
     for neighbour in long.neighbours()?.into_iter().flatten() {
         // Keys are hashes, so only one that resembles this key can be what damage has left of it. That saves reading the others.
         let other = neighbour.key()?.unwrap_or_default();
-        if other.len() != key.len() || other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
+        if other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
             let claimed = record::claimed_key(record::unpacked(&neighbour.value()?, &mut Vec::new()));
             if claimed.is_none_or(|claimed| claimed.0[..] != *other) {
                 return Err(PageError::Content("a record is stored under the key of another"));

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileE
 
 use dynamo::random::Random;
 
-use super::{PageError, Pages, is_truncated};
+use super::{MAIN_TREE_AT, PageError, Pages, TREE_BYTES, audit_file, is_truncated};
 use crate::{
     header,
     tables::{DATA_FILE, Environment},
@@ -105,4 +105,33 @@ fn a_flipped_bit_in_any_page_changes_nothing_is_noticed_or_is_in_a_value_or_key(
         file.write_all_at(&byte, at).unwrap();
     }
     assert!(noticed > 10, "only {noticed} of 600 were noticed");
+}
+
+#[test]
+fn an_audit_reads_the_leaves_of_a_table_up_to_its_limit() {
+    let directory = tempfile::tempdir().unwrap();
+    let (environment, _) = filled(directory.path());
+    let file = File::options().read(true).write(true).open(directory.path().join(DATA_FILE)).unwrap();
+    let pages = Pages::of(&environment.env, &file).unwrap();
+    assert_eq!(pages.audit().unwrap().damage, None);
+    let (tree, cursor) = (pages.table("stamps").unwrap(), pages.seek("stamps", &[0x80]).unwrap());
+    let (branch, leaf) = (cursor.path[1].0.number, cursor.path[cursor.path.len() - 1].0.number);
+    file.write_all_at(&[0; 16], leaf * 4_096).unwrap();
+    assert!(pages.audit_within(tree.leaves).is_err() && pages.audit_within(tree.leaves - 1).is_ok());
+    file.write_all_at(&[0; 16], branch * 4_096).unwrap();
+    assert!(pages.audit_within(tree.branches).is_err() && pages.audit_within(tree.branches - 1).is_ok());
+}
+
+#[test]
+fn a_root_that_is_an_old_copy_is_noticed() {
+    let directory = tempfile::tempdir().unwrap();
+    drop(filled(directory.path()));
+    let path = directory.path().join(DATA_FILE);
+    let file = File::options().read(true).write(true).open(&path).unwrap();
+    let header = header::read(&path, &file).unwrap();
+    assert_eq!(audit_file(&file, &header).unwrap().damage, None);
+    let mut older = [0; TREE_BYTES];
+    file.read_exact_at(&mut older, (1 - header.in_use) * 4_096 + MAIN_TREE_AT as u64).unwrap();
+    file.write_all_at(&older, header.in_use * 4_096 + MAIN_TREE_AT as u64).unwrap();
+    assert!(audit_file(&file, &header).is_err());
 }

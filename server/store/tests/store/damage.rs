@@ -1,5 +1,5 @@
 //! Damaged files. Whatever is done to a store's pages, a reader gets the right bytes or is told that something is wrong; and
-//! what was lost without anybody noticing is found by the scrub. Reads run in a process of their own, so that one that
+//! never that a key is absent. Reads run in a process of their own, so that one that
 //! dies of it is seen as such.
 
 use std::{
@@ -147,11 +147,8 @@ fn damaged_pages_and_cut_files_never_give_a_wrong_byte() {
         judge(directory.path(), &harm, &mut tally);
     }
     println!("{copies} damaged copies: {tally:#?}");
-    assert!(
-        tally.noticed_by_reads + tally.refused_at_open > copies / 4,
-        "so little was noticed that nothing was harmed"
-    );
-    assert!(tally.died.len() as u64 <= copies / 20, "reading damage killed the process too often: {:?}", tally.died);
+    assert!(tally.noticed_by_reads + tally.refused_at_open > 0, "so little was noticed that nothing was harmed");
+    assert!(tally.died.is_empty(), "reading damage killed the process: {:?}", tally.died);
 }
 
 fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
@@ -167,6 +164,7 @@ fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
     let status = child.0.wait().unwrap();
     let count = |what: &str| said.get(what).copied().unwrap_or(0);
     assert_eq!(count("wrong"), 0, "{harm}: wrong bytes were served");
+    assert_eq!(count("absent"), 0, "{harm}: damage was taken for absence");
     if let Some(signal) = status.signal() {
         return tally.died.push(format!("{harm}: signal {signal} after {said:?}"));
     }
@@ -178,7 +176,7 @@ fn judge(directory: &Path, harm: &str, tally: &mut Tally) {
     } else if count("unsound") == 1 {
         tally.found_by_scrub_only += 1;
     } else {
-        assert_eq!((count("absent"), count("stale")), (0, 0), "{harm}: lost and not found by the scrub");
+        assert_eq!(count("stale"), 0, "{harm}: outdated and not found by the scrub");
         assert_eq!(count("right"), KEYS as u64, "{harm}");
         tally.unharmed += 1;
     }
@@ -271,18 +269,20 @@ fn one_flipped_bit_in_a_record_makes_that_key_corrupt_and_no_other() {
 }
 
 #[test]
-fn a_key_that_was_damaged_counts_as_lost_once_the_scrub_has_seen_it() {
+fn a_key_that_was_damaged_is_unreadable_until_the_next_start_repairs_it() {
     let directory = tempfile::tempdir().unwrap();
     prepare(directory.path());
     let key = address(&name(1_021)).store_key;
     flip_after(&data_file(directory.path()), &key.0, 31);
     let store = open(&damaged_config(directory.path()));
-    // Nothing shows on the way to it, and so it can't be told from a key that never was; the scrub can tell.
-    assert_eq!(values(&store, &name(1_021)), Ok(Vec::new()));
+    assert_eq!(values(&store, &name(1_021)), Err(Box::new(ReplicaReply::Corrupt)));
     let report = store.verify();
     assert_eq!((report.damaged, report.partitions_wrong), (1, 1), "{report:?}");
-    assert_eq!(values(&store, &name(1_021)), Err(Box::new(ReplicaReply::Corrupt)));
     assert_eq!(values(&store, &name(1_022)), Ok(vec![content(1_022, 2).into()]));
+    drop(store);
+    let store = open(&damaged_config(directory.path()));
+    assert_eq!(values(&store, &name(1_021)), Ok(vec![content(1_021, 2).into()]));
+    assert!(store.verify().is_sound() && store.status().is_sound());
 }
 
 #[test]

@@ -77,7 +77,7 @@ fn damaged_pages_never_give_a_wrong_hint_and_what_is_lost_is_found() {
     println!("{COPIES} damaged copies: {tally:?}");
     let count = |what| tally.get(what).copied().unwrap_or(0);
     assert!(count("noticed") + count("refused") > COPIES / 4, "so little was noticed that nothing was harmed");
-    assert!(count("died") <= COPIES / 20 + 1, "reading damage killed the process too often");
+    assert!(count("died") == 0, "reading damage killed the process");
 }
 
 fn judge(directory: &Path, harm: &str) -> &'static str {

@@ -19,6 +19,10 @@ mod hint_harm;
 mod hints;
 mod moves;
 mod opening;
+mod page_kinds;
+#[path = "../../../../tests/support/src/pages.rs"]
+#[allow(dead_code, unreachable_pub, reason = "shared with the tests of other crates")]
+mod pages;
 mod process;
 mod round_trip;
 mod sizes;

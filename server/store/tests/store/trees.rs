@@ -300,11 +300,10 @@ fn a_key_that_was_lost_is_missed_by_the_scrub() {
     // The key of a short record would be made anew.
     assert!(is_stored(&Worker::new(&store).one(put(&name(77), vec![7; 900]))));
     drop(store);
-    // In the page, and so in order, it is another key now; a read of the true one finds nothing.
+    // In the page, and so in order, it is another key now.
     let lost = address(&name(77)).store_key;
     flip_after(&directory.path().join("data/shard-0/data.mdb"), &lost.0, 31);
     let store = open(&config);
-    assert_eq!(values(&store, &name(77)), Ok(Vec::new()));
     assert!(scrub(&store).is_missing);
     assert!(matches!(store.status().shards[0].health, Health::Damaged(_)));
     assert_eq!(values(&store, &name(77)), Err(Box::new(ReplicaReply::Corrupt)), "nothing counts as absent any more");

@@ -1,0 +1,144 @@
+//! Every kind of damage in every kind of page, while the store is closed and while it is open: no key is absent, no record is
+//! wrong, the process lives, and a restart repairs the shard unless records were destroyed.
+
+use std::path::Path;
+
+use dynamo::replica::ReplicaReply;
+use store::{Health, OpenError, Store, StoreConfig};
+
+use crate::{
+    damage::copy_directory,
+    pages::{Harm, Kind, damage},
+    support::{Worker, config, is_stored, open, put, read_of, values},
+};
+
+/// So many that the blocks need a branch.
+const KEYS: usize = 1_000;
+
+/// Keys that are written after the damage.
+const LATER_KEYS: usize = 40;
+
+fn name(number: usize) -> String {
+    format!("key {number}")
+}
+
+/// Most share blocks, some share leaves, and some have pages of their own.
+fn content(number: usize) -> Vec<u8> {
+    let length = match number % 40 {
+        0 => 5_000,
+        1 | 2 => 900,
+        _ => 350,
+    };
+    vec![number as u8; length]
+}
+
+fn uncached(directory: &Path) -> StoreConfig {
+    StoreConfig { max_bytes: Some(16 << 20), shards: Some(1), cache_bytes: 0, ..config(directory) }
+}
+
+/// Returns the numbers that were acknowledged.
+fn write(store: &Store, numbers: std::ops::Range<usize>) -> Vec<usize> {
+    let outcomes = Worker::new(store).run(numbers.clone().map(|number| put(&name(number), content(number))).collect());
+    numbers.zip(outcomes).filter(|(_, outcome)| is_stored(outcome)).map(|(number, _)| number).collect()
+}
+
+fn prepared() -> tempfile::TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let store = open(&uncached(directory.path()));
+    for first in (0..KEYS).step_by(100) {
+        assert_eq!(write(&store, first..first + 100).len(), 100);
+    }
+    directory
+}
+
+/// How many keys can't be read. All others must be right.
+fn unreadable(store: &Store, numbers: &[usize], case: &str) -> usize {
+    let is_unreadable = |number: &&usize| match values(store, &name(**number)) {
+        Ok(found) => {
+            assert!(found == [content(**number)], "{case}: key {number} has {} values, or a wrong one", found.len());
+            false
+        }
+        Err(reply) => {
+            assert_eq!(*reply, ReplicaReply::Corrupt, "{case}: key {number}");
+            true
+        }
+    };
+    numbers.iter().filter(is_unreadable).count()
+}
+
+fn check(original: &Path, kind: Kind, harm: Harm, is_open: bool) {
+    let case = format!("{harm:?} in {kind:?}, {}", if is_open { "open" } else { "closed" });
+    let directory = tempfile::tempdir().unwrap();
+    copy_directory(original, directory.path());
+    let (config, file) = (uncached(directory.path()), directory.path().join("data/shard-0/data.mdb"));
+    let start = || match Store::open(&config) {
+        Ok(store) => Some(store),
+        // A wrong page number may name a vital page.
+        Err(OpenError::Damaged { .. }) if kind.is_vital() || harm == Harm::Pointer => None,
+        Err(error) => panic!("{case}: {error}"),
+    };
+    if !is_open {
+        damage(&file, kind, harm);
+    }
+    let Some(store) = start() else { return };
+    if is_open {
+        assert!(store.verify().is_sound());
+        damage(&file, kind, harm);
+    }
+    let numbers: Vec<usize> = (0..KEYS).chain(write(&store, KEYS..KEYS + LATER_KEYS)).collect();
+    let is_noticed = unreadable(&store, &numbers, &case) > 0;
+    assert!(!store.verify().is_sound() || !is_noticed, "{case}: the scrub has missed it");
+    drop(store);
+    let Some(store) = start() else { return };
+    let left = unreadable(&store, &numbers, &case);
+    if kind.is_redundant() {
+        assert_eq!((left, &store.status().shards[0].health), (0, &Health::Sound), "{case}: not repaired");
+        assert!(is_stored(&Worker::new(&store).one(put("afterwards", vec![1]))), "{case}");
+    }
+}
+
+/// Checks one of every so many cases. The step must share no factor with the number of harms.
+fn check_every(step: usize) {
+    let original = prepared();
+    let cases = Kind::OF_SHARD.into_iter().flat_map(|kind| Harm::ALL.map(|harm| (kind, harm)));
+    // An open store notices a page number that leads to an old copy only with its next checkpoint or scrub.
+    let open = cases.clone().filter(|(_, harm)| *harm != Harm::Pointer).map(|case| (case, true));
+    for ((kind, harm), is_open) in cases.map(|case| (case, false)).chain(open).step_by(step) {
+        check(original.path(), kind, harm, is_open);
+    }
+}
+
+#[test]
+fn damage_in_any_kind_of_page_is_never_taken_for_absence() {
+    check_every(5);
+}
+
+#[test]
+#[ignore = "long"]
+fn no_kind_of_damage_in_any_kind_of_page_is_taken_for_absence() {
+    check_every(1);
+}
+
+#[test]
+fn a_leaf_of_blocks_that_has_lost_entries_is_repaired_with_what_only_the_journal_has() {
+    let original = prepared();
+    for is_open in [false, true] {
+        check(original.path(), Kind::Leaf("blocks"), Harm::Count, is_open);
+    }
+    // No read meets this damage, so the writes are acknowledged, and then the checkpoint is refused.
+    check(original.path(), Kind::FreeList, Harm::Zeros, true);
+}
+
+#[test]
+fn a_shard_that_has_lost_records_stays_damaged_after_a_restart() {
+    let directory = prepared();
+    damage(&directory.path().join("data/shard-0/data.mdb"), Kind::Overflow("blocks"), Harm::Zeros);
+    let (config, numbers) = (uncached(directory.path()), (0..KEYS).collect::<Vec<_>>());
+    let lost = unreadable(&open(&config), &numbers, "before");
+    assert!((1..20).contains(&lost), "{lost}");
+    let store = open(&config);
+    assert!(matches!(store.status().shards[0].health, Health::Damaged(_)));
+    assert_eq!(store.snapshot().read(&read_of("never written")), ReplicaReply::Corrupt);
+    assert_eq!(Worker::new(&store).one(put("new", vec![1])), ReplicaReply::Corrupt);
+    assert_eq!(unreadable(&store, &numbers, "after"), lost);
+}
