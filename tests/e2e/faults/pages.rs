@@ -15,7 +15,7 @@ const BUCKET: &str = "names";
 const AT_ONCE: usize = 100;
 
 /// So many that the blocks need a branch.
-const KEYS_WITH_BRANCH: usize = 1_200;
+const KEYS_WITH_BRANCH: usize = 2_000;
 
 fn key(number: usize) -> String {
     format!("name {number}")
@@ -26,7 +26,7 @@ fn value(number: usize) -> String {
     let length = match number % 40 {
         0 => 5_000,
         1 | 2 => 900,
-        _ => 280,
+        _ => 150,
     };
     "x".repeat(length)
 }

@@ -109,8 +109,8 @@ impl RecordChanges {
         count(&tables.table(STAMPS), transaction, added)
     }
 
-    /// Leaves a damaged block as it is, and stores its changes in the table that is read first: an error would keep the node from
-    /// starting with all its other records. Returns how many records of the block that hides. A key that is written is taken to have been
+    /// Leaves a damaged block as it is, and stores its changes in the table that is read first, so that LMDB does not free
+    /// the pages that its head names. Returns how many records of the block that hides. A key that is written is taken to have been
     /// in an unreadable one, since only the cache can have told the writer of its record.
     fn set_aside(
         &self,
