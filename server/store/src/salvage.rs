@@ -2,7 +2,8 @@
 //! and does not destroy them, and a record has its own name and checksum.
 //!
 //! The copy replaces the file only if it is provably complete: every partition has the number of records and the 128-bit sum of
-//! their digests that its row says. So nothing is forgotten, no promise of a strong bucket either, and no other node is needed.
+//! their digests that its row says. No free page is read, so no record is an old copy: nothing is forgotten, no promise of a strong
+//! bucket either, and no other node is needed.
 //! Otherwise the file stays as it is, and the shard stays damaged.
 
 use std::{error::Error, fs, io, ops::ControlFlow, path::Path};
@@ -74,9 +75,11 @@ fn copy(shard: &Shard, folder: &Path) -> Result<(), Box<dyn Error>> {
         Ok(()) | Err(_) => {}
     }
     let old = &shard.tables;
-    // Pages that are suspected of being old copies are read, too: the sums decide.
-    let pages = Pages::of(&old.env, &old.file)?;
-    let source = [Source::Tables, Source::Pages].into_iter().find(|source| is_complete(shard, &pages, *source));
+    // Free pages hold old copies. They must not be read, because a digest does not cover the promise in a record.
+    let free = Pages::of(&old.env, &old.file)?.free_list();
+    let pages = Pages::of(&old.env, &old.file)?.without(free.as_deref().unwrap_or_default());
+    let sources: &[Source] = if free.is_ok() { &[Source::Tables, Source::Pages] } else { &[Source::Tables] };
+    let source = sources.iter().copied().find(|source| is_complete(shard, &pages, *source));
     let source = source.ok_or("records are lost or unreadable")?;
     if filesystem::available_bytes(&old.file) / 2 < pages.count() * old.mapping.page_bytes as u64 {
         return Err("a copy needs twice the size of the file in free space; with that, start the node again".into());
@@ -130,11 +133,14 @@ fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut Found<'
             ControlFlow::Continue(())
         })
         .map(drop),
-        Source::Pages => pages.carve(&mut |candidate, bytes| match candidate {
-            Candidate::Page => recognise_block(bytes, stored),
-            Candidate::Inline => recognise_record(bytes, stored) || recognise_block(bytes, stored),
-            Candidate::Large => recognise_record(bytes, stored),
-        }),
+        Source::Pages => {
+            pages.carve(&mut |candidate, bytes| match candidate {
+                Candidate::Page => recognise_block(bytes, stored),
+                Candidate::Inline => recognise_record(bytes, stored) || recognise_block(bytes, stored),
+                Candidate::Large => recognise_record(bytes, stored),
+            });
+            Ok(())
+        }
     }
 }
 

@@ -1,8 +1,6 @@
 //! Finds values without following the tree, by reading every page that is not free. What is found may be anything, so the caller
 //! must recognise its own values by their checksums.
 
-use rustc_hash::FxHashSet;
-
 use super::{
     Pages, Result,
     page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, counted_pages, half, long},
@@ -25,20 +23,27 @@ pub(crate) enum Candidate {
 /// Returns whether it recognises the bytes.
 type Recognise<'r> = dyn FnMut(Candidate, &[u8]) -> bool + 'r;
 
-impl Pages<'_> {
-    /// Offers all that may be a value under a key of 32 bytes. Fails if it is unknown which pages are free.
-    pub(crate) fn carve(&self, recognise: &mut Recognise<'_>) -> Result<()> {
-        let mut free = FxHashSet::default();
-        self.free_pages(|number| {
-            free.insert(number);
-        })?;
+impl<'t> Pages<'t> {
+    /// The numbers of the free pages, in ascending order.
+    pub(crate) fn free_list(&self) -> Result<Vec<u64>> {
+        let mut free = Vec::new();
+        self.free_pages(|number| free.push(number))?;
+        free.sort_unstable();
+        Ok(free)
+    }
+
+    /// The same pages, of which those with these ascending numbers can't be read.
+    pub(crate) fn without(mut self, numbers: &'t [u64]) -> Self {
+        self.reader.suspects = numbers;
+        self
+    }
+
+    /// Offers all that may be a value under a key of 32 bytes, in all pages that can be read.
+    pub(crate) fn carve(&self, recognise: &mut Recognise<'_>) {
         let (reader, mut next) = (self.reader, 2);
         while next < self.roots.written_pages {
             let number = next;
             next += 1;
-            if free.contains(&number) {
-                continue;
-            }
             let Ok(page) = reader.bytes(number, reader.page_bytes) else { continue };
             if recognise(Candidate::Page, &page[PAGE_HEAD_BYTES..]) || half(&page, 10) == PAGE_BRANCH {
                 continue;
@@ -48,7 +53,6 @@ impl Pages<'_> {
                 None => carve_leaf(reader, &page, recognise),
             }
         }
-        Ok(())
     }
 }
 

@@ -91,7 +91,8 @@ fn check(original: &Path, kind: Kind, harm: Harm, is_open: bool) {
     drop(store);
     let Some(store) = start() else { return };
     let left = unreadable(&store, &numbers, &case);
-    if kind.is_redundant() {
+    // Records in a page that the free list names can't be told from old copies.
+    if kind.is_redundant() && (kind, harm) != (Kind::FreeList, Harm::Pointer) {
         assert_eq!((left, &store.status().shards[0].health), (0, &Health::Sound), "{case}: not repaired");
         assert!(is_stored(&Worker::new(&store).one(put("afterwards", vec![1]))), "{case}");
     }
