@@ -52,6 +52,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         (block.keys.last()? == last).then_some(block)
     }
 
+    /// What may be a block, with any bytes behind it. Only its records' own checksums tell.
+    pub(super) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
+        Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
+    }
+
     fn parse(bytes: &'b [u8]) -> Option<(Self, [u8; 4])> {
         let (count, rest) = bytes.split_first_chunk().filter(|_| bytes.len() <= BLOCK_BYTES_MAX)?;
         let (count, (stored, rest)) = (usize::from(u16::from_le_bytes(*count)), rest.split_first_chunk()?);
@@ -63,6 +68,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
     pub(super) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
         let key: &BlockKey = key.try_into().ok()?;
         self.keys.iter().position(|other| other == key).map(|at| self.record(at))
+    }
+
+    /// Whether a key lies between its first and its last one, so that no other block can have it.
+    pub(super) fn spans(&self, key: &[u8]) -> bool {
+        self.range().is_some_and(|(first, last)| first[..] <= *key && *key <= last[..])
     }
 
     /// Its first and its last key.

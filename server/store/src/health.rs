@@ -3,19 +3,24 @@
 
 use std::{
     fmt::Display,
+    fs,
+    path::PathBuf,
     sync::{
         Mutex, PoisonError,
         atomic::{AtomicU8, Ordering},
     },
 };
 
+use super::filesystem;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Health {
     /// No problem is known.
     #[default]
     Sound,
-    /// The file has lost records, and it is unknown which. Valid records are still read, so that they can be copied;
-    /// missing keys count as unreadable, and nothing is written. The node should be replaced.
+    /// The file may have lost records, and it is unknown which. Valid records are still read, so that they can be copied;
+    /// missing keys count as unreadable, and nothing is written. The next start repairs a shard if it
+    /// finds all its records; otherwise the node should be replaced.
     Damaged(String),
     /// A commit failed, so this process does not know what the disk holds. Nothing more is written; committed data is
     /// read until the process is started again.
@@ -27,6 +32,8 @@ pub enum Health {
 pub(super) struct SharedHealth {
     level: AtomicU8,
     health: Mutex<Health>,
+    /// A file that is created when damage is found, so that a restart does not forget it.
+    marker: Option<PathBuf>,
 }
 
 const SOUND: u8 = 0;
@@ -34,6 +41,22 @@ const DAMAGED: u8 = 1;
 const FAILED: u8 = 2;
 
 impl SharedHealth {
+    pub(super) fn with_marker(marker: PathBuf) -> Self {
+        Self { marker: Some(marker), ..Self::default() }
+    }
+
+    /// Whether this process or an earlier one has found damage.
+    pub(super) fn is_marked(&self) -> bool {
+        self.marker.as_ref().is_some_and(|marker| marker.exists())
+    }
+
+    /// To be called when the damage that an earlier process found is gone. If that fails, the next start looks again.
+    pub(super) fn unmark(&self) {
+        if let Some(marker) = &self.marker {
+            let _ = fs::remove_file(marker);
+        }
+    }
+
     pub(super) fn is_sound(&self) -> bool {
         self.level.load(Ordering::Acquire) == SOUND
     }
@@ -53,9 +76,12 @@ impl SharedHealth {
         let what = what.into();
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(*health, Health::Damaged(_)) {
-            tracing::error!(%part, what, "the store is damaged: it is read-only now, and the node should be replaced");
-            *health = Health::Damaged(what);
+            tracing::error!(%part, what, "the store is damaged: it is read-only now; restart the node to repair it, and replace the node if it stays damaged");
             self.level.store(DAMAGED, Ordering::Release);
+            if let Some(Err(error)) = self.marker.as_ref().map(|marker| filesystem::write_durably(marker, &what)) {
+                tracing::warn!(%part, %error, "the damage could not be recorded for the next start");
+            }
+            *health = Health::Damaged(what);
         }
     }
 
