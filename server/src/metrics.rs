@@ -263,7 +263,7 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
         ),
         Metric::gauge(
             "quorate_store_refuses_writes",
-            "Whether a part of the store is full or has failed",
+            "Whether a part of the store is full, is damaged or has failed",
             yes(store.shards.iter().any(refuses)),
         ),
         Metric::gauge(

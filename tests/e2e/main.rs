@@ -34,6 +34,7 @@ mod faults {
     mod losses;
     mod networks;
     mod packet_loss;
+    mod pages;
     mod slow_disk;
 }
 mod http;

@@ -181,7 +181,7 @@ fn is_example(rest: &str) -> bool {
 #[test]
 fn a_conflict_rule_has_the_spellings_of_the_command() {
     for rule in ["lww", "LWW", "last-writer-wins", "Last-Writer-Wins"] {
-        let config = load(&format!("[buckets]\ncarts = {{ conflict_rule = '{rule}' }}\n")).unwrap();
+        let config = load(format!("[buckets]\ncarts = {{ conflict_rule = '{rule}' }}\n")).unwrap();
         assert_eq!(config.buckets["carts"].conflict_rule, ConflictRule::LastWriterWins);
     }
 }

@@ -199,7 +199,7 @@ fn warnings(
         match &shard.health {
             Health::Sound => {}
             Health::Damaged(what) => warnings.push(format!(
-                "shard {number} is damaged ({what}): intact records can still be read, but nothing is written; replace the node"
+                "shard {number} is damaged ({what}): intact records can still be read, but nothing is written; restart the node, and replace it if this stays"
             )),
             Health::Failed(what) => warnings.push(format!(
                 "shard {number} can't commit ({what}): it is read-only until the node is started again; check the disk"

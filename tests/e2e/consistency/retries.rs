@@ -30,7 +30,8 @@ fn stamped(lane: u64) -> OpId {
 }
 
 fn put(key: &'static str, value: &str, basis: Basis, op_id: OpId) -> Operation {
-    let action = Action::Put { value: Bytes::from(value.to_owned()), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
+    let action =
+        Action::Put { value: Bytes::from(value.to_owned()), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
     Operation { address: Address::new("strong".into(), key.into()), consistency: Consistency::default(), action }
 }
 

@@ -8,6 +8,7 @@ pub mod disk;
 pub mod harness;
 pub mod languages;
 pub mod node;
+pub mod pages;
 pub mod ports;
 pub mod repository;
 
