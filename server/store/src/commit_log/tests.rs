@@ -205,7 +205,7 @@ fn a_power_cut_at_any_byte_leaves_whole_groups_and_replaying_twice_changes_nothi
     forget();
     file.write_all_at(&written, 4_096).unwrap();
     file.write_all_at(&[!written[30]], 4_096 + 30).unwrap();
-    let error = open(&tables, IDENTITY).unwrap_err();
+    let error = open(&tables, IDENTITY).map(drop).unwrap_err();
     assert!(matches!(&error, OpenError::Damaged { detail, .. } if detail.contains("acknowledged")), "{error}");
     assert_eq!(stored(&tables), Model::new(), "nothing of a damaged journal is used");
 }
@@ -214,7 +214,7 @@ fn a_power_cut_at_any_byte_leaves_whole_groups_and_replaying_twice_changes_nothi
 fn checkpoints_empty_the_journal_while_groups_go_on_and_a_start_finds_all() {
     let directory = tempfile::tempdir().unwrap();
     let tables = created(directory.path());
-    let journal = open(&tables, IDENTITY).unwrap();
+    let journal = open(&tables, IDENTITY).unwrap().journal;
     let mut space = Space::new(Arc::clone(&tables.file), Some(MAP_BYTES), 1);
     let tables = Arc::new(Readable::new(tables));
     let mut log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).unwrap();
@@ -269,7 +269,7 @@ fn a_group_that_is_longer_than_a_record_goes_to_the_tables() {
 fn large(directory: &Path) -> (CommitLog<Tables>, Space) {
     let tables = Tables::create(directory, 1 << 30).unwrap();
     create(&tables, IDENTITY).unwrap();
-    let (journal, space) = (open(&tables, IDENTITY).unwrap(), Space::new(Arc::clone(&tables.file), None, 1));
+    let (journal, space) = (open(&tables, IDENTITY).unwrap().journal, Space::new(Arc::clone(&tables.file), None, 1));
     (CommitLog::new("test".to_owned(), Arc::new(Readable::new(tables)), journal).unwrap(), space)
 }
 
