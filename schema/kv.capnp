@@ -357,9 +357,10 @@ struct ChangesReply @0xaebd137467ff1661 {
   header @0 :Common.ReplyHeader;
   error @1 :Common.Error;
   log @2 :UInt64;
-  # The node's log; it begins a new one with every start.
+  # The node's log. A graceful restart continues it; after a crash the node begins a new one.
   from @3 :UInt64;
-  # After this position the reply begins. Later than the request's `after` if the node has dropped what came in between.
+  # After this position the reply begins. Later than the request's `after` if the node has evicted changes of the
+  # requested bucket that came in between.
   next @4 :UInt64;
   # Up to this position the node has looked for changes that match.
   last @5 :UInt64;
@@ -369,6 +370,12 @@ struct ChangesReply @0xaebd137467ff1661 {
   nowMs @7 :UInt64;
   # The node's clock.
   changes @8 :List(Change);
+  writesBegun @9 :UInt64;
+  # How many calls with writes the node's process has begun to coordinate.
+  writesEnded @10 :UInt64;
+  # Up to this number, those that write to the requested bucket had all ended before the log was read.
+  isFenced @11 :Bool;
+  # The node is leaving the ring, and every write that it still accepts also needs a majority of the new owners.
 }
 
 # ---- status

@@ -194,6 +194,16 @@ bugs! {
     RebuiltRegisterForgetsPromise,
     /// A register whose tombstone was removed accepts what it had refused before.
     RemovedRegisterForgetsPromise,
+    /// A watch drops the votes for a proposal when no majority has appeared after two seconds.
+    VoteVoidByTimeout,
+    /// A watch assumes that a node logged nothing after the connection to it broke.
+    GapEndsAtDisconnect,
+    /// A watch forgets a node that has left the ring, although it has not read the node's log.
+    LeaverLeavesNoGap,
+    /// A watch closes a gap while a write that the lost log had is still in flight.
+    GapClosedWhileWriting,
+    /// A watch delivers a change after the one that has overwritten it.
+    OverwrittenChangeDelivered,
     /// The cluster version rises although a member was not heard from.
     FinalizeSkipsAbsentNode,
     /// A node uses a cluster version before its data directory refuses older programs.

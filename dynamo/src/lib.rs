@@ -50,3 +50,4 @@ pub mod tick;
 pub mod token;
 pub mod upgrade;
 pub mod version;
+pub mod watch;

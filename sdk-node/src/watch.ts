@@ -2,7 +2,7 @@
 
 import type { Scanned } from './found.js';
 
-/** A write that has taken place. */
+/** A write that has taken place, or a marker. */
 export interface Change {
   readonly bucket: string;
   readonly key: Buffer;
@@ -12,6 +12,11 @@ export interface Change {
   readonly clock: bigint;
   /** When the value expires, by the nodes' clocks; `null` for never. That is no change of its own. */
   readonly expiresAt: Date | null;
+  /**
+   * Set only by a watch with `resync`; then this is no write. After `reset` come the values of all watched keys, then `synced`: a key
+   * that has not appeared in between no longer exists.
+   */
+  readonly marker?: 'reset' | 'synced';
 }
 
 /** What a watch needs of the bridge. */
@@ -29,8 +34,7 @@ export interface Pages {
  * It has every write that a majority of the key's owners has acknowledged since it began, at least once, and those of a key in their
  * order. It goes on through failures of nodes and changes of the ring, and waits while too few owners can be read.
  *
- * It ends with an `UnavailableError` (`code` is `compacted`) instead of leaving changes out. Then begin a new watch, and read what you
- * need anew.
+ * It ends with an `UnavailableError` (`code` is `compacted`) instead of leaving changes out, unless it has the option `resync`.
  */
 export class Watch implements AsyncIterableIterator<Change, void, void> {
   readonly #pages: Pages;
@@ -62,10 +66,15 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
     return this.#changes.next();
   }
 
-  /** Ends the watch, as leaving a loop over it does. */
-  async return(): Promise<IteratorResult<Change, void>> {
+  /** Ends the watch, and with it a loop or a call of `next()` that waits for a change. `token` continues after the last one. */
+  close(): void {
     this.#isOver = true;
     this.#pages.end();
+  }
+
+  /** Closes the watch, as leaving a loop over it does. */
+  async return(): Promise<IteratorResult<Change, void>> {
+    this.close();
     return this.#changes.return();
   }
 
@@ -89,15 +98,23 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
 
   *#changesOf(page: Scanned[]): Generator<Change, void, void> {
     const token = this.#pages.token();
-    if (page.length === 0) {
+    // The empty page of a closed watch may stand for one with changes.
+    if (page.length === 0 && !this.#isOver) {
       this.#token = token;
     }
     for (const [at, { bucket, key, siblings, found }] of page.entries()) {
+      if (this.#isOver) {
+        return;
+      }
       if (at === page.length - 1) {
         this.#token = token;
       }
       for (const { value, clock, expiresAt } of found?.siblings ?? []) {
-        yield { bucket, key, value: siblings > 0 ? value : null, clock, expiresAt };
+        if (key.length === 0) {
+          yield { bucket, key, value: null, clock, expiresAt, marker: value.toString() === 'reset' ? 'reset' : 'synced' };
+        } else {
+          yield { bucket, key, value: siblings > 0 ? value : null, clock, expiresAt };
+        }
       }
     }
   }

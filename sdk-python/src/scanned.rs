@@ -42,6 +42,13 @@ impl ScanPages {
         Ok(())
     }
 
+    /// Ends a watch, and the page that it waits for.
+    fn end(&self) {
+        if let Some(pages) = self.0.get() {
+            pages.end();
+        }
+    }
+
     /// How far a watch has come with its last page.
     fn token(&self) -> PyResult<String> {
         Ok(self.0.here()?.token())

@@ -1,8 +1,8 @@
 //! Watches: the changes of a bucket, or of the keys with a prefix, as they happen.
 
-mod merging;
 mod polling;
-mod token;
+mod resync;
+mod token_text;
 
 use std::{
     collections::VecDeque,
@@ -13,19 +13,21 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::{hlc, ident::is_bucket_name};
+use dynamo::{
+    hlc,
+    ident::is_bucket_name,
+    watch::{StoredChange, Token},
+};
 use futures_util::Stream;
-use schema::convert::StoredChange;
 use tokio::{sync::mpsc, task::spawn_local};
 
 use crate::{Bucket, Client, Error, IntoBytes};
 use polling::{Batch, Plan};
-use token::Token;
 
 /// Batches that wait for a slow application before the nodes are asked for more.
 const BATCHES_WAITING: usize = 2;
 
-/// A write that has taken place.
+/// A write that has taken place, or a [`Marker`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Change {
@@ -39,6 +41,18 @@ pub struct Change {
     pub clock: u64,
     /// The clock at which the value expires; 0 for never. That is no change of its own.
     pub expires: u64,
+    /// Set only by a watch with [`resync`](Watch::resync). Then this is no write, and the other fields are empty.
+    pub marker: Option<Marker>,
+}
+
+/// Marks where a watch with [`resync`](Watch::resync) recovers from a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Marker {
+    /// Changes may have been missed. The values of all watched keys follow, as changes.
+    Reset,
+    /// All values were listed. A key that has not appeared since the last `Reset` no longer exists.
+    Synced,
 }
 
 /// A stream of changes. It has every write that a majority of the key's owners has acknowledged since the watch began, at
@@ -58,13 +72,14 @@ pub struct Change {
 /// # }
 /// ```
 ///
-/// It ends with an error (`compacted`) instead of leaving changes out. Then begin a new watch, and read what you need anew.
+/// It ends with an error (`compacted`) instead of leaving changes out, unless it is told to [`resync`](Self::resync).
 #[must_use = "a watch does nothing unless it is started or polled"]
 pub struct Watch {
     bucket: Bucket,
     all_buckets: bool,
     prefix: Bytes,
     since: String,
+    resync: bool,
     state: State,
 }
 
@@ -78,7 +93,7 @@ struct Running {
     /// Whether the nodes were read: nothing is missed from then on.
     has_begun: bool,
     batches: mpsc::Receiver<Result<Batch, Error>>,
-    ready: VecDeque<StoredChange>,
+    ready: VecDeque<Change>,
     /// Continues after `ready`.
     next: Token,
     /// Continues after what was returned.
@@ -93,6 +108,7 @@ impl Bucket {
             all_buckets: false,
             prefix: Bytes::new(),
             since: String::new(),
+            resync: false,
             state: State::New,
         }
     }
@@ -123,6 +139,13 @@ impl Watch {
         self
     }
 
+    /// Recovers from a gap instead of ending with `compacted`: returns [`Marker::Reset`], the values of all watched keys,
+    /// and [`Marker::Synced`], and then continues. It scans the whole bucket for that, whatever the prefix is.
+    pub fn resync(mut self, resync: bool) -> Self {
+        self.resync = resync;
+        self
+    }
+
     /// The changes of every bucket, if `all`.
     pub(crate) fn of_all_buckets(mut self, all: bool) -> Self {
         self.all_buckets = all;
@@ -141,9 +164,16 @@ impl Watch {
     /// before the watch has begun.
     pub fn token(&self) -> String {
         match &self.state {
-            State::Running(Running { token, .. }) if *token != Token::default() => token.to_text(),
+            State::Running(Running { token, .. }) if *token != Token::default() => token_text::to_text(token),
             State::New | State::Running(_) | State::Over => self.since.clone(),
         }
+    }
+
+    /// Ends the watch: the stream has no more items, and [`token`](Self::token) continues after the last one. Waiting for
+    /// the next change is cancellation-safe, so a watch that waits can be closed after a timeout or a `select!`.
+    pub fn close(&mut self) {
+        self.since = self.token();
+        self.state = State::Over;
     }
 
     pub(crate) fn has_begun(&self) -> bool {
@@ -173,8 +203,7 @@ impl Watch {
                 Poll::Ready(Ok(()))
             }
             ended => {
-                self.since = self.token();
-                self.state = State::Over;
+                self.close();
                 Poll::Ready(Err(ended.and_then(Result::err).unwrap_or_else(Error::closed)))
             }
         }
@@ -185,19 +214,26 @@ impl Watch {
             return Err(Error::invalid("bucket: a name has 1 to 64 bytes of [A-Za-z0-9._-]; nothing was asked"));
         }
         let (sender, batches) = mpsc::channel(BATCHES_WAITING);
-        let since = if self.since.is_empty() { None } else { Some(Token::parse(&self.since)?) };
+        let since = if self.since.is_empty() { None } else { Some(token_text::parse(&self.since)?) };
         let plan = Plan {
-            bucket: (!self.all_buckets).then(|| self.bucket.name().to_owned()),
+            bucket: self.bucket.outside(),
+            all_buckets: self.all_buckets,
+            resync: self.resync,
             prefix: self.prefix.clone(),
             timeout: self.bucket.defaults().timeout.max(Duration::from_millis(1)),
             since,
         };
-        let token = plan.since.clone().unwrap_or_default();
         let work = move |driver| drop(spawn_local(polling::run(driver, plan, sender)));
         if !self.bucket.handle().shared.queues[0].push_job(Box::new(work)) {
             return Err(Error::closed());
         }
-        Ok(Running { has_begun: false, batches, ready: VecDeque::new(), next: token.clone(), token })
+        Ok(Running {
+            has_begun: false,
+            batches,
+            ready: VecDeque::new(),
+            next: Token::default(),
+            token: Token::default(),
+        })
     }
 }
 
@@ -213,7 +249,7 @@ impl Stream for Watch {
                         if running.ready.is_empty() {
                             running.token = running.next.clone();
                         }
-                        return Poll::Ready(Some(Ok(change.into())));
+                        return Poll::Ready(Some(Ok(change)));
                     }
                 }
                 State::New => {}
@@ -237,6 +273,22 @@ impl Change {
 impl From<StoredChange> for Change {
     fn from(change: StoredChange) -> Self {
         let StoredChange { bucket, key, value, clock, expires, .. } = change;
-        Self { bucket: String::from_utf8_lossy(&bucket).into_owned(), key, value, clock, expires }
+        Self { bucket: String::from_utf8_lossy(&bucket).into_owned(), key, value, clock, expires, marker: None }
+    }
+}
+
+impl From<Marker> for Change {
+    fn from(marker: Marker) -> Self {
+        Self { bucket: String::new(), key: Bytes::new(), value: None, clock: 0, expires: 0, marker: Some(marker) }
+    }
+}
+
+impl Marker {
+    /// `reset` or `synced`, as other languages and the command name it.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Reset => "reset",
+            Self::Synced => "synced",
+        }
     }
 }

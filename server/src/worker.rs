@@ -16,6 +16,7 @@ mod pending_calls;
 mod replica_requests;
 mod sharing;
 mod worker_tasks;
+mod writes_in_flight;
 
 use std::{io, net::SocketAddr, rc::Rc, sync::Arc, thread, time::Duration};
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     operation::Failure,
+    watch::Page,
 };
 
 use super::{
@@ -11,6 +12,8 @@ use super::{
     strict_text,
 };
 use crate::kv_capnp as wire;
+
+pub use dynamo::watch::StoredChange;
 
 /// The longest that a node waits for a change before it replies.
 pub const CHANGES_WAIT_MS_MAX: u32 = 30_000;
@@ -36,24 +39,7 @@ pub struct ChangesRequest {
     pub wait_ms: u32,
 }
 
-/// A write that a node has stored.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StoredChange {
-    pub bucket: Bytes,
-    pub key: Bytes,
-    /// `None` for a delete.
-    pub value: Option<Bytes>,
-    pub clock: u64,
-    pub expires: u64,
-    /// The same on every node.
-    pub id: u64,
-    /// Not 0 in a strong bucket: a majority must have the change with the same ballot.
-    pub ballot: u64,
-    /// Its place in the node's log.
-    pub position: u64,
-}
-
-/// What a node has stored since a position of its log.
+/// What a node has stored since a position of its log: a [`Page`] with the rest of the reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesPage {
     pub header: ReplyHeader,
@@ -68,7 +54,19 @@ pub struct ChangesPage {
     pub since_ms: u64,
     /// The node's clock.
     pub now_ms: u64,
+    pub writes_begun: u64,
+    pub writes_ended: u64,
+    pub is_fenced: bool,
     pub changes: Vec<StoredChange>,
+}
+
+impl From<ChangesPage> for Page {
+    fn from(page: ChangesPage) -> Self {
+        let ChangesPage {
+            header, log, from, next, last, now_ms, writes_begun, writes_ended, is_fenced, changes, ..
+        } = page;
+        Self { epoch: header.epoch, log, from, next, last, now_ms, writes_begun, writes_ended, is_fenced, changes }
+    }
 }
 
 impl ChangesRequest {
@@ -111,6 +109,9 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_last(page.last);
     wire.set_since_ms(page.since_ms);
     wire.set_now_ms(page.now_ms);
+    wire.set_writes_begun(page.writes_begun);
+    wire.set_writes_ended(page.writes_ended);
+    wire.set_is_fenced(page.is_fenced);
     let mut list = wire.init_changes(list_length(page.changes.len()));
     for (at, change) in (0..).zip(&page.changes) {
         let mut entry = list.reborrow().get(at);
@@ -156,6 +157,9 @@ pub fn decode_changes_page(
         last: wire.get_last(),
         since_ms: wire.get_since_ms(),
         now_ms: wire.get_now_ms(),
+        writes_begun: wire.get_writes_begun(),
+        writes_ended: wire.get_writes_ended(),
+        is_fenced: wire.get_is_fenced(),
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })
 }

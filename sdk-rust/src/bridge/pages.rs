@@ -55,14 +55,17 @@ pub struct WatchOptions {
     pub since: String,
     /// The changes of every bucket.
     pub all_buckets: bool,
+    /// See [`Watch::resync`].
+    pub resync: bool,
 }
 
 /// A scan or a watch under way. It ends after an error. A scan also ends after its last page, and when a page that had begun
 /// was withdrawn.
 ///
 /// The pages of a watch have changes: each is a key with the one value that was written, or with the same and no `siblings`
-/// for a delete. The first is empty and says that the watch has begun, and later ones are empty when nothing has changed
-/// for a while.
+/// for a delete. A marker is an empty key with the marker's word as its value. The first page is empty and says that the watch
+/// has begun, and later ones are empty when nothing has changed for a while, or the watch was ended. A watch that has failed
+/// repeats its error, because the page that had it may have been withdrawn.
 pub struct ScanPages {
     timeout: Duration,
     is_watch: bool,
@@ -80,10 +83,10 @@ enum State {
     Watching(Box<Watch>),
     /// A page is being read.
     Busy,
-    /// The error of a key after the page that was returned last.
+    /// The error of a key after the page that was returned last, or the error that ended a watch.
     Failed(Error),
     Over,
-    /// A watch has none.
+    /// It was ended by its reader.
     NoMore,
 }
 
@@ -101,7 +104,12 @@ impl ScanPages {
     }
 
     pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions) -> Self {
-        let watch = bucket.watch().prefix(options.prefix).since(&options.since).of_all_buckets(options.all_buckets);
+        let watch = bucket
+            .watch()
+            .prefix(options.prefix)
+            .since(&options.since)
+            .of_all_buckets(options.all_buckets)
+            .resync(options.resync);
         let timeout = bucket.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
         Self::new_in(State::Watching(Box::new(watch)), timeout, options.since)
     }
@@ -158,7 +166,7 @@ impl ScanPages {
                 return Err(Error::invalid("a page of this scan is already under way; ask for one at a time"));
             }
             State::Failed(error) => {
-                *self.lock() = State::Over;
+                *self.lock() = if self.is_watch { State::Failed(error.clone()) } else { State::Over };
                 return Err(error);
             }
             State::Over => {
@@ -167,7 +175,11 @@ impl ScanPages {
             }
             State::NoMore => {
                 *self.lock() = State::NoMore;
-                return Err(Error::invalid("it has ended; begin another one"));
+                return if self.is_watch {
+                    Ok(Vec::new())
+                } else {
+                    Err(Error::invalid("it has ended; begin another one"))
+                };
             }
         };
         let mut ending = Ending { pages: self, state: State::Over };
@@ -210,7 +222,7 @@ impl ScanPages {
         let Some((page, token)) = read else { return Ok(Vec::new()) };
         match &page {
             Ok(changes) => *self.shown() = (token, changes.clone()),
-            Err(_) => ending.state = State::NoMore,
+            Err(error) => ending.state = State::Failed(error.clone()),
         }
         page
     }
@@ -237,7 +249,8 @@ async fn page_of(watch: &mut Watch) -> Result<Vec<Scanned>, Error> {
 
 impl Change {
     fn into_scanned(self) -> Scanned {
-        let (siblings, value) = (usize::from(self.value.is_some()), self.value.clone().unwrap_or_default());
+        let value = self.marker.map(|marker| Bytes::from_static(marker.word().as_bytes())).or(self.value);
+        let (siblings, value) = (usize::from(value.is_some()), value.unwrap_or_default());
         let (value_bytes, hash) = (value.len() as u32, value_hash(&value));
         let sibling = Sibling { value, value_bytes, clock: self.clock, hash, expires: self.expires };
         let found = Some(Found::new(vec![sibling], Context::EMPTY, Receipt::default()));

@@ -1,4 +1,4 @@
-//! Reads the logs of all nodes for one watch, and sends what [`Merging`] makes of them to the application. A task on an
+//! Reads the logs of all nodes for one watch, and sends what [`Merger`] makes of them to the application. A task on an
 //! I/O thread, for as long as the application keeps the watch.
 //!
 //! Nodes hold a request until there is something to tell. As soon as one has told something, the others are asked at once
@@ -6,24 +6,36 @@
 
 use std::{
     collections::HashMap,
+    iter,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use dynamo::ident::NodeId;
+use dynamo::{
+    ident::NodeId,
+    layout::Level,
+    operation::{Action, Address, Consistency, Operation},
+    watch::{Merger, Probe, Request, Token},
+};
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
-use schema::convert::{ChangesPage, ChangesRequest, StoredChange};
+use schema::convert::{ChangesPage, ChangesRequest};
 use tokio::{
     sync::{Notify, mpsc},
     time::sleep_until,
 };
 
-use super::{merging::Merging, token::Token};
-use crate::{Error, driver::Driver};
+use super::{
+    Change, Marker,
+    resync::{Backlog, listing},
+};
+use crate::{Bucket, Error, Lookup, driver::Driver};
 
 /// How long a node holds a request for which it has no change.
 const HOLD: Duration = Duration::from_secs(2);
+
+/// The same for a node that is leaving: it has to be read once more shortly before it is gone.
+const HOLD_LEAVING: Duration = Duration::from_millis(50);
 
 /// The least time between two requests to a node while there are changes.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -35,12 +47,16 @@ const RETRY_MAX: Duration = Duration::from_secs(1);
 /// How often the application gets a newer token although nothing has changed.
 const TOKEN_EVERY: Duration = Duration::from_secs(1);
 
+type Sender = mpsc::Sender<Result<Batch, Error>>;
+
 /// What a watch asks for.
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
-    pub(super) bucket: Option<String>,
+    pub(super) bucket: Bucket,
+    pub(super) all_buckets: bool,
     pub(super) prefix: Bytes,
     pub(super) since: Option<Token>,
+    pub(super) resync: bool,
     /// The time to begin in, and for each request.
     pub(super) timeout: Duration,
 }
@@ -48,7 +64,7 @@ pub(super) struct Plan {
 /// Changes that were ready together.
 #[derive(Debug)]
 pub(super) struct Batch {
-    pub(super) changes: Vec<StoredChange>,
+    pub(super) changes: Vec<Change>,
     /// Continues after them.
     pub(super) token: Token,
 }
@@ -76,75 +92,150 @@ struct Ended {
 struct Watching {
     driver: Rc<Driver>,
     plan: Plan,
-    merging: Merging,
+    merger: Merger,
     paces: HashMap<NodeId, Pace>,
     requests: FuturesUnordered<LocalBoxFuture<'static, Ended>>,
+    probes: FuturesUnordered<LocalBoxFuture<'static, Probed>>,
     /// Why a node was not read.
     problem: Option<Error>,
     /// When the application got its last token, and that token.
     told: (Instant, Token),
+    /// Between the scan of a resync and [`Marker::Synced`].
+    backlog: Option<Backlog>,
 }
 
+/// A probe with the clocks of the values that it found, unless it failed.
+type Probed = (Probe, Option<Vec<u64>>);
+
 /// Watches until the application drops the receiver, or until an error.
-pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: mpsc::Sender<Result<Batch, Error>>) {
-    let watching = Watching {
-        merging: Merging::new(driver.newest_layout(), plan.since.as_ref()),
-        paces: HashMap::new(),
-        requests: FuturesUnordered::new(),
-        driver,
-        plan,
-        problem: None,
-        told: (Instant::now(), Token::default()),
-    };
-    if let Err(error) = watching.run(&sender).await {
+pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
+    let watch = async {
+        let mut error = Watching::new(&driver, plan.clone()).run(&sender, false).await;
+        while plan.resync && error.code() == "compacted" {
+            error = Watching::new(&driver, Plan { since: None, ..plan.clone() }).run(&sender, true).await;
+        }
         let _ = sender.send(Err(error)).await;
+    };
+    tokio::select! {
+        () = watch => {}
+        () = sender.closed() => {}
     }
 }
 
 impl Watching {
-    async fn run(mut self, sender: &mpsc::Sender<Result<Batch, Error>>) -> Result<(), Error> {
+    fn new(driver: &Rc<Driver>, plan: Plan) -> Self {
+        Self {
+            merger: Merger::new(driver.newest_layout(), plan.since.as_ref()),
+            paces: HashMap::new(),
+            requests: FuturesUnordered::new(),
+            probes: FuturesUnordered::new(),
+            driver: Rc::clone(driver),
+            plan,
+            problem: None,
+            told: (Instant::now(), Token::default()),
+            backlog: None,
+        }
+    }
+
+    /// Watches until an error. `is_resync` if it replaces a watch that has ended with a gap.
+    async fn run(mut self, sender: &Sender, is_resync: bool) -> Error {
         let (began, mut has_begun) = (Instant::now(), false);
         loop {
-            self.merging.pass_time(began.elapsed().as_millis() as u64);
-            self.merging.set_layout(self.driver.newest_layout());
-            if !has_begun && self.merging.has_begun() {
+            self.merger.set_layout(&self.driver.newest_layout());
+            if !has_begun && self.merger.try_begin() {
                 has_begun = true;
-                self.merging.begin();
-                self.tell(sender, Vec::new()).await;
+                if !is_resync {
+                    self.tell(sender, Vec::new()).await;
+                } else if let Err(error) = self.list(sender).await {
+                    return error;
+                }
             }
+            self.merger.pass_time(began.elapsed().as_millis() as u64);
             if !has_begun && began.elapsed() > self.plan.timeout {
-                let silence = || Error::timeout("too few nodes answered for the watch to begin");
-                return Err(self.problem.take().unwrap_or_else(silence));
+                return self.why_not_begun();
             }
-            if self.merging.is_incomplete() {
-                return Err(Error::compacted());
+            if has_begun {
+                self.deliver(sender).await;
             }
-            // One node may not know a new token yet. If none does, it has ended.
-            let is_late = |pace: &Pace| pace.answered.elapsed() > HOLD + self.plan.timeout;
-            if let Some(error @ Error::Unauthenticated(_)) = &self.problem
-                && self.paces.values().all(is_late)
-            {
-                return Err(error.clone());
+            if let Some(error) = self.failure() {
+                return error;
             }
-            let ready = if has_begun { self.merging.take_ready() } else { Vec::new() };
-            if self.merging.is_stuck() {
-                return Err(Error::watch_stuck());
-            }
-            if !ready.is_empty() || (has_begun && self.told.0.elapsed() > TOKEN_EVERY) {
-                self.tell(sender, ready).await;
+            for probe in self.merger.take_probes() {
+                self.probes.push(read(self.plan.bucket.clone(), probe).boxed_local());
             }
             let next = self.ask_all();
             tokio::select! {
-                Some(ended) = self.requests.next() => self.take_in(ended)?,
+                Some(ended) = self.requests.next() => {
+                    self.merger.pass_time(began.elapsed().as_millis() as u64);
+                    if let Err(error) = self.take_in(ended) {
+                        return error;
+                    }
+                }
+                Some((probe, clocks)) = self.probes.next() => self.merger.probed(&probe, clocks),
                 () = sleep_until(next.into()) => {}
-                () = sender.closed() => return Ok(()),
             }
         }
     }
 
-    /// Sends changes, or a newer token alone. While the application is slow this waits, and no node is asked.
-    async fn tell(&mut self, sender: &mpsc::Sender<Result<Batch, Error>>, changes: Vec<StoredChange>) {
-        let token = self.merging.token();
+    fn why_not_begun(&mut self) -> Error {
+        let is_ahead = self.plan.since.as_ref().is_some_and(|token| token.epoch > self.driver.newest_layout().epoch);
+        match self.problem.take() {
+            Some(problem) => problem,
+            // The token is of another cluster, or of this one before it was restored from a backup.
+            None if is_ahead => Error::compacted(),
+            None => Error::timeout("too few nodes answered for the watch to begin"),
+        }
+    }
+
+    /// Why the watch has to end, if it has to.
+    fn failure(&self) -> Option<Error> {
+        // One node may not know a new token yet. If none does, it has ended.
+        let is_late = |pace: &Pace| pace.answered.elapsed() > HOLD + self.plan.timeout;
+        match &self.problem {
+            _ if self.merger.is_incomplete() => Some(Error::compacted()),
+            Some(error @ Error::Unauthenticated(_)) if self.paces.values().all(is_late) => Some(error.clone()),
+            _ => self.merger.is_stuck().then(Error::watch_stuck),
+        }
+    }
+
+    /// Sends [`Marker::Reset`] and the values that exist. No log is read meanwhile.
+    async fn list(&mut self, sender: &Sender) -> Result<(), Error> {
+        // These requests would time out while they are not polled.
+        self.requests = FuturesUnordered::new();
+        self.paces.clear();
+        let token = self.merger.token().invalidated();
+        let _ = sender.send(Ok(Batch { changes: vec![Marker::Reset.into()], token: token.clone() })).await;
+        let mut batches = listing(&self.plan.bucket, self.plan.all_buckets, self.plan.prefix.clone());
+        while let Some(changes) = batches.next().await {
+            let batch = Batch { changes: changes?, token: token.clone() };
+            let _ = sender.send(Ok(batch)).await;
+        }
+        self.backlog = Some(Backlog::new(&mut self.merger));
+        Ok(())
+    }
+
+    /// Sends the changes that are ready, or from time to time a newer token alone.
+    async fn deliver(&mut self, sender: &Sender) {
+        let ready = self.merger.take_ready();
+        if self.merger.is_incomplete() {
+            return;
+        }
+        let changes: Vec<Change> = match &mut self.backlog {
+            None => ready.into_iter().map(Change::from).collect(),
+            Some(backlog) => {
+                let Some(last) = backlog.add(ready, &self.merger) else { return };
+                self.backlog = None;
+                last.into_iter().map(Change::from).chain([Change::from(Marker::Synced)]).collect()
+            }
+        };
+        if !changes.is_empty() || self.told.0.elapsed() > TOKEN_EVERY {
+            self.tell(sender, changes).await;
+        }
+    }
+
+    /// While the application is slow this waits, and no node is asked.
+    async fn tell(&mut self, sender: &Sender, changes: Vec<Change>) {
+        let token = self.merger.token();
         let is_news = !changes.is_empty() || token != self.told.1;
         self.told = (Instant::now(), token.clone());
         if is_news {
@@ -156,9 +247,9 @@ impl Watching {
     /// Makes the requests that are due. Returns when to look again.
     fn ask_all(&mut self) -> Instant {
         let now = Instant::now();
-        let mut next = now + TOKEN_EVERY;
-        for node in self.merging.nodes() {
-            let (is_needed, is_full) = (self.merging.needs(node), self.merging.is_full());
+        let mut next = now + if self.merger.is_idle() { TOKEN_EVERY } else { RETRY_MIN };
+        for (node, is_leaving) in self.merger.nodes() {
+            let (is_needed, is_full) = (self.merger.needs(node), self.merger.is_full());
             let pace = self.paces.entry(node).or_insert_with(|| Pace::new(now));
             match &pace.nudge {
                 Some(nudge) if is_needed && pace.is_held => {
@@ -172,21 +263,23 @@ impl Watching {
                 }
                 Some(_) => {}
                 None if pace.due > now => next = next.min(pace.due),
-                None if is_full && !is_needed => {}
-                None => self.ask(node, is_needed, now),
+                None if is_needed => self.ask(node, Duration::ZERO, now),
+                None if is_full => {}
+                None => self.ask(node, if is_leaving { HOLD_LEAVING } else { HOLD }, now),
             }
         }
         next
     }
 
-    fn ask(&mut self, node: NodeId, is_needed: bool, now: Instant) {
-        let (turn, [log, after, since_ms]) = self.merging.ask(node);
-        let hold = if is_needed || log == 0 { Duration::ZERO } else { HOLD };
-        let Plan { bucket, prefix, timeout, .. } = &self.plan;
-        let (bucket, prefix, wait_ms) = (bucket.clone(), prefix.clone(), hold.as_millis() as u32);
-        let request = ChangesRequest { bucket, prefix, log, after, since_ms, wait_ms };
+    fn ask(&mut self, node: NodeId, hold: Duration, now: Instant) {
+        let Request { turn, log, after } = self.merger.ask(node);
+        let Plan { bucket, all_buckets, prefix, timeout, .. } = &self.plan;
+        let bucket = (!all_buckets).then(|| bucket.name().to_owned());
+        let hold = if log == 0 { Duration::ZERO } else { hold };
+        let wait_ms = hold.as_millis() as u32;
+        let request = ChangesRequest { bucket, prefix: prefix.clone(), log, after, since_ms: 0, wait_ms };
         // A watch can begin without a node that does not answer, but only once that is known.
-        let budget = if log == 0 { *timeout / 2 } else { hold + *timeout };
+        let budget = if self.told.1 == Token::default() { hold + *timeout / 2 } else { hold + *timeout };
         let (driver, nudge) = (Rc::clone(&self.driver), Rc::new(Notify::new()));
         if let Some(pace) = self.paces.get_mut(&node) {
             (pace.nudge, pace.is_held, pace.asked) = (Some(Rc::clone(&nudge)), !hold.is_zero(), now);
@@ -213,18 +306,35 @@ impl Watching {
                 pace.due = if page.changes.is_empty() && pace.is_held { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
                 self.problem = None;
-                self.merging.answered(node, turn, page);
+                self.merger.answered(node, turn, page.into());
             }
             Some(Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_)))) => return Err(error),
             Some(Err(error)) => {
-                let silent_ms = now.saturating_duration_since(pace.answered).as_millis() as u64;
                 (pace.due, pace.retry) = (now + pace.retry, (pace.retry * 2).min(RETRY_MAX));
-                self.merging.failed(node, silent_ms, error.code() == "connection_lost");
+                self.merger.failed(node);
                 self.problem = Some(error);
             }
         }
         Ok(())
     }
+}
+
+/// Carries out a probe.
+async fn read(bucket: Bucket, probe: Probe) -> Probed {
+    let get = |consistency: Consistency| {
+        let address = Address::new(probe.bucket.clone(), probe.key.clone());
+        let operation = Operation { address, consistency, action: Action::Get { without_values: true } };
+        bucket.batch(iter::once(Ok(operation)), Lookup::from_reply)
+    };
+    let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
+    let mut result = get(if probe.is_settling { Consistency::SETTLING } else { quorum }).await.pop();
+    // A node of release 0.1.0 refuses a settling read.
+    if probe.is_settling && matches!(result, Some(Err(Error::InvalidRequest(_)))) {
+        result = get(quorum).await.pop();
+    }
+    let clocks =
+        result.and_then(Result::ok).map(|found| found.siblings().iter().map(|sibling| sibling.clock).collect());
+    (probe, clocks)
 }
 
 impl Pace {

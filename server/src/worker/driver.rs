@@ -45,6 +45,7 @@ use super::{
     pending_calls::{PendingCallId, PendingCalls, Results, Ticket},
     replica_requests::ReplicaRequests,
     sharing::Sharing,
+    writes_in_flight::WriteCall,
 };
 use crate::{
     clock::wall_ms,
@@ -76,6 +77,8 @@ struct Client {
     traced_writes: TracedWrites,
     /// Counts the batch in admission until this is dropped. `None` for reads that another worker has admitted.
     admitted: Option<Admitted>,
+    /// Counts the batch for watches until this is dropped.
+    _write_call: Option<WriteCall>,
 }
 
 /// The parameters of a request beside its operations.
@@ -275,6 +278,7 @@ impl Driver {
             span: self.span(&operations, terms),
             traced_writes: TracedWrites::default(),
             admitted,
+            _write_call: self.node.writes_in_flight.begin(&operations),
         };
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start_in_parts(call, operations, terms, is_bulk);

@@ -10,7 +10,7 @@ use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, operation_metrics::OperationMetrics,
-    pacing::Pacing, sharing::LastCalls, worker_tasks::WorkerTasks,
+    pacing::Pacing, sharing::LastCalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
@@ -58,6 +58,8 @@ pub(crate) struct NodeParts {
     pub(crate) peer_limit: Arc<AdmissionLimit>,
     /// Large replies that wait to be sent.
     pub(crate) backlog: Arc<Backlog>,
+    /// The writes that the workers coordinate, for watches.
+    pub(crate) writes_in_flight: Arc<WritesInFlight>,
     pub(super) pacing: Pacing,
     pub(super) last_calls: LastCalls,
     /// Whether a worker polls instead of sleeping.
@@ -90,6 +92,7 @@ impl NodeParts {
             client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
             peer_limit: Arc::new(AdmissionLimit::new(PEER_OPERATIONS_MAX, PEER_BYTES_MAX)),
             backlog: Backlog::new(BACKLOG_BYTES_MAX),
+            writes_in_flight: Arc::default(),
             pacing: Pacing::default(),
             last_calls: LastCalls::new(workers),
             is_polling: AtomicBool::new(false),

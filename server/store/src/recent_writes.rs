@@ -1,130 +1,118 @@
-//! The latest writes of this node, in memory: what clients read that watch for changes (`docs/protocol.md`, "Watching").
+//! The node's log of its latest writes ([`dynamo::watch::log`]), shared between the writers and the readers of watches.
 //!
-//! The log is bounded and begins anew with every start of the process; its readers notice both. Nothing but a watch
-//! relies on it, and other nodes have the same writes.
+//! The log is in memory. A store that closes saves it to a file, and the next start continues it, so that a graceful
+//! restart leaves no gap. After a crash there is no file, and a new log begins.
 
 use std::{
-    collections::VecDeque,
+    fs, io,
+    path::Path,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use bytes::Bytes;
 use dynamo::{
     hint::HintOperation,
-    hlc,
-    ident::StoreKey,
-    record::{self, Record},
     replica::{ReplicaReply, WriteOperation},
+    watch::{
+        StoredChange,
+        log::{Excerpt, LoggedWrite, ReadFrom, WriteLog},
+    },
 };
 use tokio::sync::watch;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What a write costs in the log besides its record.
-const ENTRY_BYTES: usize = 160;
+use super::{error::OpenError, filesystem};
 
-/// A write that is older when it arrives was stored by others in time: this node catches up. No client waits for a write
-/// as long as that.
-const LATE_MS: u64 = 60_000;
+/// The saved log, in the store's folder: the encoded log, then its checksum.
+const FILE: &str = "recent-writes";
 
-/// Most writes that are read at once, so that a reader does not hold up the writers.
-const READ_MAX: usize = 1_024;
+/// Changes with the encoding of the log. A file of another format fails its checksum.
+const FORMAT: u64 = 1;
 
 /// A write that is durable here.
-#[derive(Debug)]
-pub struct RecentWrite {
-    /// Its place in the log; the first is 1.
-    pub position: u64,
-    /// When it was stored, in milliseconds since 1970.
-    pub at_ms: u64,
-    /// Whether it is a replica's copy of what others had, not a vote on it.
-    pub is_copy: bool,
-    store_key: StoreKey,
-    record: Bytes,
-    /// Decoded by the first reader, for all.
-    decoded: OnceLock<Option<Record>>,
-}
-
-/// A write that is about to be added.
-#[derive(Debug)]
-pub(super) struct Written {
-    store_key: StoreKey,
-    record: Bytes,
-    is_copy: bool,
-}
-
-/// Where a reader begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReadFrom {
-    /// After this position.
-    After(u64),
-    /// With what was stored from this time on, in milliseconds since 1970.
-    Time(u64),
-    /// After the newest write.
-    Now,
-}
-
-/// A part of the log.
-#[derive(Debug)]
-pub struct RecentPage {
-    /// After this position the part begins.
-    pub from: u64,
-    pub writes: Vec<Arc<RecentWrite>>,
-    /// The position of the newest write.
-    pub last: u64,
-    /// From this time on the log is complete.
-    pub since_ms: u64,
-}
+#[derive(Clone, Debug)]
+pub struct RecentWrite(Arc<(LoggedWrite, OnceLock<Option<StoredChange>>)>);
 
 #[derive(Debug)]
 pub struct RecentWrites {
-    id: u64,
     bytes_max: usize,
-    log: Mutex<Log>,
+    log: Mutex<WriteLog<RecentWrite>>,
     newest: watch::Sender<u64>,
 }
 
-#[derive(Debug)]
-struct Log {
-    writes: VecDeque<Arc<RecentWrite>>,
-    /// The position of the next write.
-    next: u64,
-    bytes: usize,
-    since_ms: u64,
-}
-
-impl Written {
-    fn new(store_key: StoreKey, record: Bytes, is_copy: bool) -> Self {
-        Self { store_key, record, is_copy }
-    }
-}
-
 impl RecentWrite {
-    /// Its bucket, its key and its object; `None` if the record is damaged.
-    pub fn record(&self) -> Option<&Record> {
-        self.decoded.get_or_init(|| record::decode(&self.store_key, &self.record).ok()).as_ref()
+    /// See [`LoggedWrite::change`]. The first reader decodes it for all.
+    pub fn change(&self) -> Option<&StoredChange> {
+        let (write, change) = &*self.0;
+        change.get_or_init(|| write.change()).as_ref()
     }
+}
 
-    fn bytes(&self) -> usize {
-        ENTRY_BYTES + self.record.len()
+impl From<LoggedWrite> for RecentWrite {
+    fn from(write: LoggedWrite) -> Self {
+        Self(Arc::new((write, OnceLock::new())))
+    }
+}
+
+impl AsRef<LoggedWrite> for RecentWrite {
+    fn as_ref(&self) -> &LoggedWrite {
+        &self.0.0
     }
 }
 
 impl RecentWrites {
-    /// An empty log of at most so many bytes. `id` tells it from those of other starts.
-    pub(super) fn new(id: u64, bytes_max: u64) -> Self {
-        let log = Log { writes: VecDeque::new(), next: 1, bytes: 0, since_ms: now_ms() };
+    /// An empty log of at most so many bytes. `id` tells it from those of other starts; `is_first` if the store is new.
+    pub(super) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
-        Self { id: id.max(1), bytes_max, log: Mutex::new(log), newest: watch::Sender::new(0) }
+        let log = WriteLog::new(id, bytes_max, is_first, now_ms());
+        Self { bytes_max, log: Mutex::new(log), newest: watch::Sender::new(0) }
     }
 
-    /// Whether anything is kept.
+    /// Continues the log that was saved in `folder`, if the shards are still at these positions: a release that does not
+    /// know the file may have run since. To be called before the first write, because it deletes the file durably.
+    pub(super) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
+        let path = folder.join(FILE);
+        let saved = fs::read(&path);
+        match fs::remove_file(&path) {
+            Ok(()) => filesystem::sync_directory(folder)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(OpenError::io(path, "could not delete the saved log of watches")(error)),
+        }
+        let log = saved.ok().and_then(|bytes| {
+            let (content, sum) = bytes.split_last_chunk::<8>()?;
+            (checksum(content, positions) == *sum).then(|| WriteLog::decode(content, self.bytes_max))?
+        });
+        match log {
+            Some(log) if self.is_on() => *self.lock() = log,
+            Some(_) => {}
+            None => tracing::info!("the saved log of watches is outdated or damaged; a new one begins"),
+        }
+        Ok(())
+    }
+
+    /// Saves the log after the last write. It is not flushed: a file that is lost or incomplete costs only a gap.
+    pub(super) fn save(&self, folder: &Path, positions: impl Iterator<Item = u64>) {
+        if !self.is_on() {
+            return;
+        }
+        let (path, mut bytes) = (folder.join(FILE), Vec::new());
+        self.lock().encode(&mut bytes);
+        let sum = checksum(&bytes, positions);
+        bytes.extend(sum);
+        if let Err(error) = fs::write(&path, bytes) {
+            tracing::warn!(%error, "could not save the log of watches; they will treat this stop as a crash");
+            // A part of it would only take up space, and the next start deletes it if this fails.
+            let _ = fs::remove_file(&path);
+        }
+    }
+
     fn is_on(&self) -> bool {
         self.bytes_max > 0
     }
 
     /// The id of this log, never 0.
     pub fn id(&self) -> u64 {
-        self.id
+        self.lock().id()
     }
 
     /// Changes whenever something was stored.
@@ -132,86 +120,44 @@ impl RecentWrites {
         self.newest.subscribe()
     }
 
-    /// What an operation on records has written, if it is news to watchers.
-    pub(super) fn written(&self, operation: &WriteOperation, outcome: &ReplicaReply) -> Option<Written> {
-        match (operation, outcome) {
-            _ if !self.is_on() => None,
-            (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
-                Some(Written::new(address.store_key, minted.record.clone(), false))
-            }
-            // The bytes are part of a whole message.
-            (WriteOperation::Merge { store_key, record, .. }, ReplicaReply::Stored) => {
-                Some(Written::new(*store_key, Bytes::copy_from_slice(record), true))
-            }
-            (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
-                Some(Written::new(*store_key, Bytes::copy_from_slice(record), false))
-            }
-            _ => None,
-        }
+    /// What an operation on records has written.
+    pub(super) fn written(&self, operation: &WriteOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
+        self.is_on().then(|| LoggedWrite::of_record(operation, outcome))?
     }
 
     /// What an operation on hints has written.
-    pub(super) fn kept(&self, operation: &HintOperation, outcome: &ReplicaReply) -> Option<Written> {
-        match (operation, outcome) {
-            _ if !self.is_on() => None,
-            (HintOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
-                Some(Written::new(address.store_key, minted.record.clone(), false))
-            }
-            (HintOperation::Keep { store_key, record, .. }, ReplicaReply::Stored) => {
-                Some(Written::new(*store_key, Bytes::copy_from_slice(record), true))
-            }
-            _ => None,
-        }
+    pub(super) fn kept(&self, operation: &HintOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
+        self.is_on().then(|| LoggedWrite::of_hint(operation, outcome))?
     }
 
-    /// Adds writes that are durable. To be called before they are acknowledged: then a write that W nodes have
-    /// acknowledged is in W logs.
-    pub(super) fn append(&self, written: Vec<Written>) {
+    /// Adds writes that are durable, before they are acknowledged.
+    pub(super) fn append(&self, mut written: Vec<LoggedWrite>) {
         let now_ms = now_ms();
-        // A vote on an old value may be the one that makes it take effect. A mere promise has no value.
-        let is_late = |written: &Written| match record::newest_clock(&written.record) {
-            None | Some(0) => true,
-            Some(clock) => written.is_copy && hlc::wall_ms_of(clock) + LATE_MS < now_ms,
-        };
-        let mut written = written.into_iter().filter(|written| !is_late(written)).peekable();
-        if !self.is_on() || written.peek().is_none() {
+        written.retain(|write| write.is_news(now_ms));
+        if written.is_empty() {
             return;
         }
         let mut log = self.lock();
-        for Written { store_key, record, is_copy } in written {
-            let (position, decoded) = (log.next, OnceLock::new());
-            let write = RecentWrite { position, at_ms: now_ms, is_copy, store_key, record, decoded };
-            log.next += 1;
-            log.bytes += write.bytes();
-            log.writes.push_back(Arc::new(write));
-        }
-        // The newest stays, however large it is.
-        while log.bytes > self.bytes_max && log.writes.len() > 1 {
-            let Some(oldest) = log.writes.pop_front() else { break };
-            log.bytes -= oldest.bytes();
-            log.since_ms = oldest.at_ms + 1;
-        }
-        let newest = log.next - 1;
+        written.into_iter().for_each(|write| log.append(write, now_ms));
+        let newest = log.last();
         drop(log);
         self.newest.send_replace(newest);
     }
 
-    pub fn read(&self, from: ReadFrom) -> RecentPage {
-        let log = self.lock();
-        let last = log.next - 1;
-        let first = log.writes.front().map_or(log.next, |write| write.position);
-        let at = match from {
-            ReadFrom::After(position) => (position.min(last) + 1).saturating_sub(first) as usize,
-            ReadFrom::Time(since_ms) => log.writes.partition_point(|write| write.at_ms < since_ms),
-            ReadFrom::Now => log.writes.len(),
-        };
-        let writes = log.writes.range(at..).take(READ_MAX).cloned().collect();
-        RecentPage { from: first + at as u64 - 1, writes, last, since_ms: log.since_ms }
+    /// See [`WriteLog::read`].
+    pub fn read(&self, bucket: Option<&[u8]>, from: ReadFrom) -> Excerpt<RecentWrite> {
+        self.lock().read(bucket, from)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Log> {
+    fn lock(&self) -> MutexGuard<'_, WriteLog<RecentWrite>> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Covers the positions of the shards too, so that the file is valid only for the state of the store that it was saved in.
+fn checksum(content: &[u8], positions: impl Iterator<Item = u64>) -> [u8; 8] {
+    let seed = positions.fold(FORMAT, |seed, position| xxh3_64_with_seed(&position.to_le_bytes(), seed));
+    xxh3_64_with_seed(content, seed).to_le_bytes()
 }
 
 fn now_ms() -> u64 {
@@ -220,55 +166,32 @@ fn now_ms() -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use dynamo::{
-        ident::OpId,
-        operation::Address,
-        version::{Actor, Content, Dot, Object, Version},
-    };
+    use std::{fs, path::Path};
 
-    use super::{Bytes, ENTRY_BYTES, LATE_MS, ReadFrom, RecentWrites, Written, hlc, now_ms, record};
+    use super::{FILE, RecentWrites};
 
-    fn write(key: &str, wall_ms: u64) -> Written {
-        let address = Address::new(Bytes::from_static(b"b"), Bytes::copy_from_slice(key.as_bytes()));
-        let mut object = Object::new();
-        let dot = Dot { actor: Actor(1), seq: 1 };
-        let (clock, content) = (hlc::clock_of(wall_ms), Content::Tombstone);
-        object.add(Version { dot, op_id: OpId::NONE, clock, expires: 0, content });
-        Written::new(address.store_key, Bytes::from(record::encode(&address, &object)), true)
-    }
-
-    fn keys(log: &RecentWrites, from: ReadFrom) -> (u64, String, u64) {
-        let page = log.read(from);
-        let key = |write: &std::sync::Arc<super::RecentWrite>| {
-            String::from_utf8(write.record().expect("it is whole").key.to_vec()).unwrap()
-        };
-        (page.from, page.writes.iter().map(key).collect(), page.last)
+    /// The id of the log after a start at these positions: 7 is the saved one, 8 a new one.
+    fn id_after_start(folder: &Path, positions: [u64; 2]) -> u64 {
+        let log = RecentWrites::new(8, 1_000, false);
+        log.load(folder, positions.into_iter()).unwrap();
+        assert!(!folder.join(FILE).exists());
+        log.id()
     }
 
     #[test]
-    fn a_reader_continues_where_it_stopped_and_learns_what_it_has_missed() {
-        let size = ENTRY_BYTES + write("a", 0).record.len();
-        let log = RecentWrites::new(7, 3 * size as u64);
-        assert_eq!(keys(&log, ReadFrom::Now), (0, String::new(), 0));
-        log.append(vec![write("a", now_ms()), write("b", now_ms())]);
-        assert_eq!(keys(&log, ReadFrom::After(0)), (0, "ab".into(), 2));
-        assert_eq!(keys(&log, ReadFrom::After(1)), (1, "b".into(), 2));
-        assert_eq!(keys(&log, ReadFrom::After(9)), (2, String::new(), 2), "a position of another log");
-        assert_eq!(keys(&log, ReadFrom::Time(0)), (0, "ab".into(), 2));
-        let before = log.read(ReadFrom::Now).since_ms;
-        log.append(["c", "d", "e"].map(|key| write(key, now_ms())).into());
-        assert_eq!(keys(&log, ReadFrom::After(1)), (2, "cde".into(), 5), "b was dropped");
-        assert!(log.read(ReadFrom::Now).since_ms >= before);
-        assert_eq!(keys(&log, ReadFrom::Now), (5, String::new(), 5));
-    }
-
-    #[test]
-    fn what_a_node_catches_up_with_is_no_news() {
-        let log = RecentWrites::new(7, 1 << 20);
-        log.append(vec![write("old", now_ms() - LATE_MS - 1_000), write("new", now_ms())]);
-        assert_eq!(keys(&log, ReadFrom::After(0)), (0, "new".into(), 1));
-        let none = RecentWrites::new(7, 0);
-        none.append(vec![write("new", now_ms())]);
-        assert_eq!(keys(&none, ReadFrom::After(0)).2, 0);
+    fn a_saved_log_is_continued_once_and_only_if_the_store_is_unchanged() {
+        let directory = tempfile::tempdir().unwrap();
+        let folder = directory.path();
+        let save = || RecentWrites::new(7, 1_000, true).save(folder, [3, 4].into_iter());
+        save();
+        assert_eq!(id_after_start(folder, [3, 4]), 7);
+        assert_eq!(id_after_start(folder, [3, 4]), 8, "after a crash");
+        save();
+        assert_eq!(id_after_start(folder, [3, 5]), 8, "another release has written since");
+        save();
+        let mut bytes = fs::read(folder.join(FILE)).unwrap();
+        bytes[9] ^= 1;
+        fs::write(folder.join(FILE), bytes).unwrap();
+        assert_eq!(id_after_start(folder, [3, 4]), 8, "the file is damaged");
     }
 }

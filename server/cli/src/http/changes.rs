@@ -24,7 +24,10 @@ use super::{
     problem::Problem,
     sessions::Origin,
 };
-use crate::{client::Watch, kv::change_as_json};
+use crate::{
+    client::{Marker, Watch},
+    kv::change_as_json,
+};
 
 /// How long a request waits for changes, unless it says so. Proxies break connections that are silent for longer.
 const WAIT: Duration = Duration::from_secs(30);
@@ -35,6 +38,8 @@ struct Watching {
     watch: Watch,
     until: Instant,
     left: usize,
+    /// Whether a resync is listing keys. The next request would start it again, so neither limit nor timeout ends it.
+    is_listing: bool,
     /// Whether the node stops.
     stopped: watch::Receiver<bool>,
 }
@@ -45,17 +50,17 @@ pub(super) async fn watch(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
-    let parameters = Parameters::of(&uri, &["prefix", "since", "limit", "timeout"])?;
+    let parameters = Parameters::of(&uri, &["prefix", "since", "resync", "limit", "timeout"])?;
     let path = uri.path().strip_prefix("/v1/buckets/").and_then(|path| path.strip_suffix("/changes"));
     let name = bucket_of(path.unwrap_or_default())?;
     let session = gateway.session(&origin, &headers).await?;
     let since = parameters.since.unwrap_or_default();
-    let mut watch = session.watch(Some(&name), &parameters.prefix, &since);
+    let mut watch = session.watch(Some(&name), &parameters.prefix, &since).resync(parameters.resync);
     // An error before the first change has a status of its own.
     watch.start().await.map_err(|error| Problem::of(&error))?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
     let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());
-    let lines = lines(Watching { watch, until, left, stopped });
+    let lines = lines(Watching { watch, until, left, is_listing: false, stopped });
     let mut response = Response::new(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line)))));
     response.headers_mut().insert(header::CONTENT_TYPE, LINES);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -67,8 +72,12 @@ fn lines(watching: Watching) -> impl Stream<Item = String> + Send {
         let mut watching = watching?;
         // The token moves on when everything that came together was returned, and the next request must not begin again.
         let next = match watching.left {
-            0 if !watching.watch.has_more() => None,
             _ if watching.watch.has_more() => watching.watch.next().await,
+            _ if watching.is_listing => tokio::select! {
+                next = watching.watch.next() => next,
+                _ = watching.stopped.wait_for(|is_stopped| *is_stopped) => None,
+            },
+            0 => None,
             _ => tokio::select! {
                 next = timeout_at(watching.until, watching.watch.next()) => next.ok().flatten(),
                 _ = watching.stopped.wait_for(|is_stopped| *is_stopped) => None,
@@ -77,6 +86,7 @@ fn lines(watching: Watching) -> impl Stream<Item = String> + Send {
         let token = watching.watch.token();
         match next {
             Some(Ok(change)) => {
+                watching.is_listing = change.marker.map_or(watching.is_listing, |marker| marker == Marker::Reset);
                 watching.left = watching.left.saturating_sub(1);
                 Some((format!("{}\n", change_as_json(&change, &token)), Some(watching)))
             }

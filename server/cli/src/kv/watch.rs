@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{
     arguments::{self, Cluster},
-    client::{self, ChangeOfKey, Session},
+    client::{self, ChangeOfKey, Marker, Session},
     encoding::{cell, insert_clock, insert_json},
     exit::{CommandError, Exit},
     output::{self, Output},
@@ -19,7 +19,7 @@ use crate::{
 #[command(
     after_help = "Every write that a majority of the key's owners has acknowledged is printed, at least once, and those of a key in their order. The
 command goes on through failures of nodes and changes of the ring. If changes may be missing, because the nodes no longer keep them, it
-ends with exit code 6. Nodes keep the latest ones in memory (watch_bytes).
+ends with exit code 6, unless it has --resync. Nodes keep the latest ones in memory (watch_bytes).
 
 With --output json every change is a JSON object on a line of its own. Its `token` continues a watch after it: --since.
 
@@ -40,6 +40,10 @@ pub struct Watch {
     #[arg(long, value_name = "TOKEN", default_value = "")]
     since: String,
 
+    /// If changes may be missing, print `reset`, the values of all watched keys and `synced`, and continue.
+    #[arg(long)]
+    resync: bool,
+
     /// Stop after this many changes, and those that came together with them.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
@@ -55,16 +59,17 @@ impl Watch {
 
     async fn watch(self) -> Result<Exit, CommandError> {
         let session = Session::connect(&self.cluster).await?;
-        let mut watch = session.watch(self.bucket.as_deref(), self.prefix.as_bytes(), &self.since);
+        let mut watch = session.watch(self.bucket.as_deref(), self.prefix.as_bytes(), &self.since).resync(self.resync);
         watch.start().await?;
         eprintln!("watching");
         let mut out = BufWriter::new(io::stdout().lock());
-        let mut printed = 0;
+        let (mut printed, mut is_listing) = (0, false);
         // The token moves on when everything that came together was printed.
-        while (self.limit.is_none_or(|limit| printed < limit) || watch.has_more())
+        while (self.limit.is_none_or(|limit| printed < limit) || watch.has_more() || is_listing)
             && let Some(change) = watch.next().await
         {
             let change = change?;
+            is_listing = change.marker.map_or(is_listing, |marker| marker == Marker::Reset);
             match self.cluster.output {
                 Output::Table => writeln!(out, "{}", line(&change))?,
                 Output::Json => writeln!(out, "{}", change_as_json(&change, &watch.token()))?,
@@ -77,12 +82,18 @@ impl Watch {
 }
 
 fn line(change: &ChangeOfKey) -> String {
+    if let Some(marker) = change.marker {
+        return marker.word().to_owned();
+    }
     let what = change.value.as_ref().map_or_else(|| "deleted".to_owned(), |value| cell(value));
     format!("{}  {:<12} {}  {what}", output::clock(change.clock), change.bucket, cell(&change.key))
 }
 
 /// A change, for programs.
 pub(crate) fn change_as_json(change: &ChangeOfKey, token: &str) -> Value {
+    if let Some(marker) = change.marker {
+        return json!({ "marker": marker.word(), "token": token });
+    }
     let expires = (change.expires > 0).then(|| output::clock(change.expires));
     let mut object = json!({
         "bucket": change.bucket,

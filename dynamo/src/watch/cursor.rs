@@ -1,0 +1,100 @@
+//! How far a watch has read the log of one node.
+//!
+//! Moments are *turns*: the watch numbers its requests and replies, so no clock is compared with another.
+
+use alloc::collections::{BTreeMap, VecDeque};
+
+use super::Page;
+
+/// In place of a log's id: the node has not answered since the watch began. Its log is read from its end.
+pub(super) const UNREAD: u64 = 0;
+
+/// In place of a log's id: the node joined after the watch began. Its log is read from its start.
+pub(super) const JOINED: u64 = u64::MAX;
+
+/// Orders changes: by clock, then by id.
+pub(super) type Place = (u64, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Cursor {
+    pub(super) log: u64,
+    pub(super) next: u64,
+    pub(super) contact: Contact,
+    /// Everything that the node had logged before this turn was read.
+    pub(super) read_until: u64,
+    /// Every write that the node had begun to coordinate before this turn has ended, and its log was read after that.
+    pub(super) quiet_until: u64,
+    /// Changes that were read and are held back, by position.
+    pub(super) open: BTreeMap<u64, Place>,
+    /// The node's wall clock at its last reply.
+    pub(super) now_ms: u64,
+    /// The turns of requests, with the number of writes begun at their replies, of which some have not ended.
+    begun: VecDeque<(u64, u64)>,
+    /// The end of the log at replies, with `read_until` and `quiet_until` once it is read up to there.
+    ends: VecDeque<[u64; 3]>,
+    /// The turn of the first request to which the node replied that it is fenced.
+    fenced: Option<u64>,
+    /// The position after which the log is not needed.
+    needed_until: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Contact {
+    /// No request has ended yet.
+    #[default]
+    New,
+    Live,
+    Failed,
+}
+
+impl Cursor {
+    pub(super) fn at(log: u64, next: u64) -> Self {
+        Self { log, next, ..Self::default() }
+    }
+
+    /// Moves past the reply to the request of `turn`. Returns whether a part of the log was skipped.
+    pub(super) fn advance(&mut self, turn: u64, page: &Page) -> bool {
+        let is_same = self.log == page.log && self.next <= page.last;
+        let is_gap = !(is_same || self.log == JOINED) || page.from > self.next;
+        if !is_same {
+            *self = Self::default();
+        }
+        (self.log, self.next, self.contact, self.now_ms) = (page.log, page.next, Contact::Live, page.now_ms);
+        self.begun.push_back((turn, page.writes_begun));
+        let mut quiet = 0;
+        // A count that has fallen is that of a new process, and the writes of the old one have ended.
+        while let Some(&(asked, begun)) = self.begun.front()
+            && begun.min(page.writes_begun) <= page.writes_ended
+        {
+            quiet = asked;
+            self.begun.pop_front();
+        }
+        self.ends.push_back([page.last, turn, quiet]);
+        while let Some(&[last, read, quiet]) = self.ends.front()
+            && last <= page.next
+        {
+            (self.read_until, self.quiet_until) = (self.read_until.max(read), self.quiet_until.max(quiet));
+            self.ends.pop_front();
+        }
+        self.fenced = page.is_fenced.then(|| self.fenced.unwrap_or(turn));
+        // A later request, because a write in the same commit as the fence is logged after it.
+        let is_read = self.fenced.is_some_and(|fenced| self.read_until > fenced);
+        self.needed_until = is_read.then(|| self.needed_until.unwrap_or(page.next));
+        is_gap
+    }
+
+    /// The position after which another watch has to read.
+    pub(super) fn resume_after(&self) -> u64 {
+        self.open.keys().next().map_or(self.next, |first| first.saturating_sub(1))
+    }
+
+    /// Whether one more read lets the node leave without a gap.
+    pub(super) fn awaits_last_read(&self) -> bool {
+        self.fenced.is_some() && self.needed_until.is_none()
+    }
+
+    /// Whether the node can leave without a gap.
+    pub(super) fn is_finished(&self) -> bool {
+        self.needed_until.is_some_and(|position| position <= self.resume_after())
+    }
+}

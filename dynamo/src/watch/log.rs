@@ -1,0 +1,351 @@
+//! The log of a node's latest writes: which writes enter it, and which are evicted. It is no write-ahead log: only
+//! watches read it, and other nodes have the same writes.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque},
+    vec::Vec,
+};
+use core::cmp::Reverse;
+
+use bytes::{Buf, BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::StoredChange;
+use crate::{
+    hint::HintOperation,
+    hlc,
+    ident::StoreKey,
+    record,
+    replica::{ReplicaReply, WriteOperation},
+    version::Dot,
+};
+
+/// A copy that is older when it arrives was stored by others in time: this node catches up. No client waits for a write
+/// as long as that.
+pub const LATE_MS: u64 = 60_000;
+
+/// What a write costs in the log besides its record.
+const ENTRY_BYTES: usize = 160;
+
+/// Most writes that are read at once, so that a reader does not hold up the writers.
+const READ_MAX: usize = 1_024;
+
+/// Most buckets without a write in the log whose last eviction is remembered separately.
+const EMPTY_BUCKETS_MAX: usize = 4_096;
+
+/// A record that a node has stored durably.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedWrite {
+    store_key: StoreKey,
+    record: Bytes,
+    /// Whether it is a replica's copy of what another node had, not a new version or a vote.
+    is_copy: bool,
+}
+
+/// Where a reader begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadFrom {
+    /// After this position.
+    After(u64),
+    /// With what was stored from this time on, in milliseconds since 1970.
+    Time(u64),
+    /// After the newest write.
+    Now,
+}
+
+/// A part of the log.
+#[derive(Debug)]
+pub struct Excerpt<T> {
+    pub log: u64,
+    /// It has the writes after this position ...
+    pub from: u64,
+    /// ... and up to this one.
+    pub next: u64,
+    /// The position of the newest write.
+    pub last: u64,
+    /// From this time on the log is complete.
+    pub since_ms: u64,
+    /// With their positions.
+    pub writes: Vec<(u64, T)>,
+}
+
+/// The log. `T` is a [`LoggedWrite`] with whatever its readers share.
+#[derive(Debug)]
+pub struct WriteLog<T> {
+    id: u64,
+    bytes_max: usize,
+    bytes: usize,
+    last: u64,
+    /// By the hash of the name.
+    buckets: BTreeMap<u64, BucketLog<T>>,
+    /// The sizes and hashes of the buckets that have writes.
+    sizes: BTreeSet<(usize, u64)>,
+    /// The last eviction from any bucket that is not in `buckets`.
+    forgotten: Eviction,
+}
+
+#[derive(Debug)]
+struct BucketLog<T> {
+    entries: VecDeque<Entry<T>>,
+    bytes: usize,
+    evicted: Eviction,
+}
+
+#[derive(Debug)]
+struct Entry<T> {
+    position: u64,
+    at_ms: u64,
+    write: T,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Eviction {
+    position: u64,
+    /// From this time on nothing was evicted.
+    since_ms: u64,
+}
+
+impl LoggedWrite {
+    /// What an operation on records has written.
+    pub fn of_record(operation: &WriteOperation, outcome: &ReplicaReply) -> Option<Self> {
+        match (operation, outcome) {
+            (WriteOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
+                Some(Self { store_key: address.store_key, record: minted.record.clone(), is_copy: false })
+            }
+            (WriteOperation::Merge { store_key, record, .. }, ReplicaReply::Stored) => {
+                Some(Self::received(*store_key, record, true))
+            }
+            (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
+                Some(Self::received(*store_key, record, false))
+            }
+            _ => None,
+        }
+    }
+
+    /// What an operation on hints has written.
+    pub fn of_hint(operation: &HintOperation, outcome: &ReplicaReply) -> Option<Self> {
+        match (operation, outcome) {
+            (HintOperation::Mint { address, .. }, ReplicaReply::Minted(minted)) => {
+                Some(Self { store_key: address.store_key, record: minted.record.clone(), is_copy: false })
+            }
+            (HintOperation::Keep { store_key, record, .. }, ReplicaReply::Stored) => {
+                Some(Self::received(*store_key, record, true))
+            }
+            _ => None,
+        }
+    }
+
+    /// Copies the record, which would keep its whole message in memory.
+    fn received(store_key: StoreKey, record: &[u8], is_copy: bool) -> Self {
+        Self { store_key, record: Bytes::copy_from_slice(record), is_copy }
+    }
+
+    /// Whether it belongs in the log. A vote on an old value does: it may be the one that makes the value take effect.
+    pub fn is_news(&self, now_ms: u64) -> bool {
+        match record::newest_clock(&self.record) {
+            None | Some(0) => false,
+            Some(clock) => !self.is_copy || now_ms <= hlc::wall_ms_of(clock) + LATE_MS,
+        }
+    }
+
+    /// The newest version of the record, without a position. `None` if the record is damaged, or is a copy of a register,
+    /// which is no vote.
+    pub fn change(&self) -> Option<StoredChange> {
+        let record = record::decode(&self.store_key, &self.record).ok()?;
+        let is_register = record.object.register.is_some();
+        if is_register && self.is_copy {
+            return None;
+        }
+        let newest = record.object.versions.iter().max_by_key(|version| (version.clock, version.dot))?;
+        Some(StoredChange {
+            bucket: record.bucket.clone(),
+            key: record.key.clone(),
+            value: newest.content.bytes().cloned(),
+            clock: newest.clock,
+            expires: newest.expires,
+            id: hash_of(newest.dot) ^ xxh3_64(&self.store_key.0),
+            ballot: if is_register { hash_of(record.object.ballot().dot()) } else { 0 },
+            position: 0,
+        })
+    }
+
+    fn bytes(&self) -> usize {
+        ENTRY_BYTES + self.record.len()
+    }
+}
+
+impl AsRef<Self> for LoggedWrite {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+impl ReadFrom {
+    /// Where the log `own` is read for a request that continues `log` after a position, or begins at `since_ms`.
+    pub fn of_request(own: u64, log: u64, after: u64, since_ms: u64) -> Self {
+        match log {
+            0 if since_ms > 0 => Self::Time(since_ms),
+            0 => Self::Now,
+            _ if log == own => Self::After(after),
+            _ => Self::After(0),
+        }
+    }
+}
+
+impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
+    /// An empty log; `id` tells it from the node's other logs. Unless it is the node's first, position 1 stands for the
+    /// writes of earlier logs and counts as evicted, so that a reader who needs all writes of the node sees a gap.
+    pub fn new(id: u64, bytes_max: usize, is_first: bool, now_ms: u64) -> Self {
+        let last = u64::from(!is_first);
+        let forgotten = Eviction { position: last, since_ms: now_ms };
+        Self { id: id.max(1), bytes_max, bytes: 0, last, buckets: BTreeMap::new(), sizes: BTreeSet::new(), forgotten }
+    }
+
+    /// Never 0.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// The position of the newest write.
+    pub fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Adds a write. To be called before it is acknowledged: then a write that W nodes have acknowledged is in W logs.
+    pub fn append(&mut self, write: LoggedWrite, now_ms: u64) {
+        self.last += 1;
+        self.insert(self.last, now_ms, write);
+        self.evict();
+    }
+
+    fn insert(&mut self, position: u64, at_ms: u64, write: LoggedWrite) {
+        let (name, bytes) = (xxh3_64(record::bucket(&write.record).unwrap_or_default()), write.bytes());
+        let evicted = self.forgotten;
+        let bucket = self.buckets.entry(name).or_insert_with(|| BucketLog::new(evicted));
+        self.sizes.remove(&(bucket.bytes, name));
+        bucket.entries.push_back(Entry { position, at_ms, write: write.into() });
+        bucket.bytes += bytes;
+        self.bytes += bytes;
+        self.sizes.insert((bucket.bytes, name));
+    }
+
+    /// Evicts the oldest writes of the largest bucket, so that a busy bucket does not interrupt the watches of others.
+    fn evict(&mut self) {
+        while self.bytes > self.bytes_max
+            && let Some(&(size, name)) = self.sizes.last()
+            && let Some(bucket) = self.buckets.get_mut(&name)
+            // The newest write stays, however large it is.
+            && bucket.entries.front().is_some_and(|oldest| oldest.position < self.last)
+            && let Some(oldest) = bucket.entries.pop_front()
+        {
+            let bytes = oldest.write.as_ref().bytes();
+            bucket.evicted = Eviction { position: oldest.position, since_ms: oldest.at_ms + 1 };
+            bucket.bytes -= bytes;
+            self.bytes -= bytes;
+            self.sizes.remove(&(size, name));
+            if bucket.bytes > 0 {
+                self.sizes.insert((bucket.bytes, name));
+            }
+            if bucket.entries.len() <= bucket.entries.capacity() / 4 {
+                bucket.entries.shrink_to_fit();
+            }
+        }
+        if self.buckets.len() - self.sizes.len() > EMPTY_BUCKETS_MAX {
+            let empty = self.buckets.values().filter(|bucket| bucket.bytes == 0);
+            self.forgotten = empty.map(|bucket| bucket.evicted).fold(self.forgotten, Ord::max);
+            self.buckets.retain(|_, bucket| bucket.bytes > 0);
+        }
+    }
+
+    /// The next writes of a bucket, or of all. There may be writes of other buckets among them.
+    pub fn read(&self, bucket: Option<&[u8]>, from: ReadFrom) -> Excerpt<T> {
+        let buckets: Vec<&BucketLog<T>> = match bucket {
+            Some(name) => self.buckets.get(&xxh3_64(name)).into_iter().collect(),
+            None => self.buckets.values().collect(),
+        };
+        let unlisted = (bucket.is_none() || buckets.is_empty()).then_some(self.forgotten);
+        let evicted = buckets.iter().map(|bucket| bucket.evicted).chain(unlisted).max().unwrap_or(self.forgotten);
+        let wanted = match from {
+            ReadFrom::After(position) => position.min(self.last),
+            ReadFrom::Time(since_ms) => {
+                let firsts = buckets.iter().filter_map(|bucket| {
+                    bucket.entries.get(bucket.entries.partition_point(|entry| entry.at_ms < since_ms))
+                });
+                firsts.map(|entry| entry.position - 1).min().unwrap_or(self.last)
+            }
+            ReadFrom::Now => self.last,
+        };
+        let from = wanted.max(evicted.position);
+        let head = |number: usize, at: usize| buckets[number].entries.get(at).map(|entry| Reverse((entry.position, number, at)));
+        let first = |number: usize| head(number, buckets[number].entries.partition_point(|entry| entry.position <= from));
+        let mut heads: BinaryHeap<_> = (0..buckets.len()).filter_map(first).collect();
+        let mut writes = Vec::new();
+        while writes.len() < READ_MAX
+            && let Some(Reverse((position, number, at))) = heads.pop()
+        {
+            writes.push((position, buckets[number].entries[at].write.clone()));
+            heads.extend(head(number, at + 1));
+        }
+        let next = heads.peek().map_or(self.last, |Reverse((position, ..))| position - 1);
+        Excerpt { log: self.id, from, next, last: self.last, since_ms: evicted.since_ms, writes }
+    }
+
+    /// Appends the log to `bytes`, for [`Self::decode`]. The format has no checksum of its own.
+    pub fn encode(&self, bytes: &mut Vec<u8>) {
+        let Eviction { position, since_ms } = self.forgotten;
+        put_numbers(bytes, [self.id, self.last, position, since_ms, self.buckets.len() as u64]);
+        for (name, BucketLog { entries, evicted, .. }) in &self.buckets {
+            put_numbers(bytes, [*name, evicted.position, evicted.since_ms, entries.len() as u64]);
+            for Entry { position, at_ms, write } in entries {
+                let LoggedWrite { store_key, record, is_copy } = write.as_ref();
+                put_numbers(bytes, [*position, *at_ms, u64::from(*is_copy), record.len() as u64]);
+                bytes.put_slice(&store_key.0);
+                bytes.put_slice(record);
+            }
+        }
+    }
+
+    /// The log that was encoded, cut to `bytes_max`; `None` if the bytes are malformed.
+    pub fn decode(mut bytes: &[u8], bytes_max: usize) -> Option<Self> {
+        let [id, last, position, since_ms, buckets] = take_numbers(&mut bytes)?;
+        let mut log = Self { last, forgotten: Eviction { position, since_ms }, ..Self::new(id, bytes_max, true, 0) };
+        for _ in 0..buckets {
+            let [name, position, since_ms, entries] = take_numbers(&mut bytes)?;
+            log.buckets.insert(name, BucketLog::new(Eviction { position, since_ms }));
+            for _ in 0..entries {
+                let [position, at_ms, is_copy, length] = take_numbers(&mut bytes)?;
+                let (store_key, rest) = bytes.split_first_chunk()?;
+                let (record, rest) = rest.split_at_checked(usize::try_from(length).ok()?)?;
+                log.insert(position, at_ms, LoggedWrite::received(StoreKey(*store_key), record, is_copy != 0));
+                bytes = rest;
+            }
+        }
+        log.evict();
+        bytes.is_empty().then_some(log)
+    }
+}
+
+impl<T> BucketLog<T> {
+    fn new(evicted: Eviction) -> Self {
+        Self { entries: VecDeque::new(), bytes: 0, evicted }
+    }
+}
+
+fn put_numbers<const N: usize>(bytes: &mut Vec<u8>, numbers: [u64; N]) {
+    numbers.into_iter().for_each(|number| bytes.put_u64_le(number));
+}
+
+fn take_numbers<const N: usize>(bytes: &mut &[u8]) -> Option<[u64; N]> {
+    (bytes.len() >= 8 * N).then(|| core::array::from_fn(|_| bytes.get_u64_le()))
+}
+
+/// A number that identifies a dot, never 0.
+fn hash_of(dot: Dot) -> u64 {
+    let mut bytes = [0; 16];
+    bytes[..8].copy_from_slice(&dot.actor.0.to_le_bytes());
+    bytes[8..].copy_from_slice(&dot.seq.to_le_bytes());
+    xxh3_64(&bytes).max(1)
+}
+
+#[cfg(test)]
+mod tests;

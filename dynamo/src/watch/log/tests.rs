@@ -1,0 +1,101 @@
+use alloc::{format, string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{EMPTY_BUCKETS_MAX, LATE_MS, LoggedWrite, READ_MAX, ReadFrom, WriteLog};
+use crate::{
+    hlc,
+    ident::OpId,
+    operation::Address,
+    record,
+    version::{Actor, Content, Dot, Object, Version},
+};
+
+type Log = WriteLog<LoggedWrite>;
+
+const NOW_MS: u64 = 1_000_000;
+
+fn write(bucket: &str, key: &str) -> LoggedWrite {
+    let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), Bytes::copy_from_slice(key.as_bytes()));
+    let mut object = Object::new();
+    let (dot, clock) = (Dot { actor: Actor(1), seq: 1 }, hlc::clock_of(NOW_MS));
+    object.add(Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone });
+    LoggedWrite::received(address.store_key, &record::encode(&address, &object), true)
+}
+
+/// A log with room for four writes, after these: each a bucket and a key of one letter.
+fn log_of(writes: &[&str]) -> Log {
+    let mut log = Log::new(7, 4 * write("b", "k").bytes(), true, NOW_MS);
+    writes.iter().for_each(|name| log.append(write(&name[..1], &name[1..]), NOW_MS));
+    log
+}
+
+fn keys(log: &Log, bucket: Option<&str>, from: ReadFrom) -> (u64, String, u64) {
+    let excerpt = log.read(bucket.map(str::as_bytes), from);
+    let keys = excerpt.writes.iter().map(|(_, write)| char::from(write.change().unwrap().key[0]));
+    (excerpt.from, keys.collect(), excerpt.next)
+}
+
+#[test]
+fn a_reader_continues_where_it_stopped() {
+    let log = log_of(&["xa", "yb", "xc"]);
+    assert_eq!(keys(&log, None, ReadFrom::After(0)), (0, "abc".into(), 3));
+    assert_eq!(keys(&log, Some("x"), ReadFrom::After(1)), (1, "c".into(), 3));
+    assert_eq!(keys(&log, None, ReadFrom::Time(NOW_MS)), (0, "abc".into(), 3));
+    for from in [ReadFrom::Now, ReadFrom::After(9), ReadFrom::Time(NOW_MS + 1)] {
+        assert_eq!(keys(&log, None, from), (3, String::new(), 3));
+    }
+}
+
+#[test]
+fn a_busy_bucket_leaves_no_gap_in_others() {
+    let log = log_of(&["qa", "xb", "xc", "xd", "xe", "xf"]);
+    assert_eq!(keys(&log, Some("q"), ReadFrom::After(0)), (0, "a".into(), 6));
+    assert_eq!(keys(&log, Some("unused"), ReadFrom::After(0)), (0, String::new(), 6));
+    assert_eq!(keys(&log, Some("x"), ReadFrom::After(0)), (3, "def".into(), 6));
+    assert_eq!(keys(&log, None, ReadFrom::After(0)).0, 3);
+}
+
+#[test]
+fn a_long_log_is_read_in_parts() {
+    let mut log = Log::new(7, usize::MAX, true, NOW_MS);
+    (0..=READ_MAX).for_each(|_| log.append(write("b", "k"), NOW_MS));
+    let excerpt = log.read(None, ReadFrom::After(0));
+    assert_eq!((excerpt.writes.len(), excerpt.next + 1), (READ_MAX, excerpt.last));
+}
+
+#[test]
+fn a_bucket_that_was_forgotten_still_shows_its_gap() {
+    let mut log = Log::new(7, 1, true, NOW_MS);
+    // The newest write is never evicted, so another one follows each.
+    for number in 0..2 * EMPTY_BUCKETS_MAX + 10 {
+        log.append(write(&format!("b{number:05}"), "long key"), NOW_MS);
+        log.append(write("s", "k"), NOW_MS);
+    }
+    assert!(log.buckets.len() <= EMPTY_BUCKETS_MAX + 4);
+    assert!(log.read(Some(b"b00000".as_slice()), ReadFrom::After(0)).from > 0);
+}
+
+#[test]
+fn a_log_after_a_crash_begins_with_a_gap() {
+    assert_eq!(Log::new(7, 1_000, false, NOW_MS).read(None, ReadFrom::After(0)).from, 1);
+}
+
+#[test]
+fn a_copy_with_which_a_node_catches_up_is_no_news() {
+    let copy = write("b", "k");
+    assert!(copy.is_news(NOW_MS + LATE_MS) && !copy.is_news(NOW_MS + LATE_MS + 1));
+    assert!(LoggedWrite { is_copy: false, ..copy }.is_news(NOW_MS + LATE_MS + 1));
+}
+
+#[test]
+fn a_log_survives_its_encoding() {
+    let (log, mut bytes) = (log_of(&["qa", "xb", "xc", "xd", "xe"]), Vec::new());
+    log.encode(&mut bytes);
+    let decoded = Log::decode(&bytes, log.bytes_max).unwrap();
+    assert_eq!(decoded.id(), log.id());
+    for bucket in [None, Some("q"), Some("x")] {
+        assert_eq!(keys(&decoded, bucket, ReadFrom::After(0)), keys(&log, bucket, ReadFrom::After(0)));
+    }
+    assert!((0..bytes.len()).all(|length| Log::decode(&bytes[..length], log.bytes_max).is_none()));
+}

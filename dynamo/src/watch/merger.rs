@@ -1,0 +1,569 @@
+//! Merges the logs of all nodes into one stream of changes. The driver sends the requests and reports their results.
+//!
+//! A write that a majority acknowledged is in the logs of that majority, and is found as long as one of them can be read.
+//! A node that crashes, evicts unread changes or leaves has a *gap*. Open gaps of a majority make the watch incomplete.
+//! A *sweep* closes them: it waits until the writes in flight have ended, reads all logs, and waits until what it found is
+//! delivered. [`verdict`] decides when a change is delivered.
+
+mod verdict;
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    vec::Vec,
+};
+use core::mem;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    Page, StoredChange, Token,
+    cursor::{Contact, Cursor, JOINED, Place, UNREAD},
+    delivered::{Delivered, Latest},
+};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    ident::{NodeId, StoreKey},
+    layout::{Layout, Member, MemberState},
+};
+use verdict::Verdict;
+
+/// Bytes that are held back at most before nodes that are ahead of the others are no longer read.
+const HELD_BYTES_MAX: usize = 16 << 20;
+
+/// Probes in flight at most: one batch of reads.
+const PROBES_MAX: usize = 256;
+
+/// The pause after a probe has failed.
+const PROBE_RETRY_MS: u64 = 1_000;
+
+/// In a token, in place of a log's id: the member has left, and its gap is accounted for.
+const DEPARTED: u64 = u64::MAX - 1;
+
+/// Within so many epochs a node can join, start to leave, be gone, and lose its entry in the layout to another.
+const EPOCHS_TO_VANISH: u64 = 4;
+
+#[derive(Debug)]
+pub struct Merger {
+    layout: Arc<Layout>,
+    /// The epoch of the layout whose members have cursors. That of a token can be newer than the client's layout.
+    epoch: u64,
+    /// The newest epoch that a node has reported. Until the layout has it, there may be logs that are not read.
+    reported_epoch: u64,
+    /// See [`Token::stable_epoch`].
+    stable_epoch: u64,
+    /// See [`Token::majority`].
+    majority: usize,
+    /// By [`short`] id, like all nodes here.
+    cursors: BTreeMap<u64, Cursor>,
+    /// The other members of the layout.
+    departed: BTreeSet<u64>,
+    gaps: BTreeSet<u64>,
+    sweep: Option<Sweep>,
+    /// Counts requests and replies.
+    turn: u64,
+    /// The driver's monotonic clock.
+    time_ms: u64,
+    held: BTreeMap<Place, Held>,
+    held_bytes: usize,
+    /// The turn in which the newest of them was received.
+    held_turn: u64,
+    /// Bytes of those that can't be delivered because too few of their owners can be read.
+    stuck_bytes: usize,
+    /// Every log has to be read after this turn.
+    read_wanted: u64,
+    /// Every node has to be quiet after this turn.
+    quiet_wanted: u64,
+    probes: Vec<Probe>,
+    probes_in_flight: usize,
+    delivered: Delivered,
+    /// Whether the watch has begun, or continues one that had.
+    is_running: bool,
+    is_incomplete: bool,
+}
+
+/// Where to continue reading a node's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request {
+    pub turn: u64,
+    /// 0 to begin at the end of the log. A node with another log begins at its start.
+    pub log: u64,
+    pub after: u64,
+}
+
+/// A read of a key at `quorum`, which the watch needs to decide on changes of that key.
+#[derive(Debug)]
+pub struct Probe {
+    pub bucket: Bytes,
+    pub key: Bytes,
+    /// Whether it has to be a settling read: one that runs a round, after which no earlier proposal can be chosen.
+    pub is_settling: bool,
+    places: Vec<Place>,
+}
+
+/// A change that is held back.
+#[derive(Debug)]
+struct Held {
+    change: StoredChange,
+    store_key: StoreKey,
+    received: u64,
+    received_ms: u64,
+    holders: Vec<Holder>,
+    probe: ProbeState,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Holder {
+    node: u64,
+    ballot: u64,
+    position: u64,
+}
+
+#[derive(Clone, Debug)]
+enum ProbeState {
+    Idle { not_before_ms: u64 },
+    InFlight,
+    Done { turn: u64, live_clocks: Vec<u64> },
+}
+
+/// What a sweep waits for, each since a turn.
+#[derive(Clone, Copy, Debug)]
+enum Sweep {
+    Writes(u64),
+    Logs(u64),
+    Delivery(u64),
+}
+
+impl Merger {
+    /// A watch from now on, or from where another one stopped.
+    pub fn new(layout: Arc<Layout>, token: Option<&Token>) -> Self {
+        let mut merger = Self {
+            layout: Arc::clone(&layout),
+            epoch: 0,
+            reported_epoch: 0,
+            stable_epoch: stable_epoch(&layout),
+            majority: majority(&layout),
+            cursors: BTreeMap::new(),
+            departed: BTreeSet::new(),
+            gaps: BTreeSet::new(),
+            sweep: None,
+            turn: 0,
+            time_ms: 0,
+            held: BTreeMap::new(),
+            held_bytes: 0,
+            held_turn: 0,
+            stuck_bytes: 0,
+            read_wanted: 0,
+            quiet_wanted: 0,
+            probes: Vec::new(),
+            probes_in_flight: 0,
+            delivered: Delivered::default(),
+            is_running: token.is_some(),
+            is_incomplete: false,
+        };
+        match token {
+            Some(token) => merger.resume(token, layout),
+            None => merger.follow(layout),
+        }
+        merger
+    }
+
+    fn resume(&mut self, token: &Token, layout: Arc<Layout>) {
+        for &[node, log, next] in &token.nodes {
+            if log == DEPARTED {
+                self.departed.insert(node);
+            } else {
+                self.cursors.insert(node, Cursor::at(log, next));
+            }
+        }
+        if token.epoch == 0 {
+            self.delivered = Delivered::resume(hlc::clock_of(token.at_ms), token.recent);
+            self.departed = departed(&layout);
+        } else {
+            self.delivered = Delivered::resume(token.horizon, token.recent);
+            (self.stable_epoch, self.majority) = (token.stable_epoch, token.majority as usize);
+        }
+        (self.epoch, self.reported_epoch) = (token.epoch, token.epoch);
+        token.gaps.iter().for_each(|node| self.open_gap(*node));
+        if layout.epoch >= token.epoch {
+            self.follow(layout);
+        }
+    }
+
+    /// Follows the ring: its members are read, and those that have left no more.
+    pub fn set_layout(&mut self, layout: &Arc<Layout>) {
+        if layout.epoch > self.epoch || (layout.epoch == self.epoch && self.layout.epoch < self.epoch) {
+            self.follow(Arc::clone(layout));
+        }
+    }
+
+    fn follow(&mut self, layout: Arc<Layout>) {
+        let read: BTreeSet<u64> = read_members(&layout).map(|member| short(member.id)).collect();
+        let departed = departed(&layout);
+        let is_new = |node: &&u64| !self.cursors.contains_key(*node) && !self.departed.contains(*node);
+        let mut gaps: Vec<u64> = departed.iter().filter(is_new).copied().collect();
+        let left = self.cursors.iter().filter(|(node, cursor)| !read.contains(*node) && !cursor.is_finished());
+        gaps.extend(left.map(|(node, _)| *node));
+        if self.epoch > 0 && layout.epoch >= self.epoch + EPOCHS_TO_VANISH {
+            // A new member stands for any node that had its entry in between.
+            gaps.extend(read.iter().filter(is_new));
+        }
+        self.cursors.retain(|node, _| read.contains(node));
+        let log = if self.is_running { JOINED } else { UNREAD };
+        for node in read {
+            self.cursors.entry(node).or_insert_with(|| Cursor::at(log, 0));
+        }
+        self.majority = self.majority.min(majority(&layout));
+        (self.epoch, self.departed, self.layout) = (layout.epoch, departed, layout);
+        if self.is_running && !bug::is_on(Bug::LeaverLeavesNoGap) {
+            gaps.into_iter().for_each(|node| self.open_gap(node));
+        }
+        self.is_incomplete |= self.gaps.len() >= self.majority;
+        if self.sweep.is_some() || self.stable_epoch != stable_epoch(&self.layout) {
+            self.start_sweep();
+        }
+    }
+
+    /// The nodes to read, each with whether it is leaving.
+    pub fn nodes(&self) -> Vec<(NodeId, bool)> {
+        read_members(&self.layout).map(|member| (member.id, member.state == MemberState::Leaving)).collect()
+    }
+
+    /// So much time has passed since the watch was made.
+    pub fn pass_time(&mut self, time_ms: u64) {
+        self.time_ms = time_ms;
+    }
+
+    /// To be called when a request is sent. A node has one request at a time.
+    pub fn ask(&mut self, node: NodeId) -> Request {
+        self.turn += 1;
+        let (log, after) = self.cursors.get(&short(node)).map_or((UNREAD, 0), |cursor| (cursor.log, cursor.next));
+        Request { turn: self.turn, log, after }
+    }
+
+    /// Takes in a node's reply to the request of this turn.
+    pub fn answered(&mut self, node: NodeId, turn: u64, page: Page) {
+        let node = short(node);
+        let Some(cursor) = self.cursors.get_mut(&node) else { return };
+        self.turn += 1;
+        self.reported_epoch = self.reported_epoch.max(page.epoch);
+        let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
+        let is_gap = cursor.advance(turn, &page) && !is_excused;
+        for change in page.changes {
+            if self.delivered.contains(change.id) {
+                continue;
+            }
+            let place = (change.clock, change.id);
+            let holder = Holder { node, ballot: change.ballot, position: change.position };
+            cursor.open.insert(change.position, place);
+            let held = self.held.entry(place).or_insert_with(|| {
+                self.held_bytes += change.bytes();
+                self.held_turn = self.turn;
+                Held {
+                    store_key: StoreKey::of(&change.bucket, &change.key),
+                    change,
+                    received: self.turn,
+                    received_ms: self.time_ms,
+                    holders: Vec::new(),
+                    probe: ProbeState::Idle { not_before_ms: 0 },
+                }
+            });
+            held.holders.push(holder);
+        }
+        if is_gap && self.is_running {
+            self.open_gap(node);
+        }
+    }
+
+    /// A request to a node has failed.
+    pub fn failed(&mut self, node: NodeId) {
+        if let Some(cursor) = self.cursors.get_mut(&short(node)) {
+            cursor.contact = Contact::Failed;
+        }
+    }
+
+    /// Begins the watch if enough nodes were read for it to miss nothing from now on, and returns whether they were.
+    pub fn try_begin(&mut self) -> bool {
+        let is_live = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Live);
+        let is_covered = |partition: u32| {
+            let owners = self.owners(partition);
+            2 * owners.iter().filter(|owner| is_live(owner)).count() >= owners.len()
+        };
+        let is_ready = self.is_layout_current()
+            && self.cursors.values().all(|cursor| cursor.contact != Contact::New)
+            && (self.cursors.keys().all(is_live) || (0..self.layout.partitions()).all(is_covered));
+        if is_ready && !mem::replace(&mut self.is_running, true) {
+            let now_ms = self.live().map(|cursor| cursor.now_ms).min().unwrap_or(0);
+            self.delivered = Delivered::resume(hlc::clock_of(now_ms), Default::default());
+        }
+        is_ready
+    }
+
+    /// Whether a node has to be asked at once, and must not hold the request.
+    pub fn needs(&self, node: NodeId) -> bool {
+        let node = short(node);
+        let Some(cursor) = self.cursors.get(&node) else { return false };
+        let waits = |held: &Held| {
+            let waits_for_writes = !held.is_vote() && cursor.quiet_until <= held.received && !self.is_full();
+            waits_for_writes || !held.is_confirmed_by(node, cursor)
+        };
+        cursor.read_until <= self.read_wanted
+            || cursor.quiet_until <= self.quiet_wanted
+            || cursor.awaits_last_read()
+            // The newest changes are the most likely to wait.
+            || (cursor.quiet_until <= self.held_turn && self.held.values().rev().any(waits))
+    }
+
+    /// Whether no change is held back. Otherwise the passing of time alone can make one ready.
+    pub fn is_idle(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Whether so much is held back that nodes which are not needed should not be read.
+    pub fn is_full(&self) -> bool {
+        self.held_bytes > HELD_BYTES_MAX
+    }
+
+    /// Whether so much waits for owners that can't be read that the watch should end: it would only grow.
+    pub fn is_stuck(&self) -> bool {
+        self.stuck_bytes > HELD_BYTES_MAX
+    }
+
+    /// Whether changes may be missing. Nothing is delivered any more then.
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
+    }
+
+    /// Has all logs read again. Returns the turn to pass to [`Self::read_since`].
+    pub fn read_again(&mut self) -> u64 {
+        self.read_wanted = self.turn;
+        self.turn
+    }
+
+    /// The present turn, if every node that answers was read after `turn`.
+    pub fn read_since(&self, turn: u64) -> Option<u64> {
+        self.reachable().all(|(_, cursor)| cursor.read_until > turn).then_some(self.turn)
+    }
+
+    /// Whether every change that was received up to a turn has been delivered or dropped.
+    pub fn has_decided(&self, turn: u64) -> bool {
+        self.held.values().all(|held| held.received > turn)
+    }
+
+    /// The changes that can be delivered, in order.
+    pub fn take_ready(&mut self) -> Vec<StoredChange> {
+        if self.is_incomplete || !self.is_layout_current() {
+            return Vec::new();
+        }
+        let mut keys: BTreeMap<StoreKey, Vec<Place>> = BTreeMap::new();
+        for (place, held) in &self.held {
+            keys.entry(held.store_key).or_default().push(*place);
+        }
+        let mut ready = Vec::new();
+        self.stuck_bytes = 0;
+        keys.values().for_each(|places| self.decide(places, &mut ready));
+        if self.is_incomplete {
+            return Vec::new();
+        }
+        self.continue_sweep();
+        ready.sort_by_key(|change| (change.clock, change.id));
+        ready
+    }
+
+    /// Decides on the changes of one key, up to the first that has to wait.
+    fn decide(&mut self, places: &[Place], ready: &mut Vec<StoredChange>) {
+        for (at, place) in places.iter().enumerate() {
+            match self.verdict(&self.held[place], &places[at + 1..]) {
+                Verdict::Deliver { is_certain } => {
+                    let Some(held) = self.release(place) else { return };
+                    self.delivered.add(held.key(), held.change.id, Latest { clock: held.change.clock, is_certain });
+                    ready.push(held.change);
+                    continue;
+                }
+                Verdict::Drop => {
+                    self.release(place);
+                    continue;
+                }
+                Verdict::Wait => {}
+                Verdict::AwaitWrites => self.quiet_wanted = self.quiet_wanted.max(self.held[place].received),
+                Verdict::Probe => self.start_probe(&places[at..]),
+                Verdict::Stuck => {
+                    self.stuck_bytes += places[at..].iter().map(|place| self.held[place].change.bytes()).sum::<usize>();
+                }
+                Verdict::Incomplete => self.is_incomplete = true,
+            }
+            return;
+        }
+    }
+
+    fn release(&mut self, place: &Place) -> Option<Held> {
+        let held = self.held.remove(place)?;
+        self.held_bytes -= held.change.bytes();
+        for Holder { node, position, .. } in &held.holders {
+            // After a crash the position may be that of another change.
+            if let Some(cursor) = self.cursors.get_mut(node)
+                && cursor.open.get(position) == Some(place)
+            {
+                cursor.open.remove(position);
+            }
+        }
+        Some(held)
+    }
+
+    /// Asks for a probe for the first of these changes of a key, and for the others that it can serve.
+    fn start_probe(&mut self, places: &[Place]) {
+        if self.probes_in_flight == PROBES_MAX {
+            return;
+        }
+        let first = &self.held[&places[0]];
+        let (bucket, key, is_settling) = (first.change.bucket.clone(), first.change.key.clone(), first.is_vote());
+        let is_served = |held: &Held| {
+            matches!(held.probe, ProbeState::Idle { .. })
+                && held.is_vote() == is_settling
+                && (is_settling || self.is_quiet(held))
+        };
+        let places: Vec<Place> = places.iter().copied().filter(|place| is_served(&self.held[place])).collect();
+        self.set_probe(&places, &ProbeState::InFlight);
+        self.probes_in_flight += 1;
+        self.probes.push(Probe { bucket, key, is_settling, places });
+    }
+
+    /// The reads that the driver has to start. Each must be answered with [`Self::probed`].
+    pub fn take_probes(&mut self) -> Vec<Probe> {
+        mem::take(&mut self.probes)
+    }
+
+    /// Takes in the clocks of the values that a probe found, or `None` if it failed.
+    pub fn probed(&mut self, probe: &Probe, live_clocks: Option<Vec<u64>>) {
+        self.probes_in_flight -= 1;
+        let state = match live_clocks {
+            Some(live_clocks) => ProbeState::Done { turn: self.read_again(), live_clocks },
+            None => ProbeState::Idle { not_before_ms: self.time_ms + PROBE_RETRY_MS },
+        };
+        self.set_probe(&probe.places, &state);
+    }
+
+    fn set_probe(&mut self, places: &[Place], state: &ProbeState) {
+        for place in places {
+            if let Some(held) = self.held.get_mut(place) {
+                held.probe = state.clone();
+            }
+        }
+    }
+
+    /// Where another watch can continue after everything that was delivered.
+    pub fn token(&self) -> Token {
+        let read = self.cursors.iter().map(|(node, cursor)| [*node, cursor.log, cursor.resume_after()]);
+        let held_ms = self.held.keys().next().map(|(clock, _)| hlc::wall_ms_of(*clock));
+        Token {
+            at_ms: self.live().map(|cursor| cursor.now_ms).chain(held_ms).min().unwrap_or(0),
+            nodes: read.chain(self.departed.iter().map(|node| [*node, DEPARTED, 0])).collect(),
+            gaps: self.gaps.iter().copied().collect(),
+            epoch: self.epoch,
+            stable_epoch: self.stable_epoch,
+            majority: self.majority as u64,
+            ..self.delivered.token()
+        }
+    }
+
+    fn open_gap(&mut self, node: u64) {
+        self.gaps.insert(node);
+        self.is_incomplete |= self.gaps.len() >= self.majority;
+        self.start_sweep();
+    }
+
+    fn start_sweep(&mut self) {
+        (self.sweep, self.quiet_wanted) = (Some(Sweep::Writes(self.turn)), self.turn);
+    }
+
+    /// A sweep needs every node: one that does not answer may coordinate a write, or have its only remaining copy.
+    fn continue_sweep(&mut self) {
+        if let Some(Sweep::Writes(turn)) = self.sweep
+            && (self.cursors.values().all(|cursor| cursor.quiet_until > turn) || bug::is_on(Bug::GapClosedWhileWriting))
+        {
+            self.sweep = Some(Sweep::Logs(self.read_again()));
+        }
+        if let Some(Sweep::Logs(turn)) = self.sweep
+            && self.cursors.values().all(|cursor| cursor.read_until > turn)
+        {
+            self.sweep = Some(Sweep::Delivery(self.turn));
+        }
+        if let Some(Sweep::Delivery(turn)) = self.sweep
+            && self.has_decided(turn)
+        {
+            self.sweep = None;
+            self.gaps.clear();
+            self.stable_epoch = stable_epoch(&self.layout);
+            if self.stable_epoch == self.layout.epoch {
+                self.majority = majority(&self.layout);
+            }
+        }
+    }
+
+    fn is_layout_current(&self) -> bool {
+        self.layout.epoch >= self.reported_epoch
+    }
+
+    fn live(&self) -> impl Iterator<Item = &Cursor> {
+        self.cursors.values().filter(|cursor| cursor.contact == Contact::Live)
+    }
+
+    /// The nodes that are not known to have failed.
+    fn reachable(&self) -> impl Iterator<Item = (&u64, &Cursor)> {
+        self.cursors.iter().filter(|(_, cursor)| cursor.contact != Contact::Failed)
+    }
+
+    /// The owners of a partition, without those that were force-removed.
+    fn owners(&self, partition: u32) -> Vec<u64> {
+        let members = self.layout.owners(partition).filter_map(|owner| self.layout.member(owner));
+        members.map(|member| short(member.id)).filter(|node| self.cursors.contains_key(node)).collect()
+    }
+}
+
+impl Held {
+    fn key(&self) -> u64 {
+        xxh3_64(&self.store_key.0)
+    }
+
+    /// Whether it is a proposal for a key of a strong bucket.
+    fn is_vote(&self) -> bool {
+        self.change.ballot != 0
+    }
+
+    /// Whether everything was read that a node had logged before this change was received, or before it logged it.
+    fn is_confirmed_by(&self, node: u64, cursor: &Cursor) -> bool {
+        cursor.read_until > self.received || self.holders.iter().any(|holder| holder.node == node)
+    }
+}
+
+/// The lower half of a node's id, as tokens have it.
+fn short(node: NodeId) -> u64 {
+    node.0 as u64
+}
+
+fn is_read(member: &Member) -> bool {
+    matches!(member.state, MemberState::Active | MemberState::Leaving)
+}
+
+fn read_members(layout: &Layout) -> impl Iterator<Item = &Member> {
+    layout.members.iter().filter(|member| is_read(member))
+}
+
+fn departed(layout: &Layout) -> BTreeSet<u64> {
+    layout.members.iter().filter(|member| !is_read(member)).map(|member| short(member.id)).collect()
+}
+
+fn majority(layout: &Layout) -> usize {
+    layout.owners(0).count() / 2 + 1
+}
+
+/// The oldest epoch whose owners may still acknowledge a write that the newest owners lack.
+fn stable_epoch(layout: &Layout) -> u64 {
+    let moving = layout.spans.runs().iter().filter(|run| !run.span.is_stable());
+    moving.map(|run| run.span.oldest).min().unwrap_or(layout.epoch)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,203 @@
+//! Decides whether a change that is held back is delivered, dropped, or waits. No change is dropped because time has
+//! passed: timeouts only start a probe, give up on ordering concurrent writes, or end the watch with an error.
+
+use alloc::{collections::BTreeSet, vec::Vec};
+
+use super::{Contact, Held, Merger, Place, ProbeState};
+use crate::bug::{self, Bug};
+
+/// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
+pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
+
+/// The same for the writes of a node that does not answer. Every change waits this long until the node is back.
+pub(super) const UNSEEN_WAIT_MS: u64 = 100;
+
+/// How long a proposal that only a minority has accepted may wait for more votes before it is settled.
+pub(super) const SETTLE_AFTER_MS: u64 = 2_000;
+
+/// How long a change waits for an owner whose log has to make up for the gap of another: the time of a restart.
+pub(super) const GAP_WAIT_MS: u64 = 30_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Deliver {
+        /// Whether the change is known to have taken effect.
+        is_certain: bool,
+    },
+    /// It was delivered before, or no majority has acknowledged it.
+    Drop,
+    Wait,
+    /// It waits until the writes in flight have ended.
+    AwaitWrites,
+    Probe,
+    /// Too few of its owners can be read.
+    Stuck,
+    /// The watch can't be both complete and in order.
+    Incomplete,
+}
+
+const DELIVER: Verdict = Verdict::Deliver { is_certain: true };
+
+/// The nodes that may have acknowledged the writes of a key.
+struct Voters {
+    majority: usize,
+    /// Those that do not answer or have a gap: they may have any write.
+    unknown: Vec<u64>,
+    /// How many of them do not answer.
+    failed: usize,
+}
+
+impl Merger {
+    /// The verdict on the oldest held change of a key; `later` are the others.
+    pub(super) fn verdict(&self, held: &Held, later: &[Place]) -> Verdict {
+        if !self.is_confirmed(held) {
+            return Verdict::Wait;
+        }
+        let voters = self.voters(held);
+        if voters.unknown.len() >= voters.majority {
+            let is_behind_gap = voters.failed < voters.majority;
+            return if is_behind_gap && self.has_waited(held, GAP_WAIT_MS) { Verdict::Incomplete } else { Verdict::Stuck };
+        }
+        // Once an earlier change of the key was repeated, the later ones have to be repeated too.
+        if self.delivered.is_inherited(held.change.id) && self.delivered.latest(held.key()).is_none() {
+            return Verdict::Drop;
+        }
+        if held.is_vote() { self.verdict_on_vote(held, later, &voters) } else { self.verdict_on_write(held, later, &voters) }
+    }
+
+    /// A version of a strong key takes effect when a majority has accepted it under one ballot, and the next one is only
+    /// proposed after that.
+    fn verdict_on_vote(&self, held: &Held, later: &[Place], voters: &Voters) -> Verdict {
+        let clock = held.change.clock;
+        if let Some(latest) = self.delivered.latest(held.key())
+            && clock < latest.clock
+            && latest.is_certain
+        {
+            return Verdict::Drop;
+        }
+        if voters.have_majority(held) {
+            return DELIVER;
+        }
+        let is_in_order = self.delivered.latest(held.key()).is_none_or(|latest| latest.clock <= clock);
+        let by_count = match is_in_order && voters.may_have_majority(held) {
+            true => Verdict::Deliver { is_certain: false },
+            false => Verdict::Drop,
+        };
+        let mut later = later.iter().map(|place| &self.held[place]);
+        if let Some(chosen) = later.clone().find(|other| other.change.clock > clock && voters.have_majority(other)) {
+            return if self.is_confirmed(chosen) { by_count } else { Verdict::Wait };
+        }
+        let is_old = clock <= self.delivered.horizon();
+        if !is_old && !self.has_waited(held, SETTLE_AFTER_MS) {
+            return Verdict::Wait;
+        }
+        if !is_old && bug::is_on(Bug::VoteVoidByTimeout) {
+            return by_count;
+        }
+        match self.probe_result(held).map(|live_clocks| live_clocks.iter().max()) {
+            Err(verdict) => verdict,
+            Ok(Some(current)) if clock == *current => DELIVER,
+            Ok(Some(current)) if clock < *current => by_count,
+            Ok(None) if is_removal(held) || later.any(is_removal) => by_count,
+            Ok(_) => Verdict::Drop,
+        }
+    }
+
+    /// A write to an ordinary bucket has taken effect. The question is whether it would take its key back in time.
+    fn verdict_on_write(&self, held: &Held, later: &[Place], voters: &Voters) -> Verdict {
+        let clock = held.change.clock;
+        let waits_for_live = !self.is_quiet(held) && !self.has_waited(held, CONCURRENT_WAIT_MS);
+        if waits_for_live || (voters.failed > 0 && !self.has_waited(held, UNSEEN_WAIT_MS)) {
+            return Verdict::Wait;
+        }
+        let latest = self.delivered.latest(held.key());
+        let is_in_order = match latest {
+            Some(latest) => latest.clock <= clock,
+            // An old change that only a minority shows is most often the late copy of one that was delivered.
+            None => clock > self.delivered.horizon() || voters.have_majority(held),
+        };
+        if is_in_order || bug::is_on(Bug::OverwrittenChangeDelivered) {
+            return DELIVER;
+        }
+        if !self.is_quiet(held) {
+            return Verdict::AwaitWrites;
+        }
+        let live_clocks = match self.probe_result(held) {
+            Ok(live_clocks) => live_clocks,
+            Err(verdict) => return verdict,
+        };
+        let is_current = |held: &Held| match live_clocks.iter().max() {
+            Some(newest) => held.change.clock >= *newest,
+            None => is_removal(held),
+        };
+        let leads_to_current = || is_current(held) || later.iter().any(|place| is_current(&self.held[place]));
+        if live_clocks.contains(&clock) || (latest.is_none() && leads_to_current()) {
+            DELIVER
+        } else if voters.failed > 0 || voters.may_have_majority(held) {
+            Verdict::Incomplete
+        } else {
+            Verdict::Drop
+        }
+    }
+
+    /// What a probe found, once the logs were read after it; until then, what to do.
+    fn probe_result<'h>(&self, held: &'h Held) -> Result<&'h [u64], Verdict> {
+        match &held.probe {
+            ProbeState::Idle { not_before_ms } if *not_before_ms <= self.time_ms => Err(Verdict::Probe),
+            ProbeState::Done { turn, live_clocks } if self.read_since(*turn).is_some() => Ok(live_clocks.as_slice()),
+            ProbeState::Idle { .. } | ProbeState::InFlight | ProbeState::Done { .. } => Err(Verdict::Wait),
+        }
+    }
+
+    /// Whether everything that came before a change was read from every node that answers.
+    fn is_confirmed(&self, held: &Held) -> bool {
+        self.reachable().all(|(node, cursor)| held.is_confirmed_by(*node, cursor))
+    }
+
+    /// Whether the writes have ended that were in flight when a change was received.
+    pub(super) fn is_quiet(&self, held: &Held) -> bool {
+        self.reachable().all(|(_, cursor)| cursor.quiet_until > held.received)
+    }
+
+    fn has_waited(&self, held: &Held, duration_ms: u64) -> bool {
+        self.time_ms >= held.received_ms + duration_ms
+    }
+
+    fn voters(&self, held: &Held) -> Voters {
+        let partition = self.layout.partition(&held.store_key.id());
+        // Of a partition that has moved, the client does not know the former owners.
+        let (nodes, majority) = if self.layout.spans.of(partition).since <= self.stable_epoch {
+            let owners = self.owners(partition);
+            let majority = owners.len() / 2 + 1;
+            (owners, majority)
+        } else {
+            let left = self.gaps.iter().filter(|node| !self.cursors.contains_key(*node));
+            (self.cursors.keys().chain(left).copied().collect(), self.majority)
+        };
+        let has_failed = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Failed);
+        let unknown: Vec<u64> = nodes.into_iter().filter(|node| has_failed(node) || self.gaps.contains(node)).collect();
+        Voters { majority, failed: unknown.iter().filter(|node| has_failed(node)).count(), unknown }
+    }
+}
+
+impl Voters {
+    fn have_majority(&self, held: &Held) -> bool {
+        self.is_majority_with(held, &[])
+    }
+
+    fn may_have_majority(&self, held: &Held) -> bool {
+        self.is_majority_with(held, &self.unknown)
+    }
+
+    fn is_majority_with(&self, held: &Held, others: &[u64]) -> bool {
+        held.holders.iter().any(|first| {
+            let alike = held.holders.iter().filter(|holder| holder.ballot == first.ballot).map(|holder| holder.node);
+            alike.chain(others.iter().copied()).collect::<BTreeSet<u64>>().len() >= self.majority
+        })
+    }
+}
+
+/// Whether a change can leave its key without a value.
+fn is_removal(held: &Held) -> bool {
+    held.change.value.is_none() || held.change.expires > 0
+}

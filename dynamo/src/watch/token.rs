@@ -1,0 +1,32 @@
+//! The state from which another watch can continue. The client turns it into text.
+
+use alloc::vec::Vec;
+
+/// How far a watch has come. Nodes are named by the lower half of their ids.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Token {
+    /// The wall time up to which changes were delivered. Only clients of release 0.1.0 rely on it.
+    pub at_ms: u64,
+    /// For every member of the layout: the node, the id of its log, and the position in it.
+    pub nodes: Vec<[u64; 3]>,
+    /// The nodes with an open gap.
+    pub gaps: Vec<u64>,
+    /// The epoch of the layout; 0 in a token of release 0.1.0, which lacks the following fields too.
+    pub epoch: u64,
+    /// Undelivered writes were acknowledged by the owners as of this epoch or a later one.
+    pub stable_epoch: u64,
+    /// The smallest majority that may have acknowledged an undelivered write.
+    pub majority: u64,
+    /// No delivered change has a higher clock.
+    pub horizon: u64,
+    /// The ids of the changes that were delivered last, which a slow replica may still log; 0 where there is none.
+    pub recent: [u64; 6],
+}
+
+impl Token {
+    /// The same with a gap in every log, so that a watch can't continue from it.
+    #[must_use]
+    pub fn invalidated(self) -> Self {
+        Self { gaps: self.nodes.iter().map(|[node, ..]| *node).collect(), ..self }
+    }
+}

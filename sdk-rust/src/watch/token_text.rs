@@ -1,0 +1,100 @@
+//! The text form of a watch's [`Token`].
+//!
+//! Format, integers little-endian, as base64url: `version u8 = 1 | time u64 | nodes u16 | nodes × { node u64, log u64,
+//! position u64 } | extension | gaps × { node u64, from u64, to u64 } | xxh3-64 over all before it`.
+//!
+//! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 6 × id`, each a u64. Release 0.1.0
+//! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use bytes::Buf;
+use dynamo::{operation::value_hash, watch::Token};
+
+use crate::Error;
+
+const FORMAT: u8 = 1;
+const HEAD_BYTES: usize = 11;
+const CHECKSUM_BYTES: usize = 8;
+const EXTENSION: u64 = u64::MAX;
+
+pub(super) fn parse(text: &str) -> Result<Token, Error> {
+    let wrong = || Error::invalid("since: this is no token of a watch; nothing was asked, begin without one");
+    let bytes = URL_SAFE_NO_PAD.decode(text.trim().trim_end_matches('=')).map_err(|_| wrong())?;
+    let (content, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>().ok_or_else(wrong)?;
+    if checksum(content) != *sum {
+        return Err(wrong());
+    }
+    let (mut head, rest) = content.split_at_checked(HEAD_BYTES).ok_or_else(wrong)?;
+    let (format, at_ms, count) = (head.get_u8(), head.get_u64_le(), usize::from(head.get_u16_le()));
+    let (chunks, left) = rest.as_chunks::<24>();
+    if format != FORMAT || !left.is_empty() || count > chunks.len() {
+        return Err(wrong());
+    }
+    let numbers = |mut chunk: &[u8]| [chunk.get_u64_le(), chunk.get_u64_le(), chunk.get_u64_le()];
+    let mut nodes: Vec<[u64; 3]> = chunks.iter().map(|chunk| numbers(chunk)).collect();
+    let mut rest = nodes.split_off(count);
+    let mut token = Token { at_ms, nodes, ..Token::default() };
+    if let [[EXTENSION, epoch, stable_epoch], [EXTENSION, majority, horizon], [a, b, c], [d, e, f], ..] = rest[..] {
+        token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e, f], ..token };
+        rest.drain(..4);
+    }
+    token.gaps = rest.iter().map(|[node, ..]| *node).collect();
+    Ok(token)
+}
+
+pub(super) fn to_text(token: &Token) -> String {
+    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent } = token;
+    let mut bytes = vec![FORMAT];
+    bytes.extend(at_ms.to_le_bytes());
+    bytes.extend(u16::try_from(nodes.len()).unwrap_or(u16::MAX).to_le_bytes());
+    let extension = [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent);
+    let gaps = gaps.iter().flat_map(|node| [*node, 0, *at_ms]);
+    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps) {
+        bytes.extend(number.to_le_bytes());
+    }
+    bytes.extend(checksum(&bytes));
+    URL_SAFE_NO_PAD.encode(&bytes)
+}
+
+fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
+    (value_hash(bytes) as u64).to_le_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine as _;
+
+    use super::{Token, URL_SAFE_NO_PAD, checksum, parse, to_text};
+
+    #[test]
+    fn a_token_survives_its_text_and_nothing_else_passes_for_one() {
+        for count in [0, 1, 3] {
+            let token = Token {
+                at_ms: 1_700_000_000_000,
+                nodes: (0..count).map(|node| [node, u64::MAX - node, 7 * node]).collect(),
+                gaps: (0..count / 2).collect(),
+                epoch: 9,
+                stable_epoch: 8,
+                majority: 2,
+                horizon: 5,
+                recent: [1, 2, 3, 4, 5, 0],
+            };
+            let text = to_text(&token);
+            assert_eq!(parse(&text).unwrap(), token);
+            assert_eq!(parse(&format!(" {text}==\n")).unwrap(), token);
+            assert!(parse(&text[1..]).is_err() && parse(&text.replace(&text[5..6], "_")).is_err());
+        }
+        for wrong in ["", "AA", "no token", "🦀"] {
+            assert_eq!(parse(wrong).unwrap_err().code(), "invalid_request", "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_token_of_the_first_release_is_understood() {
+        let mut bytes = vec![1, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0];
+        bytes.extend([1_u64, 2, 3, 1, 5, 6].into_iter().flat_map(u64::to_le_bytes));
+        bytes.extend(checksum(&bytes));
+        let token = Token { at_ms: 9, nodes: vec![[1, 2, 3]], gaps: vec![1], ..Token::default() };
+        assert_eq!(parse(&URL_SAFE_NO_PAD.encode(bytes)).unwrap(), token);
+    }
+}

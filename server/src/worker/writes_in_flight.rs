@@ -1,0 +1,80 @@
+//! Numbers the calls with writes that this node coordinates, so that a watch can wait until those that had begun have ended.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+use dynamo::operation::{Action, Failure, Operation};
+
+#[derive(Debug, Default)]
+pub(crate) struct WritesInFlight(Mutex<Calls>);
+
+#[derive(Debug, Default)]
+struct Calls {
+    begun: u64,
+    /// By number, each with its bucket unless it writes to several.
+    running: BTreeMap<u64, Option<Bytes>>,
+}
+
+/// Counts a call as in flight until it is dropped.
+#[derive(Debug)]
+pub(super) struct WriteCall {
+    calls: Arc<WritesInFlight>,
+    number: u64,
+}
+
+impl WritesInFlight {
+    /// `None` if the call has no write.
+    pub(super) fn begin(self: &Arc<Self>, operations: &[Result<Operation, Failure>]) -> Option<WriteCall> {
+        let writes = operations.iter().flatten().filter(|operation| !matches!(operation.action, Action::Get { .. }));
+        let mut buckets = writes.map(|operation| &operation.address.bucket);
+        let first = buckets.next()?;
+        Some(self.begin_in(buckets.all(|bucket| bucket == first).then(|| first.clone())))
+    }
+
+    fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
+        let mut calls = self.lock();
+        calls.begun += 1;
+        let number = calls.begun;
+        calls.running.insert(number, bucket);
+        WriteCall { calls: Arc::clone(self), number }
+    }
+
+    /// How many calls have begun, and the number up to which all that write to this bucket, or to any, have ended.
+    pub(crate) fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
+        let calls = self.lock();
+        let mut running = calls.running.iter();
+        let oldest =
+            running.find(|(_, written)| written.as_deref().zip(bucket).is_none_or(|(one, other)| one == other));
+        (calls.begun, oldest.map_or(calls.begun, |(number, _)| number - 1))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Calls> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for WriteCall {
+    fn drop(&mut self) {
+        self.calls.lock().running.remove(&self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Arc, Bytes, WritesInFlight};
+
+    #[test]
+    fn a_watch_waits_only_for_the_writes_to_its_bucket() {
+        let calls = Arc::new(WritesInFlight::default());
+        let (locks, mixed) = (calls.begin_in(Some(Bytes::from_static(b"locks"))), calls.begin_in(None));
+        let counts = || [Some("locks"), Some("carts"), None].map(|bucket| calls.counts(bucket.map(str::as_bytes)));
+        assert_eq!(counts(), [(2, 0), (2, 1), (2, 0)]);
+        drop(mixed);
+        assert_eq!(counts(), [(2, 0), (2, 2), (2, 0)]);
+        drop(locks);
+        assert_eq!(counts(), [(2, 2); 3]);
+    }
+}
