@@ -276,8 +276,11 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
             ReadFrom::Now => self.last,
         };
         let from = wanted.max(evicted.position);
-        let head = |number: usize, at: usize| buckets[number].entries.get(at).map(|entry| Reverse((entry.position, number, at)));
-        let first = |number: usize| head(number, buckets[number].entries.partition_point(|entry| entry.position <= from));
+        let head = |number: usize, at: usize| {
+            buckets[number].entries.get(at).map(|entry| Reverse((entry.position, number, at)))
+        };
+        let first =
+            |number: usize| head(number, buckets[number].entries.partition_point(|entry| entry.position <= from));
         let mut heads: BinaryHeap<_> = (0..buckets.len()).filter_map(first).collect();
         let mut writes = Vec::new();
         while writes.len() < READ_MAX

@@ -35,7 +35,7 @@ pub(super) fn listing(
 ) -> impl Stream<Item = Result<Vec<Change>, Error>> + Unpin + use<> {
     let scan = bucket.scan().values().level(Level::Quorum);
     let scan = if all_buckets { scan.all_buckets() } else { scan };
-    scan.ready_chunks(BATCH_KEYS).map(move |keys| {
+    scan.ready_chunks(BATCH_KEYS).map(move |keys| -> Result<Vec<Change>, Error> {
         let keys = keys.into_iter().collect::<Result<Vec<Scanned>, Error>>()?;
         Ok(keys.iter().filter(|scanned| scanned.key.starts_with(&prefix)).flat_map(changes_of).collect())
     })

@@ -12,7 +12,7 @@ use futures_util::{
     StreamExt,
     future::{join, join_all},
 };
-use quorate::{Client, Watch};
+use quorate::{Client, Level, Marker, Watch};
 use quorate_tests::{
     cluster::{Cluster, Options},
     run, scaled, times,
@@ -62,7 +62,7 @@ async fn write(
     writer: usize,
     is_over: &AtomicBool,
 ) -> BTreeMap<String, Vec<String>> {
-    let (bucket, mut written) = (client.bucket(bucket).level(quorate::Level::Quorum), BTreeMap::new());
+    let (bucket, mut written) = (client.bucket(bucket).level(Level::Quorum), BTreeMap::new());
     for number in 0.. {
         let is_last = is_over.load(Ordering::Relaxed) && number > CHANGES_MIN / WRITERS;
         let key = if is_last { format!("{writer}-end") } else { format!("{writer}-{}", number % 5) };
@@ -109,6 +109,8 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
                     if let Some(joined) = joined.filter(|_| !is_last) {
                         cluster.ask(&["ring", "stage", "leave", &format!("n{}", joined + 1)]);
                         cluster.change_ring();
+                        // A gap that the leave may have left closes only while all nodes are up.
+                        thread::sleep(Duration::from_secs(1));
                     }
                 }
                 is_over.store(true, Ordering::Relaxed);
@@ -128,4 +130,56 @@ fn every_watcher_sees_every_change_through_kills_and_two_changes_of_the_ring() {
             }
         }
     }
+}
+
+/// The next changes of a watch, each as its marker or its key.
+async fn next_names(watch: &mut Watch, count: usize) -> Vec<String> {
+    let mut names = Vec::new();
+    while names.len() < count {
+        let change = watch.next().await.expect("a watch is endless").expect("it has no gap");
+        let key = String::from_utf8_lossy(&change.key);
+        names.push(change.marker.map_or(&*key, |marker| marker.word()).to_owned());
+    }
+    names
+}
+
+#[test]
+fn a_token_survives_a_graceful_restart_and_a_busy_bucket_and_resync_recovers_from_a_crash() {
+    let mut cluster = Cluster::start_with(&Options { nodes: 1, ..Options::default() }.set(&["watch_bytes=65536"]));
+    let token = run(async {
+        let client = client(&cluster).await;
+        let mut watch = client.bucket("quiet").watch();
+        watch.start().await.unwrap();
+        watch.close();
+        assert!(watch.next().await.is_none());
+        client.bucket("quiet").put("kept", "1").await.unwrap();
+        for _ in 0..20 {
+            client.bucket("busy").put("noise", vec![0_u8; 10_000]).await.unwrap();
+        }
+        watch.token()
+    });
+    assert!(cluster.stop(0).success());
+    cluster.restart(0);
+    run(async {
+        let mut watch = client(&cluster).await.bucket("quiet").watch().since(&token);
+        assert_eq!(next_names(&mut watch, 1).await, ["kept"]);
+    });
+
+    cluster.kill(0);
+    cluster.restart(0);
+    run(async {
+        let quiet = client(&cluster).await.bucket("quiet");
+        assert_eq!(quiet.watch().since(&token).next().await.unwrap().unwrap_err().code(), "compacted");
+        let mut watch = quiet.watch().since(&token).resync(true);
+        assert_eq!(next_names(&mut watch, 2).await, ["reset", "kept"]);
+        let mut interrupted = quiet.watch().since(&watch.token()).resync(true);
+        assert_eq!(interrupted.next().await.unwrap().unwrap().marker, Some(Marker::Reset));
+        assert_eq!(next_names(&mut watch, 1).await, ["synced"]);
+        quiet.put("later", "2").await.unwrap();
+        assert_eq!(next_names(&mut quiet.watch().since(&watch.token()), 1).await, ["later"]);
+    });
+    let printed =
+        cluster.run(&["kv", "watch", "-b", "quiet", "--since", &token, "--resync", "--limit", "1"]).text().to_owned();
+    let lines: Vec<&str> = printed.lines().collect();
+    assert!(matches!(lines[..], ["reset", _, _, "synced"]), "{printed}");
 }

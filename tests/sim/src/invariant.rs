@@ -34,6 +34,8 @@ pub enum Invariant {
     /// A key of a strong bucket has one value and one order of changes, and every operation takes effect at one moment
     /// between its request and its reply.
     I13,
+    /// A watch delivers every write that a majority acknowledged, those of a key in order, or reports a gap.
+    I14,
     /// The code under test never panics.
     Panic,
 }
@@ -54,6 +56,7 @@ impl Invariant {
             Self::I11 => "quorums of all active configurations intersect",
             Self::I12 => "every operation ends by its deadline, no limit is exceeded",
             Self::I13 => "a strong bucket has one value and one order of changes",
+            Self::I14 => "a watch delivers every acknowledged write in order, or reports a gap",
             Self::Panic => "the code under test never panics",
         }
     }

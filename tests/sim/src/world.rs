@@ -45,12 +45,14 @@ mod ring;
 mod script;
 mod serving;
 mod store;
+mod watching;
 
 use clients::Client;
 use faults::FaultEnd;
 use network::Network;
 use node::Node;
 use queue::{Event, Queue};
+use watching::Watches;
 
 /// The longest simulated time of a run's first phase: clients whose requests are always rejected must not make it
 /// endless.
@@ -83,6 +85,7 @@ pub struct World {
     clients: Vec<Client>,
     network: Network,
     oracle: Oracle,
+    watches: Watches,
     trace: Trace,
     figures: Figures,
     incarnations: u64,
@@ -111,6 +114,7 @@ impl World {
             random,
             now_us: 0,
             queue: Queue::default(),
+            watches: Watches::new(plan.seed, &layout),
             decided: BTreeMap::from([(1, layout)]),
             nodes,
             doomed: BTreeSet::new(),
@@ -147,6 +151,9 @@ impl World {
         if self.oracle.violation().is_none() {
             self.converge();
         }
+        if self.oracle.violation().is_none() {
+            self.judge_watches();
+        }
         self.finish();
     }
 
@@ -180,6 +187,7 @@ impl World {
         }
         self.now_us = self.now_us.max(at_us);
         self.oracle.at(self.now_us);
+        self.step_watchers();
         let (code, whom) = event.code();
         self.trace.mix(&[self.now_us, code, whom]);
         let events_max = EVENTS_MAX * (self.now_us / 1_000_000).max(EVENTS_MAX_IN_S) / EVENTS_MAX_IN_S;

@@ -40,6 +40,8 @@ const DELIVER: Verdict = Verdict::Deliver { is_certain: true };
 
 /// The nodes that may have acknowledged the writes of a key.
 struct Voters {
+    /// Whether they are exactly the owners. Otherwise a majority of them need not be a quorum.
+    are_owners: bool,
     majority: usize,
     /// Those that do not answer or have a gap: they may have any write.
     unknown: Vec<u64>,
@@ -56,13 +58,21 @@ impl Merger {
         let voters = self.voters(held);
         if voters.unknown.len() >= voters.majority {
             let is_behind_gap = voters.failed < voters.majority;
-            return if is_behind_gap && self.has_waited(held, GAP_WAIT_MS) { Verdict::Incomplete } else { Verdict::Stuck };
+            return if is_behind_gap && self.has_waited(held, GAP_WAIT_MS) {
+                Verdict::Incomplete
+            } else {
+                Verdict::Stuck
+            };
         }
         // Once an earlier change of the key was repeated, the later ones have to be repeated too.
         if self.delivered.is_inherited(held.change.id) && self.delivered.latest(held.key()).is_none() {
             return Verdict::Drop;
         }
-        if held.is_vote() { self.verdict_on_vote(held, later, &voters) } else { self.verdict_on_write(held, later, &voters) }
+        if held.is_vote() {
+            self.verdict_on_vote(held, later, &voters)
+        } else {
+            self.verdict_on_write(held, later, &voters)
+        }
     }
 
     /// A version of a strong key takes effect when a majority has accepted it under one ballot, and the next one is only
@@ -73,10 +83,11 @@ impl Merger {
             && clock < latest.clock
             && latest.is_certain
         {
-            return Verdict::Drop;
+            // A majority shows it only if the key's clock has fallen, because most of its owners lost their data.
+            return if voters.have_majority(held) { Verdict::Incomplete } else { Verdict::Drop };
         }
         if voters.have_majority(held) {
-            return DELIVER;
+            return Verdict::Deliver { is_certain: voters.are_owners };
         }
         let is_in_order = self.delivered.latest(held.key()).is_none_or(|latest| latest.clock <= clock);
         let by_count = match is_in_order && voters.may_have_majority(held) {
@@ -166,7 +177,8 @@ impl Merger {
     fn voters(&self, held: &Held) -> Voters {
         let partition = self.layout.partition(&held.store_key.id());
         // Of a partition that has moved, the client does not know the former owners.
-        let (nodes, majority) = if self.layout.spans.of(partition).since <= self.stable_epoch {
+        let are_owners = self.layout.spans.of(partition).since <= self.stable_epoch;
+        let (nodes, majority) = if are_owners {
             let owners = self.owners(partition);
             let majority = owners.len() / 2 + 1;
             (owners, majority)
@@ -176,7 +188,7 @@ impl Merger {
         };
         let has_failed = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Failed);
         let unknown: Vec<u64> = nodes.into_iter().filter(|node| has_failed(node) || self.gaps.contains(node)).collect();
-        Voters { majority, failed: unknown.iter().filter(|node| has_failed(node)).count(), unknown }
+        Voters { are_owners, majority, failed: unknown.iter().filter(|node| has_failed(node)).count(), unknown }
     }
 }
 

@@ -35,6 +35,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterConflictWithoutAgreement, COPIED_IN_BETWEEN),
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
     (Bug::ViewWithoutBits, "a child has a configuration of its parent's name only while it has the same owners"),
+    (Bug::VoteVoidByTimeout, "a vote must be two seconds late, and no later round may repeat it"),
+    (Bug::GapClosedWhileWriting, "two replicas of one write must crash, each before it is read, one after the other"),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),
     (Bug::OldNodeAdmitted, UPGRADES),
@@ -89,6 +91,13 @@ const STRONG: &[Bug] = &[
 
 /// The plan of a seed in which a failpoint can be detected.
 pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
+    if matches!(bug, Bug::GapEndsAtDisconnect | Bug::LeaverLeavesNoGap) {
+        // A watch needs a majority of the votes for a strong write, so it notices every log that it loses.
+        let is_leaving = bug == Bug::LeaverLeavesNoGap;
+        let mut plan = Plan::strong(seed, is_leaving);
+        plan.faults.set(if is_leaving { Fault::Replace } else { Fault::Crash }, 2_000);
+        return plan;
+    }
     if STRONG.contains(&bug) {
         return Plan::strong(seed, false);
     }

@@ -6,6 +6,7 @@ use dynamo::{
     ident::NodeId,
     operation::{ErrorCode, Failure},
     replica::ReplicaReply,
+    watch::log::LoggedWrite,
 };
 
 use super::{World, hint_store::HintStore, queue::Event, ring::number, store::Origin};
@@ -15,6 +16,7 @@ use crate::{invariant::Invariant, plan::Fault};
 #[derive(Debug)]
 pub(super) struct Keeping {
     hint_store: HintStore,
+    logged: Vec<LoggedWrite>,
     outcomes: Vec<(Origin, ReplicaReply)>,
 }
 
@@ -48,7 +50,7 @@ impl World {
         let incarnation = process.incarnation;
         let group: Vec<(Origin, HintOperation)> = process.hint_queue.drain(..).collect();
         let mut batch = process.hint_table.begin();
-        let (mut shown, mut origins) = (Vec::new(), Vec::new());
+        let (mut shown, mut origins, mut operations) = (Vec::new(), Vec::new(), Vec::new());
         for (origin, operation) in group {
             let before = hint_store.clone();
             let Ok(minted) = batch.apply(&mut hint_store, operation.clone());
@@ -59,6 +61,7 @@ impl World {
             self.figures.sometimes.minted_by_fallback += u64::from(minted.is_some());
             judge(&mut self.oracle, &operation, minted.as_ref(), &before, &hint_store);
             origins.push(origin);
+            operations.push(operation);
         }
         if aborts {
             drop(batch);
@@ -72,8 +75,11 @@ impl World {
             }
         } else {
             let Ok(staged) = batch.stage(&mut hint_store);
-            let outcomes = origins.into_iter().zip(staged.committed()).collect();
-            process.keeping = Some(Keeping { hint_store, outcomes });
+            let outcomes: Vec<_> = origins.into_iter().zip(staged.committed()).collect();
+            let results = operations.iter().zip(&outcomes);
+            let logged =
+                results.filter_map(|(operation, (_, outcome))| LoggedWrite::of_hint(operation, outcome)).collect();
+            process.keeping = Some(Keeping { hint_store, logged, outcomes });
             let took_us = 300 + self.random.around(1_500) + 1_000 * self.nodes[node].slow_ms;
             self.queue.push(self.now_us + took_us, Event::CommitHints { node, incarnation });
             for (call, minted) in shown {
@@ -84,12 +90,13 @@ impl World {
     }
 
     pub(super) fn commit_hints(&mut self, node: usize) {
-        let Some(Keeping { hint_store, outcomes }) =
+        let Some(Keeping { hint_store, logged, outcomes }) =
             self.nodes[node].process.as_mut().and_then(|process| process.keeping.take())
         else {
             return;
         };
         self.commit_hint_store(node, hint_store);
+        self.log_writes(node, logged);
         for (origin, outcome) in outcomes {
             let is_overflow =
                 matches!(&outcome, ReplicaReply::Failed(failure) if failure.code == ErrorCode::StorageFull);

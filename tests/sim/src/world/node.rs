@@ -165,6 +165,7 @@ impl World {
             return;
         }
         self.incarnations += 1;
+        self.watches.started(node, self.incarnations);
         self.trace.line(self.now_us, || format!("n{node} starts as process {}", self.incarnations));
         let limits = self.plan.limits;
         let (me, ring) = (self.position(node, node), Arc::clone(&self.nodes[node].ring));
@@ -235,6 +236,7 @@ impl World {
         self.count_process(node);
         let Some(process) = self.nodes[node].process.take() else { return };
         self.trace.line(self.now_us, || format!("n{node} dies"));
+        self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some());
         if let Some(committing) = process.committing {
             self.figures.sometimes.crash_in_commit += 1;
             // The commit was under way: it may have reached the disk before the process died.

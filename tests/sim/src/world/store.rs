@@ -7,6 +7,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     record,
     replica::{Minted, ReplicaReply, Rows, WriteOperation},
+    watch::log::LoggedWrite,
 };
 
 use super::{
@@ -33,6 +34,7 @@ pub(super) enum Origin {
 #[derive(Debug)]
 pub(super) struct Committing {
     pub(super) changes: Changes,
+    logged: Vec<LoggedWrite>,
     outcomes: Vec<(Origin, ReplicaReply)>,
 }
 
@@ -90,6 +92,7 @@ impl World {
         let applied = self.apply_group(node, group, fails || is_full, shows);
         for note in &applied.notes {
             self.judge(node, note);
+            self.watches.applied(note.operation.store_key(), &note.outcome);
         }
         let has_shown = !applied.shown.is_empty();
         for (call, minted) in applied.shown {
@@ -104,7 +107,9 @@ impl World {
             self.fail_commit(node, applied.changes, applied.outcomes);
         } else {
             let took_us = 300 + self.random.around(1_500) + 1_000 * self.nodes[node].slow_ms;
-            let committing = Committing { changes: applied.changes, outcomes: applied.outcomes };
+            let logged = applied.notes.iter().filter_map(|note| LoggedWrite::of_record(&note.operation, &note.outcome));
+            let committing =
+                Committing { changes: applied.changes, logged: logged.collect(), outcomes: applied.outcomes };
             if let Some(process) = self.nodes[node].process.as_mut() {
                 process.committing = Some(committing);
             }
@@ -202,12 +207,13 @@ impl World {
     }
 
     pub(super) fn commit(&mut self, node: usize) {
-        let Some(Committing { changes, outcomes }) =
+        let Some(Committing { changes, logged, outcomes }) =
             self.nodes[node].process.as_mut().and_then(|process| process.committing.take())
         else {
             return;
         };
         self.apply(node, &changes);
+        self.log_writes(node, logged);
         for (origin, outcome) in outcomes {
             self.ended(node, origin, outcome);
         }
