@@ -226,9 +226,9 @@ impl Merger {
         }
     }
 
-    /// The nodes to read, each with whether it is leaving.
-    pub fn nodes(&self) -> Vec<(NodeId, bool)> {
-        read_members(&self.layout).map(|member| (member.id, member.state == MemberState::Leaving)).collect()
+    /// The nodes to read.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        read_members(&self.layout).map(|member| member.id).collect()
     }
 
     /// So much time has passed since the watch was made.

@@ -34,9 +34,6 @@ use crate::{Bucket, Error, Lookup, driver::Driver};
 /// How long a node holds a request for which it has no change.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// The same for a node that is leaving: it has to be read once more shortly before it is gone.
-const HOLD_LEAVING: Duration = Duration::from_millis(50);
-
 /// The least time between two requests to a node while there are changes.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -248,7 +245,7 @@ impl Watching {
     fn ask_all(&mut self) -> Instant {
         let now = Instant::now();
         let mut next = now + if self.merger.is_idle() { TOKEN_EVERY } else { RETRY_MIN };
-        for (node, is_leaving) in self.merger.nodes() {
+        for node in self.merger.nodes() {
             let (is_needed, is_full) = (self.merger.needs(node), self.merger.is_full());
             let pace = self.paces.entry(node).or_insert_with(|| Pace::new(now));
             match &pace.nudge {
@@ -265,7 +262,7 @@ impl Watching {
                 None if pace.due > now => next = next.min(pace.due),
                 None if is_needed => self.ask(node, Duration::ZERO, now),
                 None if is_full => {}
-                None => self.ask(node, if is_leaving { HOLD_LEAVING } else { HOLD }, now),
+                None => self.ask(node, HOLD, now),
             }
         }
         next

@@ -1,10 +1,10 @@
 //! `Kv.changes`: the latest writes of this node that match a request. A reader that has seen all of them waits here for
 //! the next one.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::View,
+    layout::{MemberState, View},
     operation::{ErrorCode, Failure},
     replica::Refusal,
     watch::{
@@ -15,18 +15,27 @@ use dynamo::{
 use schema::convert::{CHANGES_BYTES_MAX, ChangesPage, ChangesRequest, StoredChange};
 use store::RecentWrite;
 use tokio::{
+    sync::watch::Receiver,
     task::yield_now,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep_until},
 };
 
-use crate::{clock::wall_ms, worker::NodeParts};
+use crate::{clock::wall_ms, membership::RingSnapshot, worker::NodeParts};
 
-/// The next changes for a reader, at least one unless it has waited for as long as it wants.
+/// The longest that a leaving node holds a request. Its readers have to see it fenced before it is gone, or it leaves a gap.
+const LEAVING_WAIT_MS: u32 = 50;
+
+/// The next changes for a reader, at least one unless it has waited for as long as it wants or the ring changes.
 pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
     let (recent, bucket) = (node.store.recent_writes(), asked.bucket.as_deref().map(str::as_bytes));
-    let (mut newest, until) = (recent.newest(), Instant::now() + Duration::from_millis(asked.wait_ms.into()));
+    let (mut newest, mut rings) = (recent.newest(), node.membership.changes());
+    let known = Arc::clone(&rings.borrow_and_update());
+    let me = known.me.and_then(|me| known.layout().member(me));
+    let is_leaving = me.is_some_and(|member| member.state == MemberState::Leaving);
+    let wait_ms = if is_leaving { asked.wait_ms.min(LEAVING_WAIT_MS) } else { asked.wait_ms };
+    let until = Instant::now() + Duration::from_millis(wait_ms.into());
     let mut from = ReadFrom::of_request(recent.id(), asked.log, asked.after, asked.since_ms);
-    let is_fenced = is_fenced(node);
+    let is_fenced = is_fenced(node, &known);
     // Where the reply begins, and up to where the log was read.
     let (mut begin, mut reached) = (None, 0);
     loop {
@@ -52,7 +61,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
         fill(&mut page, &writes, asked);
         let is_wanted = !page.changes.is_empty() || asked.log != log || page.from > asked.after;
         (from, reached) = (ReadFrom::After(page.next), page.next);
-        if is_wanted || (page.next >= last && !is_appended(&mut newest, until).await) {
+        if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {
             return Ok(page);
         }
         // A reader who is far behind does not hold up the others.
@@ -60,13 +69,20 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     }
 }
 
-/// Waits for another write until the deadline. Writes to other buckets must not keep a reader beyond it.
-async fn is_appended(newest: &mut tokio::sync::watch::Receiver<u64>, until: Instant) -> bool {
-    Instant::now() < until && matches!(timeout_at(until, newest.changed()).await, Ok(Ok(())))
+/// Waits for another write, until the deadline or a change of the ring, of which the reader has to learn.
+async fn is_appended(newest: &mut Receiver<u64>, rings: &mut Receiver<Arc<RingSnapshot>>, until: Instant) -> bool {
+    if Instant::now() >= until {
+        return false;
+    }
+    tokio::select! {
+        biased;
+        () = sleep_until(until) => false,
+        _ = rings.changed() => false,
+        changed = newest.changed() => changed.is_ok(),
+    }
 }
 
-fn is_fenced(node: &NodeParts) -> bool {
-    let known = node.membership.ring_snapshot();
+fn is_fenced(node: &NodeParts, known: &RingSnapshot) -> bool {
     let fence = |view: &View| match node.store.check(view, &view.first_key()) {
         Ok(()) => Some(*view),
         Err(Refusal::Stale(own) | Refusal::Behind(own)) => Some(own),

@@ -12,7 +12,7 @@ use std::{
 
 use dynamo::{
     ident::StoreKey,
-    layout::{Layout, View},
+    layout::{Layout, MemberState, View},
     operation::{Action, Outcome, Reply},
     record,
     replica::ReplicaReply,
@@ -208,7 +208,7 @@ impl World {
     fn step_watcher(&mut self, watcher: &mut Watcher, now_us: u64) {
         watcher.merger.pass_time(now_us / 1_000);
         watcher.merger.set_layout(self.newest());
-        for (id, is_leaving) in watcher.merger.nodes() {
+        for id in watcher.merger.nodes() {
             let node = number(id);
             let is_cut = watcher.cut_until_us.get(&node).is_some_and(|until_us| *until_us > now_us);
             if is_cut || self.nodes.get(node).is_none_or(|node| node.process.is_none()) {
@@ -223,6 +223,7 @@ impl World {
             let (request, log) = (watcher.merger.ask(id), &self.watches.logs[&node]);
             let is_held = (request.log, request.after) == (log.id(), log.last())
                 && watcher.asked_us.get(&node).is_some_and(|asked_us| now_us < asked_us + HOLD_US);
+            let is_leaving = self.newest().members.iter().any(|one| one.id == id && one.state == MemberState::Leaving);
             if is_leaving || !is_held || watcher.merger.needs(id) {
                 watcher.asked_us.insert(node, now_us);
                 watcher.merger.answered(id, request.turn, self.page(node, request));
@@ -318,7 +319,7 @@ impl World {
         let Watches { watchers, acknowledged, hidden, .. } = &self.watches;
         for watcher in watchers {
             let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
-            let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|(id, _)| runs(number(*id)));
+            let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
             let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else { continue };
             let mut owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
             let missed = owed.find(|version| !watcher.delivered.contains(*version) && !hidden.contains(*version));
