@@ -51,3 +51,4 @@ pub mod tick;
 pub mod token;
 pub mod upgrade;
 pub mod version;
+pub mod watch;
