@@ -67,7 +67,8 @@ struct Consistency @0xf2708e5da4c1b693 {
   level @0 :Level;
   r @1 :UInt8;
   # Replicas that must answer a read. 255 with the level `quorum`: what the read returns is on a majority of the owners
-  # before the reply, so that no later read returns anything older (the level `atomic`).
+  # before the reply, so that no later read returns anything older (the level `atomic`). 254 in a strong bucket: the read
+  # runs a round even if the owners agree, so that no earlier proposal can be chosen later (a settling read).
   w @2 :UInt8;
   # Replicas on which a write must be durable before it is acknowledged.
   n @3 :UInt8;

@@ -210,8 +210,6 @@ bugs! {
     FloorIsNoWatermark,
     /// A partition's floor stays behind when its records move.
     FloorNotHandedOver,
-    /// A register is reaped after new owners have read the floor of its partition.
-    RegisterReapedWhileMoving,
     /// A proposer refuses a stale stamp without saying that it has proposed the write before.
     ProposerHidesDoubt,
     /// A client gives a write a new stamp although an earlier attempt may have been applied.

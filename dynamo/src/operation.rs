@@ -45,9 +45,22 @@ pub struct Consistency {
 /// match on that.
 pub const R_ATOMIC: u8 = u8::MAX;
 
+/// As [`Consistency::r`] in a strong bucket: a settling read, which runs a round even if the owners agree, so that no
+/// proposal from before it can be chosen later. For watches.
+const R_SETTLING: u8 = u8::MAX - 1;
+
 impl Consistency {
     /// The level `atomic`.
     pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: R_ATOMIC, w: 0, n: 0 };
+
+    /// A settling read of a strong key.
+    #[doc(hidden)]
+    pub const SETTLING: Self = Self { level: Some(Level::Quorum), r: R_SETTLING, w: 0, n: 0 };
+
+    #[doc(hidden)]
+    pub fn is_settling(&self) -> bool {
+        self.r == R_SETTLING
+    }
 
     pub fn is_atomic(&self) -> bool {
         self.r == R_ATOMIC

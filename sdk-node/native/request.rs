@@ -32,6 +32,7 @@ const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 /// Flags of a scan.
 const SCAN_VALUES: u8 = 1;
 const SCAN_ALL_BUCKETS: u8 = 2;
+const SCAN_RESYNC: u8 = 4;
 
 /// What a request belongs to and how old its answer may be, which follows the name of its bucket.
 const TO_TRACE: u8 = 1;
@@ -142,6 +143,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
             prefix: text(rest)?,
             since: String::from_utf8_lossy(&text(rest)?).into_owned(),
             all_buckets: flags & SCAN_ALL_BUCKETS != 0,
+            resync: flags & SCAN_RESYNC != 0,
         }),
         _ => return Err(Malformed),
     };

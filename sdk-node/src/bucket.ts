@@ -298,10 +298,10 @@ export class Bucket {
   /** @internal */
   protected watchFor(options: WatchOptions | undefined, flags: number): Watch {
     const { bridge } = this;
-    const { prefix = '', since = '', timeoutMs, signal } = options ?? {};
+    const { prefix = '', since = '', resync = false, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
-    bridge.request.begin(Ask.Watch, settings, flags);
+    bridge.request.begin(Ask.Watch, settings, flags | (resync ? ScanFlag.Resync : 0));
     bridge.request.text(keys);
     bridge.request.text(token);
     const watch = bridge.native.watch(bridge.request.single());

@@ -131,6 +131,8 @@ export interface WatchOptions {
   readonly prefix?: Key | undefined;
   /** The `token` of another watch, in any language: this one goes on there. */
   readonly since?: string | undefined;
+  /** Recovers from a gap by listing all values again, instead of ending with `compacted`: see `Change.marker`. */
+  readonly resync?: boolean | undefined;
   /** How long the watch may take to begin, in milliseconds. */
   readonly timeoutMs?: number | undefined;
   /** Ends the watch, which then rejects with the signal's reason. */

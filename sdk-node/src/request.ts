@@ -34,6 +34,7 @@ export enum Ask {
 export enum ScanFlag {
   Values = 1,
   AllBuckets = 2,
+  Resync = 4,
 }
 
 /** The flag of a lock that is renewed automatically. */

@@ -255,6 +255,15 @@ it('every call after close is refused, and close again is not', async () => {
   await closed.close();
 });
 
+it('closing a watch ends a call that waits', async () => {
+  const watch = db.watch({ prefix: 'never written' });
+  await watch.start();
+  const waiting = watch.next();
+  await new Promise((resolve) => setImmediate(resolve));
+  watch.close();
+  assert.equal((await waiting).done, true);
+});
+
 it('a watch that is left ends, also while it waits', async () => {
   const watch = db.watch({ prefix: 'watched' });
   await watch.start();

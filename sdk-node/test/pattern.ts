@@ -83,9 +83,9 @@ function mismatchWord(word: string, argument: Json, actual: Json | undefined, pl
 }
 
 /** What a call returned or failed with. */
-export function change({ bucket, key, value, clock, expiresAt }: Change): Fields {
+export function change({ bucket, key, value, clock, expiresAt, marker }: Change): Fields {
   const written = value === null ? null : show(value);
-  return { bucket, key: show(key), value: written, clock: clock.toString(), expires: expiresAt !== null };
+  return { bucket, key: show(key), value: written, clock: clock.toString(), expires: expiresAt !== null, marker: marker ?? null };
 }
 
 export function shown(result: unknown): Fields {

@@ -40,8 +40,8 @@ const CALLS: Record<string, string[]> = {
   delete_many: ['keys'],
   scan: ['values'],
   scan_all: ['values'],
-  watch: ['prefix', 'since'],
-  watch_all: ['prefix', 'since'],
+  watch: ['prefix', 'since', 'resync', 'close'],
+  watch_all: ['prefix', 'since', 'resync', 'close'],
   changes: ['watch', 'key', 'count'],
   connect: ['settings'],
   ring: [],
@@ -263,14 +263,16 @@ export class Scenario {
     return Context.parse(step.of === undefined ? String(step.text) : this.#saved(String(step.of)).toString());
   }
 
-  #watchOptions(step: Step): { prefix?: string | Buffer; since?: string } {
+  #watchOptions(step: Step): { prefix?: string | Buffer; since?: string; resync: boolean } {
     const since = this.#watches.get(String(step.since))?.token;
-    return { ...(step.prefix !== undefined && { prefix: pattern.data(step.prefix) }), ...(since !== undefined && { since }) };
+    const prefix = step.prefix === undefined ? {} : { prefix: pattern.data(step.prefix) };
+    return { ...prefix, ...(since !== undefined && { since }), resync: step.resync === true };
   }
 
   async #watch(watch: Watch, step: Step): Promise<Fields> {
     this.#watches.set(String(step.save), watch);
     await watch.start();
+    if (step.close === true) watch.close();
     return { is: 'watching' };
   }
 

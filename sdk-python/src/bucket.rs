@@ -353,17 +353,18 @@ macro_rules! methods {
                 Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages(&options))))
             }
 
-            #[pyo3(signature = (prefix, since, all_buckets, timeout, /))]
+            #[pyo3(signature = (prefix, since, resync, all_buckets, timeout, /))]
             fn watch_pages(
                 &self,
                 prefix: Optional<'_, '_>,
                 since: Optional<'_, '_>,
+                resync: bool,
                 all_buckets: bool,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
                 let prefix = prefix.map(|prefix| argument::data(prefix, "prefix")).transpose()?.unwrap_or_default();
                 let since = since.map(|since| argument::text(since, "since")).transpose()?.unwrap_or_default();
-                let options = WatchOptions { prefix, since, all_buckets };
+                let options = WatchOptions { prefix, since, all_buckets, resync };
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
                 Ok(ScanPages(ProcessBound::new(bucket.watch_pages(options))))

@@ -125,7 +125,7 @@ def as_list(value: Any) -> list[object] | None:
 
 def _change(change: quorate.Change) -> dict[str, Any]:
     value = None if change.value is None else show(change.value)
-    named = {"bucket": change.bucket, "key": show(change.key), "value": value}
+    named = {"bucket": change.bucket, "key": show(change.key), "value": value, "marker": change.marker}
     return {**named, "clock": str(change.clock), "expires": change.expires_at is not None}
 
 

@@ -44,8 +44,8 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "delete_many": ({"keys"}, WRITE),
     "scan": ({"values"}, (*READ, "values")),
     "scan_all": ({"values"}, (*READ, "values")),
-    "watch": ({"prefix", "since"}, ()),
-    "watch_all": ({"prefix", "since"}, ()),
+    "watch": ({"prefix", "since", "resync", "close"}, ()),
+    "watch_all": ({"prefix", "since", "resync", "close"}, ()),
     "changes": ({"watch", "key", "count"}, ()),
     "connect": ({"settings"}, ()),
     "ring": (set(), ()),
@@ -164,8 +164,10 @@ class Scenario:
         if name in ("watch", "watch_all"):
             prefix = pattern.data(step["prefix"]) if "prefix" in step else None
             since = self._watches[step["since"]].token if "since" in step else None
-            watch = self._watches[step["save"]] = getattr(about, name)(prefix, since=since)
+            watch = self._watches[step["save"]] = getattr(about, name)(prefix, since=since, resync="resync" in step)
             await self._called(watch.start)
+            if "close" in step:
+                await self._called(watch.close)
             return pattern.Done("watching")
         options = {option: self._option(option, step) for option in CALLS[name][1]}
         method, arguments = getattr(about, name), self._arguments(name, step)

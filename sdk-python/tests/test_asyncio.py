@@ -313,6 +313,33 @@ def test_a_watch_goes_on_after_a_call_that_was_cancelled(run: Run[None], key: st
     run(main)
 
 
+def test_closing_a_watch_ends_a_call_that_waits(run: Run[None], key: str) -> None:
+    async def main(db: quorate.AsyncClient) -> None:
+        watch = db.watch(prefix=key)
+        await watch.start()
+        waiting = asyncio.ensure_future(anext(watch, None))
+        await asyncio.sleep(0)
+        await watch.close()
+        assert await waiting is None
+        assert [change async for change in watch] == []
+
+    run(main)
+
+
+def test_the_error_of_a_watch_outlasts_a_call_that_was_cancelled(run: Run[None]) -> None:
+    async def main(db: quorate.AsyncClient) -> None:
+        watch = db.watch(since="nonsense")
+        cancelled = asyncio.ensure_future(watch.start())
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        await asyncio.gather(cancelled, return_exceptions=True)
+        for _ in range(2):
+            with pytest.raises(quorate.InvalidRequestError, match="no token of a watch"):
+                await anext(watch)
+
+    run(main)
+
+
 def test_a_watch_that_can_not_begin_says_so_each_time(run: Run[None]) -> None:
     async def main(db: quorate.AsyncClient) -> None:
         watch = db.watch(since="nonsense")

@@ -56,6 +56,7 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r"anext\(", "next("),
     (r"__aiter__", "__iter__"),
     (r"__anext__", "__next__"),
+    (r"StopAsyncIteration", "StopIteration"),
     (
         r"any number of tasks,\n    threads and event loops at the same time",
         "any number\n    of threads at the same time",

@@ -145,8 +145,8 @@ impl Error {
 
     /// A watch would leave changes out.
     pub(crate) fn compacted() -> Self {
-        let message = "changes may be missing: the nodes no longer keep what this watch has not read, or too many of them were restarted \
-                       at the same time. Begin a new watch, then read what you need anew";
+        let message = "changes may be missing: the nodes no longer keep what this watch has not read, or too many of them have crashed \
+                       or left. Begin a new watch and read the keys again, or watch with resync";
         Self::Unavailable(Details::new("compacted", false, message))
     }
 

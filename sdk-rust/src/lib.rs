@@ -100,7 +100,7 @@ pub use scan::{Scan, Scanned};
 pub use session::Session;
 pub use submission::Completer;
 pub use view::{Explanation, Stats};
-pub use watch::{Change, Watch};
+pub use watch::{Change, Marker, Watch};
 
 pub use bytes::Bytes;
 pub use dynamo::{

@@ -85,7 +85,7 @@ pub struct Watch {
 
 enum State {
     New,
-    Running(Running),
+    Running(Box<Running>),
     Over,
 }
 
@@ -164,7 +164,7 @@ impl Watch {
     /// before the watch has begun.
     pub fn token(&self) -> String {
         match &self.state {
-            State::Running(Running { token, .. }) if *token != Token::default() => token_text::to_text(token),
+            State::Running(running) if running.token != Token::default() => token_text::to_text(&running.token),
             State::New | State::Running(_) | State::Over => self.since.clone(),
         }
     }
@@ -177,7 +177,7 @@ impl Watch {
     }
 
     pub(crate) fn has_begun(&self) -> bool {
-        matches!(self.state, State::Running(Running { has_begun: true, .. }))
+        matches!(&self.state, State::Running(running) if running.has_begun)
     }
 
     /// Whether a change is here that was not returned yet. The token moves on only when there is none.
@@ -189,7 +189,7 @@ impl Watch {
     /// Waits for the next changes, or for a newer token alone.
     fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if let State::New = self.state {
-            self.state = State::Running(self.begin()?);
+            self.state = State::Running(Box::new(self.begin()?));
         }
         let State::Running(running) = &mut self.state else {
             return Poll::Ready(Err(Error::invalid("the watch has ended; begin another one")));

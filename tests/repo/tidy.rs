@@ -156,6 +156,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("merkle", 5),
     ("hint", 5),
     ("coordinator", 6),
+    ("watch", 6),
     ("round", 6),
     ("exchange", 7),
     ("handoff", 7),

@@ -89,7 +89,7 @@ impl ResolvedConsistency {
 
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
     fn strong(asked: &Consistency) -> Result<Self, Failure> {
-        let is_plain = (asked.r == 0 || asked.is_atomic()) && (asked.w, asked.n) == (0, 0);
+        let is_plain = (asked.r == 0 || asked.is_atomic() || asked.is_settling()) && (asked.w, asked.n) == (0, 0);
         if !matches!(asked.level, None | Some(Level::Quorum)) || !is_plain {
             let message = "the bucket is strong: a majority of the owners decides every operation, so it takes no other level and no r, w or n; \
                            nothing was done, leave them out";

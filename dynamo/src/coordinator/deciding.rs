@@ -128,12 +128,17 @@ impl Deciding {
             shared.registers.locks.arrive(state.operation.address.store_key, waiter, shared.now);
         }
         // A waiter that polls mostly finds the lock taken, which a read shows without writing to any disk.
-        if deciding.change.is_none() || waiter.is_some_and(|waiter| waiter.waited_ms > 0) {
+        if deciding.is_plain_read(state) || waiter.is_some_and(|waiter| waiter.waited_ms > 0) {
             deciding.read(state, shared);
         } else {
             deciding.join_queue(state, shared);
         }
         Ok(deciding)
+    }
+
+    /// Whether agreeing records answer it. A settling read needs a round, after which no earlier proposal can be chosen.
+    fn is_plain_read(&self, state: &OperationState) -> bool {
+        self.change.is_none() && !state.operation.consistency.is_settling()
     }
 
     pub(super) fn is_at(&self, place: Place) -> bool {
@@ -168,7 +173,9 @@ impl Deciding {
                 return self.answer((decision, is_in_doubt), &accepted.value, accepted.receipt.clone(), state, shared);
             }
             // A read looks again first: the write that it met may have finished.
-            Notice::Turn if self.change.is_none() && shared.registers.is_alone(&state.operation.address.store_key) => {
+            Notice::Turn
+                if self.is_plain_read(state) && shared.registers.is_alone(&state.operation.address.store_key) =>
+            {
                 self.read(state, shared);
             }
             Notice::Turn => self.propose_or_prepare(state, shared),

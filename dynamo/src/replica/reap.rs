@@ -33,7 +33,7 @@ impl<R: Rows> Work<'_, R> {
         }
         // New owners take the floor when they fence the partition, so it must not rise after that.
         let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
-        if is_moving && stored.record.object.register.is_some() && !bug::is_on(Bug::RegisterReapedWhileMoving) {
+        if is_moving && stored.record.object.register.is_some() {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));
         }
         if stored.record.object.live().any(|version| !version.is_expired(clock)) {

@@ -170,3 +170,30 @@ fn a_drop_comes_to_an_end_in_pieces_and_records_that_can_not_be_read_go_too() {
     let moved = PartitionRow { is_moved: true, owned: 1, last: node.row(&first).last, ..PartitionRow::new(away) };
     assert_eq!(node.row(&first), moved);
 }
+
+#[test]
+fn a_register_is_not_reaped_behind_a_fence_and_its_floor_is_reported_and_only_rises() {
+    use dynamo::{
+        record,
+        version::{
+            Content, Object, Version,
+            register::{Ballot, Register},
+        },
+    };
+
+    let (address, mut node) = key_and_node();
+    let (store_key, ballot) = (address.store_key, Ballot::default().next(1));
+    let tombstone =
+        Version { dot: ballot.dot(), op_id: Default::default(), clock: 77, expires: 0, content: Content::Tombstone };
+    let record = record::encode(&address, &Object::register_of(Some(tombstone), Register::default()));
+    let digest = record::verify(&store_key, &record).unwrap();
+    node.apply(WriteOperation::Vote { view: view(&address), store_key, record: record.into() });
+    let reap = |view| WriteOperation::Reap { view, store_key, digest, clock: 0 };
+    let (fenced, stable) = (View { hi: 4, ..view(&address) }, View { lo: 4, hi: 4, ..view(&address) });
+    assert!(matches!(node.apply(reap(fenced)), ReplicaReply::Failed(_)));
+    assert_eq!(node.apply(reap(stable)), ReplicaReply::Stored);
+    for (clock, expected) in [(5, 77), (99, 99)] {
+        node.apply(step_of(MoveOperation::RaiseFloor { view: stable, clock }));
+        assert_eq!(node.row(&address).status().floor_clock, expected);
+    }
+}

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
+    condition::{Condition, Increment, Waiter},
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling},
@@ -48,6 +49,9 @@ fn action() -> impl Strategy<Value = Action> {
                 Just(Basis::Local),
                 Just(Basis::Beside),
                 Just(Basis::Context(Bytes::from_static(&ABSENT))),
+                any::<(u64, u32, u32)>().prop_map(|(id, waited_ms, patience_ms)| {
+                    Basis::Context(Condition::Absent(Some(Waiter { id, waited_ms, patience_ms })).context())
+                }),
                 context()
             ],
             op_id(),
@@ -63,6 +67,12 @@ fn action() -> impl Strategy<Value = Action> {
             }),
         (prop_oneof![Just(Basis::Local), context()], op_id(), any::<u64>())
             .prop_map(|(basis, op_id, seen_clock)| Action::Delete { basis, op_id, seen_clock }),
+        (any::<(i64, u64, bool)>(), op_id(), any::<(u64, u64)>()).prop_map(
+            |((by, magnitude_max, resets_ttl), op_id, (seen_clock, ttl_ms))| {
+                let basis = Basis::Context(Condition::Increment(Increment { by, magnitude_max, resets_ttl }).context());
+                Action::Put { value: Bytes::new(), hash: None, basis, op_id, seen_clock, ttl_ms }
+            }
+        ),
     ]
 }
 
@@ -218,6 +228,8 @@ proptest! {
             kv_capnp::operation::Get(get) => convert::decode_get(get.unwrap()),
             kv_capnp::operation::Put(put) => convert::decode_put(put.unwrap(), VALUE_BYTES_MAX),
             kv_capnp::operation::Delete(delete) => convert::decode_delete(delete.unwrap()),
+            // It has no call of its own.
+            kv_capnp::operation::Increment(_) => return Ok(()),
         };
         prop_assert_eq!(decoded, Ok(operation));
     }
@@ -383,11 +395,11 @@ proptest! {
     }
 
     #[test]
-    fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 6]>()) {
-        let [log, from, next, last, since_ms, now_ms] = numbers;
+    fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 8]>(), is_fenced in any::<bool>()) {
+        let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended] = numbers;
         // The header is written separately; an absent one says this.
         let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
-        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, changes };
+        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, changes };
         let mut message = Builder::new_default();
         convert::encode_changes_page(message.init_root(), &Ok(page.clone()));
         let wire = message.get_root_as_reader::<kv_capnp::changes_reply::Reader<'_>>().unwrap();

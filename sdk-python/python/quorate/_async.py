@@ -339,9 +339,11 @@ class AsyncBucket:
         return self._pages(self._calls.scan_pages(values, False, level, r, n, timeout))
 
     def watch(
-        self, prefix: Data | None = None, *, since: str | None = None, timeout: float | None = None
+        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: float | None = None
     ) -> AsyncWatch:
         """The changes of this bucket from now on, or `since` another watch: by its `token`. Only keys that begin with `prefix`.
+
+        With `resync` it recovers from a gap by listing all values again: see `Change.marker`.
 
         >>> moons = db.bucket("moons").watch()
         >>> await moons.start()
@@ -350,7 +352,7 @@ class AsyncBucket:
         >>> change.key, change.value
         (b'io', b'yellow')
         """
-        return AsyncWatch(self, self._calls.watch_pages(prefix, since, False, timeout), since)
+        return AsyncWatch(self, self._calls.watch_pages(prefix, since, resync, False, timeout), since)
 
     async def explain(self, key: Data) -> Explanation:
         """Which partition and owners a key has, and which nodes would coordinate its requests now.
@@ -454,16 +456,15 @@ class AsyncWatch:
     It has every write that a majority of the key's owners has acknowledged since it began, at least once, and those of a key in
     their order. It goes on through failures of nodes and changes of the ring, and waits while too few owners can be read.
 
-    It ends with an `UnavailableError` (`code` is `compacted`) instead of leaving changes out. Then begin a new watch, and read what
-    you need anew.
+    It ends with an `UnavailableError` (`code` is `compacted`) instead of leaving changes out, unless it has `resync`.
     """
 
-    __slots__ = ("__weakref__", "_bucket", "_changes", "_has_begun", "_pages", "_token")
+    __slots__ = ("__weakref__", "_bucket", "_changes", "_has_begun", "_is_closed", "_pages", "_token")
 
     def __init__(self, bucket: AsyncBucket, pages: _native.ScanPages, since: str | None) -> None:
         self._bucket, self._pages, self._token = bucket, pages, since or ""
         self._changes: deque[Change] = deque()
-        self._has_begun = False
+        self._has_begun = self._is_closed = False
 
     @property
     def token(self) -> str:
@@ -476,14 +477,22 @@ class AsyncWatch:
             await self._read()
             self._has_begun = True
 
+    async def close(self) -> None:
+        """Ends the watch, and with it a loop that waits for a change elsewhere. `token` continues after the last change."""
+        self._is_closed = True
+        self._pages.end()
+
     async def _read(self) -> None:
         page = await self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage] (it is for watches alone)
         self._pages.taken()
         for scanned in page:
             for written in scanned.found.siblings if scanned.found else ():
-                value = written.value if scanned.siblings else None
-                self._changes.append(Change(scanned.bucket, scanned.key, value, written.clock, written.expires))
-        if not page:
+                if scanned.key:
+                    value = written.value if scanned.siblings else None
+                    self._changes.append(Change(scanned.bucket, scanned.key, value, written.clock, written.expires))
+                else:
+                    self._changes.append(Change("", b"", None, 0, marker="reset" if written.value == b"reset" else "synced"))
+        if not page and not self._is_closed:
             self._token = self._pages.token()
 
     def __aiter__(self) -> Self:
@@ -491,8 +500,10 @@ class AsyncWatch:
 
     async def __anext__(self) -> Change:
         await self.start()
-        while not self._changes:
+        while not self._changes and not self._is_closed:
             await self._read()
+        if self._is_closed:
+            raise StopAsyncIteration
         change = self._changes.popleft()
         if not self._changes:
             self._token = self._pages.token()
@@ -550,10 +561,10 @@ class AsyncClient(AsyncBucket):
         return self._pages(self._calls.scan_pages(values, True, level, r, n, timeout))
 
     def watch_all(
-        self, prefix: Data | None = None, *, since: str | None = None, timeout: float | None = None
+        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: float | None = None
     ) -> AsyncWatch:
         """The changes of every bucket."""
-        return AsyncWatch(self, self._calls.watch_pages(prefix, since, True, timeout), since)
+        return AsyncWatch(self, self._calls.watch_pages(prefix, since, resync, True, timeout), since)
 
     @property
     def ring(self) -> Ring:

@@ -184,6 +184,8 @@ class ScanPages:
         """How far a watch has come with its last page."""
     def taken(self) -> None:
         """The last page of a watch has arrived."""
+    def end(self) -> None:
+        """Ends a watch, and the page that it waits for."""
 
 class _AnyBucket:
     """What both buckets have, because it asks no node. Only types know this class."""
@@ -228,7 +230,7 @@ class _AnyBucket:
         /,
     ) -> ScanPages: ...
     def watch_pages(
-        self, prefix: Data | None, since: str | None, all_buckets: bool, timeout: float | None, /
+        self, prefix: Data | None, since: str | None, resync: bool, all_buckets: bool, timeout: float | None, /
     ) -> ScanPages: ...
 
 @final

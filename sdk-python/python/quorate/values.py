@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import Literal
 
 __all__ = ["Change", "Explanation", "Node", "NodeStats", "Receipt", "Ring", "Sibling", "Stats"]
 
@@ -59,7 +60,7 @@ class Sibling:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A write that has taken place."""
+    """A write that has taken place, or a marker."""
 
     bucket: str
     key: bytes
@@ -69,6 +70,9 @@ class Change:
     """The hybrid logical clock of the write: milliseconds since 1970 in the upper 48 bits, a counter in the lower 16."""
     expires: int = 0
     """The clock at which the value expires; 0 for never. That is no change of its own."""
+    marker: Literal["reset", "synced"] | None = None
+    """Set only by a watch with `resync`; then this is no write. After `reset` come the values of all watched keys, then `synced`:
+    a key that has not appeared in between no longer exists."""
 
     @property
     def expires_at(self) -> datetime | None:

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 pub use nodes::{NodeReply, RingRequestError, clock_now, wall_ms};
 pub use quorate::{
-    Bucket, Change as ChangeOfKey, Content, Context, Error, Held, Hint, Inspection, Lock, Lookup, Node, Object,
+    Bucket, Change as ChangeOfKey, Content, Context, Error, Held, Hint, Inspection, Lock, Lookup, Marker, Node, Object,
     PeerStatus, RepairRun, RepairStatus, RepairTask, Scan, Scanned, Session as UserSession, Status as StatusAnswer,
     Stored, Version, Watch,
     operators::{

@@ -290,7 +290,7 @@ impl kv::Server for Kv {
         // A drained node still takes part as a replica, so its changes count.
         let page =
             match arrival.lifecycle().check_serving().and(header).and(asked).and_then(|asked| self.checked(asked)) {
-                Ok(asked) => changes::next_page(&self.intake.driver.node.store, &asked).await,
+                Ok(asked) => changes::next_page(&self.intake.driver.node, &asked).await,
                 Err(failure) => Err(failure),
             };
         if let (Some(caller), Ok(page)) = (&self.intake.caller, &page) {

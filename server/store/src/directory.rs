@@ -9,6 +9,7 @@
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
 //! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`super::salvage`])
 //! data/hints/          LMDB: hints for other nodes ([`super::hints`])
+//! data/recent-writes   the log for watches, between a graceful stop and the next start ([`super::recent_writes`])
 //! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`super::commit_log`])
 //! ```
 //!

@@ -95,7 +95,7 @@ pub use hints::{HintScrubReport, HintStatus, HintSubmission, Hints};
 pub use polling::{POLL_WINDOW, UsualGap, yield_processor};
 pub use queue::{QUEUE_BYTES_MAX, QUEUE_WRITES_MAX, SHORT_WRITES};
 pub use raw::RawEngine;
-pub use recent_writes::{ReadFrom, RecentPage, RecentWrite, RecentWrites};
+pub use recent_writes::{RecentWrite, RecentWrites};
 pub use scan::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX, ScanChunk, ScanError};
 pub use scrub::ScrubStep;
 pub use snapshot::Snapshot;
@@ -217,10 +217,11 @@ impl Store {
 
     fn open_feeding(config: &StoreConfig, is_fed: bool, may_salvage: bool) -> Result<Self, OpenError> {
         config.check()?;
+        let is_new = !Directory::exists(&config.directory);
         let directory = Directory::open(config)?;
         let count = directory.identity.shards;
         let ballast = Arc::clone(&directory.ballast);
-        let recent = Arc::new(RecentWrites::new(random()?, config.recent_bytes));
+        let recent = Arc::new(RecentWrites::new(random()?, config.recent_bytes, is_new));
         let hints = Hints::open(config, &directory, Arc::clone(&ballast), Arc::clone(&recent))?;
         let feeds = Arc::new(ViewFeeds::default());
         let (shards, readers, writers) = (Vec::new(), Readers::default(), Vec::new());
@@ -250,6 +251,7 @@ impl Store {
             return Self::open_feeding(config, is_fed, false);
         }
         store.directory.raise_format()?;
+        store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer = start((config, is_fed), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;
             store.writers.push(writer);
@@ -391,10 +393,16 @@ impl Store {
 impl Drop for Store {
     fn drop(&mut self) {
         self.shards.iter().for_each(|shard| shard.queue.close());
+        // Otherwise opening has failed, perhaps before the saved log was loaded.
+        let mut is_clean = !self.writers.is_empty();
         for writer in self.writers.drain(..) {
             if writer.join().is_err() {
                 tracing::error!("a store's writer ended in a panic");
+                is_clean = false;
             }
+        }
+        if is_clean {
+            self.recent.save(&self.directory.data(), self.shards().map(Shard::position));
         }
     }
 }

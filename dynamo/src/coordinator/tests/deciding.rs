@@ -13,6 +13,8 @@ const NODES: usize = 3;
 struct Voting {
     desk: TestCoordinator,
     acceptors: [Object; NODES],
+    /// The sequences of the writes whose versions the second owner has accepted.
+    accepted_by_second: Vec<u64>,
 }
 
 impl Voting {
@@ -21,7 +23,7 @@ impl Voting {
         let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
         layout.buckets.insert("carts".to_string(), strong);
         let desk = TestCoordinator::with(NODES as u16, NODES as u8, |config| config.ring = ring_of(layout));
-        Self { desk, acceptors: [(); NODES].map(|()| Object::new().into_register()) }
+        Self { desk, acceptors: [(); NODES].map(|()| Object::new().into_register()), accepted_by_second: Vec::new() }
     }
 
     fn put(&mut self, text: &str, sequence: u64, basis: Basis) {
@@ -60,6 +62,8 @@ impl Voting {
                 continue;
             }
             let is_accepted = self.acceptors[node].vote(&proposal) && is_value;
+            let accepted = proposal.versions.iter().filter(|_| is_accepted && node == 1);
+            self.accepted_by_second.extend(accepted.map(|version| version.op_id.sequence));
             let stored = record_of(&self.acceptors[node]);
             let result = if is_accepted { ReplicaReply::Stored } else { ReplicaReply::Record(stored) };
             match node {
@@ -103,4 +107,31 @@ fn a_conflict_is_reported_when_a_majority_has_the_other_value() {
 fn a_conflict_with_a_value_that_no_majority_has_is_noticed() {
     let test = a_conflict_is_reported_when_a_majority_has_the_other_value;
     assert_noticed(Bug::RegisterConflictWithoutAgreement, test);
+}
+
+fn a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced() {
+    let mut voting = Voting::new();
+    voting.put("reaches one owner", 1, Basis::Local);
+    voting.decide(&[0]);
+    voting.put("replaces it", 2, Basis::Local);
+    assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Stored { .. }));
+    let mut sequences = voting.accepted_by_second.clone();
+    sequences.dedup();
+    assert_eq!(sequences, [1, 2]);
+}
+
+#[test]
+fn a_round_that_builds_on_a_value_without_a_majority_is_noticed() {
+    assert_noticed(Bug::BuildsOnUnchosen, a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced);
+}
+
+#[test]
+fn a_settling_read_makes_owners_refuse_the_proposals_that_are_still_on_their_way() {
+    let mut voting = Voting::new();
+    voting.put("reaches one owner", 1, Basis::Local);
+    voting.decide(&[0]);
+    let late = voting.acceptors[0].clone();
+    voting.desk.ask_with_hops(0, Consistency::SETTLING, Action::Get { without_values: true });
+    assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Found { .. }));
+    assert!(!voting.acceptors[1].vote(&late));
 }

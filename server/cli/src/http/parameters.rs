@@ -37,6 +37,7 @@ pub(super) struct Parameters {
     pub(super) limit: Option<usize>,
     pub(super) after: Option<String>,
     pub(super) since: Option<String>,
+    pub(super) resync: bool,
     pub(super) traceparent: Option<String>,
     /// The session of the user for whom it is made.
     pub(super) user: Option<UserSession>,
@@ -98,6 +99,7 @@ impl Parameters {
                 self.limit = Some(text.parse().ok().filter(|limit| *limit > 0).ok_or("write a number from 1 on")?)
             }
             "after" => self.after = Some(text.to_owned()),
+            "resync" => self.resync = truth(text)?,
             "since" => self.since = Some(text.to_owned()),
             _ => return Err("this node does not know it".to_owned()),
         }

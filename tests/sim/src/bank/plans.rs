@@ -31,7 +31,6 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterLeadKeptAcrossViews, COPIED_IN_BETWEEN),
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
-    (Bug::RegisterReapedWhileMoving, "a ring must start to change between the operator's check and the reap"),
     (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
     (Bug::ClockBelowStamp, "the stamp must be ahead of the delete that follows it"),
     (Bug::RegisterConflictWithoutAgreement, COPIED_IN_BETWEEN),

@@ -567,12 +567,12 @@ type Error capnp.Struct
 const Error_TypeID = 0x9b16e4f8d3a05c72
 
 func NewError(s *capnp.Segment) (Error, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 2})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 3})
 	return Error(st), err
 }
 
 func NewRootError(s *capnp.Segment) (Error, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 2})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 3})
 	return Error(st), err
 }
 
@@ -692,13 +692,36 @@ func (s Error) NewOwners(n int32) (capnp.UInt16List, error) {
 	err = capnp.Struct(s).SetPtr(1, l.ToPtr())
 	return l, err
 }
+func (s Error) StaleStamp() (StaleStamp, error) {
+	p, err := capnp.Struct(s).Ptr(2)
+	return StaleStamp(p.Struct()), err
+}
+
+func (s Error) HasStaleStamp() bool {
+	return capnp.Struct(s).HasPtr(2)
+}
+
+func (s Error) SetStaleStamp(v StaleStamp) error {
+	return capnp.Struct(s).SetPtr(2, capnp.Struct(v).ToPtr())
+}
+
+// NewStaleStamp sets the staleStamp field to a newly
+// allocated StaleStamp struct, preferring placement in s's segment.
+func (s Error) NewStaleStamp() (StaleStamp, error) {
+	ss, err := NewStaleStamp(capnp.Struct(s).Segment())
+	if err != nil {
+		return StaleStamp{}, err
+	}
+	err = capnp.Struct(s).SetPtr(2, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
 
 // Error_List is a list of Error.
 type Error_List = capnp.StructList[Error]
 
 // NewError creates a new list of Error.
 func NewError_List(s *capnp.Segment, sz int32) (Error_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 16, PointerCount: 2}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 16, PointerCount: 3}, sz)
 	return capnp.StructList[Error](l), err
 }
 
@@ -708,6 +731,84 @@ type Error_Future struct{ *capnp.Future }
 func (f Error_Future) Struct() (Error, error) {
 	p, err := f.Future.Ptr()
 	return Error(p.Struct()), err
+}
+func (p Error_Future) StaleStamp() StaleStamp_Future {
+	return StaleStamp_Future{Future: p.Future.Field(2, nil)}
+}
+
+type StaleStamp capnp.Struct
+
+// StaleStamp_TypeID is the unique identifier for the type StaleStamp.
+const StaleStamp_TypeID = 0xc84e1b6fa3d97250
+
+func NewStaleStamp(s *capnp.Segment) (StaleStamp, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	return StaleStamp(st), err
+}
+
+func NewRootStaleStamp(s *capnp.Segment) (StaleStamp, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	return StaleStamp(st), err
+}
+
+func ReadRootStaleStamp(msg *capnp.Message) (StaleStamp, error) {
+	root, err := msg.Root()
+	return StaleStamp(root.Struct()), err
+}
+
+func (s StaleStamp) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (StaleStamp) DecodeFromPtr(p capnp.Ptr) StaleStamp {
+	return StaleStamp(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s StaleStamp) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s StaleStamp) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s StaleStamp) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s StaleStamp) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s StaleStamp) Now() uint64 {
+	return capnp.Struct(s).Uint64(0)
+}
+
+func (s StaleStamp) SetNow(v uint64) {
+	capnp.Struct(s).SetUint64(0, v)
+}
+
+func (s StaleStamp) Least() uint64 {
+	return capnp.Struct(s).Uint64(8)
+}
+
+func (s StaleStamp) SetLeast(v uint64) {
+	capnp.Struct(s).SetUint64(8, v)
+}
+
+// StaleStamp_List is a list of StaleStamp.
+type StaleStamp_List = capnp.StructList[StaleStamp]
+
+// NewStaleStamp creates a new list of StaleStamp.
+func NewStaleStamp_List(s *capnp.Segment, sz int32) (StaleStamp_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0}, sz)
+	return capnp.StructList[StaleStamp](l), err
+}
+
+// StaleStamp_Future is a wrapper for a StaleStamp promised by a client call.
+type StaleStamp_Future struct{ *capnp.Future }
+
+func (f StaleStamp_Future) Struct() (StaleStamp, error) {
+	p, err := f.Future.Ptr()
+	return StaleStamp(p.Struct()), err
 }
 
 type Receipt capnp.Struct

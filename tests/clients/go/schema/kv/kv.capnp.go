@@ -2036,12 +2036,12 @@ type Put capnp.Struct
 const Put_TypeID = 0x93cd47a1e6085bf2
 
 func NewPut(s *capnp.Segment) (Put, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 5})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 6})
 	return Put(st), err
 }
 
 func NewRootPut(s *capnp.Segment) (Put, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 5})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 6})
 	return Put(st), err
 }
 
@@ -2217,12 +2217,36 @@ func (s Put) SetIfAbsent(v bool) {
 	capnp.Struct(s).SetBit(1, v)
 }
 
+func (s Put) Waiter() (Waiter, error) {
+	p, err := capnp.Struct(s).Ptr(5)
+	return Waiter(p.Struct()), err
+}
+
+func (s Put) HasWaiter() bool {
+	return capnp.Struct(s).HasPtr(5)
+}
+
+func (s Put) SetWaiter(v Waiter) error {
+	return capnp.Struct(s).SetPtr(5, capnp.Struct(v).ToPtr())
+}
+
+// NewWaiter sets the waiter field to a newly
+// allocated Waiter struct, preferring placement in s's segment.
+func (s Put) NewWaiter() (Waiter, error) {
+	ss, err := NewWaiter(capnp.Struct(s).Segment())
+	if err != nil {
+		return Waiter{}, err
+	}
+	err = capnp.Struct(s).SetPtr(5, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
 // Put_List is a list of Put.
 type Put_List = capnp.StructList[Put]
 
 // NewPut creates a new list of Put.
 func NewPut_List(s *capnp.Segment, sz int32) (Put_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 56, PointerCount: 5}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 56, PointerCount: 6}, sz)
 	return capnp.StructList[Put](l), err
 }
 
@@ -2235,6 +2259,265 @@ func (f Put_Future) Struct() (Put, error) {
 }
 func (p Put_Future) Consistency() common.Consistency_Future {
 	return common.Consistency_Future{Future: p.Future.Field(4, nil)}
+}
+func (p Put_Future) Waiter() Waiter_Future {
+	return Waiter_Future{Future: p.Future.Field(5, nil)}
+}
+
+type Waiter capnp.Struct
+
+// Waiter_TypeID is the unique identifier for the type Waiter.
+const Waiter_TypeID = 0xd7c3a9e25b81f046
+
+func NewWaiter(s *capnp.Segment) (Waiter, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	return Waiter(st), err
+}
+
+func NewRootWaiter(s *capnp.Segment) (Waiter, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0})
+	return Waiter(st), err
+}
+
+func ReadRootWaiter(msg *capnp.Message) (Waiter, error) {
+	root, err := msg.Root()
+	return Waiter(root.Struct()), err
+}
+
+func (s Waiter) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Waiter) DecodeFromPtr(p capnp.Ptr) Waiter {
+	return Waiter(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Waiter) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Waiter) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Waiter) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Waiter) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Waiter) Id() uint64 {
+	return capnp.Struct(s).Uint64(0)
+}
+
+func (s Waiter) SetId(v uint64) {
+	capnp.Struct(s).SetUint64(0, v)
+}
+
+func (s Waiter) WaitedMs() uint32 {
+	return capnp.Struct(s).Uint32(8)
+}
+
+func (s Waiter) SetWaitedMs(v uint32) {
+	capnp.Struct(s).SetUint32(8, v)
+}
+
+func (s Waiter) PatienceMs() uint32 {
+	return capnp.Struct(s).Uint32(12)
+}
+
+func (s Waiter) SetPatienceMs(v uint32) {
+	capnp.Struct(s).SetUint32(12, v)
+}
+
+// Waiter_List is a list of Waiter.
+type Waiter_List = capnp.StructList[Waiter]
+
+// NewWaiter creates a new list of Waiter.
+func NewWaiter_List(s *capnp.Segment, sz int32) (Waiter_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 16, PointerCount: 0}, sz)
+	return capnp.StructList[Waiter](l), err
+}
+
+// Waiter_Future is a wrapper for a Waiter promised by a client call.
+type Waiter_Future struct{ *capnp.Future }
+
+func (f Waiter_Future) Struct() (Waiter, error) {
+	p, err := f.Future.Ptr()
+	return Waiter(p.Struct()), err
+}
+
+type Increment capnp.Struct
+
+// Increment_TypeID is the unique identifier for the type Increment.
+const Increment_TypeID = 0xe9b45f17c06a3d82
+
+func NewIncrement(s *capnp.Segment) (Increment, error) {
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 3})
+	return Increment(st), err
+}
+
+func NewRootIncrement(s *capnp.Segment) (Increment, error) {
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 56, PointerCount: 3})
+	return Increment(st), err
+}
+
+func ReadRootIncrement(msg *capnp.Message) (Increment, error) {
+	root, err := msg.Root()
+	return Increment(root.Struct()), err
+}
+
+func (s Increment) EncodeAsPtr(seg *capnp.Segment) capnp.Ptr {
+	return capnp.Struct(s).EncodeAsPtr(seg)
+}
+
+func (Increment) DecodeFromPtr(p capnp.Ptr) Increment {
+	return Increment(capnp.Struct{}.DecodeFromPtr(p))
+}
+
+func (s Increment) ToPtr() capnp.Ptr {
+	return capnp.Struct(s).ToPtr()
+}
+func (s Increment) IsValid() bool {
+	return capnp.Struct(s).IsValid()
+}
+
+func (s Increment) Message() *capnp.Message {
+	return capnp.Struct(s).Message()
+}
+
+func (s Increment) Segment() *capnp.Segment {
+	return capnp.Struct(s).Segment()
+}
+func (s Increment) Bucket() (string, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return p.Text(), err
+}
+
+func (s Increment) HasBucket() bool {
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Increment) BucketBytes() ([]byte, error) {
+	p, err := capnp.Struct(s).Ptr(0)
+	return p.TextBytes(), err
+}
+
+func (s Increment) SetBucket(v string) error {
+	return capnp.Struct(s).SetText(0, v)
+}
+
+func (s Increment) Key() ([]byte, error) {
+	p, err := capnp.Struct(s).Ptr(1)
+	return []byte(p.Data()), err
+}
+
+func (s Increment) HasKey() bool {
+	return capnp.Struct(s).HasPtr(1)
+}
+
+func (s Increment) SetKey(v []byte) error {
+	return capnp.Struct(s).SetData(1, v)
+}
+
+func (s Increment) By() int64 {
+	return int64(capnp.Struct(s).Uint64(0))
+}
+
+func (s Increment) SetBy(v int64) {
+	capnp.Struct(s).SetUint64(0, uint64(v))
+}
+
+func (s Increment) OpClient() uint64 {
+	return capnp.Struct(s).Uint64(8)
+}
+
+func (s Increment) SetOpClient(v uint64) {
+	capnp.Struct(s).SetUint64(8, v)
+}
+
+func (s Increment) OpSequence() uint64 {
+	return capnp.Struct(s).Uint64(16)
+}
+
+func (s Increment) SetOpSequence(v uint64) {
+	capnp.Struct(s).SetUint64(16, v)
+}
+
+func (s Increment) SeenClock() uint64 {
+	return capnp.Struct(s).Uint64(24)
+}
+
+func (s Increment) SetSeenClock(v uint64) {
+	capnp.Struct(s).SetUint64(24, v)
+}
+
+func (s Increment) TtlMs() uint64 {
+	return capnp.Struct(s).Uint64(32)
+}
+
+func (s Increment) SetTtlMs(v uint64) {
+	capnp.Struct(s).SetUint64(32, v)
+}
+
+func (s Increment) ResetsTtl() bool {
+	return capnp.Struct(s).Bit(320)
+}
+
+func (s Increment) SetResetsTtl(v bool) {
+	capnp.Struct(s).SetBit(320, v)
+}
+
+func (s Increment) MagnitudeMax() uint64 {
+	return capnp.Struct(s).Uint64(48)
+}
+
+func (s Increment) SetMagnitudeMax(v uint64) {
+	capnp.Struct(s).SetUint64(48, v)
+}
+
+func (s Increment) Consistency() (common.Consistency, error) {
+	p, err := capnp.Struct(s).Ptr(2)
+	return common.Consistency(p.Struct()), err
+}
+
+func (s Increment) HasConsistency() bool {
+	return capnp.Struct(s).HasPtr(2)
+}
+
+func (s Increment) SetConsistency(v common.Consistency) error {
+	return capnp.Struct(s).SetPtr(2, capnp.Struct(v).ToPtr())
+}
+
+// NewConsistency sets the consistency field to a newly
+// allocated common.Consistency struct, preferring placement in s's segment.
+func (s Increment) NewConsistency() (common.Consistency, error) {
+	ss, err := common.NewConsistency(capnp.Struct(s).Segment())
+	if err != nil {
+		return common.Consistency{}, err
+	}
+	err = capnp.Struct(s).SetPtr(2, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
+// Increment_List is a list of Increment.
+type Increment_List = capnp.StructList[Increment]
+
+// NewIncrement creates a new list of Increment.
+func NewIncrement_List(s *capnp.Segment, sz int32) (Increment_List, error) {
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 56, PointerCount: 3}, sz)
+	return capnp.StructList[Increment](l), err
+}
+
+// Increment_Future is a wrapper for a Increment promised by a client call.
+type Increment_Future struct{ *capnp.Future }
+
+func (f Increment_Future) Struct() (Increment, error) {
+	p, err := f.Future.Ptr()
+	return Increment(p.Struct()), err
+}
+func (p Increment_Future) Consistency() common.Consistency_Future {
+	return common.Consistency_Future{Future: p.Future.Field(2, nil)}
 }
 
 type Delete capnp.Struct
@@ -2395,13 +2678,14 @@ type Operation capnp.Struct
 type Operation_Which uint16
 
 const (
-	Operation_Which_get    Operation_Which = 0
-	Operation_Which_put    Operation_Which = 1
-	Operation_Which_delete Operation_Which = 2
+	Operation_Which_get       Operation_Which = 0
+	Operation_Which_put       Operation_Which = 1
+	Operation_Which_delete    Operation_Which = 2
+	Operation_Which_increment Operation_Which = 3
 )
 
 func (w Operation_Which) String() string {
-	const s = "getputdelete"
+	const s = "getputdeleteincrement"
 	switch w {
 	case Operation_Which_get:
 		return s[0:3]
@@ -2409,6 +2693,8 @@ func (w Operation_Which) String() string {
 		return s[3:6]
 	case Operation_Which_delete:
 		return s[6:12]
+	case Operation_Which_increment:
+		return s[12:21]
 
 	}
 	return "Operation_Which(" + strconv.FormatUint(uint64(w), 10) + ")"
@@ -2554,6 +2840,38 @@ func (s Operation) NewDelete() (Delete, error) {
 	return ss, err
 }
 
+func (s Operation) Increment() (Increment, error) {
+	if capnp.Struct(s).Uint16(0) != 3 {
+		panic("Which() != increment")
+	}
+	p, err := capnp.Struct(s).Ptr(0)
+	return Increment(p.Struct()), err
+}
+
+func (s Operation) HasIncrement() bool {
+	if capnp.Struct(s).Uint16(0) != 3 {
+		return false
+	}
+	return capnp.Struct(s).HasPtr(0)
+}
+
+func (s Operation) SetIncrement(v Increment) error {
+	capnp.Struct(s).SetUint16(0, 3)
+	return capnp.Struct(s).SetPtr(0, capnp.Struct(v).ToPtr())
+}
+
+// NewIncrement sets the increment field to a newly
+// allocated Increment struct, preferring placement in s's segment.
+func (s Operation) NewIncrement() (Increment, error) {
+	capnp.Struct(s).SetUint16(0, 3)
+	ss, err := NewIncrement(capnp.Struct(s).Segment())
+	if err != nil {
+		return Increment{}, err
+	}
+	err = capnp.Struct(s).SetPtr(0, capnp.Struct(ss).ToPtr())
+	return ss, err
+}
+
 // Operation_List is a list of Operation.
 type Operation_List = capnp.StructList[Operation]
 
@@ -2578,6 +2896,9 @@ func (p Operation_Future) Put() Put_Future {
 }
 func (p Operation_Future) Delete() Delete_Future {
 	return Delete_Future{Future: p.Future.Field(0, nil)}
+}
+func (p Operation_Future) Increment() Increment_Future {
+	return Increment_Future{Future: p.Future.Field(0, nil)}
 }
 
 type Sibling capnp.Struct
@@ -3659,12 +3980,12 @@ type ExecuteRequest capnp.Struct
 const ExecuteRequest_TypeID = 0xa30cd78f5e91b246
 
 func NewExecuteRequest(s *capnp.Segment) (ExecuteRequest, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
 	return ExecuteRequest(st), err
 }
 
 func NewRootExecuteRequest(s *capnp.Segment) (ExecuteRequest, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2})
 	return ExecuteRequest(st), err
 }
 
@@ -3742,13 +4063,20 @@ func (s ExecuteRequest) NewOperations(n int32) (Operation_List, error) {
 	err = capnp.Struct(s).SetPtr(1, l.ToPtr())
 	return l, err
 }
+func (s ExecuteRequest) CanStamp() bool {
+	return capnp.Struct(s).Bit(0)
+}
+
+func (s ExecuteRequest) SetCanStamp(v bool) {
+	capnp.Struct(s).SetBit(0, v)
+}
 
 // ExecuteRequest_List is a list of ExecuteRequest.
 type ExecuteRequest_List = capnp.StructList[ExecuteRequest]
 
 // NewExecuteRequest creates a new list of ExecuteRequest.
 func NewExecuteRequest_List(s *capnp.Segment, sz int32) (ExecuteRequest_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 0, PointerCount: 2}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 8, PointerCount: 2}, sz)
 	return capnp.StructList[ExecuteRequest](l), err
 }
 
@@ -6181,12 +6509,12 @@ type ChangesReply capnp.Struct
 const ChangesReply_TypeID = 0xaebd137467ff1661
 
 func NewChangesReply(s *capnp.Segment) (ChangesReply, error) {
-	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 48, PointerCount: 3})
+	st, err := capnp.NewStruct(s, capnp.ObjectSize{DataSize: 72, PointerCount: 3})
 	return ChangesReply(st), err
 }
 
 func NewRootChangesReply(s *capnp.Segment) (ChangesReply, error) {
-	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 48, PointerCount: 3})
+	st, err := capnp.NewRootStruct(s, capnp.ObjectSize{DataSize: 72, PointerCount: 3})
 	return ChangesReply(st), err
 }
 
@@ -6336,13 +6664,36 @@ func (s ChangesReply) NewChanges(n int32) (Change_List, error) {
 	err = capnp.Struct(s).SetPtr(2, l.ToPtr())
 	return l, err
 }
+func (s ChangesReply) WritesBegun() uint64 {
+	return capnp.Struct(s).Uint64(48)
+}
+
+func (s ChangesReply) SetWritesBegun(v uint64) {
+	capnp.Struct(s).SetUint64(48, v)
+}
+
+func (s ChangesReply) WritesEnded() uint64 {
+	return capnp.Struct(s).Uint64(56)
+}
+
+func (s ChangesReply) SetWritesEnded(v uint64) {
+	capnp.Struct(s).SetUint64(56, v)
+}
+
+func (s ChangesReply) IsFenced() bool {
+	return capnp.Struct(s).Bit(512)
+}
+
+func (s ChangesReply) SetIsFenced(v bool) {
+	capnp.Struct(s).SetBit(512, v)
+}
 
 // ChangesReply_List is a list of ChangesReply.
 type ChangesReply_List = capnp.StructList[ChangesReply]
 
 // NewChangesReply creates a new list of ChangesReply.
 func NewChangesReply_List(s *capnp.Segment, sz int32) (ChangesReply_List, error) {
-	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 48, PointerCount: 3}, sz)
+	l, err := capnp.NewCompositeList(s, capnp.ObjectSize{DataSize: 72, PointerCount: 3}, sz)
 	return capnp.StructList[ChangesReply](l), err
 }
 

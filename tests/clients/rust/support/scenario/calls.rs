@@ -267,15 +267,18 @@ impl Scenario<'_> {
 
     /// Begins a watch, from now on or where a saved one is.
     async fn watch(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["prefix", "since"])?;
+        self.check_call(step, &["prefix", "since", "resync", "close"])?;
         let saved = |name: &str| Some(self.watches.lock().unwrap().get(name)?.token());
         let since = step["since"].as_str().map(|name| saved(name).ok_or(format!("no watch was saved as {name}")));
         let watch = if name == "watch" { bucket.watch() } else { client.watch_all() };
-        let mut watch = watch.since(&since.transpose()?.unwrap_or_default());
+        let mut watch = watch.since(&since.transpose()?.unwrap_or_default()).resync(step["resync"] == true);
         if step.get("prefix").is_some() {
             watch = watch.prefix(bytes(&step["prefix"])?);
         }
         let started = watch.start().await;
+        if step["close"] == true {
+            watch.close();
+        }
         self.watches.lock().unwrap().insert(step["save"].as_str().ok_or("a watch is saved")?.to_owned(), watch);
         Ok(started.map(|()| json!({ "is": "watching" })))
     }

@@ -114,6 +114,7 @@ pub(crate) fn change(change: &Change) -> Value {
         "value": change.value.as_ref().map(|value| show(value)),
         "clock": change.clock.to_string(),
         "expires": change.expires_at().is_some(),
+        "marker": change.marker.map(quorate::Marker::word),
     })
 }
 
