@@ -12,6 +12,10 @@ use crate::{
     token,
 };
 
+/// The longest sum as text. An increment is answered like a read, but can't be repeated like one: a node never replaces a reply
+/// with so few bytes of values by a request to try again.
+pub const SUM_BYTES_MAX: usize = "-9223372036854775808".len();
+
 const IN_TURN: [u8; 2] = [0, 1];
 const INCREMENT: [u8; 2] = [0, 2];
 

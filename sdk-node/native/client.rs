@@ -301,10 +301,10 @@ impl Native {
     #[napi(catch_unwind)]
     pub fn watch(&mut self, mut request: &[u8]) -> napi::Result<NativeScan> {
         let request = request::read(&mut request).map_err(|_| misused())?;
-        let RequestKind::Watch(options) = request.want else { return Err(misused()) };
+        let RequestKind::Watch(options, resync) = request.want else { return Err(misused()) };
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
-        Ok(NativeScan(bucket.watch_pages(options)))
+        Ok(NativeScan(bucket.watch_pages_with_resync(options, resync)))
     }
 
     /// Reads the next page of a scan or a watch.

@@ -84,7 +84,8 @@ pub(crate) enum RequestKind {
     /// A scan, page by page.
     Scan(ScanOptions),
     /// A watch, page by page.
-    Watch(WatchOptions),
+    /// With whether it resyncs after a gap.
+    Watch(WatchOptions, bool),
 }
 
 /// The bytes are not a valid request: the TypeScript package and the addon have different versions.
@@ -139,12 +140,14 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         },
         15 => RequestKind::Answer(Ask::CompareAndSet(put(rest)?, text(rest)?)),
         16 => RequestKind::Increment(increment(rest, flags)?),
-        17 => RequestKind::Watch(WatchOptions {
-            prefix: text(rest)?,
-            since: String::from_utf8_lossy(&text(rest)?).into_owned(),
-            all_buckets: flags & SCAN_ALL_BUCKETS != 0,
-            resync: flags & SCAN_RESYNC != 0,
-        }),
+        17 => RequestKind::Watch(
+            WatchOptions {
+                prefix: text(rest)?,
+                since: String::from_utf8_lossy(&text(rest)?).into_owned(),
+                all_buckets: flags & SCAN_ALL_BUCKETS != 0,
+            },
+            flags & SCAN_RESYNC != 0,
+        ),
         _ => return Err(Malformed),
     };
     if rest.has_remaining() {

@@ -111,7 +111,8 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
       }
       for (const { value, clock, expiresAt } of found?.siblings ?? []) {
         if (key.length === 0) {
-          yield { bucket, key, value: null, clock, expiresAt, marker: value.toString() === 'reset' ? 'reset' : 'synced' };
+          const marker = value.toString() === 'reset' ? 'reset' : 'synced';
+          yield { bucket, key, value: null, clock, expiresAt, marker };
         } else {
           yield { bucket, key, value: siblings > 0 ? value : null, clock, expiresAt };
         }

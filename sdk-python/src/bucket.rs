@@ -364,10 +364,10 @@ macro_rules! methods {
             ) -> PyResult<ScanPages> {
                 let prefix = prefix.map(|prefix| argument::data(prefix, "prefix")).transpose()?.unwrap_or_default();
                 let since = since.map(|since| argument::text(since, "since")).transpose()?.unwrap_or_default();
-                let options = WatchOptions { prefix, since, all_buckets, resync };
+                let options = WatchOptions { prefix, since, all_buckets };
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
-                Ok(ScanPages(ProcessBound::new(bucket.watch_pages(options))))
+                Ok(ScanPages(ProcessBound::new(bucket.watch_pages_with_resync(options, resync))))
             }
 
             #[pyo3(signature = (pages, /))]

@@ -44,7 +44,7 @@ def test_both_clients_have_the_same_methods_with_the_same_parameters() -> None:
     ]:
         names = {name for name in dir(waits) if not name.startswith("_")}
         assert names == {name for name in dir(gives) if not name.startswith("_")} - {"aclose"}
-        for name in names - {"key", "name", "ring", "token"}:
+        for name in names - {"is_held", "key", "name", "ring", "token"}:
             one, other = (inspect.signature(getattr(kind, name)) for kind in (waits, gives))
             assert [str(each).split(":")[0] for each in one.parameters.values()] == [
                 str(each).split(":")[0] for each in other.parameters.values()

@@ -287,6 +287,13 @@ impl Driver {
             Ok(connection) => {
                 let (limits, handle) = (connection.hello.limits, connection.handle());
                 self.shared.saw_value_limit(limits.value_bytes_max);
+                if connection
+                    .hello
+                    .versions
+                    .is_none_or(|versions| versions.prepared < dynamo::upgrade::Feature::Stamps.since())
+                {
+                    self.shared.saw_no_increments();
+                }
                 self.connections.borrow_mut().insert(link, connection);
                 self.input(|engine, now| engine.connected(now, link, &limits));
                 let reason = handle.closed().await;

@@ -61,6 +61,9 @@ impl Bucket {
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
         let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl };
         let until = deadline::after(self.defaults().timeout);
+        if !self.handle().shared.may_have_increments() {
+            return self.add_in_client(key, increment, ttl, until).await;
+        }
         let operation = self.conditional(key.clone(), Bytes::new(), Condition::Increment(increment), ttl);
         match self.carry_out(operation, until).await {
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
@@ -69,9 +72,10 @@ impl Bucket {
             }
             Ok(_) => Err(Error::internal("a node answered an increment without its sum").with_doubt(true)),
             // The cluster is older than version 3. If the value was the reason, this finds the same one.
-            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => {
-                self.add_in_client(key, increment, ttl, until).await
-            }
+            Err(ref error @ Error::InvalidRequest(_)) if !error.maybe_applied() => self
+                .add_in_client(key, increment, ttl, until)
+                .await
+                .inspect(|_| self.handle().shared.saw_no_increments()),
             Err(error) => Err(error),
         }
     }

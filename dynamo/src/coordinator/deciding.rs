@@ -163,7 +163,8 @@ impl Deciding {
     fn join_queue(&mut self, state: &OperationState, shared: &mut Shared) {
         (self.phase, self.pending) = (Phase::Queued, ReplicaSet::NONE);
         let (store_key, slot) = (state.operation.address.store_key, state.calls.slot());
-        self.place = Some(shared.registers.join(store_key, slot, self.change.clone(), state.now_wall_ms));
+        self.place =
+            Some(shared.registers.join(store_key, slot, self.change.clone(), state.now_wall_ms, state.deadline));
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice, state: &mut OperationState, shared: &mut Shared) -> Transition {
@@ -385,7 +386,7 @@ impl Deciding {
         let decision = self.change.as_ref().map_or(Some(Decision::Read), |change| {
             let (store_key, locks) = (state.operation.address.store_key, &shared.registers.locks);
             let must_yield = change.waiter().is_some_and(|waiter| locks.must_yield(store_key, waiter, shared.now));
-            let decision = self.round(false, state, shared).decide(change, false, must_yield);
+            let decision = self.round(false, state, shared).decide(change, must_yield);
             decision.filter(|decision| matches!(decision, Decision::Conflict { .. }))
         });
         let Some(decision) = decision else { return self.need_round(state, shared) };

@@ -104,9 +104,9 @@ impl Round {
         Self { ballot, rules, value, applied, increments_left, has_written: false }
     }
 
-    /// Decides a write, or returns `None` if it has to wait for another round. `is_in_doubt`: an earlier round may have applied
-    /// it. `is_behind_waiter`: another client has waited longer for the key.
-    pub(super) fn decide(&mut self, change: &Change, is_in_doubt: bool, is_behind_waiter: bool) -> Option<Decision> {
+    /// Decides a write, or returns `None` if it has to wait for another round. `is_behind_waiter`: another client has
+    /// waited longer for the key.
+    pub(super) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
         if change.op_id.is_stamped() && self.rules.may_open_lanes && !bug::is_on(Bug::StampsIgnored) {
             self.applied.open_lanes(self.clock());
         }
@@ -122,7 +122,6 @@ impl Round {
             Recall::NotApplied if stamp.is_some_and(|stamp| self.is_ahead(stamp)) => {
                 return Some(Decision::Refused(Some(self.stale_stamp())));
             }
-            Recall::ProbablyNotApplied if is_in_doubt => return Some(Decision::Refused(None)),
             Recall::ProbablyNotApplied => false,
             Recall::NotApplied => true,
         };

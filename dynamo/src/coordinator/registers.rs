@@ -36,6 +36,9 @@ const LEAD_BYTES: usize = 160;
 /// A round looks no further into the queue after so many writes that it had to leave to later rounds.
 const DEFERRED_MAX: usize = 64;
 
+/// How many of the last operations in a queue are considered for the turn.
+const CANDIDATES_MAX: usize = 256;
+
 /// A value that a majority has accepted, and the ballot that it has promised.
 #[derive(Clone, Debug)]
 pub(super) struct Lead {
@@ -89,6 +92,7 @@ struct Queue {
 struct Queued {
     /// `None` for a read.
     change: Option<Change>,
+    deadline: Tick,
     /// Whether a proposal has included the write, so that an owner may have it.
     is_in_doubt: bool,
 }
@@ -113,7 +117,14 @@ impl Registers {
 
     /// Queues an operation that arrived at `wall_ms`; it gets the turn if it is alone. The lowest stamp goes first, before the
     /// watermark reaches it. A stamp counts only within half a second of the arrival, so a wrong clock starves no client.
-    pub(super) fn join(&mut self, store_key: StoreKey, slot: usize, change: Option<Change>, wall_ms: u64) -> Place {
+    pub(super) fn join(
+        &mut self,
+        store_key: StoreKey,
+        slot: usize,
+        change: Option<Change>,
+        wall_ms: u64,
+        deadline: Tick,
+    ) -> Place {
         let (now, margin) = (hlc::clock_of(wall_ms), hlc::clock_of(hlc::AHEAD_MS_MAX));
         let order = change.as_ref().map_or(0, |change| match change.op_id.is_stamped() {
             true => change.op_id.sequence.clamp(now.saturating_sub(margin), now.saturating_add(margin)),
@@ -124,7 +135,7 @@ impl Registers {
             self.notices.push_back((place, Notice::Turn));
             Queue { waiting: BTreeMap::new(), turn: place }
         });
-        queue.waiting.insert(place, Queued { change, is_in_doubt: false });
+        queue.waiting.insert(place, Queued { change, deadline, is_in_doubt: false });
         place
     }
 
@@ -148,7 +159,7 @@ impl Registers {
         for (place, queued) in self.queues.get_mut(&store_key).into_iter().flat_map(|queue| &mut queue.waiting) {
             let decision = queued.change.as_ref().map_or(Some(Decision::Read), |change| {
                 let must_yield = change.waiter().is_some_and(|waiter| self.locks.must_yield(store_key, waiter, now));
-                round.decide(change, queued.is_in_doubt, must_yield)
+                round.decide(change, must_yield)
             });
             match decision {
                 Some(decision) => {
@@ -166,7 +177,7 @@ impl Registers {
     pub(super) fn resolve(&mut self, store_key: StoreKey, decisions: Vec<(Place, Decision)>, accepted: Accepted) {
         let (Some(queue), accepted) = (self.queues.get_mut(&store_key), Arc::new(accepted)) else { return };
         for (place, decision) in decisions {
-            let Some(Queued { change, is_in_doubt }) = queue.waiting.remove(&place) else { continue };
+            let Some(Queued { change, is_in_doubt, .. }) = queue.waiting.remove(&place) else { continue };
             if let (Some(waiter), Decision::Applied { .. }) = (change.and_then(|change| change.waiter()), &decision) {
                 self.locks.leave(store_key, waiter);
             }
@@ -175,11 +186,10 @@ impl Registers {
         self.pass_turn(store_key);
     }
 
-    /// The last operation gets the turn: a round is abandoned at the deadline of the one that runs it, and in a long queue the
-    /// first is always about to reach its deadline.
+    /// The turn goes to the latest deadline, because a round is abandoned at the deadline of the operation that runs it.
     fn pass_turn(&mut self, store_key: StoreKey) {
         let Some(queue) = self.queues.get_mut(&store_key) else { return };
-        match queue.waiting.last_key_value() {
+        match queue.waiting.iter().rev().take(CANDIDATES_MAX).max_by_key(|(_, queued)| queued.deadline) {
             Some((place, _)) => {
                 queue.turn = *place;
                 self.notices.push_back((*place, Notice::Turn));
@@ -235,17 +245,18 @@ mod tests {
     }
 
     #[test]
-    fn one_operation_has_the_turn_and_the_last_gets_it_next() {
+    fn one_operation_has_the_turn_and_the_latest_deadline_gets_it_next() {
         let mut registers = Registers::default();
-        let [first, second, third] = [1, 2, 3].map(|slot| registers.join(KEY, slot, None, 0));
+        let [first, second, third] =
+            [10, 2_000, 15].map(|deadline| registers.join(KEY, 0, None, 0, crate::tick::Tick(deadline)));
         let turns = |registers: &mut Registers| {
             core::iter::from_fn(|| registers.next_notice()).map(|(place, _)| place).collect::<std::vec::Vec<_>>()
         };
         assert_eq!(turns(&mut registers), [first]);
         registers.leave(KEY, first);
-        assert_eq!(turns(&mut registers), [third]);
-        registers.leave(KEY, second);
+        assert_eq!(turns(&mut registers), [second]);
         registers.leave(KEY, third);
+        registers.leave(KEY, second);
         assert!(turns(&mut registers).is_empty() && registers.queues.is_empty());
     }
 

@@ -27,6 +27,9 @@ pub const LATE_MS: u64 = 60_000;
 /// What a write costs in the log besides its record.
 const ENTRY_BYTES: usize = 160;
 
+/// One of so many parts of the log is evicted at a time, because choosing the bucket takes a search.
+const EVICTED_PARTS: usize = 1_024;
+
 /// Most writes that are read at once, so that a reader does not hold up the writers.
 const READ_MAX: usize = 1_024;
 
@@ -229,19 +232,26 @@ impl<T: Clone + AsRef<LoggedWrite> + From<LoggedWrite>> WriteLog<T> {
         self.sizes.insert((bucket.bytes, name));
     }
 
-    /// Evicts the oldest writes of the largest bucket, so that a busy bucket does not interrupt the watches of others.
+    /// Half of the log is divided among the buckets, so that a busy one does not interrupt the watches of quiet ones. Beyond these
+    /// shares the oldest writes go first, so that idle buckets do not take the history of a busy one.
     fn evict(&mut self) {
-        while self.bytes > self.bytes_max
-            && let Some(&(size, name)) = self.sizes.last()
-            && let Some(bucket) = self.buckets.get_mut(&name)
+        while self.bytes > self.bytes_max {
+            let share = self.bytes_max / (2 * self.sizes.len());
+            let oldest_of =
+                |&(size, name): &(usize, u64)| Some((self.buckets.get(&name)?.entries.front()?.position, size, name));
+            let oldest = self.sizes.range((share + 1, 0)..).filter_map(oldest_of).min();
             // The newest write stays, however large it is.
-            && bucket.entries.front().is_some_and(|oldest| oldest.position < self.last)
-            && let Some(oldest) = bucket.entries.pop_front()
-        {
-            let bytes = oldest.write.as_ref().bytes();
-            bucket.evicted = Eviction { position: oldest.position, since_ms: oldest.at_ms + 1 };
-            bucket.bytes -= bytes;
-            self.bytes -= bytes;
+            let Some((_, size, name)) = oldest.filter(|(position, ..)| *position < self.last) else { break };
+            let Some(bucket) = self.buckets.get_mut(&name) else { break };
+            let kept = share.max(size.saturating_sub(self.bytes_max / EVICTED_PARTS + 1));
+            while bucket.bytes > kept
+                && bucket.entries.front().is_some_and(|oldest| oldest.position < self.last)
+                && let Some(oldest) = bucket.entries.pop_front()
+            {
+                bucket.evicted = Eviction { position: oldest.position, since_ms: oldest.at_ms + 1 };
+                bucket.bytes -= oldest.write.as_ref().bytes();
+            }
+            self.bytes -= size - bucket.bytes;
             self.sizes.remove(&(size, name));
             if bucket.bytes > 0 {
                 self.sizes.insert((bucket.bytes, name));

@@ -220,7 +220,7 @@ impl Merger {
         if self.is_running && !bug::is_on(Bug::LeaverLeavesNoGap) {
             gaps.into_iter().for_each(|node| self.open_gap(node));
         }
-        self.is_incomplete |= self.gaps.len() >= self.majority;
+        self.is_incomplete |= self.have_gaps_a_majority();
         if self.sweep.is_some() || self.stable_epoch != stable_epoch(&self.layout) {
             self.start_sweep();
         }
@@ -470,8 +470,21 @@ impl Merger {
 
     fn open_gap(&mut self, node: u64) {
         self.gaps.insert(node);
-        self.is_incomplete |= self.gaps.len() >= self.majority;
+        self.is_incomplete |= self.have_gaps_a_majority();
         self.start_sweep();
+    }
+
+    /// Whether the nodes with gaps may be a majority of some key's owners. The former owners of a partition that has moved are
+    /// unknown, so then any nodes may be.
+    fn have_gaps_a_majority(&self) -> bool {
+        let is_lost = |partition: u32| {
+            let owners = self.owners(partition);
+            self.layout.spans.of(partition).since > self.stable_epoch
+                || owners.iter().filter(|owner| self.gaps.contains(owner)).count() >= self.majority
+        };
+        let are_members =
+            self.layout.epoch >= self.epoch && self.gaps.iter().all(|node| self.cursors.contains_key(node));
+        self.gaps.len() >= self.majority && (!are_members || (0..self.layout.partitions()).any(is_lost))
     }
 
     fn start_sweep(&mut self) {

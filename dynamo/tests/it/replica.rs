@@ -330,14 +330,14 @@ fn a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not() {
     // Merging never refuses: another replica brings 128 more, and a put with the context of all ends it.
     let mut other = Node::new(2);
     for at in 0..SIBLINGS_MAX {
-        other.mint(put_beside(&address, &format!("{at}")));
+        other.mint(put_beside(&address, &format!("other {at}")));
     }
     assert_eq!(node.merge(&address, &other.record(&address).unwrap()), ReplicaReply::Stored);
     assert_eq!(node.object(&address).versions.len(), 256);
     assert_eq!(refused(node.apply(put_beside(&address, "one more"))), ErrorCode::TooManySiblings);
     let first_of_other = other.object(&address).versions[0].dot;
     let seen = ReadContext { context: [first_of_other].into_iter().collect(), spent: vec![] };
-    assert_eq!(node.mint(put_over(&address, "instead of one", &seen)).siblings, 256);
+    assert_eq!(node.mint(put_over(&address, "instead of another", &seen)).siblings, 256);
     assert_eq!(node.mint(put(&address, "all")).siblings, 1);
 }
 

@@ -73,8 +73,8 @@ pub fn encode_operations<'a>(
 pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation) {
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
     let condition = Condition::of(&operation.action);
-    match &operation.action {
-        Action::Put { op_id, seen_clock, ttl_ms, .. } if let Some(Condition::Increment(add)) = condition => {
+    match (&operation.action, condition) {
+        (Action::Put { op_id, seen_clock, ttl_ms, .. }, Some(Condition::Increment(add))) => {
             let mut increment = wire.init_increment();
             increment.set_bucket(bucket);
             increment.set_key(key);
@@ -87,7 +87,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             increment.set_ttl_ms(*ttl_ms);
             encode_consistency(increment.init_consistency(), &operation.consistency);
         }
-        Action::Get { without_values } => {
+        (Action::Get { without_values }, _) => {
             let mut get = wire.init_get();
             if *bucket.as_bytes() != *BUCKET_DEFAULT.as_bytes() {
                 get.set_bucket(bucket);
@@ -98,7 +98,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
                 encode_consistency(get.init_consistency(), &operation.consistency);
             }
         }
-        Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
+        (Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms }, _) => {
             let mut put = wire.init_put();
             put.set_bucket(bucket);
             put.set_key(key);
@@ -108,14 +108,14 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
                 Basis::Beside => put.set_beside(true),
                 // Also `token::ABSENT`, instead of `ifAbsent`: a node of the first release refuses that context, but would ignore
                 // the field and let every caller take a lock.
-                Basis::Context(_) if let Some(Condition::Absent(Some(waiter))) = condition => {
-                    put.set_context(&token::ABSENT);
-                    let mut wire = put.reborrow().init_waiter();
-                    wire.set_id(waiter.id);
-                    wire.set_waited_ms(waiter.waited_ms);
-                    wire.set_patience_ms(waiter.patience_ms);
-                }
+                Basis::Context(_) if matches!(condition, Some(Condition::Absent(_))) => put.set_context(&token::ABSENT),
                 Basis::Context(context) => put.set_context(context),
+            }
+            if let Some(Condition::Absent(Some(waiter))) = condition {
+                let mut wire = put.reborrow().init_waiter();
+                wire.set_id(waiter.id);
+                wire.set_waited_ms(waiter.waited_ms);
+                wire.set_patience_ms(waiter.patience_ms);
             }
             put.set_op_client(op_id.client);
             put.set_op_sequence(op_id.sequence);
@@ -126,7 +126,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             put.set_value_hash_low(low);
             encode_consistency(put.init_consistency(), &operation.consistency);
         }
-        Action::Delete { basis, op_id, seen_clock } => {
+        (Action::Delete { basis, op_id, seen_clock }, _) => {
             let mut delete = wire.init_delete();
             delete.set_bucket(bucket);
             delete.set_key(key);

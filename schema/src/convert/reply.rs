@@ -2,7 +2,10 @@
 
 use std::ops::Range;
 
-use dynamo::operation::{ErrorCode, Failure, Outcome, Receipt, Reply, Sibling};
+use dynamo::{
+    condition::SUM_BYTES_MAX,
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply, Sibling},
+};
 
 use super::{
     BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, CONTEXT_BYTES_MAX,
@@ -35,7 +38,7 @@ pub fn encode_replies<'a>(
     for (at, reply) in (0..list.len()).zip(replies) {
         let result = list.reborrow().get(at);
         let bytes = found_bytes(reply);
-        if bytes > bytes_left && bytes_left < BATCH_BYTES_MAX {
+        if bytes > bytes_left.max(SUM_BYTES_MAX) && bytes_left < BATCH_BYTES_MAX {
             encode_failure(result.init_error(), &reply_too_large(bytes));
         } else {
             bytes_left = bytes_left.saturating_sub(bytes);

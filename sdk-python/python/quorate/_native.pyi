@@ -15,6 +15,7 @@ __all__ = [
     "Bucket",
     "Context",
     "Found",
+    "LockHandle",
     "Mailbox",
     "ScanPages",
     "Scanned",

@@ -163,7 +163,13 @@ impl Bucket {
 
     /// Begins a watch for a client in another language: [`Ask::ScanPage`] again and again.
     pub fn watch_pages(&self, options: WatchOptions) -> Arc<ScanPages> {
-        Arc::new(ScanPages::of_watch(self, options))
+        self.watch_pages_with_resync(options, false)
+    }
+
+    /// The same with [`Watch::resync`](crate::Watch::resync).
+    #[doc(hidden)]
+    pub fn watch_pages_with_resync(&self, options: WatchOptions, resync: bool) -> Arc<ScanPages> {
+        Arc::new(ScanPages::of_watch(self, options, resync))
     }
 }
 

@@ -55,8 +55,6 @@ pub struct WatchOptions {
     pub since: String,
     /// The changes of every bucket.
     pub all_buckets: bool,
-    /// See [`Watch::resync`].
-    pub resync: bool,
 }
 
 /// A scan or a watch under way. It ends after an error. A scan also ends after its last page, and when a page that had begun
@@ -103,13 +101,13 @@ impl ScanPages {
         Self::new_in(State::Open(Box::new(scan)), timeout, String::new())
     }
 
-    pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions) -> Self {
+    pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions, resync: bool) -> Self {
         let watch = bucket
             .watch()
             .prefix(options.prefix)
             .since(&options.since)
             .of_all_buckets(options.all_buckets)
-            .resync(options.resync);
+            .resync(resync);
         let timeout = bucket.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
         Self::new_in(State::Watching(Box::new(watch)), timeout, options.since)
     }

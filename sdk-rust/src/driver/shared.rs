@@ -35,6 +35,9 @@ use crate::{
 /// Most bytes of replies that a client reads at a time: two of the largest frames.
 pub(crate) const REPLY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// How often the client tries whether an older cluster has been upgraded to apply increments.
+const UPGRADE_POLL: Duration = Duration::from_secs(30);
+
 /// What all handles and all I/O threads of a client share.
 pub(crate) struct Shared {
     pub(crate) config: Config,
@@ -46,6 +49,8 @@ pub(crate) struct Shared {
     closed: AtomicBool,
     /// The longest value that every node accepts that the client has connected to.
     value_bytes_max: AtomicU32,
+    /// When the cluster last turned out to be too old to apply increments.
+    lacked_increments_at: Mutex<Option<Instant>>,
     layout: RwLock<Arc<Layout>>,
     /// Addresses at which nodes answered, where the layout has others.
     observed_addresses: Mutex<HashMap<NodeId, String>>,
@@ -124,6 +129,7 @@ impl Shared {
             admitted: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             value_bytes_max: AtomicU32::new(u32::MAX),
+            lacked_increments_at: Mutex::default(),
             layout: RwLock::new(Arc::new(layout)),
             observed_addresses: Mutex::default(),
             layouts: AtomicU64::new(0),
@@ -249,6 +255,16 @@ impl Shared {
         if bytes > 0 {
             self.value_bytes_max.fetch_min(bytes, Ordering::Relaxed);
         }
+    }
+
+    /// The cluster is too old to apply increments.
+    pub(crate) fn saw_no_increments(&self) {
+        *self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(crate) fn may_have_increments(&self) -> bool {
+        let lacked_at = *self.lacked_increments_at.lock().unwrap_or_else(PoisonError::into_inner);
+        lacked_at.is_none_or(|at| at.elapsed() > UPGRADE_POLL)
     }
 
     /// The newest layout that was published.

@@ -107,12 +107,9 @@ fn still_current(stored: Stored) -> Result<Stored, Error> {
 
 fn is_worth_waiting(error: &Error) -> bool {
     match error {
-        Error::Conflict(_) => true,
-        Error::Timeout(_)
-        | Error::Unavailable(_)
-        | Error::QuorumTimeout(_)
-        | Error::Overloaded(_)
-        | Error::Connection(_) => error.retryable(),
+        // A stale stamp can't be retried, but the next attempt is another write.
+        Error::Conflict(_) | Error::QuorumTimeout(_) => true,
+        Error::Timeout(_) | Error::Unavailable(_) | Error::Overloaded(_) | Error::Connection(_) => error.retryable(),
         _ => false,
     }
 }

@@ -101,6 +101,9 @@ struct Watching {
     backlog: Option<Backlog>,
 }
 
+/// The pause before a resync starts again that has failed because too few nodes answered.
+const RESYNC_RETRY: Duration = Duration::from_secs(1);
+
 /// A probe with the clocks of the values that it found, unless it failed.
 type Probed = (Probe, Option<Vec<u64>>);
 
@@ -108,7 +111,12 @@ type Probed = (Probe, Option<Vec<u64>>);
 pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
     let watch = async {
         let mut error = Watching::new(&driver, plan.clone()).run(&sender, false).await;
-        while plan.resync && error.code() == "compacted" {
+        let mut has_gap = false;
+        while plan.resync && (error.code() == "compacted" || has_gap && error.retryable()) {
+            // The outage that caused the gap may not be over yet.
+            if std::mem::replace(&mut has_gap, true) && error.code() != "compacted" {
+                tokio::time::sleep(RESYNC_RETRY).await;
+            }
             error = Watching::new(&driver, Plan { since: None, ..plan.clone() }).run(&sender, true).await;
         }
         let _ = sender.send(Err(error)).await;

@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
+    condition::Condition,
     layout::Layout,
     operation::{Action, ErrorCode, Failure, Operation},
 };
@@ -206,7 +207,14 @@ impl Caller {
             Action::Get { .. } => Role::Read,
             Action::Put { .. } | Action::Delete { .. } => Role::Write,
         };
-        let bucket = &operation.address.bucket;
+        // An increment returns the number.
+        if let Some(Condition::Increment(_)) = Condition::of(&operation.action) {
+            self.check_role(snapshot, Role::Read, &operation.address.bucket)?;
+        }
+        self.check_role(snapshot, role, &operation.address.bucket)
+    }
+
+    fn check_role(&self, snapshot: &Snapshot, role: Role, bucket: &Bytes) -> Result<(), Failure> {
         let mut last = self.last.borrow_mut();
         let known = last.as_ref().filter(|(of, name, _)| *of == role && name == bucket).map(|(_, _, may)| *may);
         let may = known.unwrap_or_else(|| {

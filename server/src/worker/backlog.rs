@@ -50,7 +50,7 @@ impl Backlog {
                 connection.wait_for_outgoing_space().await;
                 tokio::task::spawn_local(claim.last(connection.clone()));
             }
-            None => replies.iter_mut().filter(|reply| has_value(reply)).for_each(leave_out),
+            None => replies.iter_mut().filter(|reply| may_be_left_out(reply)).for_each(leave_out),
         }
     }
 
@@ -89,8 +89,8 @@ pub(crate) fn value_bytes(reply: &Reply) -> usize {
     }
 }
 
-fn has_value(reply: &Reply) -> bool {
-    matches!(reply.outcome, Outcome::Found { .. })
+fn may_be_left_out(reply: &Reply) -> bool {
+    value_bytes(reply) > dynamo::condition::SUM_BYTES_MAX
 }
 
 fn leave_out(reply: &mut Reply) {
@@ -102,6 +102,21 @@ fn leave_out(reply: &mut Reply) {
 #[cfg(test)]
 mod tests {
     use super::Backlog;
+
+    #[test]
+    fn the_sum_of_an_increment_is_never_left_out() {
+        use dynamo::operation::{Outcome, Reply, Sibling};
+
+        let found = |text: String| {
+            let sibling = Sibling { value: text.into(), value_bytes: 0, clock: 0, hash: 0, expires: 0 };
+            Reply {
+                outcome: Outcome::Found { siblings: vec![sibling], context: "".into() },
+                receipt: Default::default(),
+            }
+        };
+        assert!(!super::may_be_left_out(&found(i64::MIN.to_string())));
+        assert!(super::may_be_left_out(&found(format!("{}0", i64::MIN))));
+    }
 
     #[test]
     fn claims_are_bounded_together_but_one_may_be_larger_when_it_is_alone() {

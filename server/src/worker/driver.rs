@@ -233,6 +233,13 @@ impl Driver {
         });
     }
 
+    /// Follows a layout that the node has confirmed and this worker has not been woken for yet.
+    fn catch_up(self: &Rc<Self>) {
+        if self.node.membership.epoch() > self.ring_snapshot().ring.epoch() {
+            self.follow(&self.node.membership.ring_snapshot());
+        }
+    }
+
     /// The node's monotonic clock.
     pub(crate) fn now(&self) -> Tick {
         self.node.clock.now()
@@ -261,10 +268,7 @@ impl Driver {
         began: Instant,
         mut admitted: Option<Admitted>,
     ) -> Results<Reply> {
-        // The node may have confirmed a layout that this worker has not been woken for yet.
-        if self.node.membership.epoch() > self.ring_snapshot().ring.epoch() {
-            self.follow(&self.node.membership.ring_snapshot());
-        }
+        self.catch_up();
         self.counters.batches.one();
         self.counters.batch_operations.add(operations.len() as u64);
         if terms.hops == 0 && self.node.hot_keys.is_counting() {
@@ -312,18 +316,20 @@ impl Driver {
             state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
-                match operation {
-                    Ok(operation) if let Some(worker) = self.other_proposer(&operation, known.layout()) => {
+                let proposer =
+                    operation.as_ref().ok().and_then(|operation| self.other_proposer(operation, known.layout()));
+                match (operation, proposer) {
+                    (Ok(operation), Some(worker)) => {
                         let (tickets, operations) = for_others.entry(worker).or_default();
                         tickets.push(ticket);
                         operations.push(operation);
                     }
-                    Ok(operation) => {
+                    (Ok(operation), None) => {
                         let request = RequestId(ticket.0);
                         let input = Input::Client { request, operation, hops, deadline, now_wall_ms };
                         state.coordinator.step(now, input, effects);
                     }
-                    Err(failure) => self.reply(state, ticket, refusal(failure)),
+                    (Err(failure), _) => self.reply(state, ticket, refusal(failure)),
                 }
             }
         });

@@ -178,7 +178,7 @@ impl World {
         proposer.replaces = (number(current), current.versions.first().map_or(0, |version| version.clock));
         let rules = Rules { wall_ms, may_open_lanes: false, lanes_max: 1, is_chosen: true };
         let mut round = Round::new(current, proposer.ballot, rules);
-        round.decide(&change, false, false);
+        round.decide(&change, false);
         self.send(whose, &round.proposal());
     }
 

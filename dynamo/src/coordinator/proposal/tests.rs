@@ -1,3 +1,5 @@
+//! The rules of a round: what it applies, defers and refuses.
+
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -34,7 +36,7 @@ fn sum(sum: i64) -> Option<Decision> {
 /// Runs a round that is accepted.
 fn run(value: &mut Object, rules: Rules, changes: &[Change]) -> Vec<Option<Decision>> {
     let mut round = Round::new(value, value.ballot().next(1), rules);
-    let decisions = changes.iter().map(|change| round.decide(change, false, false)).collect();
+    let decisions = changes.iter().map(|change| round.decide(change, false)).collect();
     *value = round.proposal();
     decisions
 }

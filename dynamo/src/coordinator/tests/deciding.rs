@@ -47,6 +47,12 @@ impl Voting {
         })
     }
 
+    /// Lets a write fail whose value only this node has accepted, and drops the requests that are left of it.
+    fn leave_at_first_owner(&mut self) {
+        self.decide(&[0]);
+        self.desk.effects.clear();
+    }
+
     /// Has the owners vote until there is a reply. Values reach only some of them.
     fn decide(&mut self, reached: &[usize]) -> Outcome {
         while !self.desk.has_reply() {
@@ -112,7 +118,7 @@ fn a_conflict_with_a_value_that_no_majority_has_is_noticed() {
 fn a_value_that_one_owner_has_is_accepted_by_a_majority_before_it_is_replaced() {
     let mut voting = Voting::new();
     voting.put("reaches one owner", 1, Basis::Local);
-    voting.decide(&[0]);
+    voting.leave_at_first_owner();
     voting.put("replaces it", 2, Basis::Local);
     assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Stored { .. }));
     let mut sequences = voting.accepted_by_second.clone();
@@ -129,7 +135,7 @@ fn a_round_that_builds_on_a_value_without_a_majority_is_noticed() {
 fn a_settling_read_makes_owners_refuse_the_proposals_that_are_still_on_their_way() {
     let mut voting = Voting::new();
     voting.put("reaches one owner", 1, Basis::Local);
-    voting.decide(&[0]);
+    voting.leave_at_first_owner();
     let late = voting.acceptors[0].clone();
     voting.desk.ask_with_hops(0, Consistency::SETTLING, Action::Get { without_values: true });
     assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Found { .. }));

@@ -1,3 +1,5 @@
+//! What a register recognises and refuses, at the bounds of its tables.
+
 use super::{Applied, ENTRIES_MAX, LANES_MAX, Recall, UNSTAMPED_BY_CLIENT_MAX, UNSTAMPED_MAX};
 use crate::{
     bug::{Bug, assert_noticed},

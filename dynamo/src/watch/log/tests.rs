@@ -57,6 +57,14 @@ fn a_busy_bucket_leaves_no_gap_in_others() {
 }
 
 #[test]
+fn idle_buckets_leave_half_of_the_log_to_a_busy_one() {
+    let mut log = Log::new(7, 1_000 * write("b00", "k").bytes(), true, NOW_MS);
+    (0..2_000).for_each(|at| log.append(write(&format!("b{:02}", at / 20), "k"), NOW_MS));
+    (0..2_000).for_each(|_| log.append(write("new", "k"), NOW_MS));
+    assert!(log.read(Some(b"new"), ReadFrom::After(0)).writes.len() >= 500);
+}
+
+#[test]
 fn a_long_log_is_read_in_parts() {
     let mut log = Log::new(7, usize::MAX, true, NOW_MS);
     (0..=READ_MAX).for_each(|_| log.append(write("b", "k"), NOW_MS));

@@ -52,6 +52,7 @@ impl Driver {
     }
 
     fn propose_for_other(self: &Rc<Self>, operations: Vec<Operation>, terms: Terms) -> Results<super::Reply> {
+        self.catch_up();
         let operations: Vec<_> = operations.into_iter().map(Ok).collect();
         let client = Client {
             kinds: Vec::new(),

@@ -110,10 +110,16 @@ impl Checked {
     fn replaced(&mut self, cursor: &Cursor<'_>, length: Option<usize>) -> Result<()> {
         let Some((leaf, at)) = cursor.entry() else { return Ok(()) };
         let node = leaf.node(at)?;
-        if let Some(needed) = leaf.overflow(&node)?
-            && cursor.reader.freed_with(needed.start)? != needed
-        {
-            return Err(PageError::Page { page: needed.start, what: "it claims pages of other values" });
+        if let Some(needed) = leaf.overflow(&node)? {
+            // LMDB keeps the pages of a value that it overwrites with a shorter one in the same transaction, as release 42c0db0
+            // did. Such pages have no head of their own, and are not free.
+            let freed = cursor.reader.freed_with(needed.start)?;
+            let is_foreign =
+                |page: u64| cursor.reader.bytes(page, 8).map(|head| *head == page.to_ne_bytes()).unwrap_or(true);
+            if freed.end < needed.end || (needed.end..freed.end).any(is_foreign) {
+                return Err(PageError::Page { page: needed.start, what: "it claims pages of other values" });
+            }
+            self.pages.extend(needed.end..freed.end);
         }
         // Only deleting rebalances pages, and a value that shrinks may be deleted first.
         if length.is_none_or(|length| length < node.value_bytes) { self.siblings(cursor) } else { Ok(()) }

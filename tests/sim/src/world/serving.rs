@@ -115,7 +115,7 @@ impl World {
         if !is_relayed {
             let answered = reply.receipt.answered.iter().filter_map(|index| self.number_at(node, *index)).collect();
             self.oracle.replied(node, &pending.request, &reply, &answered);
-            self.note_for_watches(&pending.request, &reply);
+            self.note_for_watches(node, &pending.request, &reply);
             let key = self.oracle.number(&pending.request.operation.address.store_key);
             self.part(key, reply.receipt.epoch);
         }

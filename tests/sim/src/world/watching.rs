@@ -154,10 +154,14 @@ impl World {
     }
 
     /// Notes a coordinator's reply: watches owe a write that a majority of the owners has acknowledged.
-    pub(super) fn note_for_watches(&mut self, request: &Request, reply: &Reply) {
+    pub(super) fn note_for_watches(&mut self, node: usize, request: &Request, reply: &Reply) {
         let Outcome::Stored { clock, .. } = reply.outcome else { return };
         let replicas = usize::from(reply.receipt.replicas).max(self.newest().owners(0).count());
-        let is_majority = reply.receipt.stand_ins == 0 && reply.receipt.answered.len() > replicas / 2;
+        // What a force-removed node acknowledges before it learns of its removal is given up with it.
+        let counts =
+            |index: &&_| self.number_at(node, **index).is_some_and(|other| !self.oracle.is_force_removed(other));
+        let is_majority =
+            reply.receipt.stand_ins == 0 && reply.receipt.answered.iter().filter(counts).count() > replicas / 2;
         let version = (request.operation.address.store_key, clock);
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged_us) = self.watches.first_logged_us.get(&version) {
