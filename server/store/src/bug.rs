@@ -6,12 +6,12 @@
 macro_rules! bugs {
     ($($(#[doc = $what:literal])+ $name:ident,)+) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(super) enum Bug {
+        pub(crate) enum Bug {
             $($(#[doc = $what])+ $name,)+
         }
 
         #[cfg(test)]
-        pub(super) const ALL: &[Bug] = &[$(Bug::$name,)+];
+        pub(crate) const ALL: &[Bug] = &[$(Bug::$name,)+];
     };
 }
 
@@ -55,15 +55,15 @@ bugs! {
 }
 
 #[cfg(not(test))]
-pub(super) fn is_on(_: Bug) -> bool {
+pub(crate) fn is_on(_: Bug) -> bool {
     false
 }
 
 #[cfg(not(test))]
-pub(super) fn meanwhile() {}
+pub(crate) fn meanwhile() {}
 
 #[cfg(test)]
-pub(super) use switch::{current, is_on, meanwhile, set_meanwhile, switch_on};
+pub(crate) use switch::{current, is_on, meanwhile, set_meanwhile, switch_on};
 
 #[cfg(test)]
 mod switch {

@@ -7,10 +7,10 @@
 //! data/FORMAT          the directory's format, for people and for other versions of the software
 //! data/node/           LMDB: the node's identity, its layouts, and other stamps
 //! data/shard-0/ …      LMDB: records, partition rows, hash trees
-//! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`super::salvage`])
-//! data/hints/          LMDB: hints for other nodes ([`super::hints`])
-//! data/recent-writes   the log for watches, between a graceful stop and the next start ([`super::recent_writes`])
-//! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`super::commit_log`])
+//! data/shard-0/DAMAGED damage was found in this shard, so a start verifies or salvages it ([`crate::scrub::salvage`])
+//! data/hints/          LMDB: hints for other nodes ([`crate::hints`])
+//! data/recent-writes   the log for watches, between a graceful stop and the next start ([`crate::recent_writes`])
+//! data/*/journal/      what a shard or the hints have not brought into LMDB yet ([`crate::wal::commit_log`])
 //! ```
 //!
 //! A new store is built under another name and renamed when it is complete. So an incomplete one can't be mistaken for
@@ -37,17 +37,25 @@ use std::{
 use dynamo::{ident::NodeId, upgrade::ClusterVersion};
 use heed::RwTxn;
 
-use super::{
-    StoreConfig, StoreIdentity,
-    commit_log::{self, Recovered},
-    error::OpenError,
-    filesystem, hints,
-    lock::{LOCK_FILE, Lock},
-    pages::Pages,
-    readable::{Readable, has_failed},
-    space::{Ballast, with_ballast_released},
-    tables::{DATA_FILE, Environment, STAMP_CLOSED, Table, Tables, put_stamp, stamp, stamp_if_any},
-    view::Journalled,
+use crate::{
+    config::{SHARDS_MAX, StoreConfig, StoreIdentity},
+    disk::{
+        ballast::{BALLAST_FILE, Ballast, with_ballast_released},
+        directory_lock::{LOCK_FILE, Lock},
+        filesystem,
+    },
+    error::{OpenError, is_out_of_space},
+    lmdb::{
+        pages::Pages,
+        schema::{DATA_FILE, STAMP_CLOSED, Table},
+        stamps::{put_stamp, stamp, stamp_if_any},
+        tables::{Environment, Tables},
+        traits::Journalled,
+    },
+    wal::{
+        commit_log::{self, Recovered},
+        shared_tables::{Readable, has_failed},
+    },
 };
 
 /// The format of the directory as a whole: names, tables, stamps. New directories have it, and older ones are migrated to it.
@@ -66,17 +74,11 @@ const FORMAT_LINE_3: &str = "quorate data directory, format 3";
 const FORMAT_LINE_2: &str = "quorate data directory, format 2";
 const FORMAT_FILE: &str = "FORMAT";
 
-/// The name of the ballast file inside a data directory.
-pub(super) const BALLAST_FILE: &str = "ballast";
-
 const DATA: &str = "data";
 const FOUNDING: &str = "founding";
 
-/// Most shards: more would only split the groups that share a commit, and every shard costs its own flushes.
-pub(super) const SHARDS_MAX: u8 = 16;
-
 /// Stands for the hints where shards have numbers.
-pub(super) const HINTS_NUMBER: u8 = 0xff;
+pub(crate) const HINTS_NUMBER: u8 = 0xff;
 
 /// A partition must lie in one shard: split over several it would have several rows, and a move changes one. Every ring
 /// begins with at least this many partitions, and their number only grows.
@@ -94,16 +96,19 @@ const NODE_STEP_BYTES: u64 = 1 << 20;
 const NODE_AROUND_PAGES: u64 = 32;
 
 const STAMP_IDENTITY: &str = "identity";
-pub(super) const STAMP_LAYOUT: &str = "layout";
+pub(crate) const STAMP_LAYOUT: &str = "layout";
 const STAMP_KNOWN_PEERS: &str = "acquaintances";
 const STAMP_SHARD: &str = "shard";
 
+/// Creates the hints of a new store, given the data directory and the folder in which the store is being built.
+type CreateHints = fn(&StoreConfig, &Path, &Path, &StoreIdentity) -> Result<(), OpenError>;
+
 /// A data directory that is locked and identified, and has all its parts.
 #[derive(Debug)]
-pub(super) struct Directory {
-    pub(super) root: PathBuf,
-    pub(super) identity: StoreIdentity,
-    pub(super) ballast: Arc<Ballast>,
+pub(crate) struct Directory {
+    pub(crate) root: PathBuf,
+    pub(crate) identity: StoreIdentity,
+    pub(crate) ballast: Arc<Ballast>,
     node: Readable<Environment>,
     /// As it was when the directory was opened.
     format: Format,
@@ -112,7 +117,7 @@ pub(super) struct Directory {
 
 impl Directory {
     /// Locks and identifies the configured directory, or creates a store in it where that is allowed.
-    pub(super) fn open(config: &StoreConfig) -> Result<Self, OpenError> {
+    pub(crate) fn open(config: &StoreConfig, create_hints: CreateHints) -> Result<Self, OpenError> {
         let root = create(&config.directory)?;
         if !config.is_filesystem_forced {
             filesystem::check(&root)?;
@@ -121,7 +126,7 @@ impl Directory {
         if !root.join(DATA).exists() {
             let layout = config.initial_layout.as_deref().ok_or_else(|| OpenError::Absent { path: root.clone() })?;
             refuse_foreign_files(&root)?;
-            create_store(&root, config, layout)?;
+            create_store(&root, config, layout, create_hints)?;
         }
         // The process that created the parent folders or renamed the store may have ended before that was durable.
         filesystem::sync_directory(&root)?;
@@ -142,12 +147,12 @@ impl Directory {
     }
 
     /// Whether a store was ever created in a directory, even if it is damaged by now.
-    pub(super) fn exists(directory: &Path) -> bool {
+    pub(crate) fn exists(directory: &Path) -> bool {
         directory.join(DATA).exists()
     }
 
     /// What the store in a directory belongs to; `None` if none was ever created there. Holds the lock meanwhile.
-    pub(super) fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
+    pub(crate) fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
         if !Self::exists(directory) {
             return Ok(None);
         }
@@ -163,7 +168,7 @@ impl Directory {
     }
 
     /// Opens all shards, and brings into their tables what only their journals have.
-    pub(super) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Recovered)>, OpenError> {
+    pub(crate) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Recovered)>, OpenError> {
         let open = |shard| commit_log::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
         let opened = (0..self.identity.shards).map(open).collect::<Result<Vec<_>, _>>()?;
         if self.format == Format::WithoutBlocks {
@@ -181,7 +186,7 @@ impl Directory {
     }
 
     /// Opens the journal of a shard or of the hints, and brings into their tables what only the journal has.
-    pub(super) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<Recovered, OpenError> {
+    pub(crate) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<Recovered, OpenError> {
         let identity = journal_identity(&self.identity, number);
         if self.format == Format::WithoutJournals {
             commit_log::create(tables, identity)?;
@@ -190,7 +195,7 @@ impl Directory {
     }
 
     /// To be called when all journals are open, before anything is written to them.
-    pub(super) fn raise_format(&self) -> Result<(), OpenError> {
+    pub(crate) fn raise_format(&self) -> Result<(), OpenError> {
         if self.format == Format::WithoutJournals {
             self.write_format()?;
         }
@@ -198,7 +203,7 @@ impl Directory {
     }
 
     /// The cluster version that the directory was prepared for when it was opened.
-    pub(super) fn prepared_at_open(&self) -> ClusterVersion {
+    pub(crate) fn prepared_at_open(&self) -> ClusterVersion {
         match self.format {
             Format::Prepared => ClusterVersion::SETTINGS,
             Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::USERS,
@@ -207,10 +212,10 @@ impl Directory {
 
     /// Durably makes programs refuse the directory that don't support [`ClusterVersion::NEWEST`]. On a full disk the ballast makes
     /// room for that.
-    pub(super) fn prepare(&self) -> Result<(), OpenError> {
+    pub(crate) fn prepare(&self) -> Result<(), OpenError> {
         let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE_6}\n"));
         match write() {
-            Err(OpenError::Io { source, .. }) if filesystem::is_full(&source) && self.ballast.release() => write(),
+            Err(OpenError::Io { source, .. }) if is_out_of_space(&source) && self.ballast.release() => write(),
             written => written,
         }
     }
@@ -238,21 +243,21 @@ impl Directory {
     }
 
     /// The node's record of known peers, as it was last stored.
-    pub(super) fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
+    pub(crate) fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
         self.stamp(STAMP_KNOWN_PEERS)
     }
 
     /// Stores the node's record of known peers durably.
-    pub(super) fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
+    pub(crate) fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
         self.put_stamp(STAMP_KNOWN_PEERS, known_peers)
     }
 
-    pub(super) fn data(&self) -> PathBuf {
+    pub(crate) fn data(&self) -> PathBuf {
         self.root.join(DATA)
     }
 
     /// A stamp that every node has had since its directory was created.
-    pub(super) fn stamp(&self, name: &str) -> Result<Vec<u8>, OpenError> {
+    pub(crate) fn stamp(&self, name: &str) -> Result<Vec<u8>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
             audit(node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
@@ -260,7 +265,7 @@ impl Directory {
     }
 
     /// A stamp that may not exist.
-    pub(super) fn stamp_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
+    pub(crate) fn stamp_if_any(&self, name: &str) -> Result<Option<Vec<u8>>, OpenError> {
         let (path, node) = (self.data().join("node"), self.node.for_reading());
         let transaction =
             audit(node).and_then(|()| node.env.read_txn()).map_err(OpenError::engine(&path, "begin a transaction"))?;
@@ -268,7 +273,7 @@ impl Directory {
     }
 
     /// All stamps whose names begin with `prefix`, in the order of their names.
-    pub(super) fn stamps_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
+    pub(crate) fn stamps_with_prefix(&self, prefix: &str) -> Result<Vec<(String, Vec<u8>)>, OpenError> {
         let names = || {
             let node = self.node.for_reading();
             audit(node)?;
@@ -289,7 +294,7 @@ impl Directory {
     }
 
     /// Removes stamps of the node durably, in one transaction.
-    pub(super) fn remove_stamps(&self, names: &[String]) -> Result<(), OpenError> {
+    pub(crate) fn remove_stamps(&self, names: &[String]) -> Result<(), OpenError> {
         if names.is_empty() {
             return Ok(());
         }
@@ -300,12 +305,12 @@ impl Directory {
     }
 
     /// The error for damage in the node's environment.
-    pub(super) fn damaged(&self, detail: String) -> OpenError {
+    pub(crate) fn damaged(&self, detail: String) -> OpenError {
         OpenError::Damaged { path: self.data().join("node").join(DATA_FILE), detail }
     }
 
     /// Stores a stamp of the node durably.
-    pub(super) fn put_stamp(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
+    pub(crate) fn put_stamp(&self, name: &str, content: &[u8]) -> Result<(), OpenError> {
         let put = |stamps: &Table, transaction: &mut RwTxn<'_>| put_stamp(stamps, transaction, name, content);
         self.change("store a stamp of the node", content.len() as u64, put)
     }
@@ -325,7 +330,7 @@ impl Directory {
             change(&self.node.stamps, &mut transaction)?;
             transaction.commit()
         };
-        let is_full = |error: &heed::Error| matches!(error, heed::Error::Io(error) if filesystem::is_full(error));
+        let is_full = |error: &heed::Error| matches!(error, heed::Error::Io(error) if is_out_of_space(error));
         let mut written = write();
         if written.as_ref().is_err_and(is_full) && !has_failed(&self.node.env) && self.ballast.release() {
             written = write();
@@ -336,7 +341,7 @@ impl Directory {
         written.map_err(OpenError::engine(self.data().join("node"), action))
     }
 
-    /// Reserves disk space for a transaction before it begins, as for those of a shard ([`super::space`]).
+    /// Reserves disk space for a transaction before it begins, as for those of a shard ([`crate::lmdb::space`]).
     fn make_room(&self, bytes: u64) -> heed::Result<()> {
         let page_bytes = u64::from(self.node.env.unnamed_database_stat().page_size);
         let end = (self.node.env.info().last_page_number as u64 + 1 + NODE_AROUND_PAGES) * page_bytes + bytes;
@@ -374,7 +379,7 @@ fn refuse_foreign_files(root: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn create_store(root: &Path, config: &StoreConfig, layout: &[u8]) -> Result<(), OpenError> {
+fn create_store(root: &Path, config: &StoreConfig, layout: &[u8], create_hints: CreateHints) -> Result<(), OpenError> {
     let founding = root.join(FOUNDING);
     // An unfinished store was never renamed, so it never served a request and holds nothing that was acknowledged.
     match fs::remove_dir_all(&founding) {
@@ -404,7 +409,7 @@ fn create_store(root: &Path, config: &StoreConfig, layout: &[u8]) -> Result<(), 
     for shard in 0..shards {
         create_shard(&founding, &identity, shard, config.map_bytes(shards))?;
     }
-    hints::create(config, root, &founding, &identity)?;
+    create_hints(config, root, &founding, &identity)?;
     filesystem::write_durably(&founding.join(FORMAT_FILE), &format!("{FORMAT_LINE}\n"))?;
     filesystem::sync_directory(&founding)?;
     fs::rename(&founding, root.join(DATA)).map_err(OpenError::io(root, "could not move the new store to its place"))
@@ -512,7 +517,7 @@ fn shard_stamp(identity: &StoreIdentity, shard: u8) -> [u8; 18] {
 }
 
 /// Tells the journal of a shard, or of the hints ([`HINTS_NUMBER`]), from all others.
-pub(super) fn journal_identity(identity: &StoreIdentity, number: u8) -> [u8; 16] {
+pub(crate) fn journal_identity(identity: &StoreIdentity, number: u8) -> [u8; 16] {
     let mut bytes = identity.directory;
     bytes[0] ^= number;
     bytes

@@ -2,7 +2,6 @@
 //! whether anything was changed, and what to do. The store never answers one of them by starting empty.
 
 use std::{
-    fs::File,
     io,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -10,8 +9,7 @@ use std::{
 
 use dynamo::operation::{ErrorCode, Failure};
 use journal::JournalError;
-
-use super::{filesystem, pages::PageError};
+use rustix::io::Errno;
 
 /// Why a data directory can't be opened. Files may have been created in it, but nothing that was acknowledged was changed.
 /// Nothing may be deleted to make the error go away without knowing what that loses.
@@ -79,23 +77,23 @@ pub enum OpenError {
 
 impl OpenError {
     /// Converts errors of the operating system.
-    pub(super) fn io(path: impl Into<PathBuf>, action: &'static str) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn io(path: impl Into<PathBuf>, action: &'static str) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
         move |source| Self::Io { source: with_owner(&path, source), path, action }
     }
 
     /// Whether the disk was full.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         match self {
             Self::Io { source, .. } | Self::Engine { source: heed::Error::Io(source), .. } => {
-                filesystem::is_full(source) || source.kind() == io::ErrorKind::StorageFull
+                is_out_of_space(source) || source.kind() == io::ErrorKind::StorageFull
             }
             _ => false,
         }
     }
 
     /// Converts errors of a journal that is being opened or created.
-    pub(super) fn journal(error: JournalError) -> Self {
+    pub(crate) fn journal(error: JournalError) -> Self {
         match error {
             JournalError::Absent { path } | JournalError::Missing { path } => Self::Missing { path },
             JournalError::Damaged { path, offset } => {
@@ -111,38 +109,25 @@ impl OpenError {
         }
     }
 
-    /// Converts errors of a transaction that writes to `file` without having reserved space. LMDB shows a full disk as another error.
-    pub(super) fn of_write(path: &Path, file: &File, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
-        /// More than such a transaction takes.
-        const NEEDED_BYTES: u64 = 32 << 20;
-        move |error| match error {
-            heed::Error::Io(_)
-                if PageError::within(&error).is_none() && filesystem::available_bytes(file) < NEEDED_BYTES =>
-            {
-                Self::Engine {
-                    path: path.to_owned(),
-                    action,
-                    source: io::Error::from(io::ErrorKind::StorageFull).into(),
-                }
-            }
-            error => Self::engine(path, action)(error),
-        }
-    }
-
     /// Converts damage of pages.
-    pub(super) fn page(path: impl Into<PathBuf>) -> impl FnOnce(PageError) -> Self {
+    pub(crate) fn page(path: impl Into<PathBuf>) -> impl FnOnce(PageError) -> Self {
         let path = path.into();
         move |error| Self::Damaged { path, detail: error.to_string() }
     }
 
     /// Converts errors of LMDB; those that mean damage become [`OpenError::Damaged`].
-    pub(super) fn engine(path: impl Into<PathBuf>, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
+    pub(crate) fn engine(path: impl Into<PathBuf>, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
         let path = path.into();
         move |source| match StorageErrorKind::of(&source) {
             StorageErrorKind::Damage => Self::Damaged { path, detail: format!("LMDB could not {action}: {source}") },
             StorageErrorKind::Full | StorageErrorKind::Other => Self::Engine { path, action, source },
         }
     }
+}
+
+/// Whether an error says that the disk, or this user's quota, is full.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::NOSPC | Errno::DQUOT))
 }
 
 /// Adds the owner of a file that this process may not use.
@@ -158,9 +143,33 @@ fn with_owner(path: &Path, source: io::Error) -> io::Error {
     }
 }
 
+/// Damage that was found while reading LMDB's pages.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PageError {
+    #[error("page {page}: {what}")]
+    Page { page: u64, what: &'static str },
+    /// The pages are sound, and what they hold is not.
+    #[error("{0}")]
+    Content(&'static str),
+}
+
+impl PageError {
+    /// The page damage that an error wraps, if any.
+    pub(crate) fn within(error: &heed::Error) -> Option<&Self> {
+        let heed::Error::Io(error) = error else { return None };
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+impl From<PageError> for heed::Error {
+    fn from(error: PageError) -> Self {
+        Self::Io(io::Error::new(io::ErrorKind::InvalidData, error))
+    }
+}
+
 /// What an error of LMDB means for the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StorageErrorKind {
+pub(crate) enum StorageErrorKind {
     /// No space: the transaction must be aborted, the environment remains usable.
     Full,
     /// The file holds something that LMDB never wrote.
@@ -170,7 +179,7 @@ pub(super) enum StorageErrorKind {
 
 impl StorageErrorKind {
     /// For an error outside of a commit.
-    pub(super) fn of(error: &heed::Error) -> Self {
+    pub(crate) fn of(error: &heed::Error) -> Self {
         match error {
             heed::Error::Mdb(heed::MdbError::MapFull) => Self::Full,
             heed::Error::Mdb(
@@ -193,7 +202,7 @@ impl StorageErrorKind {
 }
 
 /// The disk is full; nothing was applied.
-pub(super) fn full() -> Failure {
+pub(crate) fn full() -> Failure {
     let mut failure = Failure::new(
         ErrorCode::StorageFull,
         "this node's storage is full; nothing was done. Reads and deletes go on: delete keys, then remove their tombstones \
@@ -205,7 +214,7 @@ pub(super) fn full() -> Failure {
 
 /// The disk was full at the commit, after the versions of the transaction had been sent to other nodes: nothing is
 /// stored here, but they may have stored any of its writes.
-pub(super) fn full_after_sending() -> Failure {
+pub(crate) fn full_after_sending() -> Failure {
     let mut failure = Failure {
         message: "this node's storage is full; nothing is stored here, but other nodes may have stored it already. Reads and \
                   deletes go on: delete keys, then remove their tombstones (`quorate reap`), add space, or add nodes"
@@ -217,13 +226,13 @@ pub(super) fn full_after_sending() -> Failure {
 }
 
 /// A page can't be read.
-pub(super) fn unreadable(what: &str) -> Failure {
+pub(crate) fn unreadable(what: &str) -> Failure {
     let message = format!("this node's store could not be read ({what}); other owners hold the records");
     Failure::with_message(ErrorCode::Corrupt, message)
 }
 
 /// Too many writes are queued; nothing was applied.
-pub(super) fn overloaded() -> Failure {
+pub(crate) fn overloaded() -> Failure {
     let mut failure = Failure::new(
         ErrorCode::Overloaded,
         "more writes are waiting for this node's disk than it can finish in time; nothing was done, try again later",
@@ -233,7 +242,7 @@ pub(super) fn overloaded() -> Failure {
 }
 
 /// The writer has stopped, or stopped before it tried the write; nothing was applied.
-pub(super) fn stopped(why: &str) -> Failure {
+pub(crate) fn stopped(why: &str) -> Failure {
     Failure::with_message(
         ErrorCode::Unavailable,
         format!("this node's store accepts no writes ({why}); nothing was done here, other replicas may accept it"),
@@ -241,12 +250,12 @@ pub(super) fn stopped(why: &str) -> Failure {
 }
 
 /// The store is being closed; nothing was applied.
-pub(super) fn closing() -> Failure {
+pub(crate) fn closing() -> Failure {
     Failure::new(ErrorCode::ShuttingDown, "this node is shutting down; nothing was done, ask another node")
 }
 
 /// The commit failed: whether the write is stored is unknown.
-pub(super) fn unknown(why: &str) -> Failure {
+pub(crate) fn unknown(why: &str) -> Failure {
     let mut failure = Failure::with_message(
         ErrorCode::Unavailable,
         format!("this node's store failed while the write was being committed ({why}); it may or may not be stored"),

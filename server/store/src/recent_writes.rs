@@ -21,7 +21,7 @@ use dynamo::{
 use tokio::sync::watch;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{error::OpenError, filesystem};
+use crate::{disk::filesystem, error::OpenError};
 
 /// The saved log, in the store's folder: the encoded log, then its checksum.
 const FILE: &str = "recent-writes";
@@ -62,7 +62,7 @@ impl AsRef<LoggedWrite> for RecentWrite {
 
 impl RecentWrites {
     /// An empty log of at most so many bytes. `id` tells it from those of other starts; `is_first` if the store is new.
-    pub(super) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
+    pub(crate) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let log = WriteLog::new(id, bytes_max, is_first, now_ms());
         Self { bytes_max, log: Mutex::new(log), newest: watch::Sender::new(0) }
@@ -70,7 +70,7 @@ impl RecentWrites {
 
     /// Continues the log that was saved in `folder`, if the shards are still at these positions: a release that does not
     /// know the file may have run since. To be called before the first write, because it deletes the file durably.
-    pub(super) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
+    pub(crate) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
         let path = folder.join(FILE);
         let saved = fs::read(&path);
         match fs::remove_file(&path) {
@@ -91,7 +91,7 @@ impl RecentWrites {
     }
 
     /// Saves the log after the last write. It is not flushed: a file that is lost or incomplete costs only a gap.
-    pub(super) fn save(&self, folder: &Path, positions: impl Iterator<Item = u64>) {
+    pub(crate) fn save(&self, folder: &Path, positions: impl Iterator<Item = u64>) {
         if !self.is_on() {
             return;
         }
@@ -121,17 +121,17 @@ impl RecentWrites {
     }
 
     /// What an operation on records has written.
-    pub(super) fn written(&self, operation: &WriteOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
+    pub(crate) fn written(&self, operation: &WriteOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
         self.is_on().then(|| LoggedWrite::of_record(operation, outcome))?
     }
 
     /// What an operation on hints has written.
-    pub(super) fn kept(&self, operation: &HintOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
+    pub(crate) fn kept(&self, operation: &HintOperation, outcome: &ReplicaReply) -> Option<LoggedWrite> {
         self.is_on().then(|| LoggedWrite::of_hint(operation, outcome))?
     }
 
     /// Adds writes that are durable, before they are acknowledged.
-    pub(super) fn append(&self, mut written: Vec<LoggedWrite>) {
+    pub(crate) fn append(&self, mut written: Vec<LoggedWrite>) {
         let now_ms = now_ms();
         written.retain(|write| write.is_news(now_ms));
         if written.is_empty() {

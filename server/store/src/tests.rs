@@ -19,10 +19,21 @@ use dynamo::{
     version::Content,
 };
 
-use super::{
-    CompletionQueue, Health, OpenError, Progress, Store, StoreConfig, Submission,
-    packing::RecordChanges,
-    tables::{MAP_BYTES, RECORDS, Table, Tables},
+use crate::{
+    api::store::Store,
+    config::StoreConfig,
+    disk::health::Health,
+    error::OpenError,
+    group_commit::{
+        completion::{CompletionQueue, Progress},
+        queue::Submission,
+    },
+    limits::MAP_BYTES,
+    lmdb::{
+        packing_writer::RecordChanges,
+        schema::{RECORDS, Table},
+        tables::Tables,
+    },
 };
 
 const BITS: u8 = 6;
@@ -291,7 +302,7 @@ fn a_row_that_contradicts_its_tree_is_noticed() {
     let mut row = *store.shard(0).views().get(&(BITS, prefix)).unwrap();
     row.records += 1;
     let mut transaction = tables.env.write_txn().unwrap();
-    tables.partitions.put(&mut transaction, &super::tables::partition_key(prefix, BITS), &row.encode()).unwrap();
+    tables.partitions.put(&mut transaction, &crate::lmdb::schema::partition_key(prefix, BITS), &row.encode()).unwrap();
     transaction.commit().unwrap();
     assert!(store.scrub_partition(prefix, BITS, None).unwrap().is_missing);
 }

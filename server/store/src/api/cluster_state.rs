@@ -4,8 +4,8 @@
 
 use dynamo::{access::AccessTable, layout::Layout, settings::Settings, upgrade::ClusterVersion};
 
-use super::{
-    Store,
+use super::store::Store;
+use crate::{
     directory::{Directory, STAMP_LAYOUT},
     error::OpenError,
 };

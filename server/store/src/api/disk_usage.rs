@@ -1,9 +1,13 @@
-//! How much space the store uses and may use, for planning what can be moved to this node. It is measured on each call,
+//! How much space the store and its buckets use, and how much the store may use. The total is measured on each call,
 //! because other files on the disk change, too.
 
 use std::sync::Arc;
 
-use super::{Store, shard::Shard, space::Space};
+use super::store::Store;
+use crate::{
+    lmdb::space::Space,
+    shard::{bucket_sizes::bucket_stamp_name, state::Shard},
+};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskUsage {
@@ -21,6 +25,19 @@ impl Store {
             used_bytes: sum.used_bytes.saturating_add(shard.used_bytes),
             capacity_bytes: sum.capacity_bytes.saturating_add(shard.capacity_bytes),
         })
+    }
+
+    /// How many bytes the records of a bucket take here. `None` while they are being counted, which happens once after an
+    /// upgrade, and if that can't be read.
+    pub fn bucket_bytes(&self, bucket: &str) -> Option<u64> {
+        let name = bucket_stamp_name(bucket.as_bytes());
+        self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
+    }
+
+    /// The same for all buckets whose names begin alike.
+    pub fn bucket_bytes_from(&self, beginning: &str) -> Option<u64> {
+        let name = bucket_stamp_name(beginning.as_bytes());
+        self.shards().map(|shard| shard.bucket_bytes_from(&name)).sum()
     }
 }
 

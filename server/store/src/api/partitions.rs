@@ -12,11 +12,13 @@ use dynamo::{
     ring::Ring,
 };
 
-use super::{
-    Store, ViewFeed, error,
-    queue::{RequiredRows, RowsRequest},
-    shard::{first_key_of, last_key_of, row_of, shards_of},
-    verify::read_row,
+use super::store::Store;
+use crate::{
+    error,
+    format::partitioning::{first_key_of, last_key_of, row_of, shards_of},
+    group_commit::queue::{RequiredRows, RowsRequest},
+    scrub::full::read_row,
+    shard::view_feed::ViewFeed,
 };
 
 impl Store {

@@ -5,10 +5,11 @@ use std::ops::ControlFlow;
 
 use dynamo::ident::StoreKey;
 
-use super::{
-    Store,
-    shard::{Shard, first_key_of, last_key_of},
-    tables::RECORDS,
+use super::store::Store;
+use crate::{
+    format::partitioning::{first_key_of, last_key_of},
+    lmdb::schema::RECORDS,
+    shard::state::Shard,
 };
 
 /// Records that are sampled in each shard. For values of one kind this is accurate to some percent; and even if each

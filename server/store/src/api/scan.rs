@@ -1,28 +1,18 @@
 //! Scans: the records of a partition in the order of their store keys, one chunk after the other. Only the last key is
 //! kept between chunks, so a slow reader blocks nothing; changes in between may or may not be included.
 
-use std::{
-    ops::ControlFlow,
-    time::{Duration, Instant},
-};
+use std::{ops::ControlFlow, time::Instant};
 
 use bytes::Bytes;
 use dynamo::{ident::StoreKey, record};
 
-use super::{
-    Snapshot,
-    shard::{Shard, first_key, last_key, shard_of},
-    tables::RECORDS,
+use super::snapshot::Snapshot;
+use crate::{
+    format::partitioning::{first_key, last_key, shard_of},
+    limits::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX},
+    lmdb::schema::RECORDS,
+    shard::state::Shard,
 };
-
-/// Records of one chunk: it keeps the snapshot short.
-pub const SCAN_RECORDS_MAX: usize = 1_000;
-
-/// Bytes of one chunk, unless its first record alone is longer: they fit into one frame.
-pub const SCAN_BYTES_MAX: usize = 4 << 20;
-
-/// The longest time for one chunk: overwritten pages can't be reused meanwhile.
-pub const SCAN_TIME_MAX: Duration = Duration::from_millis(10);
 
 /// How often a scan checks the time.
 const RECORDS_PER_LOOK: usize = 32;

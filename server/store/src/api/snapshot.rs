@@ -13,13 +13,16 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, check_read},
 };
 
-use super::{
-    Store,
+use super::store::Store;
+use crate::{
     error::StorageErrorKind,
-    read_ahead::ReadAhead,
-    shard::{Shard, row_of, shard_of},
-    tables::{RECORDS, Tables},
-    view::{ReadError, View},
+    format::partitioning::{row_of, shard_of},
+    lmdb::{schema::RECORDS, tables::Tables},
+    shard::state::Shard,
+    wal::{
+        read_ahead::ReadAhead,
+        read_view::{ReadError, View},
+    },
 };
 
 /// Committed data, as of the first read in each shard or later.
@@ -44,6 +47,12 @@ enum Found {
     Failed(Failure),
     /// The answer from the hints. They are no record of this node, so no partition row decides who may read them.
     Hints(ReplicaReply),
+}
+
+impl Store {
+    pub fn snapshot(&self) -> Snapshot<'_> {
+        Snapshot::new(self)
+    }
 }
 
 impl<'s> Snapshot<'s> {

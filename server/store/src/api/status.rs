@@ -2,7 +2,12 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use super::{Health, Pressure, Store, filesystem, shard::Shard};
+use super::store::Store;
+use crate::{
+    disk::{filesystem, health::Health},
+    lmdb::space::Pressure,
+    shard::state::Shard,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreStatus {
@@ -50,6 +55,10 @@ impl Store {
     pub fn disk_wait_ms(&self) -> u32 {
         let slowest = self.shards().map(|shard| shard.gauges.commit_latency.expected_wait()).max().unwrap_or_default();
         u32::try_from(slowest.as_millis()).unwrap_or(u32::MAX)
+    }
+
+    pub fn status(&self) -> StoreStatus {
+        StoreStatus::of(self)
     }
 }
 

@@ -8,10 +8,11 @@ use dynamo::{
     replica::Refusal,
 };
 
-use super::{
-    Store,
-    listing::list_all,
-    shard::{Shard, partition_id, row_of, shard_of},
+use super::store::Store;
+use crate::{
+    format::partitioning::{partition_id, row_of, shard_of},
+    merkle::listing::list_all,
+    shard::state::Shard,
 };
 
 /// The most records that are read for the sum of a range that should have a node but has none yet.

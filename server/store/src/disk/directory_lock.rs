@@ -11,23 +11,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::error::OpenError;
+use crate::error::OpenError;
 
 /// The name of the lock file inside a data directory.
-pub(super) const LOCK_FILE: &str = "LOCK";
+pub(crate) const LOCK_FILE: &str = "LOCK";
 
 /// Much longer than a process takes to end, and short enough for an operator to wait for the error.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a data directory, held until it is dropped or the process ends.
 #[derive(Debug)]
-pub(super) struct Lock {
+pub(crate) struct Lock {
     _file: File,
 }
 
 impl Lock {
     /// Takes the lock of a directory; the error names the process that holds it.
-    pub(super) fn take(directory: &Path) -> Result<Self, OpenError> {
+    pub(crate) fn take(directory: &Path) -> Result<Self, OpenError> {
         let path = directory.join(LOCK_FILE);
         let mut file = OpenOptions::new()
             .read(true)

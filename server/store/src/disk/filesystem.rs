@@ -1,13 +1,13 @@
 //! The file system under a data directory: what kind it is, how much space it has, and making changes durable.
 
-use std::{fs::File, num::NonZeroU64, ops::Range, os::unix::fs::MetadataExt, path::Path};
+use std::{fs::File, io, num::NonZeroU64, ops::Range, os::unix::fs::MetadataExt, path::Path};
 
 use rustix::{
     fs::{Advice, FallocateFlags, IFlags},
     io::Errno,
 };
 
-use super::error::OpenError;
+use crate::error::{OpenError, PageError};
 
 const OVERLAY: u64 = 0x794c_7630;
 
@@ -34,7 +34,7 @@ pub fn is_in_container(directory: &Path) -> bool {
 }
 
 /// Refuses file systems that would damage the store.
-pub(super) fn check(directory: &Path) -> Result<(), OpenError> {
+pub(crate) fn check(directory: &Path) -> Result<(), OpenError> {
     let found = rustix::fs::statfs(directory)
         .map_err(|errno| OpenError::io(directory, "could not inspect the file system")(errno.into()))?;
     // The type is a 32-bit number; some platforms return it in a wider, signed word.
@@ -51,19 +51,19 @@ const IN_PLACE: &[u64] = &[0xef53, 0x5846_5342, 0x0102_1994, 0x8584_58f6];
 const BTRFS: u64 = 0x9123_683e;
 
 /// Whether written pages can be overwritten on a full disk.
-pub(super) fn overwrites_in_place(directory: &Path) -> bool {
+pub(crate) fn overwrites_in_place(directory: &Path) -> bool {
     rustix::fs::statfs(directory).is_ok_and(|found| IN_PLACE.contains(&u64::from(found.f_type as u32)))
 }
 
 /// The same for an open file, for which its file system may make an exception.
-pub(super) fn is_overwritten_in_place(file: &File) -> bool {
+pub(crate) fn is_overwritten_in_place(file: &File) -> bool {
     let is_usual = rustix::fs::fstatfs(file).is_ok_and(|found| IN_PLACE.contains(&u64::from(found.f_type as u32)));
     is_usual || rustix::fs::ioctl_getflags(file).is_ok_and(|flags| flags.contains(IFlags::NOCOW))
 }
 
 /// Makes btrfs overwrite in place the files that will be created in a directory, as is advised for every database.
 /// Existing files are not changed.
-pub(super) fn ask_for_writing_in_place(directory: &Path) {
+pub(crate) fn ask_for_writing_in_place(directory: &Path) {
     let is_btrfs = rustix::fs::statfs(directory).is_ok_and(|found| u64::from(found.f_type as u32) == BTRFS);
     if !is_btrfs {
         return;
@@ -79,7 +79,7 @@ pub(super) fn ask_for_writing_in_place(directory: &Path) {
 
 /// Bytes that an unprivileged process may still take from the file system of an open file; the maximum if the file
 /// system does not say.
-pub(super) fn available_bytes(file: &File) -> u64 {
+pub(crate) fn available_bytes(file: &File) -> u64 {
     rustix::fs::fstatvfs(file).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }
 
@@ -93,20 +93,20 @@ fn takeable_bytes(file: &File) -> u64 {
 }
 
 /// The size of the file system that a path is on, used space included.
-pub(super) fn total_bytes(path: &Path) -> Result<u64, OpenError> {
+pub(crate) fn total_bytes(path: &Path) -> Result<u64, OpenError> {
     let found = rustix::fs::statvfs(path)
         .map_err(|errno| OpenError::io(path, "could not inspect the file system")(errno.into()))?;
     Ok(found.f_blocks.saturating_mul(found.f_frsize))
 }
 
 /// Bytes that a file takes on disk.
-pub(super) fn occupied_bytes(file: &File) -> u64 {
+pub(crate) fn occupied_bytes(file: &File) -> u64 {
     file.metadata().map_or(0, |metadata| metadata.blocks().saturating_mul(512))
 }
 
 /// Reserves disk space for the bytes `from..to` of a file, so that writing there can't fail for lack of it. Returns
 /// whether the file system supports that.
-pub(super) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
+pub(crate) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
     // Some file systems keep the part they could reserve of a request that was too large, and leave no space for any
     // other file.
     if to.saturating_sub(from.max(occupied_bytes(file))) > takeable_bytes(file) {
@@ -120,7 +120,7 @@ pub(super) fn allocate(file: &File, from: u64, to: u64) -> Result<bool, Errno> {
 }
 
 /// Has the kernel begin to read a part of a file into its cache, where that lacks it.
-pub(super) fn fetch(file: &File, bytes: Range<u64>) {
+pub(crate) fn fetch(file: &File, bytes: Range<u64>) {
     /// It reads no more at once than it would read ahead, which is this unless configured.
     const STEP_BYTES: u64 = 128 << 10;
     for from in bytes.clone().step_by(STEP_BYTES as usize) {
@@ -129,20 +129,15 @@ pub(super) fn fetch(file: &File, bytes: Range<u64>) {
     }
 }
 
-/// Whether an error says that the disk, or this user's quota, is full.
-pub(super) fn is_full(error: &std::io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::NOSPC | Errno::DQUOT))
-}
-
 /// Makes the creation, renaming and removal of files in a directory durable.
-pub(super) fn sync_directory(directory: &Path) -> Result<(), OpenError> {
+pub(crate) fn sync_directory(directory: &Path) -> Result<(), OpenError> {
     File::open(directory)
         .and_then(|open| open.sync_all())
         .map_err(OpenError::io(directory, "could not make the directory durable"))
 }
 
 /// Makes the parent folders of a directory durable, so that it is found after a crash.
-pub(super) fn sync_parents(directory: &Path) -> Result<(), OpenError> {
+pub(crate) fn sync_parents(directory: &Path) -> Result<(), OpenError> {
     for parent in directory.ancestors().skip(1) {
         // A folder that this process may not read was not created for it just now; one on a read-only file system can't
         // lose anything.
@@ -158,7 +153,7 @@ pub(super) fn sync_parents(directory: &Path) -> Result<(), OpenError> {
 }
 
 /// Writes a small file so that after a crash it exists completely or not at all.
-pub(super) fn write_durably(path: &Path, text: &str) -> Result<(), OpenError> {
+pub(crate) fn write_durably(path: &Path, text: &str) -> Result<(), OpenError> {
     let temporary = path.with_extension("new");
     let write = || {
         std::fs::write(&temporary, text)?;
@@ -167,4 +162,22 @@ pub(super) fn write_durably(path: &Path, text: &str) -> Result<(), OpenError> {
     };
     write().map_err(OpenError::io(path, "could not write the file"))?;
     path.parent().map_or(Ok(()), sync_directory)
+}
+
+impl OpenError {
+    /// Converts errors of a transaction that writes to `file` without having reserved space. LMDB shows a full disk as another error.
+    pub(crate) fn of_write(path: &Path, file: &File, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
+        /// More than such a transaction takes.
+        const NEEDED_BYTES: u64 = 32 << 20;
+        move |error| match error {
+            heed::Error::Io(_) if PageError::within(&error).is_none() && available_bytes(file) < NEEDED_BYTES => {
+                Self::Engine {
+                    path: path.to_owned(),
+                    action,
+                    source: io::Error::from(io::ErrorKind::StorageFull).into(),
+                }
+            }
+            error => Self::engine(path, action)(error),
+        }
+    }
 }

@@ -29,7 +29,7 @@ pub enum Health {
 
 /// The health of a part of the store, shared between threads and cheap to read.
 #[derive(Debug, Default)]
-pub(super) struct SharedHealth {
+pub(crate) struct SharedHealth {
     level: AtomicU8,
     health: Mutex<Health>,
     /// A file that is created when damage is found, so that a restart does not forget it.
@@ -41,38 +41,38 @@ const DAMAGED: u8 = 1;
 const FAILED: u8 = 2;
 
 impl SharedHealth {
-    pub(super) fn with_marker(marker: PathBuf) -> Self {
+    pub(crate) fn with_marker(marker: PathBuf) -> Self {
         Self { marker: Some(marker), ..Self::default() }
     }
 
     /// Whether this process or an earlier one has found damage.
-    pub(super) fn is_marked(&self) -> bool {
+    pub(crate) fn is_marked(&self) -> bool {
         self.marker.as_ref().is_some_and(|marker| marker.exists())
     }
 
     /// To be called when the damage that an earlier process found is gone. If that fails, the next start looks again.
-    pub(super) fn unmark(&self) {
+    pub(crate) fn unmark(&self) {
         if let Some(marker) = &self.marker {
             let _ = fs::remove_file(marker);
         }
     }
 
-    pub(super) fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.level.load(Ordering::Acquire) == SOUND
     }
 
     /// Whether missing records may have been lost.
-    pub(super) fn is_damaged(&self) -> bool {
+    pub(crate) fn is_damaged(&self) -> bool {
         self.level.load(Ordering::Acquire) == DAMAGED
     }
 
-    pub(super) fn read(&self) -> Health {
+    pub(crate) fn read(&self) -> Health {
         self.health.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records damage; `part` names the part of the store in the log. A failed part that turns out to be damaged counts
     /// as damaged, which is the stricter of the two.
-    pub(super) fn damaged(&self, part: impl Display, what: impl Into<String>) {
+    pub(crate) fn damaged(&self, part: impl Display, what: impl Into<String>) {
         let what = what.into();
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         if !matches!(*health, Health::Damaged(_)) {
@@ -86,7 +86,7 @@ impl SharedHealth {
     }
 
     /// Records a failed commit.
-    pub(super) fn failed(&self, part: impl Display, what: impl Into<String>) {
+    pub(crate) fn failed(&self, part: impl Display, what: impl Into<String>) {
         let what = what.into();
         let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(*health, Health::Sound) {

@@ -11,18 +11,18 @@ use dynamo::record;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a page of 4 KiB has room for.
-pub(super) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
+pub(crate) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
 
 const HEAD_BYTES: usize = 6;
 const END_BYTES: usize = 2;
 
-pub(super) type BlockKey = [u8; 32];
+pub(crate) type BlockKey = [u8; 32];
 
 /// A record as it is stored, with its key.
-pub(super) type Entry<'b> = (&'b BlockKey, &'b [u8]);
+pub(crate) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Block<'k, 'b> {
+pub(crate) struct Block<'k, 'b> {
     /// They are elsewhere if they were mended.
     keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
@@ -31,7 +31,7 @@ pub(super) struct Block<'k, 'b> {
 
 impl<'k, 'b: 'k> Block<'k, 'b> {
     /// The block that is stored under a key, in `mended` if keys of it were damaged. `None` if it is damaged as a whole.
-    pub(super) fn read(last: &[u8], bytes: &'b [u8], mended: &'k mut Vec<u8>) -> Option<Self> {
+    pub(crate) fn read(last: &[u8], bytes: &'b [u8], mended: &'k mut Vec<u8>) -> Option<Self> {
         let (mut block, stored) = Self::parse(bytes)?;
         if stored != checksum(block.keys.as_flattened()) {
             let mut buffer = Vec::new();
@@ -53,7 +53,7 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
     }
 
     /// What may be a block, with any bytes behind it. Only its records' own checksums tell.
-    pub(super) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
+    pub(crate) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
         Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
     }
 
@@ -65,22 +65,22 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         Some((Self { keys: keys.as_chunks().0, ends: ends.as_chunks().0, records }, *stored))
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
         let key: &BlockKey = key.try_into().ok()?;
         self.keys.iter().position(|other| other == key).map(|at| self.record(at))
     }
 
     /// Whether a key lies between its first and its last one, so that no other block can have it.
-    pub(super) fn spans(&self, key: &[u8]) -> bool {
+    pub(crate) fn spans(&self, key: &[u8]) -> bool {
         self.range().is_some_and(|(first, last)| first[..] <= *key && *key <= last[..])
     }
 
     /// Its first and its last key.
-    pub(super) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
+    pub(crate) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
         self.keys.first().zip(self.keys.last())
     }
 
-    pub(super) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'k>> {
+    pub(crate) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'k>> {
         let Self { keys, ends, records } = self;
         let block = Block { keys, ends, records };
         keys.iter().enumerate().map(move |(at, key)| (key, block.record(at)))
@@ -94,12 +94,12 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
 }
 
 /// The length of one block with these entries.
-pub(super) fn length(entries: &[Entry<'_>]) -> usize {
+pub(crate) fn length(entries: &[Entry<'_>]) -> usize {
     HEAD_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
 }
 
 /// Divides entries among as few blocks as can take them, all about equally full.
-pub(super) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item = &'e [Entry<'b>]> {
+pub(crate) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item = &'e [Entry<'b>]> {
     const ROOM: usize = BLOCK_BYTES_MAX - HEAD_BYTES;
     let mut left = length(entries) - HEAD_BYTES;
     std::iter::from_fn(move || {
@@ -116,7 +116,7 @@ pub(super) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item
 }
 
 /// Replaces the content of `bytes` by the block of entries that fit into one.
-pub(super) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
+pub(crate) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
     debug_assert!(length(entries) <= BLOCK_BYTES_MAX);
     bytes.clear();
     bytes.extend_from_slice(&(entries.len() as u16).to_le_bytes());
@@ -148,7 +148,7 @@ mod tests {
     };
 
     use super::{BLOCK_BYTES_MAX, Block, BlockKey, Entry, HEAD_BYTES, divide, encode, length};
-    use crate::packing::tests::{key, record_of};
+    use crate::lmdb::packing::tests::{key, record_of};
 
     fn records(lengths: &[usize]) -> Vec<(BlockKey, Vec<u8>)> {
         (0..).zip(lengths).map(|(number, length)| ([number; 32], vec![number; *length])).collect()

@@ -1,87 +1,71 @@
 //! Changes to the tables of an environment, in the order of their keys: what one group of writes changes, and what many
-//! of them have changed together. [`codec`] makes a record of the journal of them.
+//! of them have changed together. [`super::changeset_codec`] makes a record of the journal of them.
 
-use std::{
-    borrow::Borrow,
-    ops::{Bound, Deref},
-};
+use std::ops::Bound;
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
-mod codec;
-mod entries;
-
-use entries::Entries;
-
-/// A key, beside its neighbours in memory: searches compare many of them. It is ordered as its bytes are.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Key {
-    /// The first eight bytes, filled up with zeros: they decide nearly every comparison.
-    head: u64,
-    /// Only those of hints are too long to stand here.
-    bytes: SmallVec<[u8; 32]>,
-}
-
-/// An entry after a change; `None` if it was removed.
-pub(super) type Changed = Option<Bytes>;
+use super::{
+    key::{Changed, Key},
+    sorted_entries::Entries,
+};
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Changeset {
+pub(crate) struct Changeset {
     /// In the order of their names.
-    tables: Vec<(&'static str, Entries)>,
-    bytes: usize,
+    pub(super) tables: Vec<(&'static str, Entries)>,
+    pub(super) bytes: usize,
 }
 
 impl Changeset {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.tables.is_empty()
     }
 
     /// The number of changed entries.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.tables.iter().map(|(_, entries)| entries.len()).sum()
     }
 
     /// The length of their keys and values.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// What has become of an entry; `None` if it is unchanged.
-    pub(super) fn get(&self, table: &str, key: &[u8]) -> Option<&Changed> {
+    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<&Changed> {
         self.find(table)?.get(key)
     }
 
-    pub(super) fn put(&mut self, table: &'static str, key: Key, changed: Changed) {
+    pub(crate) fn put(&mut self, table: &'static str, key: Key, changed: Changed) {
         self.put_all(table, [(key, changed)]);
     }
 
     /// The changes of one table, in any order.
-    pub(super) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &Changed)> {
+    pub(crate) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &Changed)> {
         self.find(table).into_iter().flat_map(Entries::iter)
     }
 
     /// The first changed entry from a key on.
-    pub(super) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
+    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
         self.find(table)?.next(from)
     }
 
     /// Adds changes that were made after these.
-    pub(super) fn extend(&mut self, later: Self) {
+    pub(crate) fn extend(&mut self, later: Self) {
         for (table, entries) in later.tables {
             self.put_all(table, entries.into_entries());
         }
     }
 
     /// The changes of all tables, one table after the other, in the order of their keys.
-    pub(super) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &Changed)> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &Changed)> {
         self.tables
             .iter()
             .flat_map(|(table, entries)| entries.sorted().map(move |(key, changed)| (*table, key, changed)))
     }
 
-    fn find(&self, table: &str) -> Option<&Entries> {
+    pub(super) fn find(&self, table: &str) -> Option<&Entries> {
         self.tables.iter().find(|(name, _)| *name == table).map(|(_, entries)| entries)
     }
 
@@ -100,28 +84,6 @@ impl Changeset {
     }
 }
 
-impl From<&[u8]> for Key {
-    fn from(bytes: &[u8]) -> Self {
-        let short = || std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
-        let head = u64::from_be_bytes(bytes.first_chunk().copied().unwrap_or_else(short));
-        Self { head, bytes: bytes.try_into().map_or_else(|_| SmallVec::from_slice(bytes), SmallVec::from_buf) }
-    }
-}
-
-impl Deref for Key {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        self
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::ops::Bound;
@@ -132,7 +94,8 @@ mod tests {
         prelude::{any, proptest},
     };
 
-    use super::{Changeset, Key};
+    use super::Changeset;
+    use crate::format::key::Key;
 
     const TABLES: [&str; 2] = ["one", "two"];
 

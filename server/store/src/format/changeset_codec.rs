@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 
-use super::Changeset;
+use super::changeset::Changeset;
 
 const FORMAT: u8 = 1;
 

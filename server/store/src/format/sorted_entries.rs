@@ -6,7 +6,7 @@ use std::ops::Bound;
 use hashbrown::{HashTable, hash_table::Entry};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Changed, Key};
+use super::key::{Changed, Key};
 
 /// Entries lie in chunks of so many, so that none is copied when they get more.
 const CHUNK_ENTRIES: usize = 1_024;
@@ -159,7 +159,8 @@ mod tests {
     use bytes::Bytes;
     use dynamo::random::Random;
 
-    use super::{CHUNK_ENTRIES, Entries, Key, RUN_ENTRIES_MAX};
+    use super::{CHUNK_ENTRIES, Entries, RUN_ENTRIES_MAX};
+    use crate::format::key::Key;
 
     #[test]
     fn entries_are_found_and_ordered_as_in_a_tree() {

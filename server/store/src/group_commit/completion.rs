@@ -48,7 +48,7 @@ impl CompletionQueue {
         self.waits_for_commits.store(waits, Ordering::Relaxed);
     }
 
-    pub(super) fn takes_minted(&self) -> bool {
+    pub(crate) fn takes_minted(&self) -> bool {
         !self.waits_for_commits.load(Ordering::Relaxed)
     }
 
@@ -63,7 +63,7 @@ impl CompletionQueue {
     }
 
     /// Adds results and wakes the worker once.
-    pub(super) fn deliver(&self, mut completions: Vec<Completion>) {
+    pub(crate) fn deliver(&self, mut completions: Vec<Completion>) {
         append(&mut self.lock(), &mut completions);
         self.wake.notify_one();
     }

@@ -16,7 +16,7 @@ const WEIGHT: u64 = 4;
 const MEMORY: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
-pub(super) struct CommitLatency {
+pub(crate) struct CommitLatency {
     since: Instant,
     /// A moving average.
     usual_us: AtomicU64,
@@ -26,7 +26,7 @@ pub(super) struct CommitLatency {
     ended_us: AtomicU64,
 }
 
-pub(super) struct Running<'p>(&'p CommitLatency);
+pub(crate) struct Running<'p>(&'p CommitLatency);
 
 impl Default for CommitLatency {
     fn default() -> Self {
@@ -40,13 +40,13 @@ impl Default for CommitLatency {
 }
 
 impl CommitLatency {
-    pub(super) fn begin(&self) -> Running<'_> {
+    pub(crate) fn begin(&self) -> Running<'_> {
         self.began_us.store(self.now_us(), Ordering::Relaxed);
         Running(self)
     }
 
     /// The expected duration of a commit.
-    pub(super) fn expected_wait(&self) -> Duration {
+    pub(crate) fn expected_wait(&self) -> Duration {
         self.wait_at(self.now_us())
     }
 

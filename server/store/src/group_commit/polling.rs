@@ -49,18 +49,18 @@ pub fn yield_processor() -> Option<Duration> {
 }
 
 /// The polling of a writer.
-pub(super) struct Polling {
+pub(crate) struct Polling {
     usual_gap: UsualGap,
     rests_until: Instant,
 }
 
 impl Polling {
-    pub(super) fn new(is_on: bool) -> Self {
+    pub(crate) fn new(is_on: bool) -> Self {
         Self { usual_gap: UsualGap::new(is_on), rests_until: Instant::now() }
     }
 
     /// Waits for work with `take`, after looking for it for a moment if that has paid lately.
-    pub(super) fn wait<T>(&mut self, is_idle: impl Fn() -> bool, take: impl FnOnce() -> T) -> T {
+    pub(crate) fn wait<T>(&mut self, is_idle: impl Fn() -> bool, take: impl FnOnce() -> T) -> T {
         let began = Instant::now();
         while self.usual_gap.is_worth_polling()
             && began >= self.rests_until

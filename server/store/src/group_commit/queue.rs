@@ -15,7 +15,8 @@ use dynamo::{
     replica::{Adoption, Write, WriteOperation},
 };
 
-use super::{CompletionQueue, Rejected, Submission, error};
+use super::completion::CompletionQueue;
+use crate::error;
 
 /// Writes in the queue of one shard: at the 20,000 per second that a shard does when it commits to its tables directly
 /// (10 M keys, measured), the last of them waits 0.8 s, which is less than a client's usual deadline.
@@ -47,7 +48,23 @@ const REPLICATED_WRITES: usize = 512;
 /// The same in bytes.
 const REPLICATED_BYTES: usize = 1 << 20;
 
-pub(super) trait Payload {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Submission<O = WriteOperation> {
+    /// The worker's name for the write; `None` if no worker waits for its result.
+    pub token: Option<u64>,
+    pub operation: O,
+}
+
+/// Writes that the queue did not take. None of them was applied.
+#[derive(Debug)]
+pub struct Rejected<O = WriteOperation> {
+    /// The error to report to their senders.
+    pub failure: Failure,
+    /// The writes, returned.
+    pub submissions: Vec<Submission<O>>,
+}
+
+pub(crate) trait Payload {
     /// The bytes of its data: what it takes in memory, and approximately what it writes.
     fn payload_bytes(&self) -> usize;
 }
@@ -63,13 +80,13 @@ enum Job<O> {
 }
 
 /// A request to create or change rows, and the channel for its result.
-pub(super) struct RowsRequest {
-    pub(super) rows: RequiredRows,
-    pub(super) answer: mpsc::SyncSender<Result<(), Failure>>,
+pub(crate) struct RowsRequest {
+    pub(crate) rows: RequiredRows,
+    pub(crate) answer: mpsc::SyncSender<Result<(), Failure>>,
 }
 
 /// Which rows must exist.
-pub(super) enum RequiredRows {
+pub(crate) enum RequiredRows {
     /// The rows that a layout requires.
     OfRing(Adoption),
     /// The rows of certain partitions, whatever the layout says.
@@ -77,25 +94,25 @@ pub(super) enum RequiredRows {
 }
 
 /// Writes that one worker submitted together.
-pub(super) struct Batch<O> {
-    pub(super) completions: Arc<CompletionQueue>,
-    pub(super) submissions: Vec<Submission<O>>,
-    pub(super) bytes: usize,
+pub(crate) struct Batch<O> {
+    pub(crate) completions: Arc<CompletionQueue>,
+    pub(crate) submissions: Vec<Submission<O>>,
+    pub(crate) bytes: usize,
 }
 
-pub(super) struct Queue<O> {
+pub(crate) struct Queue<O> {
     state: Mutex<State<O>>,
     changed: Condvar,
 }
 
 /// How much a group may have.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct GroupLimits {
-    pub(super) writes: usize,
-    pub(super) bytes: usize,
+pub(crate) struct GroupLimits {
+    pub(crate) writes: usize,
+    pub(crate) bytes: usize,
     /// Writes of longer batches while there are short ones. Each group costs a flush, so larger ones are faster when nobody
     /// waits for them.
-    pub(super) shared_writes: usize,
+    pub(crate) shared_writes: usize,
 }
 
 impl GroupLimits {
@@ -130,14 +147,14 @@ struct State<O> {
 }
 
 /// The work that the writer takes at once.
-pub(super) struct Group<O> {
-    pub(super) batches: Vec<Batch<O>>,
-    pub(super) adoptions: Vec<RowsRequest>,
-    pub(super) checkpoints: Vec<mpsc::SyncSender<()>>,
-    pub(super) writes: usize,
-    pub(super) bytes: usize,
+pub(crate) struct Group<O> {
+    pub(crate) batches: Vec<Batch<O>>,
+    pub(crate) adoptions: Vec<RowsRequest>,
+    pub(crate) checkpoints: Vec<mpsc::SyncSender<()>>,
+    pub(crate) writes: usize,
+    pub(crate) bytes: usize,
     /// Clients wait for single writes beside others that write a lot.
-    pub(super) is_shared: bool,
+    pub(crate) is_shared: bool,
 }
 
 impl<O> State<O> {
@@ -236,7 +253,7 @@ impl<O> Default for Queue<O> {
 impl<O: Payload> Queue<O> {
     /// Adds a batch of a caller that has `in_flight` writes (0 if it is no client), or returns it if the queue is full.
     /// An empty queue takes a single batch of any size: otherwise that batch could never be written.
-    pub(super) fn submit(
+    pub(crate) fn submit(
         &self,
         completions: &Arc<CompletionQueue>,
         submissions: Vec<Submission<O>>,
@@ -273,7 +290,7 @@ impl<O: Payload> Queue<O> {
     }
 
     /// Adds a request to create or change rows.
-    pub(super) fn adopt(&self, adoption: RowsRequest) -> Result<(), Failure> {
+    pub(crate) fn adopt(&self, adoption: RowsRequest) -> Result<(), Failure> {
         let mut state = self.lock();
         if state.is_closed {
             return Err(error::closing());
@@ -286,7 +303,7 @@ impl<O: Payload> Queue<O> {
 
     /// Waits until the tables have everything that was committed before this call, or can't have it: then there is no
     /// space, or the writer has stopped.
-    pub(super) fn wait_for_checkpoint(&self) {
+    pub(crate) fn wait_for_checkpoint(&self) {
         let (done, answer) = mpsc::sync_channel(1);
         let mut state = self.lock();
         if state.is_closed {
@@ -302,7 +319,7 @@ impl<O: Payload> Queue<O> {
     /// Waits for work and takes batches until the group is full. While there are short ones, groups have only parts of long
     /// ones, and if nobody waits for other nodes besides, every second group is for short ones alone: it is durable soonest.
     /// Returns `None` when the queue is closed and empty, and an empty group after the timeout.
-    pub(super) fn take(&self, limits: GroupLimits, timeout: Duration) -> Option<Group<O>> {
+    pub(crate) fn take(&self, limits: GroupLimits, timeout: Duration) -> Option<Group<O>> {
         let mut state = self.lock();
         if state.is_empty() && !state.is_closed {
             let waited = self.changed.wait_timeout_while(state, timeout, |state| state.is_empty() && !state.is_closed);
@@ -331,18 +348,18 @@ impl<O: Payload> Queue<O> {
     }
 
     /// Refuses new work. What is in the queue is still taken.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.lock().is_closed = true;
         self.changed.notify_all();
     }
 
     /// Whether [`Queue::take`] would have to wait. It never waits itself, so that it can be asked again and again.
-    pub(super) fn looks_empty(&self) -> bool {
+    pub(crate) fn looks_empty(&self) -> bool {
         self.state.try_lock().is_ok_and(|state| state.is_empty() && !state.is_closed)
     }
 
     /// The number of writes in the queue, and their bytes.
-    pub(super) fn waiting(&self) -> (usize, usize) {
+    pub(crate) fn waiting(&self) -> (usize, usize) {
         let state = self.lock();
         (state.writes, state.bytes)
     }
@@ -386,8 +403,8 @@ mod tests {
         time::{Duration, Instant},
     };
 
-    use super::{GroupLimits, Payload, Queue, REPLICATED_BYTES, REPLICATED_WRITES};
-    use crate::{CompletionQueue, Submission};
+    use super::{GroupLimits, Payload, Queue, REPLICATED_BYTES, REPLICATED_WRITES, Submission};
+    use crate::group_commit::completion::CompletionQueue;
 
     const LIMITS: GroupLimits = GroupLimits { writes: 4_096, bytes: 1 << 30, shared_writes: 64 };
 

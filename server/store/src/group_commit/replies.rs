@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use dynamo::replica::{Minted, ReplicaReply};
 
-use super::{Completion, CompletionQueue, Progress, Submission, error, queue::Batch};
+use super::{
+    completion::{Completion, CompletionQueue, Progress},
+    queue::{Batch, Submission},
+};
+use crate::error;
 
 /// The results for the writes of one group, numbered in the order of their arrival.
-pub(super) struct GroupReplies {
+pub(crate) struct GroupReplies {
     owed: Vec<PendingReply>,
     queues: Vec<Arc<CompletionQueue>>,
 }
@@ -25,7 +29,7 @@ struct PendingReply {
 
 impl GroupReplies {
     /// Splits batches into numbered operations and the results owed for them.
-    pub(super) fn new<O>(batches: Vec<Batch<O>>) -> (Self, Vec<(usize, O)>) {
+    pub(crate) fn new<O>(batches: Vec<Batch<O>>) -> (Self, Vec<(usize, O)>) {
         let writes = batches.iter().map(|batch| batch.submissions.len()).sum();
         let mut answers = Self { owed: Vec::with_capacity(writes), queues: Vec::new() };
         let mut operations = Vec::with_capacity(writes);
@@ -44,7 +48,7 @@ impl GroupReplies {
     }
 
     /// Records the version that a write has created, to be reported before the commit.
-    pub(super) fn mint(&mut self, number: usize, minted: &Minted) {
+    pub(crate) fn mint(&mut self, number: usize, minted: &Minted) {
         let owed = &mut self.owed[number];
         if owed.token.is_some() && self.queues[owed.queue].takes_minted() {
             owed.minted = Some(minted.clone());
@@ -52,13 +56,13 @@ impl GroupReplies {
     }
 
     /// Forgets the created versions: their transaction was aborted.
-    pub(super) fn forget_minted(&mut self) {
+    pub(crate) fn forget_minted(&mut self) {
         self.owed.iter_mut().for_each(|owed| owed.minted = None);
     }
 
     /// Reports the created versions to the workers. A version that is created again after an abort is not reported
     /// again.
-    pub(super) fn show_minted(&mut self) {
+    pub(crate) fn show_minted(&mut self) {
         self.deliver(|owed| {
             let minted = owed.minted.take().filter(|_| !owed.is_shown)?;
             owed.is_shown = true;
@@ -67,17 +71,17 @@ impl GroupReplies {
     }
 
     /// Whether any worker has received a version that this group created.
-    pub(super) fn has_shown(&self) -> bool {
+    pub(crate) fn has_shown(&self) -> bool {
         self.owed.iter().any(|owed| owed.is_shown)
     }
 
     /// Records the outcome of a write.
-    pub(super) fn end(&mut self, number: usize, outcome: ReplicaReply) {
+    pub(crate) fn end(&mut self, number: usize, outcome: ReplicaReply) {
         self.owed[number].outcome = Some(outcome);
     }
 
     /// Gives this outcome to every write that has none.
-    pub(super) fn end_rest(&mut self, outcome: &ReplicaReply) {
+    pub(crate) fn end_rest(&mut self, outcome: &ReplicaReply) {
         for owed in self.owed.iter_mut().filter(|owed| owed.outcome.is_none()) {
             owed.outcome = Some(outcome.clone());
         }

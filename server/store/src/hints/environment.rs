@@ -18,20 +18,25 @@ use dynamo::{
 use heed::{CommitOrAbort, Env, WithoutTls};
 use journal::Journal;
 
-use super::shared::NAME;
 use crate::{
-    StoreIdentity,
-    bounds::Mapping,
-    commit_log::{self, Recovered},
+    config::StoreIdentity,
     directory::{Directory, HINTS_NUMBER, journal_identity},
+    disk::{filesystem, health::SharedHealth},
     error::OpenError,
-    filesystem,
-    health::SharedHealth,
-    pages::{self, Pages},
-    readable::Reopen,
-    tables::{DATA_FILE, Environment, STAMPS, Table, put_stamp, reopen, stamp},
-    view::Journalled,
+    lmdb::{
+        guard,
+        mapping::Mapping,
+        pages::Pages,
+        schema::{DATA_FILE, STAMPS, Table},
+        stamps::{put_stamp, stamp},
+        tables::{Environment, reopen},
+        traits::{Journalled, Reopen},
+    },
+    wal::commit_log::{self, Recovered},
 };
+
+/// The name of the hints in the log.
+pub(super) const NAME: &str = "hints";
 
 const ENVIRONMENT: &str = "hints";
 pub(super) const HINTS: &str = "hints";
@@ -157,7 +162,7 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
         return Err(OpenError::WrongIdentity { path: path.to_owned(), what: "directory", found, expected });
     }
     drop(transaction);
-    pages::seal(&tables);
+    guard::seal(&tables);
     Ok(tables)
 }
 

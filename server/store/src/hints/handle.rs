@@ -1,11 +1,4 @@
-//! The hints of this node: writes that it keeps as a fallback for owners that did not answer (paper, section 4.6). They
-//! have an LMDB environment and a writer of their own.
-//!
-//! The protocol code of [`dynamo::hint`] decides what an operation on hints does and runs inside the writer's
-//! transaction. The rules of the store hold here too: a hint is acknowledged after it is on disk; damage is detected
-//! and never taken for missing hints; a full store refuses new hints and loses none; after a failed commit the writer
-//! never commits again. Hints never expire; a hint is deleted only after its owner has acknowledged it. Handing hints
-//! over is not this module's work.
+//! The handle to the hints: opens them, starts their writer, queues operations for it, and reports their status.
 
 use std::{
     path::Path,
@@ -21,27 +14,24 @@ use dynamo::{
 };
 
 use super::{
-    CompletionQueue, Health, Rejected, StoreConfig, StoreIdentity, Submission,
-    commit_log::CommitLog,
-    directory::Directory,
-    error::OpenError,
-    filesystem,
-    recent_writes::RecentWrites,
-    space::{Ballast, Space},
-    tables::MAP_BYTES,
+    environment::{self, NAME},
+    shared::SharedHints,
+    writer::HintWriter,
 };
-
-mod environment;
-mod reading;
-mod rows;
-mod scrub;
-mod shared;
-mod writer;
-
-pub use scrub::HintScrubReport;
-
-use shared::{NAME, SharedHints};
-use writer::HintWriter;
+use crate::{
+    config::{StoreConfig, StoreIdentity},
+    directory::Directory,
+    disk::{ballast::Ballast, filesystem, health::Health},
+    error::OpenError,
+    group_commit::{
+        completion::CompletionQueue,
+        queue::{Rejected, Submission},
+    },
+    limits::MAP_BYTES,
+    lmdb::space::Space,
+    recent_writes::RecentWrites,
+    wal::commit_log::CommitLog,
+};
 
 /// An operation on hints, to be queued for their writer.
 pub type HintSubmission = Submission<HintOperation>;
@@ -51,7 +41,7 @@ pub type HintSubmission = Submission<HintOperation>;
 const FILE_BYTES_MIN: u64 = 4 << 20;
 
 pub struct Hints {
-    shared: Arc<SharedHints>,
+    pub(super) shared: Arc<SharedHints>,
     writer: Option<JoinHandle<()>>,
 }
 
@@ -83,7 +73,7 @@ pub struct HintStatus {
 
 impl Hints {
     /// Opens the hints of a directory.
-    pub(super) fn open(
+    pub(crate) fn open(
         config: &StoreConfig,
         directory: &Directory,
         ballast: Arc<Ballast>,
@@ -160,7 +150,7 @@ impl Drop for Hints {
 }
 
 /// Creates the hints' environment in a new store, before the store is put in its place.
-pub(super) fn create(
+pub(crate) fn create_hints(
     config: &StoreConfig,
     root: &Path,
     data: &Path,

@@ -13,8 +13,15 @@ use dynamo::{
     replica::ReplicaReply,
 };
 
-use super::{HintSubmission, Hints, environment::HINTS};
-use crate::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX, error::StorageErrorKind, view::ReadError};
+use super::{
+    environment::HINTS,
+    handle::{HintSubmission, Hints},
+};
+use crate::{
+    error::StorageErrorKind,
+    limits::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX},
+    wal::read_view::ReadError,
+};
 
 impl Hints {
     /// Answers a `ReadHint` of a peer or of this node: the hints of the key, merged over all owners.

@@ -10,7 +10,10 @@ use super::{
     environment::{ASIDE, HINTS, HintTables, USAGES},
     shared::SharedHints,
 };
-use crate::{changeset::Changeset, edit::Edit, view::ReadError};
+use crate::{
+    format::changeset::Changeset,
+    wal::{edit::Edit, read_view::ReadError},
+};
 
 pub(super) struct StoredHints<'e> {
     shared: &'e SharedHints,

@@ -10,10 +10,10 @@ use dynamo::{
 };
 
 use super::{
-    Hints,
     environment::{HINTS, usages},
+    handle::Hints,
 };
-use crate::pages::Pages;
+use crate::lmdb::pages::Pages;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HintScrubReport {

@@ -10,17 +10,13 @@ use dynamo::{
     ident::{NodeId, StoreKey},
 };
 
-use super::environment::{HintTables, Opened};
+use super::environment::{HintTables, NAME, Opened};
 use crate::{
-    CompletionQueue,
-    health::SharedHealth,
-    queue::Queue,
-    readable::{Readable, has_failed},
+    disk::health::SharedHealth,
+    group_commit::{completion::CompletionQueue, queue::Queue},
     recent_writes::RecentWrites,
+    wal::shared_tables::{Readable, has_failed},
 };
-
-/// The name of the hints in the log.
-pub(super) const NAME: &str = "hints";
 
 pub(super) struct SharedHints {
     pub(super) tables: Arc<Readable<HintTables>>,

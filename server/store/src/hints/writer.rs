@@ -15,19 +15,24 @@ use dynamo::{
 };
 
 use super::{
-    environment::HintTables,
+    environment::{HintTables, NAME},
     rows::{Changes, StoredHints},
-    shared::{NAME, SharedHints},
+    shared::SharedHints,
 };
 use crate::{
-    GROUP_BYTES_MAX,
-    abort_reason::{self, AbortReason},
-    commit_log::CommitLog,
+    disk::ballast::Ballast,
     error,
-    group_replies::GroupReplies,
-    queue::{Group, GroupLimits, Payload},
-    space::{Ballast, DELETES_AT_ONCE, Pressure, Space, SpaceNeeded},
-    view::ReadError,
+    group_commit::{
+        queue::{Group, GroupLimits, Payload},
+        replies::GroupReplies,
+    },
+    limits::GROUP_BYTES_MAX,
+    lmdb::space::{DELETES_AT_ONCE, Pressure, Space, SpaceNeeded},
+    wal::{
+        abort_reason::{self, AbortReason},
+        commit_log::CommitLog,
+        read_view::ReadError,
+    },
 };
 
 /// Operations of one group. At this size the flushes cost less than the pages, and the first operation of a group does

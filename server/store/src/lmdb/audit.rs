@@ -9,21 +9,19 @@ use std::{
     ops::{ControlFlow, Range},
 };
 
-use super::{Cursor, PageError, Pages, Result, Tree};
-use crate::{header::Header, tables::STAMPS};
+use super::{
+    cursor::Cursor,
+    file_state::{Findings, Tree},
+    header::Header,
+    page::Result,
+    pages::Pages,
+    schema::STAMPS,
+};
+use crate::error::PageError;
 
 /// A table's leaves are read if it has at most so many, and so are its branches: 16 MiB each. The leaves of a gigabyte of
 /// blocks are within that.
 const PAGES_READ_MAX: u64 = 4_096;
-
-/// What is wrong with a file.
-#[derive(Debug, Default)]
-pub(crate) struct Findings {
-    /// The first damage that was found.
-    pub(crate) damage: Option<PageError>,
-    /// The pages that were met twice, in ascending order.
-    pub(super) suspects: Vec<u64>,
-}
 
 struct Audit {
     /// A bit for each page that was met.
@@ -38,6 +36,19 @@ struct Audit {
 /// Audits a file that LMDB does not have open. Fails if LMDB must not open it.
 pub(crate) fn audit_file(file: &File, header: &Header) -> Result<Findings> {
     Pages::closed(file, header, header.end())?.audit()
+}
+
+/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end before its last page,
+/// too: LMDB does not write a page that a transaction has taken and freed again.
+pub(crate) fn is_truncated(file: &File, header: &Header, length: u64) -> bool {
+    let missing = length / header.page_bytes..header.last_page + 1;
+    if missing.is_empty() {
+        return false;
+    }
+    let mut found = 0;
+    let walked = Pages::closed(file, header, length)
+        .and_then(|pages| pages.free_pages(|number| found += u64::from(missing.contains(&number))));
+    walked.is_err() || found != missing.end - missing.start
 }
 
 impl Pages<'_> {

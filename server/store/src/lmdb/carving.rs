@@ -2,8 +2,8 @@
 //! must recognise its own values by their checksums.
 
 use super::{
-    Pages, Result,
-    page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, counted_pages, half, long},
+    page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, Result, counted_pages, half, long},
+    pages::Pages,
 };
 
 /// The length of the keys of records and blocks.

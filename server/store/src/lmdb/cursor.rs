@@ -4,9 +4,13 @@
 use std::{borrow::Cow, ops::ControlFlow};
 
 use super::{
-    PageError, Result, Tree, Visit,
-    page::{Fence, Page, Reader},
+    file_state::Tree,
+    page::{Fence, Page, Reader, Result},
 };
+use crate::error::PageError;
+
+/// Called for each entry.
+pub(crate) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
 #[derive(Clone)]
 pub(crate) struct Cursor<'p> {

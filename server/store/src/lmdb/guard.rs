@@ -7,12 +7,15 @@ use std::{ops::ControlFlow, sync::PoisonError};
 use rustc_hash::FxHashSet;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{Cursor, PageError, Pages, Result, read_header};
-use crate::{
+use super::{
+    cursor::Cursor,
     packing,
-    tables::{BLOCKS, RECORDS},
-    view::Journalled,
+    page::Result,
+    pages::{Pages, read_header},
+    schema::{BLOCKS, RECORDS},
+    traits::Journalled,
 };
+use crate::error::PageError;
 
 /// The pages that were checked for one transaction.
 #[derive(Default)]

@@ -10,20 +10,20 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
-use super::error::OpenError;
+use crate::error::OpenError;
 
 /// What a valid header says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Header {
-    pub(super) page_bytes: u64,
+pub(crate) struct Header {
+    pub(crate) page_bytes: u64,
     /// The last page according to the header in use.
-    pub(super) last_page: u64,
+    pub(crate) last_page: u64,
     /// The number of the page in use: 0 or 1.
-    pub(super) in_use: u64,
+    pub(crate) in_use: u64,
 }
 
 impl Header {
-    pub(super) fn end(&self) -> u64 {
+    pub(crate) fn end(&self) -> u64 {
         (self.last_page + 1) * self.page_bytes
     }
 }
@@ -47,7 +47,7 @@ struct Meta {
 }
 
 /// Reads and checks the headers of an LMDB file.
-pub(super) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
+pub(crate) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
     let damaged = |detail: &str| OpenError::Damaged { path: path.to_owned(), detail: format!("header: {detail}") };
     let page_of = |offset: u64| read_page(file, offset).map_err(|_| damaged("the file ends inside of it"));
     let even_page = page_of(0)?;
@@ -73,7 +73,7 @@ pub(super) fn read(path: &Path, file: &File) -> Result<Header, OpenError> {
 
 /// Makes durable what an earlier process may have left in the kernel's cache, for example by dying within a commit. The
 /// node tells its peers what the file holds, and they may delete their own copies because of that.
-pub(super) fn make_durable(file: &File, header: &Header) -> io::Result<()> {
+pub(crate) fn make_durable(file: &File, header: &Header) -> io::Result<()> {
     if file.sync_data().is_ok() {
         return Ok(());
     }
@@ -152,7 +152,7 @@ mod tests {
     use super::{long, make_durable, read, read_page};
 
     fn sound_file(directory: &std::path::Path) -> std::path::PathBuf {
-        let tables = crate::tables::Environment::open(directory, 1 << 24).unwrap();
+        let tables = crate::lmdb::tables::Environment::open(directory, 1 << 24).unwrap();
         for round in 0..3_u8 {
             let mut transaction = tables.env.write_txn().unwrap();
             tables.stamps.put(&mut transaction, b"round", &[round; 100]).unwrap();
@@ -203,7 +203,7 @@ mod tests {
         }
         assert_eq!(read(&path, &file).unwrap(), before);
         make_durable(&file, &before).unwrap();
-        let tables = crate::tables::Environment::open(directory.path(), 1 << 24).unwrap();
+        let tables = crate::lmdb::tables::Environment::open(directory.path(), 1 << 24).unwrap();
         let transaction = tables.env.read_txn().unwrap();
         assert_eq!(tables.stamps.get(&transaction, b"round").unwrap(), Some(&[2; 100][..]));
     }

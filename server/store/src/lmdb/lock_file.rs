@@ -3,7 +3,7 @@
 //! LMDB sets the file's length without reserving disk space. On a full disk, the first reader that uses a new page of
 //! it would end the process by SIGBUS; on file systems that copy a page to overwrite it (btrfs, ZFS), any reader would.
 //! So the space is reserved before LMDB maps the file. Where space can't be reserved for good, the file is kept in
-//! memory: only this process uses it ([`super::lock`]), and its content is worthless after the process has ended.
+//! memory: only this process uses it ([`crate::disk::directory_lock`]), and its content is worthless after the process has ended.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -17,7 +17,11 @@ use std::{
 
 use rustix::fs::{MemfdFlags, memfd_create};
 
-use super::{error::OpenError, filesystem, tables::READERS_MAX};
+use crate::{disk::filesystem, error::OpenError};
+
+/// The most snapshots at a time. Each worker has one per shard, and background work has a few. LMDB's default of 126 is
+/// too small for that, and each reader costs only 64 bytes.
+pub(crate) const READERS_MAX: u32 = 2048;
 
 const REGION_FILE: &str = "lock.mdb";
 
@@ -27,14 +31,14 @@ const REGION_BYTES: usize = READERS_MAX as usize * 64 + 4096;
 
 /// The lock file of an environment. To be kept until the environment is open.
 #[derive(Debug)]
-pub(super) struct ReaderTable {
+pub(crate) struct ReaderTable {
     /// The link by which LMDB finds a file in memory, and that file.
     link: Option<(PathBuf, File)>,
 }
 
 impl ReaderTable {
     /// Makes sure that an environment's lock file can be written even when the disk is full.
-    pub(super) fn prepare(directory: &Path) -> Result<Self, OpenError> {
+    pub(crate) fn prepare(directory: &Path) -> Result<Self, OpenError> {
         let path = directory.join(REGION_FILE);
         // Without /proc, a file in memory has no path that LMDB could open.
         let is_on_disk = filesystem::overwrites_in_place(directory) || !Path::new("/proc/self/fd").exists();
@@ -83,7 +87,7 @@ mod tests {
     use std::{fs, os::unix::fs::MetadataExt};
 
     use super::{REGION_BYTES, in_memory, on_disk};
-    use crate::tables::Environment;
+    use crate::lmdb::tables::Environment;
 
     #[test]
     fn the_lock_file_has_all_its_room_before_anybody_reads() {
@@ -101,7 +105,7 @@ mod tests {
         let path = directory.path().join("lock.mdb");
         on_disk(&path).unwrap();
         let link = Some((path.clone(), in_memory(&path).unwrap()));
-        let env = crate::tables::map(directory.path(), 1 << 24, heed::EnvFlags::empty()).unwrap();
+        let env = crate::lmdb::tables::map(directory.path(), 1 << 24, heed::EnvFlags::empty()).unwrap();
         drop(super::ReaderTable { link });
         assert!(!path.exists() && !path.is_symlink());
         let readers: Vec<_> = (0..1_000).map(|_| env.read_txn().unwrap()).collect();

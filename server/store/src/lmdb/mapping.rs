@@ -6,20 +6,20 @@ use std::{fs, marker::PhantomData, path::Path, ptr, slice, sync::Arc};
 
 use heed::{Env, WithoutTls};
 
-use super::pages::FileState;
+use super::file_state::FileState;
 
 /// Where an environment's file is mapped, and what is remembered of it.
 #[derive(Clone, Debug)]
-pub(super) struct Mapping {
+pub(crate) struct Mapping {
     /// The first address, and the one behind the last.
     addresses: Option<(usize, usize)>,
-    pub(super) page_bytes: usize,
-    pub(super) state: Arc<FileState>,
+    pub(crate) page_bytes: usize,
+    pub(crate) state: Arc<FileState>,
 }
 
 /// The map of an environment that stays open for `'e`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Memory<'e> {
+pub(crate) struct Memory<'e> {
     first: usize,
     end: usize,
     env: PhantomData<&'e ()>,
@@ -27,7 +27,7 @@ pub(super) struct Memory<'e> {
 
 impl Mapping {
     /// Finds the mapping of an open environment; `other` is an earlier mapping of the same file.
-    pub(super) fn of(env: &Env<WithoutTls>, file: &Path, state: Arc<FileState>, other: Option<&Self>) -> Self {
+    pub(crate) fn of(env: &Env<WithoutTls>, file: &Path, state: Arc<FileState>, other: Option<&Self>) -> Self {
         let page_bytes = env.unnamed_database_stat().page_size as usize;
         let addresses = fs::read_to_string("/proc/self/maps").ok().and_then(|maps| {
             let file = file.to_str()?;
@@ -47,20 +47,20 @@ impl Mapping {
     }
 
     /// Finds the mapping of the same file in an environment that was opened beside this one's.
-    pub(super) fn reopened(&self, env: &Env<WithoutTls>, file: &Path) -> Self {
+    pub(crate) fn reopened(&self, env: &Env<WithoutTls>, file: &Path) -> Self {
         let found = Self::of(env, file, Arc::clone(&self.state), Some(self));
         // Unless the first mapping is known, the two can't be told apart.
         Self { addresses: self.addresses.and(found.addresses), ..found }
     }
 
     /// `_env` must be the environment that this mapping was found for.
-    pub(super) fn memory<'e>(&self, _env: &'e Env<WithoutTls>) -> Option<Memory<'e>> {
+    pub(crate) fn memory<'e>(&self, _env: &'e Env<WithoutTls>) -> Option<Memory<'e>> {
         self.addresses.map(|(first, end)| Memory { first, end, env: PhantomData })
     }
 
     /// Where in the file a value of LMDB begins, and the length of a page; `None` if that is unknown, or a transaction has the
     /// value in memory.
-    pub(super) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
+    pub(crate) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
         let ((first, end), start) = (self.addresses?, value.as_ptr() as usize);
         (first..end).contains(&start).then(|| ((start - first) as u64, self.page_bytes as u64))
     }
@@ -70,7 +70,7 @@ impl<'e> Memory<'e> {
     /// Bytes of the file; `None` if they are not mapped. They must lie within the file, and the caller must hold a read
     /// transaction while it uses them.
     #[allow(unsafe_code)]
-    pub(super) fn read(self, at: u64, length: usize) -> Option<&'e [u8]> {
+    pub(crate) fn read(self, at: u64, length: usize) -> Option<&'e [u8]> {
         let start = self.first.checked_add(usize::try_from(at).ok()?)?;
         if start.checked_add(length)? > self.end {
             return None;

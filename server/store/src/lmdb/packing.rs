@@ -1,5 +1,5 @@
 //! How the tables hold records. Long ones are entries of the table `records`. Short ones are packed
-//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`super::block`]). A key is in only one of both: a
+//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`crate::format::block`]). A key is in only one of both: a
 //! record that was long once, or is of an earlier format, stays where it is, so that deleting it takes no new page.
 //!
 //! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and all
@@ -10,17 +10,18 @@ use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 use dynamo::record;
 
 use super::{
-    block::{Block, BlockKey},
-    pages::{Cursor, PageError, Pages, Visit},
-    tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, stamp_content},
+    cursor::{Cursor, Visit},
+    pages::Pages,
+    schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
+    stamps::stamp_content,
+};
+use crate::{
+    error::PageError,
+    format::block::{Block, BlockKey},
 };
 
-mod writing;
-
-pub(super) use writing::RecordChanges;
-
 /// A block has room for seven such records. With fewer it could not be kept fuller than LMDB's pages.
-const SHORT_BYTES_MAX: usize = 512;
+pub(super) const SHORT_BYTES_MAX: usize = 512;
 
 /// A walk reads ever more blocks at once, up to this.
 const BLOCKS_AT_ONCE_MAX: usize = 64;
@@ -46,7 +47,7 @@ struct Ahead<'s, 't> {
 }
 
 /// The record of a key. `None` only if the pages prove that there is none.
-pub(super) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
     let long = pages.seek(RECORDS, key)?;
     if long.key()? == Some(key) {
         return long.value().map(Some);
@@ -68,7 +69,7 @@ pub(super) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
 }
 
 /// The same among the short records, with a cursor that has sought the key in the table of blocks.
-pub(super) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+pub(crate) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
     if cursor.key()?.is_some()
         && let ControlFlow::Break(found) = ask_block(cursor, key)?
     {
@@ -98,7 +99,7 @@ fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<S
 
 /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns whether it reached
 /// the end.
-pub(super) fn walk(
+pub(crate) fn walk(
     pages: &Pages<'_>,
     table: &'static str,
     from: Option<&[u8]>,
@@ -187,7 +188,7 @@ impl Ahead<'_, '_> {
 }
 
 /// How many records the tables should have.
-pub(super) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
+pub(crate) fn records(pages: &Pages<'_>) -> Result<u64, PageError> {
     let mut in_blocks = None;
     pages.walk(&pages.table(STAMPS)?, Some(STAMP_IN_BLOCKS.as_bytes()), &mut |_, stamp| {
         in_blocks = counted(stamp);
@@ -208,9 +209,9 @@ fn count_in_blocks(pages: &Pages<'_>) -> Result<u64, PageError> {
 }
 
 /// The number of records in blocks; `None` if its stamp is damaged.
-fn counted(stamp: &[u8]) -> Option<u64> {
+pub(super) fn counted(stamp: &[u8]) -> Option<u64> {
     stamp_content(STAMP_IN_BLOCKS, stamp)?.try_into().ok().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]
-pub(super) mod tests;
+pub(crate) mod tests;

@@ -7,13 +7,16 @@ use std::ops::Range;
 use dynamo::record;
 use heed::RwTxn;
 
-use super::{SHORT_BYTES_MAX, counted};
+use super::{
+    packing::{SHORT_BYTES_MAX, counted},
+    page,
+    schema::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Table, replace},
+    stamps::put_stamp,
+    traits::Journalled,
+};
 use crate::{
-    block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry},
     bug::{self, Bug},
-    pages,
-    tables::{BLOCKS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Table, put_stamp, replace},
-    view::Journalled,
+    format::block::{self, BLOCK_BYTES_MAX, Block, BlockKey, Entry},
 };
 
 /// The changes of records in one transaction, which must come in the order of their keys.
@@ -166,7 +169,7 @@ fn is_readable((last, bytes): &Stored<'_>) -> bool {
 /// When LMDB replaces a value that has its own page, it frees the pages that the head of this page names. If that is damaged, those of
 /// other blocks would be overwritten later.
 fn is_replaceable<T: Journalled>(tables: &T, block: &[u8]) -> bool {
-    tables.mapping().place(block).is_none_or(|(at, page_bytes)| pages::has_sound_head(tables.file(), at, page_bytes))
+    tables.mapping().place(block).is_none_or(|(at, page_bytes)| page::has_sound_head(tables.file(), at, page_bytes))
 }
 
 /// Adds the entries of a neighbour, and returns the key under which that is stored; `None` if there is none, or if it overlaps them, as

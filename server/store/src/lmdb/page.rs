@@ -5,8 +5,8 @@
 
 use std::{borrow::Cow, cmp::Ordering, fs::File, ops::Range, os::unix::fs::FileExt};
 
-use super::{PageError, Result};
-use crate::{bounds::Memory, filesystem};
+use super::mapping::Memory;
+use crate::{disk::filesystem, error::PageError};
 
 pub(super) const PAGE_HEAD_BYTES: usize = 16;
 pub(super) const NODE_HEAD_BYTES: usize = 8;
@@ -22,6 +22,8 @@ const NODE_TABLE: u16 = 0x02;
 
 /// The pages of a longer value are asked for at once: touching them would fetch one after the other.
 const LONG_VALUE_BYTES: usize = 8 << 10;
+
+pub(super) type Result<T, E = PageError> = std::result::Result<T, E>;
 
 /// Reads pages by their numbers.
 #[derive(Clone, Copy)]

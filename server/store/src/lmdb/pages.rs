@@ -1,13 +1,13 @@
 //! Reads LMDB's pages without trusting them. LMDB has no checksums: it follows a damaged page wherever it leads, reports
 //! the keys that such a page hides as absent, and may end the process. So all reads of shards and hints go through this
-//! module, and LMDB writes only where this module has looked before. An open read transaction keeps LMDB from reusing the
-//! pages meanwhile.
+//! module, and LMDB writes only to pages that were checked before. An open read transaction keeps LMDB from reusing the
+//! pages meanwhile. Related modules:
 //!
-//! * `page`: one page, and what makes it sound;
-//! * `cursor`: searches, and the proof that a key is absent;
-//! * `audit`: no page is used twice, checked before a file is opened and by the scrub;
-//! * `guard`: the checks before a write transaction;
-//! * `carving`: finding values in a file whose trees are damaged.
+//! * [`super::page`]: one page, and what makes it sound;
+//! * [`super::cursor`]: searches, and the proof that a key is absent;
+//! * [`super::audit`]: no page is used twice, checked before a file is opened and by the scrub;
+//! * [`super::guard`]: the checks before a write transaction;
+//! * [`super::carving`]: finding values in a file whose trees are damaged.
 //!
 //! The format is data format 1 on 64-bit machines of this byte order, which [`super::header`] has checked.
 
@@ -16,25 +16,19 @@ use std::{
     io,
     ops::ControlFlow,
     os::unix::fs::FileExt,
-    sync::{Arc, Mutex, PoisonError, RwLock},
+    sync::{Arc, PoisonError},
 };
 
 use heed::{Env, RoTxn, WithoutTls};
 
-use super::{header::Header, view::Journalled};
-
-mod audit;
-mod carving;
-mod cursor;
-mod guard;
-mod page;
-
-pub(super) use audit::{Findings, audit_file};
-pub(super) use carving::Candidate;
-pub(super) use cursor::Cursor;
-pub(super) use guard::{check_before_write, seal};
-pub(super) use page::has_sound_head;
-use page::{PAGE_HEAD_BYTES, Reader, half, long};
+use super::{
+    cursor::{Cursor, Visit},
+    file_state::{Roots, Tree},
+    header::Header,
+    page::{PAGE_HEAD_BYTES, Reader, Result, half, long},
+    traits::Journalled,
+};
+use crate::error::PageError;
 
 const NO_PAGE: u64 = u64::MAX;
 const TREE_BYTES: usize = 48;
@@ -55,77 +49,24 @@ const HEADER_BYTES: usize = TRANSACTION_AT + 8;
 /// How often the newest header may change while it is read. It changes once per commit and is read in microseconds.
 const ATTEMPTS_MAX: usize = 1_000;
 
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum PageError {
-    #[error("page {page}: {what}")]
-    Page { page: u64, what: &'static str },
-    /// The pages are sound, and what they hold is not.
-    #[error("{0}")]
-    Content(&'static str),
-}
-
-type Result<T, E = PageError> = std::result::Result<T, E>;
-
 /// The pages of an environment as one transaction sees them.
-pub(super) struct Pages<'t> {
-    reader: Reader<'t>,
-    roots: Arc<Roots>,
+pub(crate) struct Pages<'t> {
+    pub(super) reader: Reader<'t>,
+    pub(super) roots: Arc<Roots>,
     /// While it is open, LMDB does not reuse the pages that it sees. `None` if LMDB does not have the file open.
     _transaction: Option<RoTxn<'t, WithoutTls>>,
 }
 
-/// What is remembered of an open file, so that later damage can be told from it.
-#[derive(Debug, Default)]
-pub(super) struct FileState {
-    /// What was wrong when it was opened.
-    pub(super) findings: Findings,
-    /// Those of the last commit. They are read once, right after it.
-    roots: RwLock<Option<Arc<Roots>>>,
-    /// The number of the last commit, and a checksum of LMDB's own data as it left them.
-    seal: Mutex<Option<(u64, u64)>>,
-}
-
-/// Where the trees of one transaction begin.
-#[derive(Debug)]
-struct Roots {
-    transaction: u64,
-    /// The number of pages, free ones included.
-    pages: u64,
-    /// How many of them the file has: LMDB does not write a page that a transaction has taken and freed again.
-    written_pages: u64,
-    free: Tree,
-    main: Tree,
-    tables: Vec<(Vec<u8>, Tree)>,
-}
-
-/// Where the pages of a table begin.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Tree {
-    pub(super) depth: u16,
-    root: u64,
-    /// How many entries the table should have.
-    pub(super) entries: u64,
-    /// How many pages it takes, those of long values included.
-    pub(super) pages: u64,
-    branches: u64,
-    leaves: u64,
-    /// Its keys are numbers, and do not ascend as bytes.
-    is_free_list: bool,
-}
-
-/// Called for each entry.
-pub(super) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
-
 impl<'t> Pages<'t> {
     /// The pages as of the last commit, read from the map of the file: for single entries.
-    pub(super) fn mapped<T: Journalled>(tables: &'t T) -> heed::Result<Self> {
+    pub(crate) fn mapped<T: Journalled>(tables: &'t T) -> heed::Result<Self> {
         let mut pages = Self::copied(tables)?;
         pages.reader.map = tables.mapping().memory(tables.env());
         Ok(pages)
     }
 
     /// The same with plain reads: for whole ranges, which should not stay in the memory of the process.
-    pub(super) fn copied<T: Journalled>(tables: &'t T) -> heed::Result<Self> {
+    pub(crate) fn copied<T: Journalled>(tables: &'t T) -> heed::Result<Self> {
         let (env, file, mapping) = (tables.env(), tables.file(), tables.mapping());
         let (state, transaction) = (&*mapping.state, env.read_txn()?);
         let known = state.roots.read().unwrap_or_else(PoisonError::into_inner).clone();
@@ -146,7 +87,7 @@ impl<'t> Pages<'t> {
     }
 
     /// The pages as of the last commit, as the file has them now.
-    pub(super) fn of(env: &'t Env<WithoutTls>, file: &'t File) -> heed::Result<Self> {
+    pub(crate) fn of(env: &'t Env<WithoutTls>, file: &'t File) -> heed::Result<Self> {
         let page_bytes = env.unnamed_database_stat().page_size as usize;
         for _ in 0..ATTEMPTS_MAX {
             let transaction = env.read_txn()?;
@@ -167,7 +108,7 @@ impl<'t> Pages<'t> {
     }
 
     /// The pages of a file of this length, which LMDB does not have open.
-    fn closed(file: &'t File, header: &Header, length: u64) -> Result<Self> {
+    pub(super) fn closed(file: &'t File, header: &Header, length: u64) -> Result<Self> {
         let page_bytes = header.page_bytes as usize;
         let roots = Roots::read(file, page_bytes, &read_header(file, header.in_use, page_bytes)?, length)?;
         Ok(Self::new(file, page_bytes, Arc::new(roots), None))
@@ -178,55 +119,36 @@ impl<'t> Pages<'t> {
     }
 
     /// The number of the commit that these pages are of.
-    pub(super) fn transaction(&self) -> u64 {
+    pub(crate) fn transaction(&self) -> u64 {
         self.roots.transaction
     }
 
     /// The number of pages, free ones included.
-    pub(super) fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.roots.pages
     }
 
-    pub(super) fn table(&self, name: &str) -> Result<Tree> {
+    pub(crate) fn table(&self, name: &str) -> Result<Tree> {
         let found = self.roots.tables.iter().find(|(other, _)| other == name.as_bytes()).map(|(_, tree)| *tree);
         found.ok_or(PageError::Page { page: self.roots.main.root, what: "it does not lead to the table" })
     }
 
     /// Searches a table for a key.
-    pub(super) fn seek(&self, table: &str, key: &[u8]) -> Result<Cursor<'_>> {
+    pub(crate) fn seek(&self, table: &str, key: &[u8]) -> Result<Cursor<'_>> {
         Cursor::seek(self.reader, self.table(table)?, key)
     }
 
     /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns
     /// whether it reached the end.
-    pub(super) fn walk(&self, tree: &Tree, from: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool> {
+    pub(crate) fn walk(&self, tree: &Tree, from: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool> {
         Cursor::seek(self.reader, *tree, from.unwrap_or_default())?.walk(visit)
     }
 }
 
-/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end before its last page,
-/// too: LMDB does not write a page that a transaction has taken and freed again.
-pub(super) fn is_truncated(file: &File, header: &Header, length: u64) -> bool {
-    let missing = length / header.page_bytes..header.last_page + 1;
-    if missing.is_empty() {
-        return false;
-    }
-    let mut found = 0;
-    let walked = Pages::closed(file, header, length)
-        .and_then(|pages| pages.free_pages(|number| found += u64::from(missing.contains(&number))));
-    walked.is_err() || found != missing.end - missing.start
-}
-
-fn read_header(file: &File, page: u64, page_bytes: usize) -> Result<[u8; HEADER_BYTES]> {
+pub(super) fn read_header(file: &File, page: u64, page_bytes: usize) -> Result<[u8; HEADER_BYTES]> {
     let mut header = [0; HEADER_BYTES];
     let read = file.read_exact_at(&mut header, page * page_bytes as u64);
     read.map(|()| header).map_err(|_| PageError::Page { page, what: "it can't be read" })
-}
-
-impl FileState {
-    pub(super) fn new(findings: Findings) -> Self {
-        Self { findings, ..Self::default() }
-    }
 }
 
 impl Roots {
@@ -261,20 +183,6 @@ impl Tree {
             && depth <= DEPTH_MAX
             && pages <= pages_max;
         is_possible.then_some(Self { depth, root, entries, pages, branches, leaves, is_free_list })
-    }
-}
-
-impl PageError {
-    /// The damage that an error stands for, if this module has found it.
-    pub(super) fn within(error: &heed::Error) -> Option<&Self> {
-        let heed::Error::Io(error) = error else { return None };
-        error.get_ref()?.downcast_ref()
-    }
-}
-
-impl From<PageError> for heed::Error {
-    fn from(error: PageError) -> Self {
-        Self::Io(io::Error::new(io::ErrorKind::InvalidData, error))
     }
 }
 

@@ -3,10 +3,8 @@
 
 use std::path::Path;
 
-use super::{
-    OpenError,
-    tables::{Environment, MAP_BYTES, Table},
-};
+use super::{schema::Table, tables::Environment};
+use crate::{error::OpenError, limits::MAP_BYTES};
 
 pub struct RawEngine {
     environment: Environment,

@@ -9,24 +9,21 @@
 
 use std::{
     cell::Cell,
-    fs::{self, File},
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    fs::File,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use rustix::io::Errno;
 
-use super::{directory::BALLAST_FILE, error::OpenError, filesystem, pages::Pages, tables::BLOCKS, view::Journalled};
+use super::{pages::Pages, schema::BLOCKS, traits::Journalled};
+use crate::{disk::filesystem, error::is_out_of_space};
 
 /// From here on clients may not write values; peers may still replicate values that they have accepted.
 pub const SOFT_PERCENT: u64 = 85;
 
 /// From here on only deletes are accepted.
 pub const HARD_PERCENT: u64 = 95;
-
-/// The size of the ballast on a large disk: space for a few thousand deletes, which free more.
-const BALLAST_BYTES_MAX: u64 = 32 << 20;
 
 /// Space is reserved in steps of this size, so that few commits pay for it.
 const STEP_BYTES_MAX: u64 = 64 << 20;
@@ -40,15 +37,12 @@ const ROOMY_TIMES: u64 = 4;
 /// How old a measurement of such a disk may be: other programs write less than [`ROOMY_BYTES`] in that time.
 const MEASURED_MAX: Duration = Duration::from_millis(100);
 
-/// How long to wait before trying to restore the ballast.
-const BALLAST_PAUSE: Duration = Duration::from_secs(10);
-
 /// Pages that a commit needs besides those of its writes: LMDB's list of free pages, the table of tables, the partition
 /// rows, the log's end and beginning, a stored tree node.
 const AROUND_PAGES: u64 = 16;
 
 /// Deletes that share a transaction when the disk is nearly full: few enough to fit, enough to free space.
-pub(super) const DELETES_AT_ONCE: usize = 4;
+pub(crate) const DELETES_AT_ONCE: usize = 4;
 
 /// Every other write leaves space for so many transactions of deletes: pages that one of them frees can be used by the
 /// third after it.
@@ -65,11 +59,11 @@ pub enum Pressure {
 
 /// How much space a shard uses and may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SpaceUsage {
+pub(crate) struct SpaceUsage {
     /// Bytes of the pages in use.
-    pub(super) live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// Bytes that may be in use: the size limit, or what the disk has.
-    pub(super) capacity_bytes: u64,
+    pub(crate) capacity_bytes: u64,
     /// Bytes up to the file's last page, including free pages.
     end_bytes: u64,
     page_bytes: u64,
@@ -82,22 +76,22 @@ pub(super) struct SpaceUsage {
 
 /// The space that a group needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SpaceNeeded {
-    pub(super) writes: u64,
-    pub(super) bytes: u64,
+pub(crate) struct SpaceNeeded {
+    pub(crate) writes: u64,
+    pub(crate) bytes: u64,
     /// Whether its operations leave no space for deletes: they free some, or restore what there was.
-    pub(super) is_delete: bool,
+    pub(crate) is_delete: bool,
     /// Whether all of them free space.
-    pub(super) only_frees: bool,
+    pub(crate) only_frees: bool,
 }
 
 /// There is not enough space for a group.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct NoSpace;
+pub(crate) struct NoSpace;
 
 /// The disk space of one shard, or of the hints.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(crate) struct Space {
     file: Arc<File>,
     /// The shard's part of the configured size limit.
     budget_bytes: Option<u64>,
@@ -144,7 +138,7 @@ enum Promise {
 
 impl Space {
     /// The space of the shard that has this file open.
-    pub(super) fn new(file: Arc<File>, budget_bytes: Option<u64>, shards: u8) -> Self {
+    pub(crate) fn new(file: Arc<File>, budget_bytes: Option<u64>, shards: u8) -> Self {
         let promise = if filesystem::is_overwritten_in_place(&file) { Promise::Kept } else { Promise::Copied };
         Self {
             file,
@@ -173,7 +167,7 @@ impl Space {
     }
 
     /// Measures how full an environment is.
-    pub(super) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
+    pub(crate) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
         let (pages, page_bytes) = (Pages::copied(tables)?, tables.mapping().page_bytes as u64);
         let (mut live_pages, mut depth, mut blocks_depth, mut blocks) = (0, 0, 0, 0);
         for name in T::TABLES {
@@ -200,7 +194,7 @@ impl Space {
 
     /// Makes sure that a group of this size can't run out of space, neither on disk nor within the size limit, where
     /// LMDB's map ends. A group with other writes than deletes must leave the space that deletes will need.
-    pub(super) fn prepare(&mut self, survey: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
+    pub(crate) fn prepare(&mut self, survey: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
         let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * survey.worst_bytes(DELETES_AT_ONCE as u64, 0) };
         let worst = survey.worst_bytes(need.writes, need.bytes) + reserve;
         self.worst_bytes = worst;
@@ -233,7 +227,7 @@ impl Space {
     /// Whether a group, whose changes reach the tables later and together with others, will certainly find space there.
     /// If there are free pages enough, of which readers may still hold some, only long values need space behind the
     /// file's end, because their pages must be neighbours. Space there is reserved now. Leaves what deletes will need.
-    pub(super) fn is_certain(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> bool {
+    pub(crate) fn is_certain(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> bool {
         let worst = usage.checkpoint_bytes(need) + DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0);
         let is_within = usage.end_bytes.saturating_sub(usage.live_bytes) >= 2 * worst;
         let end = usage.end_bytes + if is_within { 2 * need.bytes } else { worst };
@@ -263,7 +257,7 @@ impl Space {
     /// Whether a full disk explains the failed commit of the group that was prepared last. This holds only if LMDB has
     /// not failed for good: it writes pages first and its header last, so nothing was changed then, and the next group
     /// may be tried.
-    pub(super) fn is_disk_full(&self, error: &heed::Error) -> bool {
+    pub(crate) fn is_disk_full(&self, error: &heed::Error) -> bool {
         match error {
             // The error that LMDB gives when the disk fills up in the middle of a write.
             heed::Error::Io(error) if Errno::from_io_error(error) == Some(Errno::IO) => {
@@ -274,7 +268,7 @@ impl Space {
                     Backing::Disk => filesystem::available_bytes(&self.file) < self.worst_bytes + STEP_BYTES_MAX,
                 }
             }
-            heed::Error::Io(error) => filesystem::is_full(error),
+            heed::Error::Io(error) => is_out_of_space(error),
             _ => false,
         }
     }
@@ -308,11 +302,11 @@ impl Space {
 
 impl SpaceUsage {
     /// Counts what the tables do not have yet.
-    pub(super) fn with_pending(self, bytes: u64) -> Self {
+    pub(crate) fn with_pending(self, bytes: u64) -> Self {
         Self { live_bytes: self.live_bytes + bytes, ..self }
     }
 
-    pub(super) fn pressure(&self) -> Pressure {
+    pub(crate) fn pressure(&self) -> Pressure {
         let percent = self.live_bytes.saturating_mul(100) / self.capacity_bytes.max(1);
         match percent {
             HARD_PERCENT.. => Pressure::Hard,
@@ -322,7 +316,7 @@ impl SpaceUsage {
     }
 
     /// How many writes may share a transaction, so that it needs at most half of the space that is left.
-    pub(super) fn writes_max(&self) -> usize {
+    pub(crate) fn writes_max(&self) -> usize {
         let spare = self.capacity_bytes.saturating_sub(self.live_bytes) / self.page_bytes.max(1);
         usize::try_from(spare / 2 / (self.depth + 2)).unwrap_or(usize::MAX).max(1)
     }
@@ -349,80 +343,6 @@ impl SpaceUsage {
         let pages = copies + writes + writes / 8 + 2 * bytes / self.page_bytes.max(1) + AROUND_PAGES;
         pages * self.page_bytes
     }
-}
-
-/// A file that only takes up space. It is deleted when the disk is so full that not even deletes could be written.
-#[derive(Debug)]
-pub(super) struct Ballast {
-    path: PathBuf,
-    state: Mutex<BallastState>,
-}
-
-#[derive(Debug, Default)]
-struct BallastState {
-    held_bytes: u64,
-    tried: Option<Instant>,
-}
-
-impl Ballast {
-    /// The ballast of a data directory, created if there is enough space.
-    pub(super) fn take(path: PathBuf) -> Self {
-        let ballast = Self { path, state: Mutex::default() };
-        ballast.restore();
-        ballast
-    }
-
-    /// Deletes the ballast. Returns whether that freed any space.
-    pub(super) fn release(&self) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.held_bytes == 0 {
-            return false;
-        }
-        *state = BallastState { held_bytes: 0, tried: Some(Instant::now()) };
-        delete_ballast(&self.path)
-    }
-
-    /// Creates the ballast again if it was deleted or is too small, and the disk has several times as much free space.
-    pub(super) fn restore(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.held_bytes >= BALLAST_BYTES_MAX || state.tried.is_some_and(|tried| tried.elapsed() < BALLAST_PAUSE) {
-            return;
-        }
-        state.tried = Some(Instant::now());
-        let take = || {
-            let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
-            let held = filesystem::occupied_bytes(&file);
-            let bytes = (filesystem::available_bytes(&file).saturating_add(held) / 16).min(BALLAST_BYTES_MAX);
-            if held < bytes {
-                filesystem::allocate(&file, 0, bytes)?;
-            }
-            std::io::Result::Ok(filesystem::occupied_bytes(&file))
-        };
-        match take() {
-            Ok(held_bytes) => state.held_bytes = held_bytes,
-            Err(error) => tracing::warn!(%error, "no space for the ballast file yet"),
-        }
-    }
-}
-
-/// Runs an action in a data directory; if the disk is full, deletes the ballast and tries again. For callers that are
-/// opening the directory and have no [`Ballast`] yet.
-pub(super) fn with_ballast_released<T>(
-    directory: &Path,
-    act: impl Fn() -> Result<T, OpenError>,
-) -> Result<T, OpenError> {
-    match act() {
-        Err(error) if error.is_full() && delete_ballast(&directory.join(BALLAST_FILE)) => act(),
-        result => result,
-    }
-}
-
-fn delete_ballast(path: &Path) -> bool {
-    let is_freed = fs::remove_file(path).is_ok();
-    if is_freed {
-        tracing::warn!("the disk is full: the ballast file is deleted, so that deletes can still be written");
-    }
-    is_freed
 }
 
 #[cfg(test)]

@@ -15,10 +15,9 @@ use std::ops::ControlFlow;
 use dynamo::merkle::Change;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{
-    edit::Edit,
-    tables::{CHANGES, Tables},
-    view::ReadError,
+use crate::{
+    lmdb::{schema::CHANGES, tables::Tables},
+    wal::{edit::Edit, read_view::ReadError},
 };
 
 /// Changes of one entry: two entries of this size fill a page, and a longer one would need pages of its own.
@@ -33,7 +32,7 @@ const CHANGE_BYTES: usize = 17;
 const KIND_UNKNOWN: u8 = 4;
 
 /// Appends changes after a position.
-pub(super) fn append(edit: &mut Edit<'_, Tables>, mut position: u64, changes: &[Change]) {
+pub(crate) fn append(edit: &mut Edit<'_, Tables>, mut position: u64, changes: &[Change]) {
     for changes in changes.chunks(ENTRY_CHANGES_MAX) {
         position += changes.len() as u64;
         edit.put(CHANGES, &position.to_be_bytes(), encode(position, changes));
@@ -42,7 +41,7 @@ pub(super) fn append(edit: &mut Edit<'_, Tables>, mut position: u64, changes: &[
 
 /// Deletes entries that contain no change from `needed` on, up to a limit, and never the last entry. All entries have
 /// higher positions than `start`; returns such a position for those that are left.
-pub(super) fn drop_before(edit: &mut Edit<'_, Tables>, start: u64, needed: u64) -> Result<u64, ReadError> {
+pub(crate) fn drop_before(edit: &mut Edit<'_, Tables>, start: u64, needed: u64) -> Result<u64, ReadError> {
     let (mut droppable, mut is_last) = (Vec::new(), true);
     edit.walk(CHANGES, &start.to_be_bytes(), &mut |key, _| match position_of(key) {
         Some(position) if position < needed && droppable.len() < DROPS_MAX => {
@@ -61,12 +60,12 @@ pub(super) fn drop_before(edit: &mut Edit<'_, Tables>, start: u64, needed: u64) 
     Ok(droppable.last().map_or(start, |position| *position))
 }
 
-pub(super) fn position_of(key: &[u8]) -> Option<u64> {
+pub(crate) fn position_of(key: &[u8]) -> Option<u64> {
     key.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// The changes of an entry; `None` if it is damaged.
-pub(super) fn decode(position: u64, entry: &[u8]) -> Option<Vec<Change>> {
+pub(crate) fn decode(position: u64, entry: &[u8]) -> Option<Vec<Change>> {
     let (head, body) = entry.split_at_checked(HEAD_BYTES)?;
     if head[0] != FORMAT || head[1..] != xxh3_64_with_seed(body, position).to_le_bytes() || body.is_empty() {
         return None;

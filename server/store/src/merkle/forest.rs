@@ -10,15 +10,15 @@ use dynamo::{
 };
 use rustc_hash::FxHashMap;
 
-pub(super) const FIRST_POSITION: u64 = 1;
+pub(crate) const FIRST_POSITION: u64 = 1;
 
 /// A partition, by the number of its bits and its prefix.
-pub(super) type PartitionId = (u8, u32);
+pub(crate) type PartitionId = (u8, u32);
 
-pub(super) type TreeRange = (PartitionId, TreePath);
+pub(crate) type TreeRange = (PartitionId, TreePath);
 
 #[derive(Debug, Default)]
-pub(super) struct Forest {
+pub(crate) struct Forest {
     /// The number of the last change that the trees contain.
     position: u64,
     /// The numbers of bits that partitions have here: one, unless the number of partitions is being doubled.
@@ -35,40 +35,40 @@ pub(super) struct Forest {
 
 /// Encoded nodes, to be stored in one transaction.
 #[derive(Debug, Default)]
-pub(super) struct Checkpoint {
-    pub(super) nodes: Vec<(TreePath, Vec<u8>)>,
+pub(crate) struct Checkpoint {
+    pub(crate) nodes: Vec<(TreePath, Vec<u8>)>,
     ranges: Vec<(u64, TreeRange)>,
     /// The first change that the log must still hold once these nodes are stored.
-    pub(super) needed: u64,
+    pub(crate) needed: u64,
     /// Every entry that the log holds then has a higher position.
-    pub(super) log_start: u64,
+    pub(crate) log_start: u64,
 }
 
 impl Forest {
     /// Empty trees that will receive the changes after a position.
-    pub(super) fn at(position: u64) -> Self {
+    pub(crate) fn at(position: u64) -> Self {
         Self { position, ..Self::default() }
     }
 
     /// The position that the trees correspond to.
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.position
     }
 
     /// Makes sure that a partition has a tree.
-    pub(super) fn ensure_tree(&mut self, (bits, prefix): PartitionId) {
+    pub(crate) fn ensure_tree(&mut self, (bits, prefix): PartitionId) {
         self.bits.insert(bits);
         self.trees.entry((bits, prefix)).or_insert_with(|| MerkleTree::new(prefix, bits));
     }
 
     /// Adds a tree that was read from disk; the changes since its nodes were stored are still to be applied.
-    pub(super) fn restore_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
+    pub(crate) fn restore_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
         self.bits.insert(partition.0);
         self.trees.insert(partition, tree);
     }
 
     /// Replaces a tree by a rebuilt one: its stored copy must not be used, whatever position it claims.
-    pub(super) fn replace_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
+    pub(crate) fn replace_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
         self.stale.retain(|(_, (stale, _))| *stale != partition);
         self.uncounted.retain(|(uncounted, _)| *uncounted != partition);
         self.stale.push_front((FIRST_POSITION, (partition, tree.path())));
@@ -76,14 +76,14 @@ impl Forest {
     }
 
     /// Adds the tree of a new partition, built from all its records.
-    pub(super) fn insert_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
+    pub(crate) fn insert_tree(&mut self, partition: PartitionId, tree: MerkleTree) {
         let crowded = tree.crowded();
         self.replace_tree(partition, tree);
         self.uncounted.extend(crowded.into_iter().map(|range| (partition, range)));
     }
 
     /// Removes the tree of a partition.
-    pub(super) fn remove_tree(&mut self, partition: PartitionId) {
+    pub(crate) fn remove_tree(&mut self, partition: PartitionId) {
         self.stale.retain(|(_, (stale, _))| *stale != partition);
         self.uncounted.retain(|(uncounted, _)| *uncounted != partition);
         self.trees.remove(&partition);
@@ -91,19 +91,19 @@ impl Forest {
     }
 
     /// Sets the position without the changes up to it, which are lost.
-    pub(super) fn skip_to(&mut self, position: u64) {
+    pub(crate) fn skip_to(&mut self, position: u64) {
         self.position = position;
     }
 
     /// Applies changes that were just committed.
-    pub(super) fn apply(&mut self, changes: &[Change]) {
+    pub(crate) fn apply(&mut self, changes: &[Change]) {
         for change in changes {
             self.apply_at(self.position + 1, change);
         }
     }
 
     /// Applies the change at a position.
-    pub(super) fn apply_at(&mut self, position: u64, change: &Change) {
+    pub(crate) fn apply_at(&mut self, position: u64, change: &Change) {
         self.position = position;
         let (stale, uncounted) = (&mut self.stale, &mut self.uncounted);
         for bits in &self.bits {
@@ -115,7 +115,7 @@ impl Forest {
     }
 
     /// To be called after a replay: finds the ranges that must be counted, and drops copies that contradict each other.
-    pub(super) fn finish_replay(&mut self) {
+    pub(crate) fn finish_replay(&mut self) {
         let position = self.position + 1;
         for (partition, tree) in &mut self.trees {
             let (stale, uncounted) = (&mut self.stale, &mut self.uncounted);
@@ -125,17 +125,17 @@ impl Forest {
     }
 
     /// The next range to count.
-    pub(super) fn uncounted(&self) -> Option<TreeRange> {
+    pub(crate) fn uncounted(&self) -> Option<TreeRange> {
         self.uncounted.first().copied()
     }
 
     /// Whether the sum of a range is reliable.
-    pub(super) fn is_counted(&self, range: &TreeRange) -> bool {
+    pub(crate) fn is_counted(&self, range: &TreeRange) -> bool {
         !self.uncounted.contains(range)
     }
 
     /// Sets a range to the sum of all its keys, as of the trees' position.
-    pub(super) fn recount(
+    pub(crate) fn recount(
         &mut self,
         range: &TreeRange,
         keys: &[(StoreKey, Option<u128>)],
@@ -151,7 +151,7 @@ impl Forest {
 
     /// The nodes to store next, the longest outdated first. None while ranges wait to be counted: a stored copy must be
     /// right at the position it claims.
-    pub(super) fn checkpoint(&self, nodes_max: usize) -> Checkpoint {
+    pub(crate) fn checkpoint(&self, nodes_max: usize) -> Checkpoint {
         let mut checkpoint = Checkpoint { needed: self.position + 1, ..Checkpoint::default() };
         if !self.uncounted.is_empty() {
             checkpoint.needed = 0;
@@ -171,7 +171,7 @@ impl Forest {
     }
 
     /// To be called when a checkpoint is durable and nothing was applied since it was made.
-    pub(super) fn stored(&mut self, checkpoint: &Checkpoint) {
+    pub(crate) fn stored(&mut self, checkpoint: &Checkpoint) {
         self.log_start = self.log_start.max(checkpoint.log_start);
         for range in &checkpoint.ranges {
             debug_assert_eq!(self.stale.front(), Some(range));
@@ -183,37 +183,37 @@ impl Forest {
         }
     }
 
-    pub(super) fn log_start(&self) -> u64 {
+    pub(crate) fn log_start(&self) -> u64 {
         self.log_start
     }
 
     /// How many nodes differ from their stored copies.
-    pub(super) fn stale(&self) -> usize {
+    pub(crate) fn stale(&self) -> usize {
         self.stale.len()
     }
 
     /// The number and sum of a partition's records.
-    pub(super) fn total(&self, partition: PartitionId) -> Option<TreeSum> {
+    pub(crate) fn total(&self, partition: PartitionId) -> Option<TreeSum> {
         self.trees.get(&partition).map(MerkleTree::total)
     }
 
     /// The number of all records.
-    pub(super) fn records(&self) -> u64 {
+    pub(crate) fn records(&self) -> u64 {
         self.trees.values().map(|tree| tree.total().count).sum()
     }
 
     /// The smallest range with a node that contains ids with these first 64 bits, and its sum.
-    pub(super) fn leaf(&self, partition: PartitionId, at: u64) -> Option<(TreePath, TreeSum)> {
+    pub(crate) fn leaf(&self, partition: PartitionId, at: u64) -> Option<(TreePath, TreeSum)> {
         self.trees.get(&partition).map(|tree| tree.leaf(at))
     }
 
     /// The answer to a question, if it follows from the nodes in memory.
-    pub(super) fn answer(&self, partition: PartitionId, path: &TreePath, ask: TreeQuery) -> Option<TreeAnswer> {
+    pub(crate) fn answer(&self, partition: PartitionId, path: &TreePath, ask: TreeQuery) -> Option<TreeAnswer> {
         self.trees.get(&partition)?.answer(path, ask)
     }
 
     /// Approximate memory of all trees.
-    pub(super) fn memory_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         let around = self.trees.len() * size_of::<(PartitionId, MerkleTree)>();
         around + self.trees.values().map(MerkleTree::memory_bytes).sum::<usize>()
     }

@@ -8,10 +8,10 @@ use std::{
 
 use dynamo::{ident::StoreKey, peer::TreePath, record};
 
-use super::{
-    SCAN_TIME_MAX,
-    readable::Readable,
-    tables::{RECORDS, Tables},
+use crate::{
+    limits::{SCAN_RECORDS_MAX, SCAN_TIME_MAX},
+    lmdb::{schema::RECORDS, tables::Tables},
+    wal::shared_tables::Readable,
 };
 
 /// How often a listing checks the time.
@@ -19,36 +19,36 @@ const KEYS_PER_LOOK: usize = 32;
 
 /// The keys of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     /// The keys in order. A key whose record can't be read has no digest.
-    pub(super) keys: Vec<(StoreKey, Option<u128>)>,
+    pub(crate) keys: Vec<(StoreKey, Option<u128>)>,
     /// The next key, if the listing reached its limit.
-    pub(super) next: Option<StoreKey>,
+    pub(crate) next: Option<StoreKey>,
     /// A record belongs to another key than the one it is stored under: the key in the page was damaged, and a read of
     /// the true key finds nothing.
-    pub(super) is_misplaced: bool,
+    pub(crate) is_misplaced: bool,
     /// The number of records without a live version, if they were to be counted.
-    pub(super) deleted: u64,
+    pub(crate) deleted: u64,
 }
 
 /// How much of a range is listed at once.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ListingLimits {
-    pub(super) keys: usize,
-    pub(super) time: Duration,
+pub(crate) struct ListingLimits {
+    pub(crate) keys: usize,
+    pub(crate) time: Duration,
     /// Whether to count records without a live version, for which they must be decoded.
-    pub(super) is_deleted_counted: bool,
+    pub(crate) is_deleted_counted: bool,
 }
 
 impl ListingLimits {
     /// At most so many keys, for the longest time that a snapshot may live.
-    pub(super) fn keys(keys: usize) -> Self {
+    pub(crate) fn keys(keys: usize) -> Self {
         Self { keys, time: SCAN_TIME_MAX, is_deleted_counted: false }
     }
 }
 
 /// Lists the keys from `first` to `last`.
-pub(super) fn list(
+pub(crate) fn list(
     tables: &Readable<Tables>,
     first: StoreKey,
     last: StoreKey,
@@ -82,10 +82,10 @@ pub(super) fn list(
 
 /// Lists a whole range, in as many snapshots as it takes, until it has `keys_max` keys. Changes in between may
 /// or may not be included, except when the shard's writer calls this: then there are none.
-pub(super) fn list_all(tables: &Readable<Tables>, range: &TreePath, keys_max: usize) -> Result<Listing, String> {
+pub(crate) fn list_all(tables: &Readable<Tables>, range: &TreePath, keys_max: usize) -> Result<Listing, String> {
     let mut all = Listing { next: Some(range.first_key()), ..Listing::default() };
     while let Some(first) = all.next.filter(|_| all.keys.len() < keys_max) {
-        let room = (keys_max - all.keys.len()).min(super::SCAN_RECORDS_MAX);
+        let room = (keys_max - all.keys.len()).min(SCAN_RECORDS_MAX);
         let listing = list(tables, first, range.last_key(), ListingLimits::keys(room))?;
         all.keys.extend(listing.keys);
         all.next = listing.next;
@@ -96,7 +96,7 @@ pub(super) fn list_all(tables: &Readable<Tables>, range: &TreePath, keys_max: us
 
 impl Listing {
     /// The keys of records that can't be read.
-    pub(super) fn unreadable(&self) -> impl Iterator<Item = StoreKey> {
+    pub(crate) fn unreadable(&self) -> impl Iterator<Item = StoreKey> {
         self.keys.iter().filter(|(_, digest)| digest.is_none()).map(|(key, _)| *key)
     }
 

@@ -5,11 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use dynamo::{ident::StoreKey, merkle::Change, peer::TreePath, replica::PartitionCounts};
 
-use super::{
-    listing::{ListingLimits, list},
-    readable::Readable,
-    tables::Tables,
-};
+use super::listing::{ListingLimits, list};
+use crate::{lmdb::tables::Tables, wal::shared_tables::Readable};
 
 /// Records of one piece: counting them takes less than a millisecond, for which writes wait.
 const PIECE_RECORDS: usize = 256;
@@ -18,7 +15,7 @@ const PIECE_RECORDS: usize = 256;
 const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
 
 #[derive(Debug)]
-pub(super) struct Recount {
+pub(crate) struct Recount {
     partition: (u8, u32),
     /// Counted pieces: the last key and the result by the first key.
     done: BTreeMap<StoreKey, (StoreKey, PartitionCounts)>,
@@ -28,7 +25,7 @@ pub(super) struct Recount {
 
 /// The progress of a count.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum RecountStep {
+pub(crate) enum RecountStep {
     /// Pieces are left.
     Counting,
     /// The exact count of the partition.
@@ -38,18 +35,18 @@ pub(super) enum RecountStep {
 }
 
 impl Recount {
-    pub(super) fn new((bits, prefix): (u8, u32)) -> Self {
+    pub(crate) fn new((bits, prefix): (u8, u32)) -> Self {
         let range = TreePath::of_partition(prefix, bits);
         Self { partition: (bits, prefix), done: BTreeMap::new(), left: vec![(range.first_key(), range.last_key())] }
     }
 
     /// The partition that is counted.
-    pub(super) fn partition(&self) -> (u8, u32) {
+    pub(crate) fn partition(&self) -> (u8, u32) {
         self.partition
     }
 
     /// To be called with the changes of a commit: the pieces that they touch must be counted again.
-    pub(super) fn changed(&mut self, changes: &[Change]) {
+    pub(crate) fn changed(&mut self, changes: &[Change]) {
         for change in changes {
             let exactly = TreePath { prefix: change.at, bits: 64 };
             let (first, last) = (exactly.first_key(), exactly.last_key());
@@ -64,7 +61,7 @@ impl Recount {
         }
     }
 
-    pub(super) fn step(&mut self, tables: &Readable<Tables>) -> Result<RecountStep, String> {
+    pub(crate) fn step(&mut self, tables: &Readable<Tables>) -> Result<RecountStep, String> {
         let Some((first, last)) = self.left.pop() else {
             let pieces = self.done.values().map(|(_, counted)| counted);
             return Ok(RecountStep::Counted(pieces.fold(PartitionCounts::default(), |sum, piece| PartitionCounts {

@@ -12,27 +12,33 @@ use dynamo::{
 };
 
 use super::{
-    SCAN_RECORDS_MAX, change_log,
-    error::OpenError,
+    change_log,
     forest::Forest,
     listing::{ListingLimits, list},
-    readable::Readable,
-    shard::PartitionRows,
-    tables::{CHANGES, STAMP_CLOSED, STAMPS, TREES, Tables, parse_node_key, parse_stamp},
-    view::PagesView,
+};
+use crate::{
+    error::OpenError,
+    format::partitioning::PartitionRows,
+    limits::SCAN_RECORDS_MAX,
+    lmdb::{
+        schema::{CHANGES, STAMP_CLOSED, STAMPS, TREES, parse_node_key},
+        stamps::parse_stamp,
+        tables::Tables,
+    },
+    wal::{read_view::PagesView, shared_tables::Readable},
 };
 
 #[derive(Debug)]
-pub(super) struct Replayed {
-    pub(super) forest: Forest,
+pub(crate) struct Replayed {
+    pub(crate) forest: Forest,
     /// Whether the shard was closed properly, at this position.
-    pub(super) is_clean: bool,
+    pub(crate) is_clean: bool,
     /// What is damaged, if anything is.
-    pub(super) damage: Option<String>,
+    pub(crate) damage: Option<String>,
 }
 
 /// Restores the trees as of the shard's last commit.
-pub(super) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<Replayed, OpenError> {
+pub(crate) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<Replayed, OpenError> {
     let path = tables.env.path();
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;
@@ -63,7 +69,7 @@ pub(super) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<
 }
 
 /// The position at which the shard was last closed, according to its stamp; `None` if it never was.
-pub(super) fn closed_at(tables: &Readable<Tables>) -> Result<Option<u64>, OpenError> {
+pub(crate) fn closed_at(tables: &Readable<Tables>) -> Result<Option<u64>, OpenError> {
     let path = tables.env.path();
     let view = tables.view().map_err(OpenError::engine(path, "begin a transaction"))?;
     let stamp = view.get(STAMPS, STAMP_CLOSED.as_bytes());

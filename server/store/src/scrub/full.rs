@@ -5,12 +5,18 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 use dynamo::{ident::StoreKey, record, replica::PartitionRow};
 
-use super::{
-    Store, packing,
-    pages::{PageError, Pages, Visit},
-    readable::Readable,
-    shard::{Shard, first_key, last_key},
-    tables::{PARTITIONS, RECORDS, Tables, parse_partition_key, partition_key},
+use crate::{
+    error::PageError,
+    format::partitioning::{first_key, last_key},
+    lmdb::{
+        cursor::Visit,
+        packing,
+        pages::Pages,
+        schema::{PARTITIONS, RECORDS, parse_partition_key, partition_key},
+        tables::Tables,
+    },
+    shard::state::Shard,
+    wal::shared_tables::Readable,
 };
 
 /// Damaged keys that a report lists; it counts all.
@@ -49,7 +55,7 @@ impl ScrubReport {
         self.missing > 0 || self.surplus > 0 || self.partitions_wrong > 0
     }
 
-    fn add(&mut self, other: Self) {
+    pub(crate) fn add(&mut self, other: Self) {
         self.sound += other.sound;
         self.damaged += other.damaged;
         self.missing += other.missing;
@@ -64,30 +70,8 @@ impl ScrubReport {
     }
 }
 
-impl Store {
-    /// Reads all records and reports what is wrong, in the tables on disk, which have everything then that was committed
-    /// before, unless there is no space for it. It takes a snapshot for each partition, so that none is held for
-    /// long. A shard that has lost records or can't be listed counts as damaged from then on: it takes no writes, and
-    /// missing keys count as unreadable there. Damaged records alone do not make their shard damaged, because it is
-    /// known which they are.
-    pub fn verify(&self) -> ScrubReport {
-        let mut report = ScrubReport::default();
-        for shard in self.shards() {
-            shard.queue.wait_for_checkpoint();
-            report.add(verify_shard(shard));
-        }
-        report
-    }
-
-    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are sound; a
-    /// shard where they are not counts as damaged from then on.
-    pub fn audit_pages(&self) -> bool {
-        self.shards().filter_map(audit).count() == 0
-    }
-}
-
 /// Verifies a shard that was just opened, if an earlier process found damage in it and opening did not.
-pub(super) fn verify_if_marked(shard: &Shard) {
+pub(crate) fn verify_if_marked(shard: &Shard) {
     if shard.health.is_sound() && shard.health.is_marked() {
         tracing::warn!(shard = shard.number, "damage was found in this shard before; verifying all of it");
         let report = verify_shard(shard);
@@ -99,11 +83,11 @@ pub(super) fn verify_if_marked(shard: &Shard) {
     }
 }
 
-fn audit(shard: &Shard) -> Option<String> {
+pub(crate) fn audit(shard: &Shard) -> Option<String> {
     shard.tables.audit().map(|error| shard.damaged(error.to_string()))
 }
 
-fn verify_shard(shard: &Shard) -> ScrubReport {
+pub(crate) fn verify_shard(shard: &Shard) -> ScrubReport {
     let mut report = ScrubReport::default();
     report.errors.extend(audit(shard));
     let partitions: BTreeMap<(u8, u32), ()> = shard.views().keys().map(|partition| (*partition, ())).collect();
@@ -135,7 +119,7 @@ fn verify_shard(shard: &Shard) -> ScrubReport {
     report
 }
 
-pub(super) fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
+pub(crate) fn verify_partition(pages: &Pages<'_>, prefix: u32, bits: u8) -> ScrubReport {
     let (first, last) = (first_key(prefix, bits), last_key(prefix, bits));
     let mut report = ScrubReport { partitions: 1, ..ScrubReport::default() };
     let mut sum = 0_u128;
@@ -198,7 +182,7 @@ fn is_misplaced(key: &StoreKey, record: &[u8]) -> bool {
 }
 
 /// The current row of a partition.
-pub(super) fn read_row(tables: &Readable<Tables>, partition: (u8, u32)) -> Result<PartitionRow, String> {
+pub(crate) fn read_row(tables: &Readable<Tables>, partition: (u8, u32)) -> Result<PartitionRow, String> {
     let pages = tables.pages().map_err(|error| error.to_string())?;
     find_row(partition, |from, visit| pages.walk(PARTITIONS, Some(from), visit))
 }

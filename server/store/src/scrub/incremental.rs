@@ -8,11 +8,11 @@ use dynamo::{
     peer::{TreePath, TreeSum},
 };
 
-use super::{
-    SCAN_RECORDS_MAX, ScanError, Store,
-    listing::{Listing, list_all},
-    shard::{Shard, first_key, last_key, shard_of},
-    verify::read_row,
+use super::full::read_row;
+use crate::{
+    limits::SCAN_RECORDS_MAX,
+    merkle::listing::{Listing, list_all},
+    shard::state::Shard,
 };
 
 /// How often a range is read again because it changed meanwhile. A range that has a node has few keys, and is read in
@@ -35,48 +35,9 @@ pub struct ScrubStep {
     pub next: Option<StoreKey>,
 }
 
-impl Store {
-    /// Verifies the next ranges of a partition after `after`, or from its beginning: about as many records as a chunk
-    /// of a scan.
-    pub fn scrub_partition(&self, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScrubStep, ScanError> {
-        let mut step = ScrubStep::default();
-        let shards = self.identity().shards;
-        let end = last_key(prefix, bits);
-        let first_shard = shard_of(&first_key(prefix, bits), shards);
-        // Range by range, an empty partition would take hundreds of listings, and a new node has only empty ones.
-        if after.is_none() && first_shard == shard_of(&end, shards) && self.shard(first_shard).is_empty(prefix, bits) {
-            return Ok(step);
-        }
-        let mut at = match after.map(|after| TreePath::around(&after, 64).behind()) {
-            None => TreePath::around(&first_key(prefix, bits), 64).prefix,
-            Some(Some(at)) => at,
-            Some(None) => return Ok(step),
-        };
-        loop {
-            let shard = self.shard(shard_of(&TreePath { prefix: at, bits: 64 }.first_key(), shards));
-            let Some((range, _)) = shard.forest().leaf((bits, prefix), at) else {
-                // The node does not have this partition.
-                return Ok(step);
-            };
-            let partition = (bits, prefix);
-            shard.scrub(&range, partition, &mut step).map_err(|what| ScanError { after, what })?;
-            step.next = Some(range.last_key()).filter(|last| *last < end);
-            let records = step.verified as usize + step.unreadable.len();
-            match range.behind() {
-                Some(next) if step.next.is_some() && records < SCAN_RECORDS_MAX => at = next,
-                Some(_) | None if step.next.is_some() => return Ok(step),
-                Some(_) | None => {
-                    step.is_missing |= shard.contradicts_row(partition).map_err(|what| ScanError { after, what })?;
-                    return Ok(step);
-                }
-            }
-        }
-    }
-}
-
 impl Shard {
     /// Whether the tree, the row and the pages agree that a partition has no records. Any doubt is left to the full scrub.
-    fn is_empty(&self, prefix: u32, bits: u8) -> bool {
+    pub(crate) fn is_empty(&self, prefix: u32, bits: u8) -> bool {
         let partition = (bits, prefix);
         let total = self.forest().total(partition);
         total.is_some_and(|total| total.count == 0 && total.sum == 0)
@@ -85,7 +46,7 @@ impl Shard {
                 .is_ok_and(|listing| listing.keys.is_empty())
     }
 
-    fn scrub(&self, range: &TreePath, partition: (u8, u32), step: &mut ScrubStep) -> Result<(), String> {
+    pub(crate) fn scrub(&self, range: &TreePath, partition: (u8, u32), step: &mut ScrubStep) -> Result<(), String> {
         let mut is_doubted = false;
         for _ in 0..ATTEMPTS_MAX {
             let before = self.expected(range, partition);
@@ -116,7 +77,7 @@ impl Shard {
     }
 
     /// Whether a tree contradicts the partition's row.
-    fn contradicts_row(&self, partition: (u8, u32)) -> Result<bool, String> {
+    pub(crate) fn contradicts_row(&self, partition: (u8, u32)) -> Result<bool, String> {
         for _ in 0..ATTEMPTS_MAX {
             let before = self.forest().total(partition);
             let row = read_row(&self.tables, partition).map_err(|what| self.damaged(what))?;

@@ -11,14 +11,20 @@ use std::{error::Error, fs, io, ops::ControlFlow, path::Path};
 use bytes::Bytes;
 use dynamo::{ident::StoreKey, record};
 
-use super::{
-    block::Block,
-    changeset::Changeset,
-    commit_log, filesystem, packing,
-    pages::{Candidate, PageError, Pages},
-    shard::Shard,
-    tables::{CHANGES, DATA_FILE, PARTITIONS, RECORDS, STAMP_IN_BLOCKS, STAMPS, Tables},
-    verify::verify_partition,
+use super::full::verify_partition;
+use crate::{
+    disk::filesystem,
+    error::PageError,
+    format::{block::Block, changeset::Changeset},
+    lmdb::{
+        carving::Candidate,
+        packing,
+        pages::Pages,
+        schema::{CHANGES, DATA_FILE, PARTITIONS, RECORDS, STAMP_IN_BLOCKS, STAMPS},
+        tables::Tables,
+    },
+    shard::state::Shard,
+    wal::commit_log,
 };
 
 /// The folder of the copy, beside the damaged file. One that an interrupted attempt has left is replaced.
@@ -48,7 +54,7 @@ struct Batches<'t> {
 
 /// Tries to repair a damaged shard whose writer has not started. Returns whether its file was replaced: then the shard must
 /// be opened again.
-pub(super) fn salvage(shard: &Shard) -> bool {
+pub(crate) fn salvage(shard: &Shard) -> bool {
     let folder = shard.tables.env.path().join(FOLDER);
     tracing::warn!(shard = shard.number, "salvaging the records of a damaged shard; this reads its whole file");
     let replaced = copy(shard, &folder).and_then(|()| {

@@ -15,14 +15,13 @@ use dynamo::{
 };
 
 use super::{
-    abort_reason::AbortReason,
-    error,
-    forest::PartitionId,
-    queue::RequiredRows,
     rows::ShardRows,
-    shard::{Committed, Shard, partition_id},
-    space::SpaceNeeded,
+    state::{Committed, Shard},
     writer::{Writer, aborted_by_rows, commit},
+};
+use crate::{
+    error, format::partitioning::partition_id, group_commit::queue::RequiredRows, lmdb::space::SpaceNeeded,
+    merkle::forest::PartitionId, wal::abort_reason::AbortReason,
 };
 
 impl Writer {

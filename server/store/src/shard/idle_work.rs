@@ -9,21 +9,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{
-    merkle::NODE_BYTES,
-    replica::{PartitionCounts, PartitionRow},
-};
+use dynamo::{merkle::NODE_BYTES, replica::PartitionCounts};
 
 use super::{
-    abort_reason::AbortReason,
-    forest::TreeRange,
-    listing::list_all,
-    recount::{Recount, RecountStep},
-    replay::closed_at,
     rows::ShardRows,
-    shard::{Committed, Shard, partition_id},
-    space::SpaceNeeded,
+    state::Shard,
     writer::{Writer, aborted_by_rows, commit},
+};
+use crate::{
+    lmdb::space::SpaceNeeded,
+    merkle::{
+        forest::TreeRange,
+        listing::list_all,
+        recount::{Recount, RecountStep},
+        recovery::closed_at,
+    },
+    wal::abort_reason::AbortReason,
 };
 
 /// The longest time for one turn: writes wait meanwhile.
@@ -60,25 +61,6 @@ impl Shard {
 }
 
 impl Writer {
-    /// Records which rows have inexact sums.
-    pub(super) fn note_inexact<'r>(&mut self, rows: impl IntoIterator<Item = &'r PartitionRow>) {
-        for row in rows.into_iter().filter(|row| row.inexact > 0) {
-            // While a record can't be read, the partition can't be counted. When the record is rebuilt, the row's
-            // number changes.
-            if self.blocked.get(&partition_id(&row.view)) != Some(&row.inexact) {
-                self.inexact.insert(partition_id(&row.view), row.inexact);
-            }
-        }
-    }
-
-    /// To be called after each commit of writes.
-    pub(super) fn written(&mut self, committed: &Committed) {
-        self.note_inexact(&committed.rows);
-        if let Some(recount) = &mut self.recount {
-            recount.changed(&committed.changes);
-        }
-    }
-
     /// Works on pending tasks for a short time. Returns whether there are more that can be done now.
     pub(super) fn do_idle_work(&mut self) -> bool {
         let began = Instant::now();

@@ -11,17 +11,22 @@ use dynamo::{
 };
 
 use super::{
-    bucket_sizes::BucketSizes,
-    change_log,
-    changeset::Changeset,
-    edit::Edit,
+    bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
+    state::Committed,
+};
+use crate::{
     error::StorageErrorKind,
-    forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
-    read_ahead::ReadAhead,
-    readable::Readable,
-    shard::Committed,
-    tables::{PARTITIONS, RECORDS, STAMP_CLOSED, STAMPS, TREES, Tables, encode_stamp, node_key, partition_key},
-    view::ReadError,
+    format::changeset::Changeset,
+    lmdb::{
+        schema::{PARTITIONS, RECORDS, STAMP_CLOSED, STAMPS, TREES, node_key, partition_key},
+        stamps::encode_stamp,
+        tables::Tables,
+    },
+    merkle::{
+        change_log,
+        forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
+    },
+    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError, shared_tables::Readable},
 };
 
 /// After so many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
@@ -223,6 +228,20 @@ impl<'e> ShardRows<'e> {
             ControlFlow::Continue(())
         })?;
         if is_malformed { Err(RowsError::Key) } else { Ok(()) }
+    }
+
+    /// Stores what buckets take after a change, as of a position.
+    pub(super) fn put_bucket_sizes(&mut self, changes: &BucketSizes, position: u64) -> Result<(), ReadError> {
+        for (bucket, change) in &changes.0 {
+            let name = bucket_stamp_name(bucket);
+            let unknown = StoredSize { bytes: 0, position: UNKNOWN };
+            let before = self.stamp(&name)?.map(|stamp| StoredSize::decode(&name, &stamp).unwrap_or(unknown));
+            let bytes = before.map_or(0, |before| before.bytes).saturating_add_signed(*change);
+            let is_unknown = before.is_some_and(|before| before.position == UNKNOWN);
+            let position = if is_unknown { UNKNOWN } else { position };
+            self.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+        }
+        Ok(())
     }
 }
 

@@ -11,29 +11,35 @@ use std::{
 };
 
 use dynamo::{
-    ident::StoreKey,
     layout::View,
     merkle::{Change, MerkleTree},
-    replica::{PartitionRow, WriteOperation, find_row},
+    replica::{PartitionRow, WriteOperation},
 };
-use rustc_hash::FxHashMap;
 
-use super::{
-    changeset::Changeset,
-    commit_latency::CommitLatency,
-    error::{OpenError, StorageErrorKind},
-    feed::ViewFeeds,
-    forest::{Checkpoint, Forest, PartitionId},
-    health::SharedHealth,
-    overlay::Overlays,
-    packing,
-    pages::PageError,
-    queue::Queue,
-    readable::{Readable, has_failed},
+use super::view_feed::ViewFeeds;
+use crate::{
+    disk::health::SharedHealth,
+    error::{OpenError, PageError, StorageErrorKind},
+    format::{
+        changeset::Changeset,
+        partitioning::{PartitionRows, partition_id},
+    },
+    group_commit::{latency::CommitLatency, queue::Queue},
+    lmdb::{
+        packing,
+        schema::{PARTITIONS, parse_partition_key},
+        space::Pressure,
+        tables::Tables,
+    },
+    merkle::{
+        forest::{Checkpoint, Forest, PartitionId},
+        recovery::{Replayed, replay},
+    },
     recent_writes::RecentWrites,
-    replay::{Replayed, replay},
-    space::Pressure,
-    tables::{PARTITIONS, Tables, parse_partition_key},
+    wal::{
+        overlay::Overlays,
+        shared_tables::{Readable, has_failed},
+    },
 };
 
 /// The longest time to wait for the publication of a commit.
@@ -45,22 +51,19 @@ const PUBLICATION_LOOK: Duration = Duration::from_micros(100);
 /// The file beside a shard's tables that says that damage was found in them.
 const DAMAGE_MARKER: &str = "DAMAGED";
 
-/// The rows of partitions, by bits and prefix.
-pub(super) type PartitionRows = FxHashMap<(u8, u32), PartitionRow>;
-
-pub(super) struct Shard {
-    pub(super) number: u8,
-    pub(super) tables: Arc<Readable<Tables>>,
-    pub(super) queue: Queue<WriteOperation>,
-    pub(super) health: SharedHealth,
-    pub(super) gauges: Gauges,
+pub(crate) struct Shard {
+    pub(crate) number: u8,
+    pub(crate) tables: Arc<Readable<Tables>>,
+    pub(crate) queue: Queue<WriteOperation>,
+    pub(crate) health: SharedHealth,
+    pub(crate) gauges: Gauges,
     /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
     /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
     /// writer updates it between a commit and its acknowledgement.
     views: RwLock<PartitionRows>,
     /// Receive the views that change.
     feeds: Arc<ViewFeeds>,
-    pub(super) recent: Arc<RecentWrites>,
+    pub(crate) recent: Arc<RecentWrites>,
     /// As of the last commit that was acknowledged, or a later one.
     forest: RwLock<Forest>,
     /// The forest's position, readable without its lock.
@@ -68,43 +71,43 @@ pub(super) struct Shard {
     /// Odd from the beginning of a commit until it is published.
     commits: AtomicU64,
     /// Whether it is known what each bucket takes ([`super::bucket_sizes`]).
-    pub(super) has_bucket_sizes: AtomicBool,
+    pub(crate) has_bucket_sizes: AtomicBool,
     /// Whether the shard was closed properly before it was opened.
-    pub(super) was_clean: bool,
+    pub(crate) was_clean: bool,
 }
 
 /// What a commit has changed.
 #[derive(Debug, Default)]
-pub(super) struct Committed {
-    pub(super) rows: Vec<PartitionRow>,
+pub(crate) struct Committed {
+    pub(crate) rows: Vec<PartitionRow>,
     /// Changes of the hash trees.
-    pub(super) changes: Vec<Change>,
+    pub(crate) changes: Vec<Change>,
     /// The tree nodes that it stored.
-    pub(super) checkpoint: Checkpoint,
+    pub(crate) checkpoint: Checkpoint,
     /// The partitions whose rows it deleted.
-    pub(super) dropped: Vec<PartitionId>,
+    pub(crate) dropped: Vec<PartitionId>,
     /// The trees of new partitions.
-    pub(super) created: Vec<(PartitionId, MerkleTree)>,
+    pub(crate) created: Vec<(PartitionId, MerkleTree)>,
 }
 
 /// Measurements of a shard's writer.
 #[derive(Debug, Default)]
-pub(super) struct Gauges {
-    pub(super) commits: AtomicU64,
-    pub(super) writes: AtomicU64,
-    pub(super) commit_us: AtomicU64,
-    pub(super) commit_latency: CommitLatency,
-    pub(super) live_bytes: AtomicU64,
-    pub(super) capacity_bytes: AtomicU64,
+pub(crate) struct Gauges {
+    pub(crate) commits: AtomicU64,
+    pub(crate) writes: AtomicU64,
+    pub(crate) commit_us: AtomicU64,
+    pub(crate) commit_latency: CommitLatency,
+    pub(crate) live_bytes: AtomicU64,
+    pub(crate) capacity_bytes: AtomicU64,
     pressure: AtomicU64,
 }
 
 impl Gauges {
-    pub(super) fn set_pressure(&self, pressure: Pressure) {
+    pub(crate) fn set_pressure(&self, pressure: Pressure) {
         self.pressure.store(pressure as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn pressure(&self) -> Pressure {
+    pub(crate) fn pressure(&self) -> Pressure {
         match self.pressure.load(Ordering::Relaxed) {
             0 => Pressure::Free,
             1 => Pressure::Soft,
@@ -114,7 +117,7 @@ impl Gauges {
 }
 
 /// A running commit.
-pub(super) struct Committing<'s> {
+pub(crate) struct Committing<'s> {
     shard: &'s Shard,
 }
 
@@ -128,7 +131,7 @@ impl Shard {
     /// Reads the rows of a shard that was just opened, and restores its hash trees. An unreadable row means that an
     /// unknown part of the data is lost, so opening fails. If there are more or fewer records than the rows say, the
     /// shard counts as damaged and is only read. So it does with `damage`, which has kept `unstored` out of the tables.
-    pub(super) fn new(
+    pub(crate) fn new(
         number: u8,
         tables: Tables,
         (damage, unstored): (Option<String>, Changeset),
@@ -142,13 +145,14 @@ impl Shard {
         let (rows, found) = read_rows(&tables)?;
         let expected = rows.values().map(|row| row.records).sum::<u64>();
         if let Some(what) = damage {
-            health.damaged(name(number), what);
+            health.damaged(shard_name(number), what);
         } else if expected != found {
-            health.damaged(name(number), format!("the partitions say {expected} records, the table says {found}"));
+            health
+                .damaged(shard_name(number), format!("the partitions say {expected} records, the table says {found}"));
         }
         let Replayed { forest, is_clean, damage } = replay(&tables, &rows)?;
         if let Some(what) = damage {
-            health.damaged(name(number), what);
+            health.damaged(shard_name(number), what);
         }
         Ok(Self {
             number,
@@ -167,33 +171,33 @@ impl Shard {
         })
     }
 
-    pub(super) fn forest(&self) -> RwLockReadGuard<'_, Forest> {
+    pub(crate) fn forest(&self) -> RwLockReadGuard<'_, Forest> {
         self.forest.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The hash trees, for the writer alone.
-    pub(super) fn forest_mut(&self) -> RwLockWriteGuard<'_, Forest> {
+    pub(crate) fn forest_mut(&self) -> RwLockWriteGuard<'_, Forest> {
         self.forest.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The number of the last change of a record.
-    pub(super) fn position(&self) -> u64 {
+    pub(crate) fn position(&self) -> u64 {
         self.position.load(Ordering::Acquire)
     }
 
     /// The rows, for comparing views.
-    pub(super) fn views(&self) -> RwLockReadGuard<'_, PartitionRows> {
+    pub(crate) fn views(&self) -> RwLockReadGuard<'_, PartitionRows> {
         self.views.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// To be held from before a commit until it is published.
-    pub(super) fn committing(&self) -> Committing<'_> {
+    pub(crate) fn committing(&self) -> Committing<'_> {
         self.commits.fetch_add(1, Ordering::AcqRel);
         Committing { shard: self }
     }
 
     /// Waits until all commits that began before this call are published. Returns `false` if that takes too long.
-    pub(super) fn wait_published(&self) -> bool {
+    pub(crate) fn wait_published(&self) -> bool {
         let began = self.commits.load(Ordering::Acquire);
         let waited = Instant::now();
         while began % 2 == 1 && self.commits.load(Ordering::Acquire) == began {
@@ -206,7 +210,7 @@ impl Shard {
     }
 
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
-    pub(super) fn publish(&self, committed: &Committed) {
+    pub(crate) fn publish(&self, committed: &Committed) {
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views();
             let differs =
@@ -238,7 +242,7 @@ impl Shard {
     }
 
     /// Classifies an error of a read, and records damage.
-    pub(super) fn record_error(&self, error: &heed::Error) -> StorageErrorKind {
+    pub(crate) fn record_error(&self, error: &heed::Error) -> StorageErrorKind {
         let kind = StorageErrorKind::of(error);
         if kind == StorageErrorKind::Damage {
             self.damaged(format!("LMDB: {error}"));
@@ -247,65 +251,19 @@ impl Shard {
     }
 
     /// Records damage, and returns its description.
-    pub(super) fn damaged(&self, what: impl Into<String>) -> String {
+    pub(crate) fn damaged(&self, what: impl Into<String>) -> String {
         let what = what.into();
         // For a moment after a failed commit LMDB refuses readers. That is no damage.
         if !has_failed(&self.tables.for_reading().env) {
-            self.health.damaged(name(self.number), &*what);
+            self.health.damaged(shard_name(self.number), &*what);
         }
         what
     }
 }
 
-/// The row of the partition that a key belongs to; `bits` is the most likely number of partition bits.
-pub(super) fn row_of<'r>(rows: &'r PartitionRows, store_key: &StoreKey, bits: u8) -> Option<&'r PartitionRow> {
-    find_row(store_key, bits, |bits, prefix| rows.get(&(bits, prefix)))
-}
-
 /// The name of a shard in the log.
-pub(super) fn name(number: u8) -> String {
+pub(crate) fn shard_name(number: u8) -> String {
     format!("shard {number}")
-}
-
-/// The shard of a key, by the first bits of its id, so that a partition lies in one shard, whatever their number.
-pub(super) fn shard_of(store_key: &StoreKey, shards: u8) -> usize {
-    (usize::from(store_key.0[0]) * usize::from(shards)) >> 8
-}
-
-/// The shards that have keys of a partition: one, unless there are more shards than partitions.
-pub(super) fn shards_of(prefix: u32, bits: u8, shards: u8) -> std::ops::RangeInclusive<usize> {
-    shard_of(&first_key(prefix, bits), shards)..=shard_of(&last_key(prefix, bits), shards)
-}
-
-/// The lowest possible key of a partition.
-pub(super) fn first_key(prefix: u32, bits: u8) -> StoreKey {
-    let mut key = [0; 32];
-    key[..4].copy_from_slice(&prefix_start(prefix, bits).to_be_bytes());
-    StoreKey(key)
-}
-
-/// The highest possible key of a partition.
-pub(super) fn last_key(prefix: u32, bits: u8) -> StoreKey {
-    let mut key = [0xff; 32];
-    let below = u32::MAX.checked_shr(u32::from(bits)).unwrap_or(0);
-    key[..4].copy_from_slice(&(prefix_start(prefix, bits) | below).to_be_bytes());
-    StoreKey(key)
-}
-
-pub(super) fn first_key_of(number: u8, shards: u8) -> StoreKey {
-    first_key(number.into(), shards.trailing_zeros() as u8)
-}
-
-pub(super) fn last_key_of(number: u8, shards: u8) -> StoreKey {
-    last_key(number.into(), shards.trailing_zeros() as u8)
-}
-
-fn prefix_start(prefix: u32, bits: u8) -> u32 {
-    prefix.checked_shl(32 - u32::from(bits.min(32))).unwrap_or(0)
-}
-
-pub(super) fn partition_id(view: &View) -> (u8, u32) {
-    (view.bits, view.prefix)
 }
 
 /// The rows of a shard, and the number of records according to its table.
@@ -339,32 +297,4 @@ fn read_rows(tables: &Readable<Tables>) -> Result<(PartitionRows, u64), OpenErro
     let stored = tables.stored_pages().map_err(OpenError::engine(path, "begin a transaction"))?;
     let records = packing::records(&stored).map_err(by_page)?;
     Ok((rows, records))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{first_key, last_key, shard_of, shards_of};
-
-    #[test]
-    fn a_partition_lies_in_one_shard_when_there_are_enough_partitions() {
-        for shards in [1_u8, 2, 4, 8, 16] {
-            for bits in [8_u8, 10, 20] {
-                for prefix in [0, 1, (1 << bits) / 2, (1 << bits) - 1] {
-                    let range = shards_of(prefix, bits, shards);
-                    assert_eq!(range.start(), range.end(), "{prefix:#x}/{bits} of {shards}");
-                    assert_eq!(first_key(prefix, bits).id().prefix(bits), prefix);
-                    assert_eq!(last_key(prefix, bits).id().prefix(bits), prefix);
-                }
-            }
-            assert_eq!(shards_of(0, 0, shards), 0..=usize::from(shards) - 1);
-            assert_eq!(shard_of(&last_key(0, 0), shards), usize::from(shards) - 1);
-        }
-    }
-
-    #[test]
-    fn the_shards_in_order_hold_the_keys_in_order() {
-        let numbers: Vec<usize> = (0..=255).map(|first| shard_of(&first_key(first, 8), 4)).collect();
-        assert!(numbers.is_sorted());
-        assert_eq!((numbers[0], numbers[64], numbers[128], numbers[255]), (0, 1, 2, 3));
-    }
 }

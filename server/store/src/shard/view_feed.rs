@@ -10,7 +10,7 @@ use std::{
 use dynamo::layout::View;
 use tokio::sync::Notify;
 
-use super::shard::partition_id;
+use crate::format::partitioning::partition_id;
 
 /// Receives views for one listener.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl ViewFeed {
 
     /// Adds views and wakes the listener once. The view of a partition only grows, so the order of calls does not
     /// matter.
-    pub(super) fn publish(&self, views: impl IntoIterator<Item = View>) {
+    pub(crate) fn publish(&self, views: impl IntoIterator<Item = View>) {
         let mut arrived = self.lock();
         for view in views {
             arrived.entry(partition_id(&view)).and_modify(|known| *known = known.join(&view)).or_insert(view);
@@ -49,18 +49,18 @@ impl ViewFeed {
 
 /// All feeds of a store. A feed is removed after its listener has dropped it.
 #[derive(Debug, Default)]
-pub(super) struct ViewFeeds(Mutex<Vec<Weak<ViewFeed>>>);
+pub(crate) struct ViewFeeds(Mutex<Vec<Weak<ViewFeed>>>);
 
 impl ViewFeeds {
     /// A feed that receives all changes from now on.
-    pub(super) fn open(&self) -> Arc<ViewFeed> {
+    pub(crate) fn open(&self) -> Arc<ViewFeed> {
         let feed = Arc::new(ViewFeed::default());
         self.lock().push(Arc::downgrade(&feed));
         feed
     }
 
     /// Sends views to every feed.
-    pub(super) fn publish(&self, views: &[View]) {
+    pub(crate) fn publish(&self, views: &[View]) {
         if views.is_empty() {
             return;
         }

@@ -1,62 +1,43 @@
 //! The writer of a shard: the only thread that decides its changes. It takes all queued writes, applies them together,
 //! commits once, and then sends all results (group commit). Most of a write's cost is the disk flush of the commit;
-//! sharing it makes writes cheap. How a commit becomes durable is the work of [`super::commit_log`].
+//! sharing it makes writes cheap. How a commit becomes durable is the work of [`crate::wal::commit_log`].
 //!
 //! Its obligations: it reports a write as stored only after the commit has returned; after a failed commit it never
 //! commits again, because it is unknown what the disk holds; every write that it has taken gets exactly one result.
 
 use std::{
     collections::BTreeMap,
-    panic::{self, AssertUnwindSafe},
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use dynamo::{
     merkle::NODE_BYTES,
     record::{self, Record},
-    replica::{DELETIONS_MAX, MoveOperation, Replica, ReplicaReply, WriteOperation},
+    replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, WriteOperation},
     version::Content,
 };
 
 use super::{
-    abort_reason::{self, AbortReason},
-    bucket_sizes::Counted,
-    commit_log::CommitLog,
-    error,
-    group_replies::GroupReplies,
-    polling::Polling,
-    queue::{Group, GroupLimits, Payload, RowsRequest},
-    recount::Recount,
+    bucket_sizes::{BucketSizes, Counted},
     rows::{CHECKPOINT_CHANGES, CHECKPOINT_NODES, RowsError, ShardRows},
-    shard::{self, Committed, Shard},
-    space::{Ballast, DELETES_AT_ONCE, Pressure, Space, SpaceNeeded, SpaceUsage},
-    tables::Tables,
+    state::{Committed, Shard, shard_name},
 };
-
-/// Writes of one group: with some thousands the flush is a small part of the cost.
-pub const GROUP_WRITES_MAX: usize = 4_096;
-
-/// Bytes of one group: they are in memory until the commit.
-pub const GROUP_BYTES_MAX: usize = 16 << 20;
-
-/// Groups that take longer than this are made smaller, so that the first write of a group does not wait long for the
-/// last.
-const GROUP_TIME_MAX: Duration = Duration::from_millis(100);
-
-/// Groups are not made smaller than this: the flushes would be the whole cost.
-pub(super) const GROUP_WRITES_MIN: usize = 64;
-
-/// The most writes of long batches in a group while clients wait for single ones. The work for them takes about as long as
-/// a flush, so that a single write waits for two or three flushes and the others still get half of the time.
-const SHARED_WRITES_MAX: usize = 1_024;
-
-/// A group has at most so many times as many writes as that, so that its flush is a small part of its cost. With more, workers and clients
-/// would wait for it instead of preparing the next one, and its records would not stay in the processor's cache.
-const GROUP_FLUSHES: usize = 4;
-
-/// How often an idle writer checks the disk space.
-const IDLE: Duration = Duration::from_secs(5);
+use crate::{
+    disk::ballast::Ballast,
+    error,
+    format::partitioning::partition_id,
+    group_commit::{polling::Polling, queue::Payload, replies::GroupReplies},
+    lmdb::{
+        space::{DELETES_AT_ONCE, Pressure, Space, SpaceNeeded, SpaceUsage},
+        tables::Tables,
+    },
+    merkle::recount::Recount,
+    wal::{
+        abort_reason::{self, AbortReason},
+        commit_log::CommitLog,
+    },
+};
 
 pub(super) struct Writer {
     pub(super) shard: Arc<Shard>,
@@ -83,104 +64,9 @@ pub(super) struct Writer {
 type Numbered = (usize, WriteOperation);
 
 impl Writer {
-    /// Runs until the queue is closed and empty. A panic, which is a bug, makes the shard fail: writes that were taken
-    /// are reported as unknown, queued and later ones as refused.
-    pub(super) fn run_guarded(self) {
-        let shard = Arc::clone(&self.shard);
-        if panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
-            shard.health.failed(shard::name(shard.number), "its writer panicked");
-            let limits =
-                GroupLimits { writes: GROUP_WRITES_MAX, bytes: GROUP_BYTES_MAX, shared_writes: GROUP_WRITES_MAX };
-            while let Some(group) = shard.queue.take(limits, IDLE) {
-                let (mut answers, _) = GroupReplies::new(group.batches);
-                answers.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
-            }
-        }
-    }
-
-    fn run(mut self) {
-        let (mut writes_max, mut shared_writes, mut usual_flush_us) = (GROUP_WRITES_MAX, GROUP_WRITES_MIN, 1_000_u64);
-        let shard = Arc::clone(&self.shard);
-        self.note_inexact(shard.views().values());
-        self.find_bucket_sizes();
-        let mut timeout = Duration::ZERO;
-        loop {
-            let writes = writes_max.min(self.fitting).min(GROUP_FLUSHES * shared_writes);
-            let take = || shard.queue.take(GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes }, timeout);
-            let Some(group) = self.polling.wait(|| !timeout.is_zero() && shard.queue.looks_empty(), take) else {
-                break;
-            };
-            let (began, writes) = (Instant::now(), group.writes);
-            let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
-            shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
-            self.serve(group);
-            let flush_us = shard.gauges.commit_us.load(Ordering::Relaxed) - committing_us;
-            if writes > GROUP_WRITES_MIN / 2 {
-                // A single flush may wait for that of a checkpoint.
-                usual_flush_us = flush_us.min(usual_flush_us + usual_flush_us / 8 + 1);
-                let work_us = (began.elapsed().as_micros() as usize).saturating_sub(flush_us as usize);
-                let paying = usual_flush_us as usize * writes / work_us.max(1);
-                shared_writes = (3 * shared_writes + paying.clamp(GROUP_WRITES_MIN, SHARED_WRITES_MAX)) / 4;
-            }
-            self.make_checkpoints();
-            let took = began.elapsed();
-            if took > GROUP_TIME_MAX {
-                writes_max = (writes / 2).max(GROUP_WRITES_MIN);
-            } else if took < GROUP_TIME_MAX / 2 {
-                writes_max = (writes_max * 2).min(GROUP_WRITES_MAX);
-            }
-            timeout = if self.do_idle_work() { Duration::ZERO } else { IDLE };
-        }
-        self.close();
-    }
-
-    /// Does what is due to bring the journal into the tables.
-    fn make_checkpoints(&mut self) {
-        if self.shard.health.is_sound()
-            && let Err(aborted) = self.log.turn(&self.space)
-        {
-            let _ = self.outcome_of(aborted);
-        }
-    }
-
-    fn serve(&mut self, group: Group<WriteOperation>) {
-        for RowsRequest { rows, answer } in group.adoptions {
-            // The caller may have stopped waiting; the rows exist all the same.
-            let _ = answer.send(self.adopt(&rows));
-        }
-        for done in group.checkpoints {
-            if self.shard.health.is_sound()
-                && let Err(aborted) = self.log.store_all(&self.space)
-                && !matches!(aborted, AbortReason::Full)
-            {
-                let _ = self.outcome_of(aborted);
-            }
-            let _ = done.send(());
-        }
-        let (mut answers, mut operations) = GroupReplies::new(group.batches);
-        if let Some(outcome) = self.refusal() {
-            answers.end_rest(&outcome);
-            return;
-        }
-        if operations.is_empty() {
-            self.ballast.restore();
-            let survey = self.log.measure(&self.space);
-            survey.iter().for_each(|survey| self.gauge(survey));
-            self.fitting = survey.map_or(GROUP_WRITES_MIN, |survey| survey.writes_max());
-            return;
-        }
-        // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
-        operations.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
-        match self.commit(&mut answers, &operations, Pressure::Free) {
-            Ok(()) => {}
-            Err(AbortReason::Full) => self.commit_deletes(&mut answers, operations),
-            Err(aborted) => answers.end_rest(&self.outcome_of(aborted)),
-        }
-    }
-
     /// Handles a group that does not fit into the space that is left: operations that free space are committed, a few
     /// at a time and with the ballast released if necessary; the others are refused.
-    fn commit_deletes(&mut self, answers: &mut GroupReplies, operations: Vec<Numbered>) {
+    pub(super) fn commit_deletes(&mut self, answers: &mut GroupReplies, operations: Vec<Numbered>) {
         answers.forget_minted();
         let (deletes, others): (Vec<_>, Vec<_>) =
             operations.into_iter().partition(|(_, operation)| is_admitted(Pressure::Hard, operation));
@@ -214,12 +100,12 @@ impl Writer {
     }
 
     pub(super) fn outcome_of(&self, aborted: AbortReason) -> ReplicaReply {
-        aborted.outcome(shard::name(self.shard.number), &self.shard.health)
+        aborted.outcome(shard_name(self.shard.number), &self.shard.health)
     }
 
     /// Applies and commits the operations of a group that are allowed at the current pressure, which counts as at least
     /// `least`. Whether this succeeds or fails, the others have been refused.
-    fn commit(
+    pub(super) fn commit(
         &mut self,
         answers: &mut GroupReplies,
         operations: &[Numbered],
@@ -282,11 +168,37 @@ impl Writer {
         Ok(())
     }
 
-    fn gauge(&self, survey: &SpaceUsage) {
+    pub(super) fn gauge(&self, survey: &SpaceUsage) {
         let gauges = &self.shard.gauges;
         gauges.live_bytes.store(survey.live_bytes, Ordering::Relaxed);
         gauges.capacity_bytes.store(survey.capacity_bytes, Ordering::Relaxed);
         gauges.set_pressure(survey.pressure());
+    }
+
+    /// Takes note of what a commit has changed, if the sums are not stored yet.
+    pub(super) fn bucket_sizes_changed(&mut self, changes: BucketSizes) {
+        if let Counted::UpTo(_, sizes) = &mut self.counted {
+            changes.0.iter().for_each(|(bucket, bytes)| sizes.add(bucket, *bytes));
+        }
+    }
+
+    /// Records which rows have inexact sums.
+    pub(super) fn note_inexact<'r>(&mut self, rows: impl IntoIterator<Item = &'r PartitionRow>) {
+        for row in rows.into_iter().filter(|row| row.inexact > 0) {
+            // While a record can't be read, the partition can't be counted. When the record is rebuilt, the row's
+            // number changes.
+            if self.blocked.get(&partition_id(&row.view)) != Some(&row.inexact) {
+                self.inexact.insert(partition_id(&row.view), row.inexact);
+            }
+        }
+    }
+
+    /// To be called after each commit of writes.
+    pub(super) fn written(&mut self, committed: &Committed) {
+        self.note_inexact(&committed.rows);
+        if let Some(recount) = &mut self.recount {
+            recount.changed(&committed.changes);
+        }
     }
 }
 

@@ -4,15 +4,15 @@ use std::fmt::Display;
 
 use dynamo::replica::ReplicaReply;
 
-use super::{
+use super::shared_tables::{Readable, has_failed};
+use crate::{
+    disk::health::{Health, SharedHealth},
     error::{self, StorageErrorKind},
-    health::{Health, SharedHealth},
-    readable::{Readable, Reopen, has_failed},
-    space::Space,
+    lmdb::{space::Space, traits::Reopen},
 };
 
 /// Why a group's transaction was aborted. Unless the commit itself failed, nothing of it was applied.
-pub(super) enum AbortReason {
+pub(crate) enum AbortReason {
     /// The disk, or the store's share of it, is full.
     Full,
     /// The store's file is damaged.
@@ -27,7 +27,7 @@ pub(super) enum AbortReason {
 
 impl AbortReason {
     /// For an error before the commit.
-    pub(super) fn by(kind: StorageErrorKind, error: &impl Display) -> Self {
+    pub(crate) fn by(kind: StorageErrorKind, error: &impl Display) -> Self {
         match kind {
             StorageErrorKind::Full => Self::Full,
             StorageErrorKind::Damage => Self::Damage(error.to_string()),
@@ -36,13 +36,13 @@ impl AbortReason {
     }
 
     /// For an error of LMDB before the commit.
-    pub(super) fn by_engine(error: heed::Error) -> Self {
+    pub(crate) fn by_engine(error: heed::Error) -> Self {
         Self::by(StorageErrorKind::of(&error), &error)
     }
 
     /// For an error of the commit of a group that `space` was prepared for. If LMDB has failed for good, the tables are
     /// opened again for reading.
-    pub(super) fn by_commit<T: Reopen>(
+    pub(crate) fn by_commit<T: Reopen>(
         error: heed::Error,
         part: impl Display,
         tables: &Readable<T>,
@@ -64,7 +64,7 @@ impl AbortReason {
     }
 
     /// The outcome of each write of the group. Damage and failures are recorded in `health`.
-    pub(super) fn outcome(self, part: impl Display, health: &SharedHealth) -> ReplicaReply {
+    pub(crate) fn outcome(self, part: impl Display, health: &SharedHealth) -> ReplicaReply {
         match self {
             Self::Full => ReplicaReply::Failed(error::full()),
             Self::Damage(what) => {
@@ -88,7 +88,7 @@ impl AbortReason {
 }
 
 /// The outcome of every write while the store accepts none; `None` if it accepts writes.
-pub(super) fn write_refusal(health: &SharedHealth) -> Option<ReplicaReply> {
+pub(crate) fn write_refusal(health: &SharedHealth) -> Option<ReplicaReply> {
     if health.is_sound() {
         return None;
     }

@@ -19,19 +19,23 @@ use std::{
 use dynamo::ident::StoreKey;
 use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
 
-use super::{
-    abort_reason::AbortReason,
+use super::{abort_reason::AbortReason, overlay::Overlay, read_ahead, shared_tables::Readable};
+use crate::{
     bug::{self, Bug},
-    changeset::{Changed, Changeset, Key},
+    disk::filesystem,
     error::{OpenError, StorageErrorKind},
-    filesystem,
-    overlay::Overlay,
-    packing::RecordChanges,
-    pages, read_ahead,
-    readable::Readable,
-    space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
-    tables::{RECORDS, STAMP_IN_BLOCKS, STAMPS, encode_stamp, replace, stamp},
-    view::Journalled,
+    format::{
+        changeset::Changeset,
+        key::{Changed, Key},
+    },
+    lmdb::{
+        guard,
+        packing_writer::RecordChanges,
+        schema::{RECORDS, STAMP_IN_BLOCKS, STAMPS, replace},
+        space::{NoSpace, Space, SpaceNeeded, SpaceUsage},
+        stamps::{encode_stamp, stamp},
+        traits::Journalled,
+    },
 };
 
 /// The folder of the journal, beside the tables' file.
@@ -99,7 +103,7 @@ const PROGRESS_LOOK: Duration = Duration::from_millis(1);
 const AROUND_BYTES: u64 = 512;
 
 /// The journal and the checkpoints of one environment. Belongs to its writer.
-pub(super) struct CommitLog<T, D: Disk = Folder> {
+pub(crate) struct CommitLog<T, D: Disk = Folder> {
     /// The name of the environment in the log and in errors.
     part: String,
     tables: Arc<Readable<T>>,
@@ -120,12 +124,12 @@ pub(super) struct CommitLog<T, D: Disk = Folder> {
 }
 
 /// A journal that was opened.
-pub(super) struct Recovered<D: Disk = Folder> {
-    pub(super) journal: Journal<D>,
+pub(crate) struct Recovered<D: Disk = Folder> {
+    pub(crate) journal: Journal<D>,
     /// Why the tables can't be written, if they are damaged.
-    pub(super) damage: Option<String>,
+    pub(crate) damage: Option<String>,
     /// What the journal has and the tables could not take because of that. It belongs into the overlay.
-    pub(super) unstored: Changeset,
+    pub(crate) unstored: Changeset,
 }
 
 /// When to begin a checkpoint again after one that found no space: after a while, or as soon as the disk has more.
@@ -163,7 +167,7 @@ struct Checkpointer {
 
 /// Why a commit failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CommitError {
+pub(crate) enum CommitError {
     #[error("LMDB: {0}")]
     Engine(#[from] heed::Error),
     #[error("the journal: {0}")]
@@ -174,7 +178,7 @@ pub(super) enum CommitError {
 
 /// Creates the journal of an environment that has none. One that an interrupted attempt has left holds no record, and is
 /// replaced.
-pub(super) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<(), OpenError> {
+pub(crate) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<(), OpenError> {
     let path = tables.env().path().join(FOLDER);
     match fs::remove_dir_all(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -188,7 +192,7 @@ pub(super) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<()
 
 /// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it was
 /// lowered for example, the environment gets more this time.
-pub(super) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
+pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
     match open(map_bytes) {
         Err(OpenError::Engine { source: heed::Error::Mdb(heed::MdbError::MapFull), .. }) => {
             open(map_bytes + REPLAY_BYTES)
@@ -199,7 +203,7 @@ pub(super) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, Open
 
 /// Opens the journal of an environment, and brings into the tables what only the journal has. A damaged journal has lost
 /// nobody knows which writes, so the environment can't be opened then.
-pub(super) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Recovered, OpenError> {
+pub(crate) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Recovered, OpenError> {
     let path = tables.env().path().join(FOLDER);
     open_with(tables, |from, visit| Journal::open(&path, &settings(identity), from, visit))
 }
@@ -286,7 +290,7 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
 }
 
 /// Brings entries into the tables with one transaction, and with them the journal's position `end`.
-pub(super) fn store_part<'c, T: Journalled>(
+pub(crate) fn store_part<'c, T: Journalled>(
     tables: &T,
     entries: impl Iterator<Item = (&'static str, &'c Key, &'c Changed)>,
     end: Option<Position>,
@@ -296,7 +300,7 @@ pub(super) fn store_part<'c, T: Journalled>(
     read_ahead::fetch_if_missing(tables, &keys.map(StoreKey).collect::<Vec<_>>());
     let changes = entries.iter().map(|(name, key, changed)| (*name, &key[..], changed.as_deref().map(<[u8]>::len)));
     let stamps = [STAMP_IN_BLOCKS, STAMP_JOURNAL].map(|name| (STAMPS, name.as_bytes(), None));
-    pages::check_before_write(tables, changes.chain(stamps))?;
+    guard::check_before_write(tables, changes.chain(stamps))?;
     let mut transaction = tables.env().write_txn()?;
     let mut records = RecordChanges::default();
     for (name, key, changed) in entries {
@@ -312,12 +316,12 @@ pub(super) fn store_part<'c, T: Journalled>(
         tables.table(STAMPS).put(&mut transaction, STAMP_JOURNAL.as_bytes(), &position)?;
     }
     transaction.commit()?;
-    pages::seal(tables);
+    guard::seal(tables);
     Ok(())
 }
 
 impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
-    pub(super) fn new(part: String, tables: Arc<Readable<T>>, journal: Journal<D>) -> io::Result<Self> {
+    pub(crate) fn new(part: String, tables: Arc<Readable<T>>, journal: Journal<D>) -> io::Result<Self> {
         let checkpointer = Checkpointer::start(&part, Arc::clone(&tables))?;
         Ok(Self {
             part,
@@ -335,13 +339,13 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
     }
 
     /// Measures how full the tables are, with what they do not have yet.
-    pub(super) fn measure(&self, space: &Space) -> heed::Result<SpaceUsage> {
+    pub(crate) fn measure(&self, space: &Space) -> heed::Result<SpaceUsage> {
         Ok(space.measure(&**self.tables)?.with_pending(self.active.bytes + self.frozen.bytes))
     }
 
     /// To be called before the changes of a group are made: finds out whether there is space for them, and how they will
     /// be committed.
-    pub(super) fn prepare(
+    pub(crate) fn prepare(
         &mut self,
         space: &mut Space,
         usage: &SpaceUsage,
@@ -376,7 +380,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
     }
 
     /// Makes changes durable, as prepared, and shows them to readers.
-    pub(super) fn commit(&mut self, changes: Changeset) -> Result<(), CommitError> {
+    pub(crate) fn commit(&mut self, changes: Changeset) -> Result<(), CommitError> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -421,7 +425,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
 
     /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. It waits while
     /// writes are ahead of the running one.
-    pub(super) fn turn(&mut self, space: &Space) -> Result<(), AbortReason> {
+    pub(crate) fn turn(&mut self, space: &Space) -> Result<(), AbortReason> {
         while self.running.is_some() {
             let left = self.tables.entries_left.load(Ordering::Relaxed) as f64 / self.frozen.entries as f64;
             let is_ahead = is_ahead(self.overlay_max.share(self.active), left);
@@ -452,17 +456,17 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
     }
 
     /// Brings everything into the tables, and waits for it.
-    pub(super) fn store_all(&mut self, space: &Space) -> Result<(), AbortReason> {
+    pub(crate) fn store_all(&mut self, space: &Space) -> Result<(), AbortReason> {
         self.empty_overlays().map_err(|error| self.aborted(error, space))
     }
 
     /// The same when no more is written, so that the journal can shrink, too.
-    pub(super) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
+    pub(crate) fn close(&mut self, space: &Space) -> Result<(), AbortReason> {
         self.store_all(space).and_then(|()| self.shrink(SEGMENTS_MAX))
     }
 
     /// What a failed commit means.
-    pub(super) fn aborted(&self, error: CommitError, space: &Space) -> AbortReason {
+    pub(crate) fn aborted(&self, error: CommitError, space: &Space) -> AbortReason {
         match error {
             CommitError::Engine(error) => AbortReason::by_commit(error, &self.part, &self.tables, space),
             CommitError::Journal(_) | CommitError::Ended => AbortReason::Commit(error.to_string()),

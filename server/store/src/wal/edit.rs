@@ -6,51 +6,56 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::{
-    changeset::{Changed, Changeset, Key},
-    pages::Visit,
-    readable::Readable,
-    view::{Journalled, ReadError, View},
+    read_view::{ReadError, View},
+    shared_tables::Readable,
+};
+use crate::{
+    format::{
+        changeset::Changeset,
+        key::{Changed, Key},
+    },
+    lmdb::{cursor::Visit, traits::Journalled},
 };
 
-pub(super) struct Edit<'e, T> {
+pub(crate) struct Edit<'e, T> {
     committed: View<'e, T>,
     changes: Changeset,
 }
 
 impl<'e, T: Journalled> Edit<'e, T> {
-    pub(super) fn begin(tables: &'e Readable<T>) -> heed::Result<Self> {
+    pub(crate) fn begin(tables: &'e Readable<T>) -> heed::Result<Self> {
         Ok(Self { committed: tables.view()?, changes: Changeset::default() })
     }
 
     /// What these changes have made of an entry; `None` if they have not touched it.
-    pub(super) fn changed(&self, table: &'static str, key: &[u8]) -> Option<&Changed> {
+    pub(crate) fn changed(&self, table: &'static str, key: &[u8]) -> Option<&Changed> {
         self.changes.get(table, key)
     }
 
-    pub(super) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+    pub(crate) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.changed(table, key) {
             Some(changed) => Ok(changed.clone()),
             None => Ok(self.committed.get(table, key)?.map(|value| value.into_bytes())),
         }
     }
 
-    pub(super) fn put(&mut self, table: &'static str, key: &[u8], value: impl Into<Bytes>) {
+    pub(crate) fn put(&mut self, table: &'static str, key: &[u8], value: impl Into<Bytes>) {
         self.changes.put(table, key.into(), Some(value.into()));
     }
 
-    pub(super) fn delete(&mut self, table: &'static str, key: &[u8]) {
+    pub(crate) fn delete(&mut self, table: &'static str, key: &[u8]) {
         self.changes.put(table, key.into(), None);
     }
 
     /// Visits entries in the order of their keys, from a key on, until `visit` stops.
-    pub(super) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
+    pub(crate) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
         let next =
             |from: Bound<&[u8]>| self.changes.next(table, from).map(|(key, changed)| (key.clone(), changed.clone()));
         self.committed.walk_below(table, from, next, visit)
     }
 
     /// Deletes all entries from one key to another.
-    pub(super) fn delete_range(&mut self, table: &'static str, first: &[u8], last: &[u8]) -> Result<(), ReadError> {
+    pub(crate) fn delete_range(&mut self, table: &'static str, first: &[u8], last: &[u8]) -> Result<(), ReadError> {
         let mut keys = Vec::new();
         self.walk(table, first, &mut |key, _| {
             if key > last {
@@ -64,7 +69,7 @@ impl<'e, T: Journalled> Edit<'e, T> {
     }
 
     /// Ends the view of what is committed, so that its pages can be used again.
-    pub(super) fn finish(self) -> Changeset {
+    pub(crate) fn finish(self) -> Changeset {
         self.changes
     }
 }

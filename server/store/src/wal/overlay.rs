@@ -13,12 +13,14 @@ use std::{
 use bytes::Bytes;
 use dynamo::ident::StoreKey;
 
-use super::{
+use super::record_cache::RecordCache;
+use crate::{
     bug::{self, Bug},
-    changeset::{Changed, Changeset, Key},
-    pages::Visit,
-    record_cache::RecordCache,
-    tables::RECORDS,
+    format::{
+        changeset::Changeset,
+        key::{Changed, Key},
+    },
+    lmdb::{cursor::Visit, schema::RECORDS},
 };
 
 /// The overlays of an environment, and the records of a shard that are cached above them.
@@ -27,7 +29,7 @@ use super::{
 /// step, under the lock of the overlay; and a reader adds a record only while it holds that lock and knows that nothing
 /// has changed since it found it.
 #[derive(Debug, Default)]
-pub(super) struct Overlays {
+pub(crate) struct Overlays {
     current: RwLock<Layers>,
     cache: Option<RecordCache>,
 }
@@ -35,44 +37,44 @@ pub(super) struct Overlays {
 /// The overlays as a reader has taken them. The active one may still grow: a reader may see what is committed after it
 /// began, but never misses what was committed before.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Layers {
+pub(crate) struct Layers {
     active: Arc<Overlay>,
     frozen: Option<Arc<Overlay>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Overlay(RwLock<Changeset>);
+pub(crate) struct Overlay(RwLock<Changeset>);
 
 impl Overlays {
-    pub(super) fn with_cache(bytes_max: u64) -> Self {
+    pub(crate) fn with_cache(bytes_max: u64) -> Self {
         Self { current: RwLock::default(), cache: (bytes_max > 0).then(|| RecordCache::new(bytes_max)) }
     }
 
-    pub(super) fn has_cache(&self) -> bool {
+    pub(crate) fn has_cache(&self) -> bool {
         self.cache.is_some()
     }
 
     /// The newest record under a key, if it is cached.
-    pub(super) fn cached(&self, key: &StoreKey) -> Option<Bytes> {
+    pub(crate) fn cached(&self, key: &StoreKey) -> Option<Bytes> {
         self.cache.as_ref().and_then(|cache| cache.get(key))
     }
 
     /// See [`RecordCache::prefetch`].
-    pub(super) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
+    pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
         self.cache.as_ref().map(|cache| cache.prefetch(keys)).unwrap_or_default()
     }
 
-    pub(super) fn cache_bytes_max(&self) -> u64 {
+    pub(crate) fn cache_bytes_max(&self) -> u64 {
         self.cache.as_ref().map_or(0, RecordCache::bytes_max)
     }
 
-    pub(super) fn cached_bytes(&self) -> u64 {
+    pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.as_ref().map_or(0, RecordCache::bytes)
     }
 
     /// Caches a verified record that a reader has found in the tables. `is_current` says whether they are as they were
     /// then.
-    pub(super) fn cache(&self, key: &StoreKey, record: &Bytes, is_current: impl FnOnce() -> bool) {
+    pub(crate) fn cache(&self, key: &StoreKey, record: &Bytes, is_current: impl FnOnce() -> bool) {
         let Some(cache) = &self.cache else { return };
         if bug::is_on(Bug::CacheOutdated) {
             return cache.insert(*key, record.clone());
@@ -90,7 +92,7 @@ impl Overlays {
     }
 
     /// Lets readers pass by the cache while `store` brings changes directly into the tables.
-    pub(super) fn without_cache<R>(&self, changes: &Changeset, store: impl FnOnce() -> R) -> R {
+    pub(crate) fn without_cache<R>(&self, changes: &Changeset, store: impl FnOnce() -> R) -> R {
         let cache = self.cache.as_ref().filter(|_| !bug::is_on(Bug::StoreBesideCache));
         let Some(cache) = cache else { return store() };
         // Under the lock, so that no reader is about to add an outdated record.
@@ -101,24 +103,24 @@ impl Overlays {
     }
 
     /// Both overlays, taken in one step.
-    pub(super) fn layers(&self) -> Layers {
+    pub(crate) fn layers(&self) -> Layers {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Looks at what was changed since the last checkpoint began.
-    pub(super) fn active<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
+    pub(crate) fn active<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
         self.layers().active.read(read)
     }
 
     /// The journal's record of the next group. It refers only to the active overlay: a replay may begin behind the frozen one.
-    pub(super) fn encode(&self, changes: &Changeset) -> Vec<u8> {
+    pub(crate) fn encode(&self, changes: &Changeset) -> Vec<u8> {
         let Layers { active, frozen } = self.layers();
         let before = frozen.filter(|_| bug::is_on(Bug::DeltaOfFrozen)).unwrap_or(active);
         before.read(|before| changes.encode(before))
     }
 
     /// Shows readers a group of changes, all at once. They must be durable.
-    pub(super) fn add(&self, changes: Changeset) {
+    pub(crate) fn add(&self, changes: Changeset) {
         self.layers().active.write(|active| {
             if let Some(cache) = &self.cache
                 && !bug::is_on(Bug::KeepCached)
@@ -130,7 +132,7 @@ impl Overlays {
     }
 
     /// Freezes the active overlay and begins a new one. There must be no frozen one.
-    pub(super) fn freeze(&self) -> Arc<Overlay> {
+    pub(crate) fn freeze(&self) -> Arc<Overlay> {
         let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
         debug_assert!(current.frozen.is_none());
         let frozen = std::mem::take(&mut current.active);
@@ -139,14 +141,14 @@ impl Overlays {
     }
 
     /// Removes the frozen overlay: the tables have what it holds.
-    pub(super) fn remove_frozen(&self) {
+    pub(crate) fn remove_frozen(&self) {
         let removed = self.current.write().unwrap_or_else(PoisonError::into_inner).frozen.take();
         // Freeing the memory takes a while, so it happens after the lock was given back.
         drop(removed);
     }
 
     /// Makes one overlay of both, because the frozen one could not be brought into the tables. For the writer alone.
-    pub(super) fn thaw(&self) {
+    pub(crate) fn thaw(&self) {
         let Layers { active, frozen } = self.layers();
         let [mut all, mut newer] = [frozen.unwrap_or_default(), active].map(|overlay| overlay.read(Changeset::clone));
         if bug::is_on(Bug::ThawOverNewer) {
@@ -160,7 +162,7 @@ impl Overlays {
 
 impl Layers {
     /// What has become of an entry; `None` if the tables have its current state.
-    pub(super) fn get(&self, table: &str, key: &[u8]) -> Option<Changed> {
+    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<Changed> {
         let get = |overlay: &Overlay| overlay.read(|changes| changes.get(table, key).cloned());
         if bug::is_on(Bug::FrozenFirst) {
             return self.frozen.as_deref().and_then(get).or_else(|| get(&self.active));
@@ -170,7 +172,7 @@ impl Layers {
     }
 
     /// The first changed entry from a key on.
-    pub(super) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(Key, Changed)> {
+    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(Key, Changed)> {
         let next = |overlay: &Overlay| {
             let found = |(key, changed): (&Key, &Changed)| (key.clone(), changed.clone());
             overlay.read(|changes| changes.next(table, from).map(found))
@@ -180,7 +182,7 @@ impl Layers {
 }
 
 impl Overlay {
-    pub(super) fn read<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Changeset) -> R) -> R {
         read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -190,7 +192,7 @@ impl Overlay {
 }
 
 /// The entry with the lower key. Of two with the same key, the one that was changed later.
-pub(super) fn first_of(later: Option<(Key, Changed)>, earlier: Option<(Key, Changed)>) -> Option<(Key, Changed)> {
+pub(crate) fn first_of(later: Option<(Key, Changed)>, earlier: Option<(Key, Changed)>) -> Option<(Key, Changed)> {
     match (later, earlier) {
         (Some(later), Some(earlier)) => Some(if earlier.0 < later.0 { earlier } else { later }),
         (later, earlier) => later.or(earlier),
@@ -199,7 +201,7 @@ pub(super) fn first_of(later: Option<(Key, Changed)>, earlier: Option<(Key, Chan
 
 /// Visits the entries of a table in the order of their keys, from `from` on, until `visit` stops: those that `walk`
 /// visits, with the changes that `next` finds from a key on. Returns whether it reached the end.
-pub(super) fn merge<E>(
+pub(crate) fn merge<E>(
     next: impl Fn(Bound<&[u8]>) -> Option<(Key, Changed)>,
     from: Option<&[u8]>,
     walk: impl FnOnce(&mut Visit<'_>) -> Result<bool, E>,

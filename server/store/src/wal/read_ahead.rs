@@ -12,10 +12,8 @@ use std::{
 
 use dynamo::ident::StoreKey;
 
-use super::{
-    tables::RECORDS,
-    view::{Journalled, View},
-};
+use super::read_view::View;
+use crate::lmdb::{schema::RECORDS, traits::Journalled};
 
 /// A lookup that takes longer may have waited for the disk; or for a processor, or its record is long.
 const SLOW: Duration = Duration::from_micros(20);
@@ -34,7 +32,7 @@ const SAMPLED: usize = 64;
 
 /// What the lookups of one batch have shown so far.
 #[derive(Debug, Default)]
-pub(super) struct ReadAhead {
+pub(crate) struct ReadAhead {
     lookups: u32,
     slow: u32,
     /// How long the slow ones took together, without the longest.
@@ -47,7 +45,7 @@ pub(super) struct ReadAhead {
 impl ReadAhead {
     /// To be called before each lookup, with the tables and the key of that one and of those that follow it. Returns what
     /// [`ReadAhead::end`] needs.
-    pub(super) fn begin<'t, T: Journalled + 't>(
+    pub(crate) fn begin<'t, T: Journalled + 't>(
         &mut self,
         lookups: impl ExactSizeIterator<Item = (&'t T, StoreKey)>,
     ) -> Instant {
@@ -62,7 +60,7 @@ impl ReadAhead {
     }
 
     /// To be called after each lookup.
-    pub(super) fn end(&mut self, began: Instant) {
+    pub(crate) fn end(&mut self, began: Instant) {
         match self.covered.checked_sub(1) {
             Some(covered) => self.covered = covered,
             None => self.note(began.elapsed()),
@@ -89,7 +87,7 @@ impl ReadAhead {
 }
 
 /// Fetches the pages of records that are about to be changed, if a sample shows that many are not in memory.
-pub(super) fn fetch_if_missing<T: Journalled>(tables: &T, keys: &[StoreKey]) {
+pub(crate) fn fetch_if_missing<T: Journalled>(tables: &T, keys: &[StoreKey]) {
     let mut ahead = ReadAhead::default();
     for key in keys.iter().step_by(SAMPLED) {
         let began = Instant::now();
@@ -134,7 +132,7 @@ mod tests {
     use dynamo::ident::StoreKey;
 
     use super::{ReadAhead, THREADS_MAX, in_parallel};
-    use crate::tables::Tables;
+    use crate::lmdb::tables::Tables;
 
     fn after(lookups_us: &[u64]) -> ReadAhead {
         let mut ahead = ReadAhead::default();

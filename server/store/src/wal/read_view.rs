@@ -3,7 +3,6 @@
 
 use std::{
     borrow::Cow,
-    fs::File,
     ops::{Bound, ControlFlow, Deref},
 };
 
@@ -11,34 +10,19 @@ use bytes::Bytes;
 use dynamo::record;
 
 use super::{
-    bounds::Mapping,
-    bug::{self, Bug},
-    changeset::{Changed, Key},
-    error::StorageErrorKind,
     overlay::{Layers, first_of, merge},
-    packing,
-    pages::{PageError, Pages, Visit},
-    readable::{Readable, Reopen},
-    tables::{RECORDS, Table},
+    shared_tables::Readable,
 };
-
-/// Tables in front of which there is a journal.
-pub(super) trait Journalled: Reopen + Sync {
-    /// The names of all tables.
-    const TABLES: &'static [&'static str];
-
-    fn table(&self, name: &str) -> Table;
-
-    /// The data file, for reading it page by page.
-    fn file(&self) -> &File;
-
-    /// Where the environment has mapped that file.
-    fn mapping(&self) -> &Mapping;
-}
+use crate::{
+    bug::{self, Bug},
+    error::{PageError, StorageErrorKind},
+    format::key::{Changed, Key},
+    lmdb::{cursor::Visit, packing, pages::Pages, schema::RECORDS, traits::Journalled},
+};
 
 /// Why an entry can't be read.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum ReadError {
+pub(crate) enum ReadError {
     #[error("LMDB: {0}")]
     Engine(#[from] heed::Error),
     #[error(transparent)]
@@ -47,7 +31,7 @@ pub(super) enum ReadError {
 
 impl ReadError {
     /// The consequence for the store.
-    pub(super) fn kind(&self) -> StorageErrorKind {
+    pub(crate) fn kind(&self) -> StorageErrorKind {
         match self {
             Self::Engine(error) => StorageErrorKind::of(error),
             Self::Page(_) => StorageErrorKind::Damage,
@@ -56,26 +40,26 @@ impl ReadError {
 }
 
 /// Reads single entries.
-pub(super) struct View<'t, T> {
+pub(crate) struct View<'t, T> {
     layers: Layers,
     tables: &'t T,
     pages: Pages<'t>,
 }
 
 /// A value, in memory of its own or in the map of the file.
-pub(super) enum Value<'v> {
+pub(crate) enum Value<'v> {
     Owned(Bytes),
     Mapped(&'v [u8]),
 }
 
 /// Reads whole ranges.
-pub(super) struct PagesView<'t> {
+pub(crate) struct PagesView<'t> {
     layers: Layers,
     pages: Pages<'t>,
 }
 
 impl<T: Journalled> Readable<T> {
-    pub(super) fn view(&self) -> heed::Result<View<'_, T>> {
+    pub(crate) fn view(&self) -> heed::Result<View<'_, T>> {
         let tables = self.for_reading();
         if bug::is_on(Bug::SnapshotBeforeOverlays) {
             let pages = Pages::mapped(tables)?;
@@ -88,18 +72,18 @@ impl<T: Journalled> Readable<T> {
         Ok(View { layers, tables, pages })
     }
 
-    pub(super) fn pages(&self) -> heed::Result<PagesView<'_>> {
+    pub(crate) fn pages(&self) -> heed::Result<PagesView<'_>> {
         let layers = self.overlays.layers();
         Ok(PagesView { layers, pages: self.pages_of_tables()? })
     }
 
     /// The pages of the tables alone, which are complete and agree with each other as of the last checkpoint.
-    pub(super) fn stored_pages(&self) -> heed::Result<Pages<'_>> {
+    pub(crate) fn stored_pages(&self) -> heed::Result<Pages<'_>> {
         self.while_whole(|| self.pages_of_tables())
     }
 
     /// Accounts for the pages of the file, and returns the first damage. If no snapshot is available, nothing is found.
-    pub(super) fn audit(&self) -> Option<PageError> {
+    pub(crate) fn audit(&self) -> Option<PageError> {
         let tables = self.for_reading();
         match Pages::of(tables.env(), tables.file()) {
             Ok(pages) => pages.audit().map_or_else(Some, |findings| findings.damage),
@@ -114,12 +98,12 @@ impl<T: Journalled> Readable<T> {
 
 impl<'t, T: Journalled> View<'t, T> {
     /// The tables alone, which may lack any committed change.
-    pub(super) fn without_overlays(tables: &'t T) -> heed::Result<Self> {
+    pub(crate) fn without_overlays(tables: &'t T) -> heed::Result<Self> {
         let pages = Pages::mapped(tables)?;
         Ok(Self { layers: Layers::default(), tables, pages })
     }
 
-    pub(super) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Value<'_>>, ReadError> {
+    pub(crate) fn get(&self, table: &'static str, key: &[u8]) -> Result<Option<Value<'_>>, ReadError> {
         if let Some(changed) = self.layers.get(table, key) {
             return Ok(changed.map(Value::Owned));
         }
@@ -138,17 +122,17 @@ impl<'t, T: Journalled> View<'t, T> {
     }
 
     /// Whether no checkpoint has changed the tables since this view began.
-    pub(super) fn is_current(&self) -> bool {
+    pub(crate) fn is_current(&self) -> bool {
         self.tables.env().info().last_txn_id as u64 == self.pages.transaction()
     }
 
     /// Visits entries in the order of their keys, from a key on, until `visit` stops.
-    pub(super) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
+    pub(crate) fn walk(&self, table: &'static str, from: &[u8], visit: &mut Visit<'_>) -> Result<(), ReadError> {
         self.walk_below(table, from, |_| None, visit)
     }
 
     /// The same with later changes, of which `next` finds the first from a key on.
-    pub(super) fn walk_below(
+    pub(crate) fn walk_below(
         &self,
         table: &'static str,
         from: &[u8],
@@ -161,7 +145,7 @@ impl<'t, T: Journalled> View<'t, T> {
     }
 
     /// The first entry from a key on.
-    pub(super) fn first_from(&self, table: &'static str, from: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>, ReadError> {
+    pub(crate) fn first_from(&self, table: &'static str, from: &[u8]) -> Result<Option<(Vec<u8>, Bytes)>, ReadError> {
         let mut found = None;
         self.walk(table, from, &mut |key, value| {
             found = Some((key.to_vec(), Bytes::copy_from_slice(value)));
@@ -173,7 +157,7 @@ impl<'t, T: Journalled> View<'t, T> {
 
 impl PagesView<'_> {
     /// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops.
-    pub(super) fn walk(
+    pub(crate) fn walk(
         &self,
         table: &'static str,
         from: Option<&[u8]>,
@@ -184,7 +168,7 @@ impl PagesView<'_> {
     }
 
     /// How many entries a walk over a whole table must visit; `None` if the overlays change that table.
-    pub(super) fn entries(&self, table: &'static str) -> Result<Option<u64>, PageError> {
+    pub(crate) fn entries(&self, table: &'static str) -> Result<Option<u64>, PageError> {
         let stored = self.pages.table(table)?.entries;
         Ok(self.layers.next(table, Bound::Unbounded).is_none().then_some(stored))
     }
@@ -200,7 +184,7 @@ impl<'v> From<Cow<'v, [u8]>> for Value<'v> {
 }
 
 impl Value<'_> {
-    pub(super) fn into_bytes(self) -> Bytes {
+    pub(crate) fn into_bytes(self) -> Bytes {
         match self {
             Self::Owned(value) => value,
             Self::Mapped(value) => Bytes::copy_from_slice(value),

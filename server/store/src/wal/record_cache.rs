@@ -12,7 +12,7 @@ use quick_cache::{
 };
 use rustc_hash::FxBuildHasher;
 
-use super::{changeset::Changeset, tables::RECORDS};
+use crate::{format::changeset::Changeset, lmdb::schema::RECORDS};
 
 /// What a record takes in addition: its key, twice its place in the tables of the cache, and what allocating it costs.
 const AROUND_BYTES: u64 = 160;
@@ -28,7 +28,7 @@ const LINE_BYTES: usize = 64;
 const PREFETCHED_BYTES: usize = 2 << 10;
 
 #[derive(Debug)]
-pub(super) struct RecordCache {
+pub(crate) struct RecordCache {
     records: Cache<StoreKey, Bytes, Weight, FxBuildHasher>,
     bytes_max: u64,
     /// While this is set, nothing is found and nothing is added.
@@ -45,19 +45,19 @@ impl Weighter<StoreKey, Bytes> for Weight {
 }
 
 impl RecordCache {
-    pub(super) fn new(bytes_max: u64) -> Self {
+    pub(crate) fn new(bytes_max: u64) -> Self {
         let usual = usize::try_from(bytes_max / (AROUND_BYTES + RECORD_BYTES_USUAL)).unwrap_or(usize::MAX);
         let records = Cache::with(usual, bytes_max, Weight, FxBuildHasher, DefaultLifecycle::default());
         Self { records, bytes_max, is_paused: AtomicBool::new(false) }
     }
 
-    pub(super) fn get(&self, key: &StoreKey) -> Option<Bytes> {
+    pub(crate) fn get(&self, key: &StoreKey) -> Option<Bytes> {
         if self.is_paused.load(Ordering::Acquire) { None } else { self.records.get(key) }
     }
 
     /// The cached ones of records that are about to be used, in the order of the keys, and in the processor's cache. In short loops it waits
     /// for the memory of several at once; between the steps of a write it would wait for each by itself.
-    pub(super) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
+    pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
         let records: Vec<_> = keys.iter().filter_map(|key| Some((*key, self.get(key)?))).collect();
         let lines = records.iter().flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
         std::hint::black_box(lines.fold(0, |all, byte| all ^ byte));
@@ -65,7 +65,7 @@ impl RecordCache {
     }
 
     /// Adds a verified record, if it is not too long.
-    pub(super) fn insert(&self, key: StoreKey, record: Bytes) {
+    pub(crate) fn insert(&self, key: StoreKey, record: Bytes) {
         if (AROUND_BYTES + record.len() as u64) * PARTS_MIN > self.bytes_max {
             self.records.remove(&key);
         } else if !self.is_paused.load(Ordering::Acquire) {
@@ -74,7 +74,7 @@ impl RecordCache {
     }
 
     /// Replaces the records that a group of writes has changed.
-    pub(super) fn update(&self, changes: &Changeset) {
+    pub(crate) fn update(&self, changes: &Changeset) {
         for (key, changed) in changes.table(RECORDS) {
             let Ok(key) = <[u8; 32]>::try_from(&key[..]).map(StoreKey) else { continue };
             match changed {
@@ -85,7 +85,7 @@ impl RecordCache {
     }
 
     /// Forgets the records that a group of writes changes, and is not used until [`RecordCache::resume`].
-    pub(super) fn pause(&self, changes: &Changeset) {
+    pub(crate) fn pause(&self, changes: &Changeset) {
         self.is_paused.store(true, Ordering::Release);
         for (key, _) in changes.table(RECORDS) {
             if let Ok(key) = <[u8; 32]>::try_from(&key[..]) {
@@ -94,16 +94,16 @@ impl RecordCache {
         }
     }
 
-    pub(super) fn resume(&self) {
+    pub(crate) fn resume(&self) {
         self.is_paused.store(false, Ordering::Release);
     }
 
-    pub(super) fn bytes_max(&self) -> u64 {
+    pub(crate) fn bytes_max(&self) -> u64 {
         self.bytes_max
     }
 
     /// Bytes that its records take.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         self.records.weight()
     }
 }

@@ -16,40 +16,33 @@ use std::{
 
 use heed::{Env, MdbError, WithoutTls};
 
-use super::{error::OpenError, overlay::Overlays};
-
-/// Tables of an environment that can be opened a second time.
-pub(super) trait Reopen: Sized {
-    fn env(&self) -> &Env<WithoutTls>;
-
-    /// Opens the same file again, for reading only. Nothing may write to it any more.
-    fn reopen(&self) -> Result<Self, OpenError>;
-}
+use super::overlay::Overlays;
+use crate::lmdb::traits::Reopen;
 
 /// Tables that stay readable after they can no longer be written, with what is not in them yet. The writer uses them
 /// through `Deref`.
 #[derive(Debug)]
-pub(super) struct Readable<T> {
+pub(crate) struct Readable<T> {
     tables: T,
     reopened: OnceLock<T>,
-    pub(super) overlays: Overlays,
+    pub(crate) overlays: Overlays,
     /// Whether the tables have only a part of what a checkpoint was to bring.
     is_partial: RwLock<bool>,
     /// Clients wait for single writes beside others that write a lot. A checkpoint takes small steps then.
-    pub(super) is_shared: AtomicBool,
+    pub(crate) is_shared: AtomicBool,
     /// How many entries the running checkpoint has not stored yet.
-    pub(super) entries_left: AtomicU64,
+    pub(crate) entries_left: AtomicU64,
     /// After so many transactions the next checkpoint fails.
     #[cfg(test)]
-    pub(super) parts_until_failure: std::sync::atomic::AtomicUsize,
+    pub(crate) parts_until_failure: std::sync::atomic::AtomicUsize,
 }
 
 impl<T: Reopen> Readable<T> {
-    pub(super) fn new(tables: T) -> Self {
+    pub(crate) fn new(tables: T) -> Self {
         Self::with(tables, Overlays::default())
     }
 
-    pub(super) fn with(tables: T, overlays: Overlays) -> Self {
+    pub(crate) fn with(tables: T, overlays: Overlays) -> Self {
         Self {
             tables,
             reopened: OnceLock::new(),
@@ -63,19 +56,19 @@ impl<T: Reopen> Readable<T> {
     }
 
     /// The tables to read committed data from.
-    pub(super) fn for_reading(&self) -> &T {
+    pub(crate) fn for_reading(&self) -> &T {
         self.reopened.get().unwrap_or(&self.tables)
     }
 
     /// Changes the tables with several transactions. Meanwhile [`Readable::while_whole`] waits. `change` sets whether more
     /// have to follow.
-    pub(super) fn change_in_parts(&self, change: impl FnOnce(&mut bool) -> heed::Result<()>) -> heed::Result<()> {
+    pub(crate) fn change_in_parts(&self, change: impl FnOnce(&mut bool) -> heed::Result<()>) -> heed::Result<()> {
         change(&mut self.is_partial.write().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Begins to read the tables alone, without the overlays: they are as a checkpoint has left them. Fails while there is
     /// no space for the rest of one.
-    pub(super) fn while_whole<R>(&self, begin: impl FnOnce() -> heed::Result<R>) -> heed::Result<R> {
+    pub(crate) fn while_whole<R>(&self, begin: impl FnOnce() -> heed::Result<R>) -> heed::Result<R> {
         let is_partial = self.is_partial.read().unwrap_or_else(PoisonError::into_inner);
         if *is_partial {
             let message = "the last checkpoint could not be finished; free disk space, or see the log";
@@ -85,7 +78,7 @@ impl<T: Reopen> Readable<T> {
     }
 
     /// To be called after a failed commit by the thread that made it: makes sure that the data committed before can be read.
-    pub(super) fn reopen_if_failed(&self, part: impl Display) {
+    pub(crate) fn reopen_if_failed(&self, part: impl Display) {
         if !has_failed(self.tables.env()) || self.reopened.get().is_some() {
             return;
         }
@@ -110,6 +103,6 @@ impl<T> Deref for Readable<T> {
 }
 
 /// Whether LMDB refuses all transactions because it could not write a header page.
-pub(super) fn has_failed(env: &Env<WithoutTls>) -> bool {
+pub(crate) fn has_failed(env: &Env<WithoutTls>) -> bool {
     matches!(env.read_txn(), Err(heed::Error::Mdb(MdbError::Panic)))
 }

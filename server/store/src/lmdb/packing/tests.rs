@@ -11,14 +11,18 @@ use dynamo::{
     version::{Actor, Content, Dot, Object, Version},
 };
 
-use super::{RecordChanges, records, walk};
+use super::{records, walk};
 use crate::{
-    block::{self, BLOCK_BYTES_MAX, BlockKey},
-    error::StorageErrorKind,
-    pages::PageError,
-    readable::Readable,
-    tables::{DATA_FILE, MAP_BYTES, RECORDS, STAMP_IN_BLOCKS, Tables},
-    view::Journalled,
+    error::{PageError, StorageErrorKind},
+    format::block::{self, BLOCK_BYTES_MAX, BlockKey},
+    limits::MAP_BYTES,
+    lmdb::{
+        packing_writer::RecordChanges,
+        schema::{DATA_FILE, RECORDS, STAMP_IN_BLOCKS},
+        tables::Tables,
+        traits::Journalled,
+    },
+    wal::shared_tables::Readable,
 };
 
 type Model = BTreeMap<BlockKey, Vec<u8>>;

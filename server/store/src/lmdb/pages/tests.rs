@@ -4,10 +4,15 @@ use std::{collections::BTreeMap, fs::File, ops::ControlFlow, os::unix::fs::FileE
 
 use dynamo::random::Random;
 
-use super::{MAIN_TREE_AT, PageError, Pages, TREE_BYTES, audit_file, is_truncated};
+use super::{MAIN_TREE_AT, Pages, TREE_BYTES};
 use crate::{
-    header,
-    tables::{DATA_FILE, Environment},
+    error::PageError,
+    lmdb::{
+        audit::{audit_file, is_truncated},
+        header,
+        schema::DATA_FILE,
+        tables::Environment,
+    },
 };
 
 /// An environment whose table has entries of all kinds, and what they are.

@@ -19,15 +19,12 @@ use journal::{Journal, Settings};
 use super::{CommitLog, open_with, store};
 use crate::{
     bug::{self, ALL},
-    changeset::Changeset,
-    edit::Edit,
-    overlay::Overlays,
-    readable::Readable,
-    tables::{RECORDS, Tables},
-    view::View,
+    format::changeset::Changeset,
+    lmdb::{schema::RECORDS, tables::Tables},
+    wal::{edit::Edit, overlay::Overlays, read_view::View, shared_tables::Readable},
 };
 
-#[path = "../../../journal/tests/journal/disk.rs"]
+#[path = "../../../../journal/tests/journal/disk.rs"]
 #[allow(dead_code)]
 mod disk;
 

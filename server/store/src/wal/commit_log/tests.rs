@@ -20,13 +20,15 @@ use super::{
     CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store,
 };
 use crate::{
-    changeset::Changeset,
-    edit::Edit,
     error::OpenError,
-    overlay::Overlay,
-    readable::Readable,
-    space::{Space, SpaceNeeded},
-    tables::{RECORDS, Tables, put_stamp},
+    format::changeset::Changeset,
+    lmdb::{
+        schema::RECORDS,
+        space::{Space, SpaceNeeded},
+        stamps::put_stamp,
+        tables::Tables,
+    },
+    wal::{edit::Edit, overlay::Overlay, shared_tables::Readable},
 };
 
 const IDENTITY: [u8; 16] = [5; 16];

@@ -1,0 +1,13 @@
+//! [`crate::Store`] and its methods, by subject. They span all shards, the hints and the data directory.
+
+mod cluster_state;
+pub(crate) mod disk_usage;
+mod open_snapshots;
+mod partitions;
+mod sampling;
+pub(crate) mod scan;
+mod scrub;
+pub(crate) mod snapshot;
+pub(crate) mod status;
+pub(crate) mod store;
+mod tree_queries;

@@ -1,0 +1,72 @@
+//! Scrubs the store: all of it at once, or one partition step by step.
+
+use dynamo::{ident::StoreKey, peer::TreePath};
+
+use super::{scan::ScanError, store::Store};
+use crate::{
+    format::partitioning::{first_key, last_key, shard_of},
+    limits::SCAN_RECORDS_MAX,
+    scrub::{
+        full::{ScrubReport, audit, verify_shard},
+        incremental::ScrubStep,
+    },
+};
+
+impl Store {
+    /// Reads all records and reports what is wrong, in the tables on disk, which have everything then that was committed
+    /// before, unless there is no space for it. It takes a snapshot for each partition, so that none is held for
+    /// long. A shard that has lost records or can't be listed counts as damaged from then on: it takes no writes, and
+    /// missing keys count as unreadable there. Damaged records alone do not make their shard damaged, because it is
+    /// known which they are.
+    pub fn verify(&self) -> ScrubReport {
+        let mut report = ScrubReport::default();
+        for shard in self.shards() {
+            shard.queue.wait_for_checkpoint();
+            report.add(verify_shard(shard));
+        }
+        report
+    }
+
+    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are sound; a
+    /// shard where they are not counts as damaged from then on.
+    pub fn audit_pages(&self) -> bool {
+        self.shards().filter_map(audit).count() == 0
+    }
+
+    /// Verifies the next ranges of a partition after `after`, or from its beginning: about as many records as a chunk
+    /// of a scan.
+    pub fn scrub_partition(&self, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScrubStep, ScanError> {
+        let mut step = ScrubStep::default();
+        let shards = self.identity().shards;
+        let end = last_key(prefix, bits);
+        let first_shard = shard_of(&first_key(prefix, bits), shards);
+        // Range by range, an empty partition would take hundreds of listings, and a new node has only empty ones.
+        if after.is_none() && first_shard == shard_of(&end, shards) && self.shard(first_shard).is_empty(prefix, bits) {
+            return Ok(step);
+        }
+        let mut at = match after.map(|after| TreePath::around(&after, 64).behind()) {
+            None => TreePath::around(&first_key(prefix, bits), 64).prefix,
+            Some(Some(at)) => at,
+            Some(None) => return Ok(step),
+        };
+        loop {
+            let shard = self.shard(shard_of(&TreePath { prefix: at, bits: 64 }.first_key(), shards));
+            let Some((range, _)) = shard.forest().leaf((bits, prefix), at) else {
+                // The node does not have this partition.
+                return Ok(step);
+            };
+            let partition = (bits, prefix);
+            shard.scrub(&range, partition, &mut step).map_err(|what| ScanError { after, what })?;
+            step.next = Some(range.last_key()).filter(|last| *last < end);
+            let records = step.verified as usize + step.unreadable.len();
+            match range.behind() {
+                Some(next) if step.next.is_some() && records < SCAN_RECORDS_MAX => at = next,
+                Some(_) | None if step.next.is_some() => return Ok(step),
+                Some(_) | None => {
+                    step.is_missing |= shard.contradicts_row(partition).map_err(|what| ScanError { after, what })?;
+                    return Ok(step);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! The store itself: opening and closing it, and submitting writes. The other modules of this layer add its remaining
+//! methods.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::AtomicU64},
+    thread::JoinHandle,
+    time::{Duration, Instant},
+};
+
+use dynamo::{
+    ident::StoreKey,
+    operation::Failure,
+    replica::{ReplicaReply, WriteOperation},
+};
+
+use super::open_snapshots::Readers;
+use crate::{
+    config::{StoreConfig, StoreIdentity},
+    directory::Directory,
+    disk::{ballast::with_ballast_released, filesystem},
+    error::{self, OpenError},
+    format::partitioning::shard_of,
+    group_commit::{
+        completion::{Completion, CompletionQueue, Progress},
+        queue::{Rejected, Submission},
+    },
+    hints::handle::{Hints, create_hints},
+    recent_writes::RecentWrites,
+    scrub::{full::verify_if_marked, salvage},
+    shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
+    wal::commit_log::Recovered,
+};
+
+pub struct Store {
+    pub(super) shards: Vec<Arc<Shard>>,
+    pub(super) readers: Readers,
+    pub(super) cache_counts: CacheCounts,
+    writers: Vec<JoinHandle<()>>,
+    hints: Hints,
+    pub(super) feeds: Arc<ViewFeeds>,
+    recent: Arc<RecentWrites>,
+    /// Dropped last, so that the lock is held while anything still works in the directory.
+    pub(super) directory: Directory,
+}
+
+/// How often records were found in the cache, since the store was opened.
+#[derive(Debug, Default)]
+pub(super) struct CacheCounts {
+    pub(super) hits: AtomicU64,
+    pub(super) misses: AtomicU64,
+}
+
+impl Store {
+    /// Opens the store of a directory, or creates one if `config.founding` allows it. Blocks while it reads the rows of
+    /// all partitions, and while it repairs damaged shards.
+    pub fn open(config: &StoreConfig) -> Result<Self, OpenError> {
+        with_ballast_released(&config.directory, || Self::open_feeding(config, true, true))
+    }
+
+    /// Opens a store that does not update its hash trees. Only for measuring what updating them costs: such a store
+    /// can't be synced, and must not be used for data.
+    #[doc(hidden)]
+    pub fn open_without_trees(config: &StoreConfig) -> Result<Self, OpenError> {
+        Self::open_feeding(config, false, false)
+    }
+
+    fn open_feeding(config: &StoreConfig, is_fed: bool, may_salvage: bool) -> Result<Self, OpenError> {
+        config.check()?;
+        let is_new = !Directory::exists(&config.directory);
+        let directory = Directory::open(config, create_hints)?;
+        let count = directory.identity.shards;
+        let ballast = Arc::clone(&directory.ballast);
+        let recent = Arc::new(RecentWrites::new(random()?, config.recent_bytes, is_new));
+        let hints = Hints::open(config, &directory, Arc::clone(&ballast), Arc::clone(&recent))?;
+        let feeds = Arc::new(ViewFeeds::default());
+        let (shards, readers, writers) = (Vec::new(), Readers::default(), Vec::new());
+        let mut journals = Vec::new();
+        let mut store =
+            Self { shards, readers, cache_counts: CacheCounts::default(), writers, hints, feeds, recent, directory };
+        let cache_bytes = config.cache_bytes / u64::from(count);
+        for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
+            let Recovered { journal, damage, unstored } = recovered;
+            journals.push(journal);
+            store.shards.push(Arc::new(Shard::new(
+                number,
+                tables,
+                (damage, unstored),
+                cache_bytes,
+                Arc::clone(&store.feeds),
+                Arc::clone(&store.recent),
+            )?));
+        }
+        store.shards().for_each(verify_if_marked);
+        let salvaged =
+            store.shards().filter(|shard| may_salvage && shard.health.is_damaged() && salvage::salvage(shard));
+        let folders: Vec<PathBuf> = salvaged.map(|shard| shard.tables.env.path().to_owned()).collect();
+        if !folders.is_empty() {
+            folders.iter().try_for_each(|folder| filesystem::sync_directory(folder))?;
+            drop((journals, store, ballast));
+            return Self::open_feeding(config, is_fed, false);
+        }
+        store.directory.raise_format()?;
+        store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
+        for (shard, journal) in store.shards.iter().zip(journals) {
+            let writer = writer_loop::start((config, is_fed), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;
+            store.writers.push(writer);
+        }
+        Ok(store)
+    }
+
+    /// Whether a store was ever created in a directory, even if it is damaged by now.
+    pub fn exists(directory: &Path) -> bool {
+        Directory::exists(directory)
+    }
+
+    /// What the store in a directory belongs to, without opening it; `None` if none was ever created there.
+    pub fn read_identity(directory: &Path) -> Result<Option<StoreIdentity>, OpenError> {
+        Directory::read_identity(directory)
+    }
+
+    pub fn identity(&self) -> &StoreIdentity {
+        &self.directory.identity
+    }
+
+    /// The node's record of known peers, as it was last stored; empty at first.
+    pub fn known_peers(&self) -> Result<Vec<u8>, OpenError> {
+        self.directory.known_peers()
+    }
+
+    /// Stores the node's record of known peers durably.
+    pub fn put_known_peers(&self, known_peers: &[u8]) -> Result<(), OpenError> {
+        self.directory.put_known_peers(known_peers)
+    }
+
+    /// The shard that takes the writes of a key.
+    pub fn shard_of(&self, store_key: &StoreKey) -> usize {
+        shard_of(store_key, self.identity().shards)
+    }
+
+    /// Queues writes of one shard for its writer, or returns all of them. Results arrive in `completions`, in the order
+    /// of submission; only the versions that writes create are reported earlier, before their commit. Does not block.
+    pub fn submit(
+        &self,
+        shard: usize,
+        completions: &Arc<CompletionQueue>,
+        submissions: Vec<Submission>,
+    ) -> Result<(), Rejected> {
+        self.submit_for(shard, completions, submissions, 0)
+    }
+
+    /// The same for a caller that has `in_flight` writes: those of callers with few are durable sooner.
+    pub fn submit_for(
+        &self,
+        shard: usize,
+        completions: &Arc<CompletionQueue>,
+        submissions: Vec<Submission>,
+        in_flight: usize,
+    ) -> Result<(), Rejected> {
+        debug_assert!(submissions.iter().all(|submission| self.shard_of(&submission.operation.store_key()) == shard));
+        self.shards[shard].queue.submit(completions, submissions, in_flight)
+    }
+
+    /// Carries out one write and waits until it is durable. For rare, single writes.
+    pub async fn write(&self, operation: WriteOperation) -> Result<ReplicaReply, Failure> {
+        self.write_all(vec![operation]).await.remove(0)
+    }
+
+    /// Carries out writes, waits until all are durable, and returns their outcomes in order. They share commits as far
+    /// as there is room.
+    pub async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>> {
+        /// A batch is never divided by the writer, which takes smaller groups where there is little room.
+        const BATCH_WRITES: usize = 64;
+        let unanswered = || Err(error::unknown("its writer ended"));
+        let mut outcomes: Vec<_> = operations.iter().map(|_| unanswered()).collect();
+        let mut by_shard: Vec<Vec<Submission>> = self.shards.iter().map(|_| Vec::new()).collect();
+        for (token, operation) in (0..).zip(operations) {
+            by_shard[self.shard_of(&operation.store_key())].push(Submission { token: Some(token), operation });
+        }
+        let (completions, mut waiting) = (CompletionQueue::new(), 0);
+        for (shard, submissions) in by_shard.iter().enumerate() {
+            for batch in submissions.chunks(BATCH_WRITES) {
+                match self.submit(shard, &completions, batch.to_vec()) {
+                    Ok(()) => waiting += batch.len(),
+                    Err(Rejected { failure, submissions }) => {
+                        for token in submissions.iter().filter_map(|submission| submission.token) {
+                            outcomes[token as usize] = Err(failure.clone());
+                        }
+                    }
+                }
+            }
+        }
+        let mut arrived = Vec::new();
+        while waiting > 0 {
+            completions.arrived().await;
+            completions.drain(&mut arrived);
+            for Completion { token, progress } in arrived.drain(..) {
+                if let Progress::Finished(outcome) = progress {
+                    outcomes[token as usize] = Ok(outcome);
+                    waiting -= 1;
+                }
+            }
+        }
+        outcomes
+    }
+
+    pub fn hints(&self) -> &Hints {
+        &self.hints
+    }
+
+    /// The latest writes, for watchers.
+    pub fn recent_writes(&self) -> &RecentWrites {
+        &self.recent
+    }
+
+    /// Takes no more writes, finishes those that are queued, and closes the directory. Dropping the store does the
+    /// same.
+    pub fn close(self) {
+        drop(self);
+    }
+
+    pub(super) fn shards(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.iter().map(|shard| &**shard)
+    }
+
+    pub(crate) fn shard(&self, number: usize) -> &Shard {
+        &self.shards[number]
+    }
+
+    pub(super) fn oldest_reader(&self) -> (usize, Duration) {
+        self.readers.oldest(Instant::now())
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        self.shards.iter().for_each(|shard| shard.queue.close());
+        // Otherwise opening has failed, perhaps before the saved log was loaded.
+        let mut is_clean = !self.writers.is_empty();
+        for writer in self.writers.drain(..) {
+            if writer.join().is_err() {
+                tracing::error!("a store's writer ended in a panic");
+                is_clean = false;
+            }
+        }
+        if is_clean {
+            self.recent.save(&self.directory.data(), self.shards().map(Shard::position));
+        }
+    }
+}
+
+fn random() -> Result<u64, OpenError> {
+    getrandom::u64().map_err(|error| OpenError::Configuration(format!("no randomness: {error}")))
+}

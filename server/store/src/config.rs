@@ -1,0 +1,117 @@
+//! How a store is configured, and the identity of its data directory.
+
+use std::{path::PathBuf, thread};
+
+use dynamo::ident::NodeId;
+
+use crate::{error::OpenError, limits::MAP_BYTES};
+
+/// Most shards: more would only split the groups that share a commit, and every shard costs its own flushes.
+pub(crate) const SHARDS_MAX: u8 = 16;
+
+/// Shards of a new directory on a machine with more than two cores, at most. More writers than this share the disk's
+/// flushes instead of sharing a flush.
+const SHARDS_DEFAULT_MAX: usize = 4;
+
+/// The cache of a store without a size of its own.
+const CACHE_BYTES: u64 = 16 << 20;
+
+/// The memory for the latest writes of a store without a size of its own.
+const RECENT_BYTES: u64 = 32 << 20;
+
+/// With less, copy-on-write would find no room beside the data.
+pub const BUDGET_BYTES_MIN: u64 = 2 << 20;
+
+#[derive(Clone, Debug)]
+pub struct StoreConfig {
+    /// The data directory. Nothing else may be in it.
+    pub directory: PathBuf,
+    /// The node's cluster; the directory of another cluster is refused.
+    pub cluster: u128,
+    /// The node's id; the directory of another node is refused.
+    pub node: NodeId,
+    /// The encoded layout for a new store. `None` forbids creating one: where the data directory should hold data and
+    /// does not, because its disk is not mounted for example, the node must not start with an empty store.
+    pub initial_layout: Option<Vec<u8>>,
+    /// How many shards a new directory gets: a power of two up to 16, which never changes afterwards. `None` chooses by
+    /// the number of cores, up to 4. With two cores or fewer it is 1, because one writer's larger groups are worth more
+    /// than two writers' flushes.
+    pub shards: Option<u8>,
+    /// Bytes that records may use on disk; hints may use a tenth as many in addition. `None`: no limit but the disk.
+    pub max_bytes: Option<u64>,
+    /// Memory for records that were read or written lately; 0 for none.
+    pub cache_bytes: u64,
+    /// Memory for the latest writes, which watchers read; 0 for none.
+    pub recent_bytes: u64,
+    /// Whether a writer stays awake between groups that follow each other closely.
+    pub busy_poll: bool,
+    /// The longest value that is accepted.
+    pub value_bytes_max: u64,
+    /// Accept a file system on which LMDB is not safe.
+    pub is_filesystem_forced: bool,
+}
+
+/// What a data directory belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoreIdentity {
+    pub cluster: u128,
+    pub node: NodeId,
+    /// Random, drawn when the directory was created: tells it from any other data directory of the same node.
+    pub directory: [u8; 16],
+    pub shards: u8,
+}
+
+impl StoreConfig {
+    /// A store without a size limit of its own, for values up to 1 MiB, that must exist already.
+    pub fn new(directory: impl Into<PathBuf>, cluster: u128, node: NodeId) -> Self {
+        Self {
+            directory: directory.into(),
+            cluster,
+            node,
+            initial_layout: None,
+            shards: None,
+            max_bytes: None,
+            cache_bytes: CACHE_BYTES,
+            recent_bytes: RECENT_BYTES,
+            busy_poll: false,
+            value_bytes_max: 1 << 20,
+            is_filesystem_forced: false,
+        }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), OpenError> {
+        if let Some(shards) = self.shards
+            && (!shards.is_power_of_two() || shards > SHARDS_MAX)
+        {
+            let message = format!("{shards} shards: give a power of two up to {SHARDS_MAX}, or nothing");
+            return Err(OpenError::Configuration(message));
+        }
+        let shards = u64::from(self.shards.unwrap_or(1));
+        if let Some(max_bytes) = self.max_bytes
+            && max_bytes / shards < BUDGET_BYTES_MIN
+        {
+            let message = format!(
+                "a size limit of {max_bytes} bytes is too small: give at least {BUDGET_BYTES_MIN} for each shard"
+            );
+            return Err(OpenError::Configuration(message));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn shards_or_default(&self) -> Result<u8, OpenError> {
+        self.check()?;
+        let cores = thread::available_parallelism().map_or(1, usize::from);
+        let by_cores = if cores <= 2 { 1 } else { cores.next_power_of_two().min(SHARDS_DEFAULT_MAX) };
+        Ok(self.shards.unwrap_or(u8::try_from(by_cores).unwrap_or(1)))
+    }
+
+    /// A shard's part of the size limit, in whole pages of any size.
+    pub(crate) fn budget_bytes(&self, shards: u8) -> Option<u64> {
+        const PAGE_BYTES_MAX: u64 = 64 << 10;
+        self.max_bytes.map(|bytes| (bytes / u64::from(shards)).next_multiple_of(PAGE_BYTES_MAX))
+    }
+
+    pub(crate) fn map_bytes(&self, shards: u8) -> u64 {
+        self.budget_bytes(shards).unwrap_or(MAP_BYTES).min(MAP_BYTES)
+    }
+}

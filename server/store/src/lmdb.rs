@@ -1,0 +1,21 @@
+//! The LMDB files: their tables, the page reader that trusts no page, the checks before a write, and space accounting.
+//! Nothing here knows of the journal's overlays, or of shards.
+
+mod audit;
+pub(crate) mod carving;
+pub(crate) mod cursor;
+mod file_state;
+pub(crate) mod guard;
+mod header;
+mod lock_file;
+pub(crate) mod mapping;
+pub(crate) mod packing;
+pub(crate) mod packing_writer;
+mod page;
+pub(crate) mod pages;
+pub(crate) mod raw;
+pub(crate) mod schema;
+pub(crate) mod space;
+pub(crate) mod stamps;
+pub(crate) mod tables;
+pub(crate) mod traits;

@@ -1,0 +1,30 @@
+//! What the tables of a shard, of the hints and of the node have in common, for code that works with any of them.
+
+use std::fs::File;
+
+use heed::{Env, WithoutTls};
+
+use super::{mapping::Mapping, schema::Table};
+use crate::error::OpenError;
+
+/// Tables of an environment that can be opened a second time.
+pub(crate) trait Reopen: Sized {
+    fn env(&self) -> &Env<WithoutTls>;
+
+    /// Opens the same file again, for reading only. Nothing may write to it any more.
+    fn reopen(&self) -> Result<Self, OpenError>;
+}
+
+/// Tables in front of which there is a journal.
+pub(crate) trait Journalled: Reopen + Sync {
+    /// The names of all tables.
+    const TABLES: &'static [&'static str];
+
+    fn table(&self, name: &str) -> Table;
+
+    /// The data file, for reading it page by page.
+    fn file(&self) -> &File;
+
+    /// Where the environment has mapped that file.
+    fn mapping(&self) -> &Mapping;
+}

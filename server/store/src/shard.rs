@@ -1,0 +1,11 @@
+//! A shard: the state that its readers and its writer share, and the writer thread.
+
+mod adoption;
+mod bucket_count;
+pub(crate) mod bucket_sizes;
+mod idle_work;
+mod rows;
+pub(crate) mod state;
+pub(crate) mod view_feed;
+mod writer;
+pub(crate) mod writer_loop;

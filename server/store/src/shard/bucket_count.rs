@@ -1,0 +1,121 @@
+//! Counts the bytes of each bucket from the records, a little at a time, in a shard whose stored sums are missing or
+//! outdated ([`super::bucket_sizes`]).
+
+use std::{
+    collections::BTreeMap,
+    ops::ControlFlow,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use dynamo::ident::StoreKey;
+
+use super::{
+    bucket_sizes::{BucketSizes, Counted, LAST_KEY, StoredSize, bucket_stamp_name},
+    rows::ShardRows,
+    state::Shard,
+    writer::{Writer, commit},
+};
+use crate::{
+    format::key::Key,
+    lmdb::{schema::RECORDS, space::SpaceNeeded},
+    wal::abort_reason::AbortReason,
+};
+
+/// What is counted in one turn at most, unless a record alone is longer: writes wait for about a millisecond.
+const RECORDS_AT_ONCE: usize = 1_024;
+const BYTES_AT_ONCE: usize = 1 << 20;
+const TURN_MAX: Duration = Duration::from_millis(1);
+
+/// Sums that are stored in one transaction.
+const SUMS_AT_ONCE: usize = 4_096;
+
+impl Writer {
+    /// To be called before the first write: finds out whether the stored sums are those of the records.
+    pub(super) fn find_bucket_sizes(&mut self) {
+        let has_records = self.shard.views().values().any(|row| row.records > 0);
+        let is_current = match self.shard.counted_buckets() {
+            Ok((buckets, _)) if buckets.is_empty() => !has_records,
+            Ok((_, newest)) => newest == self.shard.position(),
+            Err(_) => false,
+        };
+        if is_current {
+            self.bucket_sizes_are_stored();
+        }
+    }
+
+    fn bucket_sizes_are_stored(&mut self) {
+        self.counted = Counted::All;
+        self.shard.has_bucket_sizes.store(true, Ordering::Release);
+    }
+
+    /// Counts the next records of a shard without sums. Returns whether more are to be counted now.
+    pub(super) fn count_buckets(&mut self) -> bool {
+        let Counted::UpTo(last, sizes) = &mut self.counted else { return false };
+        if *last != Some(LAST_KEY) {
+            match count(&self.shard, *last, sizes) {
+                Ok(reached) => *last = Some(reached),
+                Err(what) => drop(self.shard.damaged(what)),
+            }
+            return true;
+        }
+        match self.store_bucket_sizes() {
+            Ok(()) => self.bucket_sizes_are_stored(),
+            // It is tried again.
+            Err(AbortReason::Full) => {}
+            Err(aborted) => drop(self.outcome_of(aborted)),
+        }
+        false
+    }
+
+    fn store_bucket_sizes(&mut self) -> Result<(), AbortReason> {
+        let Counted::UpTo(_, sizes) = &self.counted else { return Ok(()) };
+        let (stale, _) = self.shard.counted_buckets().map_err(|error| AbortReason::by(error.kind(), &error))?;
+        let mut sums: BTreeMap<Key, i64> = stale.into_iter().map(|bucket| (bucket, 0)).collect();
+        sums.extend(sizes.0.iter().map(|(bucket, bytes)| (bucket.clone(), *bytes)));
+        let sums: Vec<(Key, i64)> = sums.into_iter().collect();
+        let shard = Arc::clone(&self.shard);
+        for (at, some) in sums.chunks(SUMS_AT_ONCE).enumerate() {
+            // After a crash in between, none of them has the shard's position.
+            let is_last = (at + 1) * SUMS_AT_ONCE >= sums.len();
+            let position = if is_last { shard.position() } else { 0 };
+            let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+            let need = SpaceNeeded { writes: some.len() as u64, bytes: 0, is_delete: false, only_frees: false };
+            self.log.prepare(&mut self.space, &survey, &need)?;
+            let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+            for (bucket, bytes) in some {
+                let (name, bytes) = (bucket_stamp_name(bucket), u64::try_from(*bytes).unwrap_or(0));
+                rows.put_stamp(&name, StoredSize { bytes, position }.encode(&name));
+            }
+            commit(rows, &shard, &mut self.log, &self.space)?;
+        }
+        Ok(())
+    }
+}
+
+/// Adds the next records after a key to the sums, and returns the last of them, or [`LAST_KEY`] at the end.
+fn count(shard: &Shard, after: Option<StoreKey>, sizes: &mut BucketSizes) -> Result<StoreKey, String> {
+    let pages = shard.tables.pages().map_err(|error| error.to_string())?;
+    let (from, mut reached, began) = (after.unwrap_or(StoreKey([0; 32])), None, Instant::now());
+    let (mut records, mut bytes) = (0, 0);
+    let walked = pages.walk(RECORDS, Some(&from.0), &mut |key, record| {
+        let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else { return ControlFlow::Break(()) };
+        if after == Some(key) {
+            return ControlFlow::Continue(());
+        }
+        let is_late = records % 16 == 15 && began.elapsed() > TURN_MAX;
+        if records == RECORDS_AT_ONCE || bytes > BYTES_AT_ONCE || is_late {
+            return ControlFlow::Break(());
+        }
+        (records, bytes) = (records + 1, bytes + record.len());
+        sizes.replace(None, Some(record));
+        reached = Some(key);
+        ControlFlow::Continue(())
+    });
+    match (walked, reached) {
+        (Ok(true), _) => Ok(LAST_KEY),
+        (Ok(false), Some(reached)) => Ok(reached),
+        (Ok(false), None) => Err("a key has a wrong length".to_owned()),
+        (Err(error), _) => Err(error.to_string()),
+    }
+}

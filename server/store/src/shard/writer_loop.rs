@@ -1,0 +1,182 @@
+//! The thread of a shard's writer. Its loop takes a group from the queue, commits it ([`super::writer`]), adapts the size
+//! of the next group, and runs checkpoints and idle work.
+
+use std::{
+    collections::BTreeMap,
+    panic::{self, AssertUnwindSafe},
+    sync::{Arc, atomic::Ordering},
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use dynamo::replica::{Limits, Nonce, Replica, ReplicaReply, WriteOperation};
+use journal::Journal;
+
+use super::{
+    bucket_sizes::{BucketSizes, Counted},
+    state::{Shard, shard_name},
+    writer::Writer,
+};
+use crate::{
+    config::StoreConfig,
+    disk::ballast::Ballast,
+    error::{self, OpenError},
+    group_commit::{
+        polling::Polling,
+        queue::{Group, GroupLimits, RowsRequest},
+        replies::GroupReplies,
+    },
+    limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX},
+    lmdb::space::{Pressure, Space},
+    wal::{abort_reason::AbortReason, commit_log::CommitLog},
+};
+
+/// Groups that take longer than this are made smaller, so that the first write of a group does not wait long for the
+/// last.
+const GROUP_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// Groups are not made smaller than this: the flushes would be the whole cost.
+const GROUP_WRITES_MIN: usize = 64;
+
+/// The most writes of long batches in a group while clients wait for single ones. The work for them takes about as long as
+/// a flush, so that a single write waits for two or three flushes and the others still get half of the time.
+const SHARED_WRITES_MAX: usize = 1_024;
+
+/// A group has at most so many times as many writes as that, so that its flush is a small part of its cost. With more, workers and clients
+/// would wait for it instead of preparing the next one, and its records would not stay in the processor's cache.
+const GROUP_FLUSHES: usize = 4;
+
+/// How often an idle writer checks the disk space.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// Starts the writer of one of `count` shards.
+pub(crate) fn start(
+    (config, is_fed): (&StoreConfig, bool),
+    count: u8,
+    shard: Arc<Shard>,
+    journal: Journal,
+    ballast: Arc<Ballast>,
+) -> Result<JoinHandle<()>, OpenError> {
+    let path = shard.tables.env.path().to_owned();
+    let mut nonce = [0; 32];
+    getrandom::fill(&mut nonce).map_err(|error| OpenError::Configuration(format!("no randomness: {error}")))?;
+    let replica = Replica::new(Nonce(nonce), Limits { value_bytes_max: config.value_bytes_max });
+    let space = Space::new(Arc::clone(&shard.tables.file), config.budget_bytes(count), count);
+    let log = CommitLog::new(shard_name(shard.number), Arc::clone(&shard.tables), journal);
+    let log = log.map_err(OpenError::io(&path, "could not start the thread that makes checkpoints"))?;
+    let name = format!("store-{}", shard.number);
+    let (unsure, blocked) = (BTreeMap::new(), BTreeMap::new());
+    let writer = Writer {
+        shard,
+        replica,
+        log,
+        space,
+        ballast,
+        inexact: unsure,
+        blocked,
+        recount: None,
+        counted: Counted::UpTo(None, BucketSizes::default()),
+        fitting: GROUP_WRITES_MIN,
+        polling: Polling::new(config.busy_poll),
+        is_fed,
+    };
+    let run = move || writer.run_guarded();
+    thread::Builder::new().name(name).spawn(run).map_err(OpenError::io(path, "could not start the writer"))
+}
+
+impl Writer {
+    /// Runs until the queue is closed and empty. A panic, which is a bug, makes the shard fail: writes that were taken
+    /// are reported as unknown, queued and later ones as refused.
+    fn run_guarded(self) {
+        let shard = Arc::clone(&self.shard);
+        if panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
+            shard.health.failed(shard_name(shard.number), "its writer panicked");
+            let limits =
+                GroupLimits { writes: GROUP_WRITES_MAX, bytes: GROUP_BYTES_MAX, shared_writes: GROUP_WRITES_MAX };
+            while let Some(group) = shard.queue.take(limits, IDLE) {
+                let (mut answers, _) = GroupReplies::new(group.batches);
+                answers.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
+            }
+        }
+    }
+
+    fn run(mut self) {
+        let (mut writes_max, mut shared_writes, mut usual_flush_us) = (GROUP_WRITES_MAX, GROUP_WRITES_MIN, 1_000_u64);
+        let shard = Arc::clone(&self.shard);
+        self.note_inexact(shard.views().values());
+        self.find_bucket_sizes();
+        let mut timeout = Duration::ZERO;
+        loop {
+            let writes = writes_max.min(self.fitting).min(GROUP_FLUSHES * shared_writes);
+            let take = || shard.queue.take(GroupLimits { writes, bytes: GROUP_BYTES_MAX, shared_writes }, timeout);
+            let Some(group) = self.polling.wait(|| !timeout.is_zero() && shard.queue.looks_empty(), take) else {
+                break;
+            };
+            let (began, writes) = (Instant::now(), group.writes);
+            let committing_us = shard.gauges.commit_us.load(Ordering::Relaxed);
+            shard.tables.is_shared.store(group.is_shared, Ordering::Relaxed);
+            self.serve(group);
+            let flush_us = shard.gauges.commit_us.load(Ordering::Relaxed) - committing_us;
+            if writes > GROUP_WRITES_MIN / 2 {
+                // A single flush may wait for that of a checkpoint.
+                usual_flush_us = flush_us.min(usual_flush_us + usual_flush_us / 8 + 1);
+                let work_us = (began.elapsed().as_micros() as usize).saturating_sub(flush_us as usize);
+                let paying = usual_flush_us as usize * writes / work_us.max(1);
+                shared_writes = (3 * shared_writes + paying.clamp(GROUP_WRITES_MIN, SHARED_WRITES_MAX)) / 4;
+            }
+            self.make_checkpoints();
+            let took = began.elapsed();
+            if took > GROUP_TIME_MAX {
+                writes_max = (writes / 2).max(GROUP_WRITES_MIN);
+            } else if took < GROUP_TIME_MAX / 2 {
+                writes_max = (writes_max * 2).min(GROUP_WRITES_MAX);
+            }
+            timeout = if self.do_idle_work() { Duration::ZERO } else { IDLE };
+        }
+        self.close();
+    }
+
+    /// Does what is due to bring the journal into the tables.
+    fn make_checkpoints(&mut self) {
+        if self.shard.health.is_sound()
+            && let Err(aborted) = self.log.turn(&self.space)
+        {
+            let _ = self.outcome_of(aborted);
+        }
+    }
+
+    fn serve(&mut self, group: Group<WriteOperation>) {
+        for RowsRequest { rows, answer } in group.adoptions {
+            // The caller may have stopped waiting; the rows exist all the same.
+            let _ = answer.send(self.adopt(&rows));
+        }
+        for done in group.checkpoints {
+            if self.shard.health.is_sound()
+                && let Err(aborted) = self.log.store_all(&self.space)
+                && !matches!(aborted, AbortReason::Full)
+            {
+                let _ = self.outcome_of(aborted);
+            }
+            let _ = done.send(());
+        }
+        let (mut answers, mut operations) = GroupReplies::new(group.batches);
+        if let Some(outcome) = self.refusal() {
+            answers.end_rest(&outcome);
+            return;
+        }
+        if operations.is_empty() {
+            self.ballast.restore();
+            let survey = self.log.measure(&self.space);
+            survey.iter().for_each(|survey| self.gauge(survey));
+            self.fitting = survey.map_or(GROUP_WRITES_MIN, |survey| survey.writes_max());
+            return;
+        }
+        // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
+        operations.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
+        match self.commit(&mut answers, &operations, Pressure::Free) {
+            Ok(()) => {}
+            Err(AbortReason::Full) => self.commit_deletes(&mut answers, operations),
+            Err(aborted) => answers.end_rest(&self.outcome_of(aborted)),
+        }
+    }
+}
