@@ -1,6 +1,6 @@
 //! The bug bank of the storage engine: mistakes that one with a journal, overlays and a cache can make, each behind a
-//! failpoint where it would be made. Only the tests of this crate switch them on (`commit_log/bugs.rs`), to show that they
-//! notice every one.
+//! failpoint where it would be made. Only the tests of this crate switch them on (`commit_log/bugs.rs`), to show that
+//! they notice every one.
 
 /// Defines the mistakes, one line each: what goes wrong, its name.
 macro_rules! bugs {

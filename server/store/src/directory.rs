@@ -16,15 +16,15 @@
 //! A new store is built under another name and renamed when it is complete. So an incomplete one can't be mistaken for
 //! a damaged one: whatever is missing in `data` was lost.
 //!
-//! Format 2 had no journals. A directory of that format gets them when it is opened, and the number of its format changes
-//! last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a version
-//! that knows only format 2.
+//! Format 2 had no journals. A directory of that format gets them when it is opened, and the number of its format
+//! changes last. Until then nothing is written to a journal, so an interrupted change begins again, or is ignored by a
+//! version that knows only format 2.
 //!
-//! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they ignore; then the number
-//! changes, and only then are journals replayed, which writes blocks.
+//! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they
+//! ignore; then the number changes, and only then are journals replayed, which writes blocks.
 //!
-//! Format 6 is format 5 in a cluster of version 3 ([`dynamo::upgrade`]). Opening a directory never gives it this format, or there
-//! would be no way back to the release before: only [`Directory::prepare`] does.
+//! Format 6 is format 5 in a cluster of version 3 ([`dynamo::upgrade`]). Opening a directory never gives it this
+//! format, or there would be no way back to the release before: only [`Directory::prepare`] does.
 
 use std::{
     cell::Cell,
@@ -53,12 +53,13 @@ use crate::{
         traits::Journalled,
     },
     wal::{
-        commit_log::{self, Recovered},
-        shared_tables::{Readable, has_failed},
+        commit_log::{self, RecoveredJournal},
+        shared_tables::{SharedTables, has_failed},
     },
 };
 
-/// The format of the directory as a whole: names, tables, stamps. New directories have it, and older ones are migrated to it.
+/// The format of the directory as a whole: names, tables, stamps. New directories have it, and older ones are migrated
+/// to it.
 const FORMAT_LINE: &str = "quorate data directory, format 5";
 
 /// The format of a directory that is prepared for [`ClusterVersion::SETTINGS`].
@@ -93,7 +94,7 @@ const NODE_MAP_BYTES: u64 = 2 << 30;
 const NODE_STEP_BYTES: u64 = 1 << 20;
 
 /// Pages that storing a stamp may take besides its own: copies of the pages above it, and LMDB's list of free pages.
-const NODE_AROUND_PAGES: u64 = 32;
+const NODE_OVERHEAD_PAGES: u64 = 32;
 
 const STAMP_IDENTITY: &str = "identity";
 pub(crate) const STAMP_LAYOUT: &str = "layout";
@@ -109,7 +110,7 @@ pub(crate) struct Directory {
     pub(crate) root: PathBuf,
     pub(crate) identity: StoreIdentity,
     pub(crate) ballast: Arc<Ballast>,
-    node: Readable<Environment>,
+    node: SharedTables<Environment>,
     /// As it was when the directory was opened.
     format: Format,
     _lock: Lock,
@@ -143,7 +144,7 @@ impl Directory {
         let identity = read_identity(&path, &node)?;
         check_owner(&root, config, &identity)?;
         let ballast = Arc::new(Ballast::take(root.join(BALLAST_FILE)));
-        Ok(Self { root, identity, ballast, node: Readable::new(node), format, _lock: lock })
+        Ok(Self { root, identity, ballast, node: SharedTables::new(node), format, _lock: lock })
     }
 
     /// Whether a store was ever created in a directory, even if it is damaged by now.
@@ -168,7 +169,7 @@ impl Directory {
     }
 
     /// Opens all shards, and brings into their tables what only their journals have.
-    pub(crate) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, Recovered)>, OpenError> {
+    pub(crate) fn open_shards(&self, map_bytes: u64) -> Result<Vec<(Tables, RecoveredJournal)>, OpenError> {
         let open = |shard| commit_log::with_space(map_bytes, |map_bytes| self.open_tables(shard, map_bytes));
         let opened = (0..self.identity.shards).map(open).collect::<Result<Vec<_>, _>>()?;
         if self.format == Format::WithoutBlocks {
@@ -186,7 +187,7 @@ impl Directory {
     }
 
     /// Opens the journal of a shard or of the hints, and brings into their tables what only the journal has.
-    pub(crate) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<Recovered, OpenError> {
+    pub(crate) fn open_journal(&self, tables: &impl Journalled, number: u8) -> Result<RecoveredJournal, OpenError> {
         let identity = journal_identity(&self.identity, number);
         if self.format == Format::WithoutJournals {
             commit_log::create(tables, identity)?;
@@ -210,8 +211,8 @@ impl Directory {
         }
     }
 
-    /// Durably makes programs refuse the directory that don't support [`ClusterVersion::NEWEST`]. On a full disk the ballast makes
-    /// room for that.
+    /// Durably makes programs refuse the directory that don't support [`ClusterVersion::NEWEST`]. On a full disk the
+    /// ballast makes room for that.
     pub(crate) fn prepare(&self) -> Result<(), OpenError> {
         let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE_6}\n"));
         match write() {
@@ -315,7 +316,7 @@ impl Directory {
         self.change("store a stamp of the node", content.len() as u64, put)
     }
 
-    /// Changes the node's stamps in one durable transaction that writes about so many bytes. On a full disk the ballast
+    /// Changes the node's stamps in one durable transaction that writes about `bytes` bytes. On a full disk the ballast
     /// makes room for it: a node must be able to start and to follow its ring, or no client could delete anything.
     fn change(
         &self,
@@ -344,7 +345,7 @@ impl Directory {
     /// Reserves disk space for a transaction before it begins, as for those of a shard ([`crate::lmdb::space`]).
     fn make_room(&self, bytes: u64) -> heed::Result<()> {
         let page_bytes = u64::from(self.node.env.unnamed_database_stat().page_size);
-        let end = (self.node.env.info().last_page_number as u64 + 1 + NODE_AROUND_PAGES) * page_bytes + bytes;
+        let end = (self.node.env.info().last_page_number as u64 + 1 + NODE_OVERHEAD_PAGES) * page_bytes + bytes;
         let is_had = |end| filesystem::allocate(&self.node.file, 0, end);
         is_had(end.next_multiple_of(NODE_STEP_BYTES)).or_else(|_| is_had(end)).map_err(io::Error::from)?;
         Ok(())

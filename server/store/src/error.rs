@@ -11,8 +11,8 @@ use dynamo::operation::{ErrorCode, Failure};
 use journal::JournalError;
 use rustix::io::Errno;
 
-/// Why a data directory can't be opened. Files may have been created in it, but nothing that was acknowledged was changed.
-/// Nothing may be deleted to make the error go away without knowing what that loses.
+/// Why a data directory can't be opened. Files may have been created in it, but nothing that was acknowledged was
+/// changed. Nothing may be deleted to make the error go away without knowing what that loses.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(

@@ -1,9 +1,9 @@
 //! The store of one node: its records and partition rows in LMDB, through heed, behind a journal (the local persistence
 //! engine of the paper's section 5).
 //!
-//! Each shard has one writer thread, which commits writes in groups; a write is answered after its record in the journal
-//! is on disk. Checkpoints bring the journal into LMDB. Reads take snapshots on the calling thread. The protocol code of
-//! [`dynamo::replica`] decides what a write does; this crate handles commits, files and disk space.
+//! Each shard has one writer thread, which commits writes in groups; a write is answered after its record in the
+//! journal is on disk. Checkpoints bring the journal into LMDB. Reads take snapshots on the calling thread. The
+//! protocol code of [`dynamo::replica`] decides what a write does; this crate handles commits, files and disk space.
 //!
 //! # Layers
 //!

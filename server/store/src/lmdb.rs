@@ -1,5 +1,5 @@
 //! The LMDB files: their tables, the page reader that trusts no page, the checks before a write, and space accounting.
-//! Nothing here knows of the journal's overlays, or of shards.
+//! Nothing here knows of the journal or its overlays.
 
 mod audit;
 pub(crate) mod carving;

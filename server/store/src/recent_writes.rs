@@ -61,15 +61,15 @@ impl AsRef<LoggedWrite> for RecentWrite {
 }
 
 impl RecentWrites {
-    /// An empty log of at most so many bytes. `id` tells it from those of other starts; `is_first` if the store is new.
+    /// An empty log with a size limit. `id` tells it from those of other starts; `is_first` if the store is new.
     pub(crate) fn new(id: u64, bytes_max: u64, is_first: bool) -> Self {
         let bytes_max = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         let log = WriteLog::new(id, bytes_max, is_first, now_ms());
         Self { bytes_max, log: Mutex::new(log), newest: watch::Sender::new(0) }
     }
 
-    /// Continues the log that was saved in `folder`, if the shards are still at these positions: a release that does not
-    /// know the file may have run since. To be called before the first write, because it deletes the file durably.
+    /// Continues the log that was saved in `folder`, if the shards are still at these positions: a release that does
+    /// not know the file may have run since. To be called before the first write, because it deletes the file durably.
     pub(crate) fn load(&self, folder: &Path, positions: impl Iterator<Item = u64>) -> Result<(), OpenError> {
         let path = folder.join(FILE);
         let saved = fs::read(&path);
@@ -154,7 +154,8 @@ impl RecentWrites {
     }
 }
 
-/// Covers the positions of the shards too, so that the file is valid only for the state of the store that it was saved in.
+/// Covers the positions of the shards too, so that the file is valid only for the state of the store that it was saved
+/// in.
 fn checksum(content: &[u8], positions: impl Iterator<Item = u64>) -> [u8; 8] {
     let seed = positions.fold(FORMAT, |seed, position| xxh3_64_with_seed(&position.to_le_bytes(), seed));
     xxh3_64_with_seed(content, seed).to_le_bytes()

@@ -62,7 +62,7 @@ fn address(number: u64) -> Address {
     Address::new(Bytes::from_static(b"default"), Bytes::from(format!("inside {number}")))
 }
 
-/// Puts a value under each key, so many at once, and waits until all are durable.
+/// Puts a value under each key, in batches, and waits until all are durable.
 fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
     let queue = CompletionQueue::new();
     for some in numbers.collect::<Vec<_>>().chunks(at_once) {

@@ -1,6 +1,6 @@
 //! What a node stores of the cluster's state: the layouts by epoch, its promises as a Paxos acceptor, the staged
-//! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node tells its peers, because decisions
-//! rest on what it has promised and reported.
+//! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node
+//! tells its peers, because decisions rest on what it has promised and reported.
 
 use dynamo::{access::AccessTable, layout::Layout, settings::Settings, upgrade::ClusterVersion};
 

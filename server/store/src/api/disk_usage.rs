@@ -27,8 +27,8 @@ impl Store {
         })
     }
 
-    /// How many bytes the records of a bucket take here. `None` while they are being counted, which happens once after an
-    /// upgrade, and if that can't be read.
+    /// How many bytes the records of a bucket take here. `None` while they are being counted, which happens once after
+    /// an upgrade, and if that can't be read.
     pub fn bucket_bytes(&self, bucket: &str) -> Option<u64> {
         let name = bucket_stamp_name(bucket.as_bytes());
         self.shards().map(|shard| shard.bucket_bytes(&name)).sum()
@@ -46,6 +46,6 @@ fn usage_of(shard: &Shard, shards: u8) -> Option<DiskUsage> {
     // With a size limit, LMDB's map ends there.
     let budget = tables.env.info().map_size as u64;
     let space = Space::new(Arc::clone(&tables.file), Some(budget), shards);
-    let survey = space.measure(tables).ok()?;
-    Some(DiskUsage { used_bytes: survey.live_bytes, capacity_bytes: survey.capacity_bytes })
+    let usage = space.measure(tables).ok()?;
+    Some(DiskUsage { used_bytes: usage.live_bytes, capacity_bytes: usage.capacity_bytes })
 }

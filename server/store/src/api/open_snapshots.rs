@@ -8,7 +8,7 @@ use std::{
 
 /// There are about as many open snapshots as threads, so a list is enough.
 #[derive(Debug, Default)]
-pub(super) struct Readers {
+pub(super) struct OpenSnapshots {
     state: Mutex<State>,
 }
 
@@ -18,7 +18,7 @@ struct State {
     open: Vec<(u64, Instant)>,
 }
 
-impl Readers {
+impl OpenSnapshots {
     /// Records a new snapshot and returns its number.
     pub(super) fn begin(&self, now: Instant) -> u64 {
         let mut state = self.lock();

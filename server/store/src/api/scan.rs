@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How often a scan checks the time.
-const RECORDS_PER_LOOK: usize = 32;
+const RECORDS_PER_CLOCK_CHECK: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanChunk {
@@ -123,7 +123,7 @@ impl Scan {
 
     fn is_full(&self, began: Instant, next: &[u8]) -> bool {
         let count = self.chunk.records.len() + self.chunk.unreadable.len();
-        let is_late = count % RECORDS_PER_LOOK == RECORDS_PER_LOOK - 1 && began.elapsed() > SCAN_TIME_MAX;
+        let is_late = count % RECORDS_PER_CLOCK_CHECK == RECORDS_PER_CLOCK_CHECK - 1 && began.elapsed() > SCAN_TIME_MAX;
         let is_over = self.bytes > 0 && self.bytes + next.len() > self.bytes_max;
         count > 0 && (count >= SCAN_RECORDS_MAX || is_over || is_late)
     }

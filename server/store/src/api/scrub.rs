@@ -13,10 +13,10 @@ use crate::{
 };
 
 impl Store {
-    /// Reads all records and reports what is wrong, in the tables on disk, which have everything then that was committed
-    /// before, unless there is no space for it. It takes a snapshot for each partition, so that none is held for
-    /// long. A shard that has lost records or can't be listed counts as damaged from then on: it takes no writes, and
-    /// missing keys count as unreadable there. Damaged records alone do not make their shard damaged, because it is
+    /// Reads all records and reports what is wrong, in the tables on disk, which have everything then that was
+    /// committed before, unless there is no space for it. It takes a snapshot for each partition, so that none is held
+    /// for long. A shard that has lost records or can't be listed counts as damaged from then on: it takes no writes,
+    /// and missing keys count as unreadable there. Damaged records alone do not make their shard damaged, because it is
     /// known which they are.
     pub fn verify(&self) -> ScrubReport {
         let mut report = ScrubReport::default();
@@ -27,8 +27,8 @@ impl Store {
         report
     }
 
-    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are sound; a
-    /// shard where they are not counts as damaged from then on.
+    /// Checks the pages that no scrub of a partition reads, and that no page is used twice. Returns whether they are
+    /// sound; a shard where they are not counts as damaged from then on.
     pub fn audit_pages(&self) -> bool {
         self.shards().filter_map(audit).count() == 0
     }

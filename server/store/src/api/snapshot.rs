@@ -1,8 +1,8 @@
 //! Reads committed data, shard by shard, on the calling thread and without waiting for other threads.
 //!
 //! A snapshot serves one batch of reads. It has everything that was committed before its first read in a shard, and may
-//! have later writes. While it is open, LMDB can't reuse the pages that it sees. So it must be short-lived, and never held
-//! across an `.await`.
+//! have later writes. While it is open, LMDB can't reuse the pages that it sees. So it must be short-lived, and never
+//! held across an `.await`.
 
 use std::{ops::Range, sync::atomic::Ordering, time::Instant};
 
@@ -37,7 +37,7 @@ pub struct Snapshot<'s> {
 }
 
 /// What was found under a key.
-enum Found {
+enum Lookup {
     Absent,
     Record(Bytes),
     /// A verified record, copied to this range of the batch's buffer.
@@ -83,28 +83,29 @@ impl<'s> Snapshot<'s> {
             };
             let row = row_of(rows, &operation.store_key, operation.view.bits);
             results.push(match (check_read(row, &operation.store_key, &operation.view), found) {
-                (_, Found::Hints(result)) => result,
+                (_, Lookup::Hints(result)) => result,
                 (Err(refusal), _) => refusal.into(),
-                (Ok(()), Found::Absent) => ReplicaReply::Absent,
-                (Ok(()), Found::Record(record)) => ReplicaReply::Record(record),
-                (Ok(()), Found::Copied(range)) => ReplicaReply::Record(buffer.slice(range)),
-                (Ok(()), Found::Digest(digest)) => ReplicaReply::Digest(digest),
-                (Ok(()), Found::Corrupt) => ReplicaReply::Corrupt,
-                (Ok(()), Found::Failed(failure)) => ReplicaReply::Failed(failure),
+                (Ok(()), Lookup::Absent) => ReplicaReply::Absent,
+                (Ok(()), Lookup::Record(record)) => ReplicaReply::Record(record),
+                (Ok(()), Lookup::Copied(range)) => ReplicaReply::Record(buffer.slice(range)),
+                (Ok(()), Lookup::Digest(digest)) => ReplicaReply::Digest(digest),
+                (Ok(()), Lookup::Corrupt) => ReplicaReply::Corrupt,
+                (Ok(()), Lookup::Failed(failure)) => ReplicaReply::Failed(failure),
             });
         }
     }
 
-    /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above them.
-    fn find_all(&mut self, operations: &[ReplicaRequest], buffer: &mut Vec<u8>) -> Vec<Found> {
+    /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above
+    /// them.
+    fn find_all(&mut self, operations: &[ReplicaRequest], buffer: &mut Vec<u8>) -> Vec<Lookup> {
         let (store, mut searched) = (self.store, Vec::new());
-        let at_hand = |(at, operation)| {
-            self.find_at_hand(operation).unwrap_or_else(|| {
+        let from_cache = |(at, operation)| {
+            self.find_cached(operation).unwrap_or_else(|| {
                 searched.push((at, operation));
-                Found::Absent
+                Lookup::Absent
             })
         };
-        let mut found: Vec<Found> = operations.iter().enumerate().map(at_hand).collect();
+        let mut found: Vec<Lookup> = operations.iter().enumerate().map(from_cache).collect();
         searched.sort_unstable_by_key(|(_, operation)| operation.store_key.first_bits());
         let lookup = |(_, operation): &(_, &ReplicaRequest)| {
             (store.shard(store.shard_of(&operation.store_key)).tables.for_reading(), operation.store_key)
@@ -114,7 +115,7 @@ impl<'s> Snapshot<'s> {
             let began = self.ahead.begin(searched[number..].iter().map(lookup));
             // Reads of one key share the copy of its record that the first has cached.
             let is_repeated = before.replace(operation.store_key) == Some(operation.store_key);
-            let cached = is_repeated.then(|| self.find_at_hand(operation)).flatten();
+            let cached = is_repeated.then(|| self.find_cached(operation)).flatten();
             found[*at] = cached.unwrap_or_else(|| self.find(operation, buffer));
             self.ahead.end(began);
         }
@@ -122,55 +123,55 @@ impl<'s> Snapshot<'s> {
     }
 
     /// Looks into the cache, or reads hints.
-    fn find_at_hand(&mut self, operation: &ReplicaRequest) -> Option<Found> {
+    fn find_cached(&mut self, operation: &ReplicaRequest) -> Option<Lookup> {
         if operation.action == ReplicaAction::ReadHint {
-            return Some(Found::Hints(self.store.hints().read(&operation.view, &operation.store_key)));
+            return Some(Lookup::Hints(self.store.hints().read(&operation.view, &operation.store_key)));
         }
         let number = shard_of(&operation.store_key, self.store.identity().shards);
         let record = self.store.shard(number).tables.overlays.cached(&operation.store_key)?;
         self.cached.0 += 1;
-        Some(answer(operation, record::digest(&record), || Found::Record(record)))
+        Some(answer(operation, record::digest(&record), || Lookup::Record(record)))
     }
 
-    fn find(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> Found {
+    fn find(&mut self, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> Lookup {
         self.cached.1 += 1;
         let number = shard_of(&operation.store_key, self.store.identity().shards);
         let shard = self.store.shard(number);
         match self.look_up(number, operation, buffer) {
             // Once the shard has lost records, a missing one may be among them.
-            Ok(Found::Absent) if shard.health.is_damaged() => Found::Corrupt,
+            Ok(Lookup::Absent) if shard.health.is_damaged() => Lookup::Corrupt,
             Ok(found) => found,
             Err(error) => match shard.record_error(&error) {
-                StorageErrorKind::Damage => Found::Corrupt,
-                StorageErrorKind::Full | StorageErrorKind::Other => Found::Failed(read_failure(&error)),
+                StorageErrorKind::Damage => Lookup::Corrupt,
+                StorageErrorKind::Full | StorageErrorKind::Other => Lookup::Failed(read_failure(&error)),
             },
         }
     }
 
-    fn look_up(&mut self, number: usize, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> heed::Result<Found> {
+    fn look_up(&mut self, number: usize, operation: &ReplicaRequest, buffer: &mut Vec<u8>) -> heed::Result<Lookup> {
         let shard = self.store.shard(number);
         let view = self.open(number)?;
         let record = match view.get(RECORDS, &operation.store_key.0) {
             Ok(Some(record)) => record,
-            Ok(None) => return Ok(Found::Absent),
+            Ok(None) => return Ok(Lookup::Absent),
             Err(ReadError::Engine(error)) => return Err(error),
             Err(ReadError::Page(error)) => {
                 shard.damaged(error.to_string());
-                return Ok(Found::Corrupt);
+                return Ok(Lookup::Corrupt);
             }
         };
         let Ok(digest) = record::verify(&operation.store_key, &record) else {
-            return Ok(Found::Corrupt);
+            return Ok(Lookup::Corrupt);
         };
         if shard.tables.overlays.has_cache() {
             let record = record.into_bytes();
             shard.tables.overlays.cache(&operation.store_key, &record, || view.is_current());
-            return Ok(answer(operation, digest, || Found::Record(record)));
+            return Ok(answer(operation, digest, || Lookup::Record(record)));
         }
         Ok(answer(operation, digest, || {
             let start = buffer.len();
             buffer.extend_from_slice(&record);
-            Found::Copied(start..buffer.len())
+            Lookup::Copied(start..buffer.len())
         }))
     }
 
@@ -197,13 +198,13 @@ impl Drop for Snapshot<'_> {
 }
 
 /// What a read asks for, of a verified record.
-fn answer(operation: &ReplicaRequest, digest: u128, record: impl FnOnce() -> Found) -> Found {
+fn answer(operation: &ReplicaRequest, digest: u128, record: impl FnOnce() -> Lookup) -> Lookup {
     match operation.action {
         ReplicaAction::Read => record(),
-        ReplicaAction::Digest => Found::Digest(digest),
+        ReplicaAction::Digest => Lookup::Digest(digest),
         ReplicaAction::Merge(_) | ReplicaAction::Vote(_) | ReplicaAction::ReadHint | ReplicaAction::Hint { .. } => {
             let message = "a write or a hint was sent as a read of a record; nothing was done";
-            Found::Failed(Failure::new(ErrorCode::Internal, message))
+            Lookup::Failed(Failure::new(ErrorCode::Internal, message))
         }
     }
 }

@@ -14,7 +14,7 @@ use dynamo::{
     replica::{ReplicaReply, WriteOperation},
 };
 
-use super::open_snapshots::Readers;
+use super::open_snapshots::OpenSnapshots;
 use crate::{
     config::{StoreConfig, StoreIdentity},
     directory::Directory,
@@ -29,12 +29,12 @@ use crate::{
     recent_writes::RecentWrites,
     scrub::{full::verify_if_marked, salvage},
     shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
-    wal::commit_log::Recovered,
+    wal::commit_log::RecoveredJournal,
 };
 
 pub struct Store {
     pub(super) shards: Vec<Arc<Shard>>,
-    pub(super) readers: Readers,
+    pub(super) readers: OpenSnapshots,
     pub(super) cache_counts: CacheCounts,
     writers: Vec<JoinHandle<()>>,
     hints: Hints,
@@ -55,17 +55,17 @@ impl Store {
     /// Opens the store of a directory, or creates one if `config.founding` allows it. Blocks while it reads the rows of
     /// all partitions, and while it repairs damaged shards.
     pub fn open(config: &StoreConfig) -> Result<Self, OpenError> {
-        with_ballast_released(&config.directory, || Self::open_feeding(config, true, true))
+        with_ballast_released(&config.directory, || Self::open_with(config, true, true))
     }
 
     /// Opens a store that does not update its hash trees. Only for measuring what updating them costs: such a store
     /// can't be synced, and must not be used for data.
     #[doc(hidden)]
     pub fn open_without_trees(config: &StoreConfig) -> Result<Self, OpenError> {
-        Self::open_feeding(config, false, false)
+        Self::open_with(config, false, false)
     }
 
-    fn open_feeding(config: &StoreConfig, is_fed: bool, may_salvage: bool) -> Result<Self, OpenError> {
+    fn open_with(config: &StoreConfig, updates_trees: bool, may_salvage: bool) -> Result<Self, OpenError> {
         config.check()?;
         let is_new = !Directory::exists(&config.directory);
         let directory = Directory::open(config, create_hints)?;
@@ -74,13 +74,13 @@ impl Store {
         let recent = Arc::new(RecentWrites::new(random()?, config.recent_bytes, is_new));
         let hints = Hints::open(config, &directory, Arc::clone(&ballast), Arc::clone(&recent))?;
         let feeds = Arc::new(ViewFeeds::default());
-        let (shards, readers, writers) = (Vec::new(), Readers::default(), Vec::new());
+        let (shards, readers, writers) = (Vec::new(), OpenSnapshots::default(), Vec::new());
         let mut journals = Vec::new();
         let mut store =
             Self { shards, readers, cache_counts: CacheCounts::default(), writers, hints, feeds, recent, directory };
         let cache_bytes = config.cache_bytes / u64::from(count);
         for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
-            let Recovered { journal, damage, unstored } = recovered;
+            let RecoveredJournal { journal, damage, unstored } = recovered;
             journals.push(journal);
             store.shards.push(Arc::new(Shard::new(
                 number,
@@ -98,12 +98,13 @@ impl Store {
         if !folders.is_empty() {
             folders.iter().try_for_each(|folder| filesystem::sync_directory(folder))?;
             drop((journals, store, ballast));
-            return Self::open_feeding(config, is_fed, false);
+            return Self::open_with(config, updates_trees, false);
         }
         store.directory.raise_format()?;
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
-            let writer = writer_loop::start((config, is_fed), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;
+            let writer =
+                writer_loop::start((config, updates_trees), count, Arc::clone(shard), journal, Arc::clone(&ballast))?;
             store.writers.push(writer);
         }
         Ok(store)

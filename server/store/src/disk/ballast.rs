@@ -1,4 +1,5 @@
-//! The ballast file: disk space that is held in reserve, and released when the disk is full so that deletes can proceed.
+//! The ballast file: disk space that is held in reserve, and released when the disk is full so that deletes can
+//! proceed.
 
 use std::{
     fs::{self, File},

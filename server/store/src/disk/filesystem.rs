@@ -11,8 +11,8 @@ use crate::error::{OpenError, PageError};
 
 const OVERLAY: u64 = 0x794c_7630;
 
-/// File systems on which LMDB must not be used (its documentation excludes remote ones, because their locks and maps are
-/// not coherent) or on which a mapped file may change under its reader (a copy-up of an overlay).
+/// File systems on which LMDB must not be used (its documentation excludes remote ones, because their locks and maps
+/// are not coherent) or on which a mapped file may change under its reader (a copy-up of an overlay).
 const UNSAFE: &[(u64, &str)] = &[
     (0x6969, "NFS"),
     (0x517b, "SMB"),
@@ -165,7 +165,8 @@ pub(crate) fn write_durably(path: &Path, text: &str) -> Result<(), OpenError> {
 }
 
 impl OpenError {
-    /// Converts errors of a transaction that writes to `file` without having reserved space. LMDB shows a full disk as another error.
+    /// Converts errors of a transaction that writes to `file` without having reserved space. LMDB shows a full disk as
+    /// another error.
     pub(crate) fn of_write(path: &Path, file: &File, action: &'static str) -> impl FnOnce(heed::Error) -> Self {
         /// More than such a transaction takes.
         const NEEDED_BYTES: u64 = 32 << 20;

@@ -18,9 +18,9 @@ pub enum Health {
     /// No problem is known.
     #[default]
     Sound,
-    /// The file may have lost records, and it is unknown which. Valid records are still read, so that they can be copied;
-    /// missing keys count as unreadable, and nothing is written. The next start repairs a shard if it
-    /// finds all its records; otherwise the node should be replaced.
+    /// The file may have lost records, and it is unknown which. Valid records are still read, so that they can be
+    /// copied; missing keys count as unreadable, and nothing is written. The next start repairs a shard if it finds all
+    /// its records; otherwise the node should be replaced.
     Damaged(String),
     /// A commit failed, so this process does not know what the disk holds. Nothing more is written; committed data is
     /// read until the process is started again.
@@ -50,7 +50,7 @@ impl SharedHealth {
         self.marker.as_ref().is_some_and(|marker| marker.exists())
     }
 
-    /// To be called when the damage that an earlier process found is gone. If that fails, the next start looks again.
+    /// To be called when the damage that an earlier process found is gone. If that fails, the next start checks again.
     pub(crate) fn unmark(&self) {
         if let Some(marker) = &self.marker {
             let _ = fs::remove_file(marker);

@@ -4,8 +4,9 @@
 //! count u16 | checksum of the keys u32 | count × store key, ascending | count × end of its record u16 | records
 //! ```
 //!
-//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised. Its records have
-//! their own checksums, so damage to one leaves the others readable; and they have their names, from which damaged keys are made anew.
+//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised.
+//! Its records have their own checksums, so damage to one leaves the others readable; and they have their names, from
+//! which damaged keys are reconstructed.
 
 use dynamo::record;
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,15 +24,16 @@ pub(crate) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Block<'k, 'b> {
-    /// They are elsewhere if they were mended.
+    /// They are elsewhere if they were repaired.
     keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
     records: &'b [u8],
 }
 
 impl<'k, 'b: 'k> Block<'k, 'b> {
-    /// The block that is stored under a key, in `mended` if keys of it were damaged. `None` if it is damaged as a whole.
-    pub(crate) fn read(last: &[u8], bytes: &'b [u8], mended: &'k mut Vec<u8>) -> Option<Self> {
+    /// The block that is stored under a key, in `repaired` if keys of it were damaged. `None` if it is damaged as a
+    /// whole.
+    pub(crate) fn read(last: &[u8], bytes: &'b [u8], repaired: &'k mut Vec<u8>) -> Option<Self> {
         let (mut block, stored) = Self::parse(bytes)?;
         if stored != checksum(block.keys.as_flattened()) {
             let mut buffer = Vec::new();
@@ -41,11 +43,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
                 (claimed.map_or(*key, |claimed| claimed.0), claimed.is_some())
             };
             let (keys, are_verified): (Vec<BlockKey>, Vec<bool>) = block.entries().map(claimed).unzip();
-            *mended = keys.into_flattened();
-            block.keys = mended.as_chunks().0;
+            *repaired = keys.into_flattened();
+            block.keys = repaired.as_chunks().0;
             // The checksum may be what is damaged.
             let is_whole = block.keys.is_sorted_by(|left, right| left < right) && !are_verified.contains(&false);
-            if stored != checksum(mended) && !is_whole {
+            if stored != checksum(repaired) && !is_whole {
                 return None;
             }
         }
@@ -161,14 +163,14 @@ mod tests {
     proptest! {
         #[test]
         fn entries_are_divided_among_full_blocks_and_found_there(lengths in vec(0..=512_usize, 0..200)) {
-            let (records, mut bytes, mut mended) = (records(&lengths), Vec::new(), Vec::new());
+            let (records, mut bytes, mut repaired) = (records(&lengths), Vec::new(), Vec::new());
             let entries = entries(&records);
             let parts: Vec<_> = divide(&entries).collect();
             assert_eq!(parts.concat(), entries);
             assert!(parts.len() <= 1 + length(&entries) / (BLOCK_BYTES_MAX - 550));
             for part in parts {
                 encode(part, &mut bytes);
-                let block = Block::read(part[part.len() - 1].0, &bytes, &mut mended).unwrap();
+                let block = Block::read(part[part.len() - 1].0, &bytes, &mut repaired).unwrap();
                 assert!(block.entries().eq(part.iter().copied()));
                 assert!(part.iter().all(|(key, record)| block.get(*key) == Some(record)));
                 assert_eq!(block.get(&[255; 32]), None);
@@ -186,14 +188,14 @@ mod tests {
     fn a_flipped_bit_in_a_key_harms_nothing_and_elsewhere_is_noticed_or_harms_at_most_two_records() {
         let mut records: Vec<_> = (0..20).map(|number| (key(number), record_of(number))).collect();
         records.sort();
-        let (last, mut bytes, mut mended) = (records[19].0, Vec::new(), Vec::new());
+        let (last, mut bytes, mut repaired) = (records[19].0, Vec::new(), Vec::new());
         encode(&entries(&records), &mut bytes);
-        assert!(Block::read(&records[18].0, &bytes, &mut mended).is_none(), "in the place of another");
-        assert!(Block::read(&[0; 32], &[0; 100], &mut mended).is_none(), "zeros");
+        assert!(Block::read(&records[18].0, &bytes, &mut repaired).is_none(), "in the place of another");
+        assert!(Block::read(&[0; 32], &[0; 100], &mut repaired).is_none(), "zeros");
         for bit in 0..8 * bytes.len() {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let harmed = Block::read(&last, &flipped, &mut mended)
+            let harmed = Block::read(&last, &flipped, &mut repaired)
                 .map(|block| records.iter().filter(|(key, record)| block.get(key) != Some(record)).count());
             match bit / 8 {
                 0..2 => assert_eq!(harmed, None, "the count, bit {bit}"),

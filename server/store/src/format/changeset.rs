@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::{
-    key::{Changed, Key},
+    key::{Key, NewValue},
     sorted_entries::Entries,
 };
 
@@ -33,21 +33,21 @@ impl Changeset {
     }
 
     /// What has become of an entry; `None` if it is unchanged.
-    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<&Changed> {
+    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<&NewValue> {
         self.find(table)?.get(key)
     }
 
-    pub(crate) fn put(&mut self, table: &'static str, key: Key, changed: Changed) {
+    pub(crate) fn put(&mut self, table: &'static str, key: Key, changed: NewValue) {
         self.put_all(table, [(key, changed)]);
     }
 
     /// The changes of one table, in any order.
-    pub(crate) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &Changed)> {
+    pub(crate) fn table(&self, table: &str) -> impl Iterator<Item = (&Key, &NewValue)> {
         self.find(table).into_iter().flat_map(Entries::iter)
     }
 
     /// The first changed entry from a key on.
-    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
+    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(&Key, &NewValue)> {
         self.find(table)?.next(from)
     }
 
@@ -59,7 +59,7 @@ impl Changeset {
     }
 
     /// The changes of all tables, one table after the other, in the order of their keys.
-    pub(crate) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &Changed)> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&'static str, &Key, &NewValue)> {
         self.tables
             .iter()
             .flat_map(|(table, entries)| entries.sorted().map(move |(key, changed)| (*table, key, changed)))
@@ -69,7 +69,7 @@ impl Changeset {
         self.tables.iter().find(|(name, _)| *name == table).map(|(_, entries)| entries)
     }
 
-    fn put_all(&mut self, table: &'static str, entries: impl IntoIterator<Item = (Key, Changed)>) {
+    fn put_all(&mut self, table: &'static str, entries: impl IntoIterator<Item = (Key, NewValue)>) {
         let at = self.tables.iter().position(|(name, _)| *name == table).unwrap_or_else(|| {
             let at = self.tables.partition_point(|(name, _)| *name < table);
             self.tables.insert(at, (table, Entries::default()));
@@ -77,7 +77,7 @@ impl Changeset {
         });
         for (key, changed) in entries {
             let key_bytes = key.len();
-            let bytes = |changed: &Changed| key_bytes + changed.as_ref().map_or(0, Bytes::len);
+            let bytes = |changed: &NewValue| key_bytes + changed.as_ref().map_or(0, Bytes::len);
             self.bytes += bytes(&changed);
             self.bytes -= self.tables[at].1.insert(key, changed).as_ref().map_or(0, bytes);
         }

@@ -6,9 +6,9 @@
 //!   for each entry    length of the key u16 | length of the value u32 | key | value
 //! ```
 //!
-//! Numbers are little-endian. Two lengths that no value has stand for something else. After [`REMOVED`] no value follows.
-//! After [`DELTA`] follows `from u32 | kept u32 | head u32 | tail u32`, and then so many bytes of head and tail: the value
-//! is its head, `kept` bytes of the value before it from `from` on, and its tail.
+//! Numbers are little-endian. Two lengths that no value has stand for something else. After [`REMOVED`] no value
+//! follows. After [`DELTA`] follows `from u32 | kept u32 | head u32 | tail u32`, and then that many bytes of head and
+//! tail: the value is its head, `kept` bytes of the value before it from `from` on, and its tail.
 //!
 //! The record of a key that is written often consists mostly of its overwritten operations, to which a write adds one.
 //! A delta always refers to a value that the same replay has read from the journal, never to the tables: those may have
@@ -39,7 +39,7 @@ const ANCHORS: [usize; 3] = [6, 16, 48];
 const MOVED_BLOCKS_MAX: usize = 4;
 
 /// A part that a value has in common with the one before it.
-struct Kept {
+struct CommonRun {
     from: usize,
     to: usize,
     bytes: usize,
@@ -59,7 +59,7 @@ impl Changeset {
             for (key, changed) in entries.iter() {
                 let value = changed.as_deref().unwrap_or_default();
                 let before = before.filter(|_| value.len() >= DELTA_BYTES_MIN);
-                let kept = before.and_then(|before| Kept::find(before.get(key)?.as_ref()?, value));
+                let kept = before.and_then(|before| CommonRun::find(before.get(key)?.as_ref()?, value));
                 let length = match (changed, &kept) {
                     (None, _) => REMOVED,
                     (Some(_), Some(_)) => DELTA,
@@ -77,8 +77,8 @@ impl Changeset {
         record
     }
 
-    /// Adds the changes of the next record, for an environment with these tables. `None` if it is malformed or of another
-    /// format, which no crash explains; a part of it may have been added then.
+    /// Adds the changes of the next record, for an environment with these tables. `None` if it is malformed or of
+    /// another format, which no crash explains; a part of it may have been added then.
     pub(crate) fn replay(&mut self, record: &[u8], known: &[&'static str]) -> Option<()> {
         let mut rest = record.strip_prefix(&[FORMAT])?;
         while let Some(name_bytes) = rest.split_off_first() {
@@ -99,7 +99,7 @@ impl Changeset {
     }
 }
 
-impl Kept {
+impl CommonRun {
     /// The first common part that is longer than what describes it.
     fn find(before: &[u8], value: &[u8]) -> Option<Self> {
         let (before, value) = (before.as_chunks::<BLOCK_BYTES>().0, value.as_chunks::<BLOCK_BYTES>().0);

@@ -15,7 +15,7 @@ pub(crate) struct Key {
 }
 
 /// An entry after a change; `None` if it was removed.
-pub(crate) type Changed = Option<Bytes>;
+pub(crate) type NewValue = Option<Bytes>;
 
 impl From<&[u8]> for Key {
     fn from(bytes: &[u8]) -> Self {

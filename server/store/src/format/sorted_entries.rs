@@ -1,14 +1,14 @@
-//! The changed entries of one table: found by their hash, and in the order of their keys through sorted runs. A search in an ordered
-//! tree of as many waits for memory at each level, and every write makes several.
+//! The changed entries of one table: found by their hash, and in the order of their keys through sorted runs. A search
+//! in an ordered tree of as many waits for memory at each level, and every write makes several.
 
 use std::ops::Bound;
 
 use hashbrown::{HashTable, hash_table::Entry};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::key::{Changed, Key};
+use super::key::{Key, NewValue};
 
-/// Entries lie in chunks of so many, so that none is copied when they get more.
+/// Entries are stored in chunks of this size, so that growth copies none of them.
 const CHUNK_ENTRIES: usize = 1_024;
 
 /// Runs are not merged beyond this length, which takes about a millisecond: readers wait meanwhile.
@@ -25,7 +25,7 @@ pub(super) struct Entries {
 
 /// The entries in the order of their first change, which is their number.
 #[derive(Clone, Debug, Default)]
-struct Chunks(Vec<Vec<(Key, Changed)>>);
+struct Chunks(Vec<Vec<(Key, NewValue)>>);
 
 /// The beginning of a key, which nearly always decides its order, and the number of its entry.
 #[derive(Clone, Copy, Debug)]
@@ -39,14 +39,14 @@ impl Entries {
         self.by_hash.len()
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Changed> {
+    pub(super) fn get(&self, key: &[u8]) -> Option<&NewValue> {
         let hash = hash(key);
         let (_, number) = self.by_hash.find(spread(hash), |found| self.chunks.has(*found, hash, key))?;
         Some(&self.chunks.get(*number).1)
     }
 
     /// Returns what the entry was before, if it was changed already.
-    pub(super) fn insert(&mut self, key: Key, changed: Changed) -> Option<Changed> {
+    pub(super) fn insert(&mut self, key: Key, changed: NewValue) -> Option<NewValue> {
         let (hash, place) = (hash(&key), Place { head: key.head, number: self.len() as u32 });
         match self.by_hash.entry(spread(hash), |found| self.chunks.has(*found, hash, &key), |found| spread(found.0)) {
             Entry::Occupied(found) => return Some(std::mem::replace(self.chunks.changed(found.get().1), changed)),
@@ -62,7 +62,7 @@ impl Entries {
     }
 
     /// The first entry from a key on.
-    pub(super) fn next(&self, from: Bound<&[u8]>) -> Option<(&Key, &Changed)> {
+    pub(super) fn next(&self, from: Bound<&[u8]>) -> Option<(&Key, &NewValue)> {
         let from = from.map(Key::from);
         let is_before = |place: &Place| match &from {
             Bound::Included(from) | Bound::Excluded(from) if place.head != from.head => place.head < from.head,
@@ -75,18 +75,18 @@ impl Entries {
     }
 
     /// All entries, in any order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &Changed)> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &NewValue)> {
         self.chunks.0.iter().flatten().map(|(key, changed)| (key, changed))
     }
 
     /// All entries, in the order of their keys.
-    pub(super) fn sorted(&self) -> impl Iterator<Item = (&Key, &Changed)> {
+    pub(super) fn sorted(&self) -> impl Iterator<Item = (&Key, &NewValue)> {
         let mut places = self.runs.concat();
         places.sort_by(|left, right| self.chunks.order(left, right));
         places.into_iter().map(|place| self.chunks.pair(&place))
     }
 
-    pub(super) fn into_entries(self) -> impl Iterator<Item = (Key, Changed)> {
+    pub(super) fn into_entries(self) -> impl Iterator<Item = (Key, NewValue)> {
         self.chunks.0.into_iter().flatten()
     }
 
@@ -112,15 +112,15 @@ impl PartialEq for Entries {
 }
 
 impl Chunks {
-    fn get(&self, number: u32) -> &(Key, Changed) {
+    fn get(&self, number: u32) -> &(Key, NewValue) {
         &self.0[number as usize / CHUNK_ENTRIES][number as usize % CHUNK_ENTRIES]
     }
 
-    fn changed(&mut self, number: u32) -> &mut Changed {
+    fn changed(&mut self, number: u32) -> &mut NewValue {
         &mut self.0[number as usize / CHUNK_ENTRIES][number as usize % CHUNK_ENTRIES].1
     }
 
-    fn pair(&self, place: &Place) -> (&Key, &Changed) {
+    fn pair(&self, place: &Place) -> (&Key, &NewValue) {
         let (key, changed) = self.get(place.number);
         (key, changed)
     }
@@ -133,7 +133,7 @@ impl Chunks {
         left.head.cmp(&right.head).then_with(|| self.get(left.number).0.cmp(&self.get(right.number).0))
     }
 
-    fn push(&mut self, key: Key, changed: Changed) {
+    fn push(&mut self, key: Key, changed: NewValue) {
         if self.0.last().is_none_or(|chunk| chunk.len() == CHUNK_ENTRIES) {
             // Most groups are small.
             self.0.push(Vec::with_capacity(if self.0.is_empty() { 16 } else { CHUNK_ENTRIES }));

@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 pub enum Progress {
     /// The new version exists and may be sent to peers while it is being committed here. Nothing is durable yet. Comes
     /// at most once, before [`Progress::Finished`], and only for operations that create a version. If the commit fails,
-    /// the write ends with an error, but peers may keep what they were sent. [`CompletionQueue::wait_for_commits`] leaves
-    /// it out.
+    /// the write ends with an error, but peers may keep what they were sent. [`CompletionQueue::wait_for_commits`]
+    /// leaves it out.
     Minted(Minted),
     /// The outcome. What it reports as stored is durable.
     Finished(ReplicaReply),
@@ -43,7 +43,8 @@ impl CompletionQueue {
         Arc::new(Self::default())
     }
 
-    /// Whether the worker is only told of versions that are durable, for one that sends them nowhere: each notice wakes it.
+    /// Whether the worker is only told of versions that are durable, for one that sends them nowhere: each notice wakes
+    /// it.
     pub fn wait_for_commits(&self, waits: bool) {
         self.waits_for_commits.store(waits, Ordering::Relaxed);
     }

@@ -26,7 +26,7 @@ pub(crate) struct CommitLatency {
     ended_us: AtomicU64,
 }
 
-pub(crate) struct Running<'p>(&'p CommitLatency);
+pub(crate) struct CommitTimer<'p>(&'p CommitLatency);
 
 impl Default for CommitLatency {
     fn default() -> Self {
@@ -40,9 +40,9 @@ impl Default for CommitLatency {
 }
 
 impl CommitLatency {
-    pub(crate) fn begin(&self) -> Running<'_> {
+    pub(crate) fn begin(&self) -> CommitTimer<'_> {
         self.began_us.store(self.now_us(), Ordering::Relaxed);
-        Running(self)
+        CommitTimer(self)
     }
 
     /// The expected duration of a commit.
@@ -72,7 +72,7 @@ impl CommitLatency {
     }
 }
 
-impl Drop for Running<'_> {
+impl Drop for CommitTimer<'_> {
     fn drop(&mut self) {
         let began_us = self.0.began_us.swap(0, Ordering::Relaxed);
         self.0.ended_after(self.0.now_us().saturating_sub(began_us));

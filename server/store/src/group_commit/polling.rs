@@ -1,8 +1,8 @@
-//! Keeps a thread awake while its next work usually comes within moments: a writer's next group, a worker's next request. Waking a
-//! processor that has fallen asleep takes about half as long as the flush of a fast disk, most of all a virtual one.
+//! Keeps a thread awake while its next work usually comes within moments: a writer's next group, a worker's next
+//! request. Waking a sleeping CPU takes about half as long as the flush of a fast disk, most of all a virtual one.
 //!
-//! It costs processor time that nothing else wants: the thread yields between two looks, and stops for a while once another thread has
-//! taken the offer for long.
+//! It uses only CPU time that nothing else wants: the thread yields between polls, and backs off once another thread
+//! has kept the CPU for long.
 
 use std::{
     thread,
@@ -12,14 +12,16 @@ use std::{
 /// For how long after its last work a thread polls: a round trip to a client nearby, or the flush of a fast disk.
 pub const POLL_WINDOW: Duration = Duration::from_micros(300);
 
-/// Weight of a new gap in their average: one in so many.
+/// The inverse weight of a new gap in the moving average.
 const WEIGHT: u32 = 8;
 
-/// A yield that takes longer shows that the processor has other work, after which a sleeping thread would have been woken sooner.
+/// A yield that takes longer shows that the CPU has other work, after which a sleeping thread would have been woken
+/// sooner.
 const YIELD_MAX: Duration = Duration::from_micros(500);
 
-/// The thread does not poll for so many times as long then, so that such yields take a small part of the time.
-const REST_TIMES: u32 = 20;
+/// The thread then backs off for this multiple of the yield's duration, so that such yields take a small part of the
+/// time.
+const BACKOFF_FACTOR: u32 = 20;
 
 /// How long a thread usually waits for its next work; `None` for one that never polls.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +32,8 @@ impl UsualGap {
         Self(may_poll.then_some(2 * POLL_WINDOW))
     }
 
-    /// The same after another gap. A very long one counts no more than a long one, so that the average recovers within a few.
+    /// The same after another gap. A very long one counts no more than a long one, so that the average recovers within
+    /// a few.
     pub fn after(self, gap: Duration) -> Self {
         Self(self.0.map(|usual| (usual * (WEIGHT - 1) + gap.min(8 * POLL_WINDOW)) / WEIGHT))
     }
@@ -40,12 +43,12 @@ impl UsualGap {
     }
 }
 
-/// Offers the processor to other threads. Returns for how long not to poll, if one has taken it for long.
+/// Yields the CPU. Returns how long to back off from polling, if another thread kept the CPU for long.
 pub fn yield_processor() -> Option<Duration> {
     let began = Instant::now();
     thread::yield_now();
     let yielded = began.elapsed();
-    (yielded > YIELD_MAX).then(|| yielded.min(20 * YIELD_MAX) * REST_TIMES)
+    (yielded > YIELD_MAX).then(|| yielded.min(20 * YIELD_MAX) * BACKOFF_FACTOR)
 }
 
 /// The polling of a writer.

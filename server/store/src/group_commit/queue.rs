@@ -29,8 +29,8 @@ pub const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A client that has no more writes in flight waits for each of them. Its batches are short, and overtake the others.
 pub const SHORT_WRITES: usize = 16;
 
-/// For how long groups stay small after a short batch beside long ones: its client's next one should find no large group at
-/// work either.
+/// For how long groups stay small after a short batch beside long ones: its client's next one should find no large
+/// group at work either.
 const SHARED_FOR: Duration = Duration::from_millis(50);
 
 /// For how long after a single write its client counts as present.
@@ -70,7 +70,7 @@ pub(crate) trait Payload {
 }
 
 /// What an operation takes in addition: the operation itself, and a record's head around a value.
-const AROUND_BYTES: usize = 256;
+const OPERATION_OVERHEAD_BYTES: usize = 256;
 
 enum Job<O> {
     Writes(Batch<O>),
@@ -110,8 +110,8 @@ pub(crate) struct Queue<O> {
 pub(crate) struct GroupLimits {
     pub(crate) writes: usize,
     pub(crate) bytes: usize,
-    /// Writes of longer batches while there are short ones. Each group costs a flush, so larger ones are faster when nobody
-    /// waits for them.
+    /// Writes of longer batches while there are short ones. Each group costs a flush, so larger ones are faster when
+    /// nobody waits for them.
     pub(crate) shared_writes: usize,
 }
 
@@ -130,16 +130,16 @@ struct State<O> {
     /// Short batches, and what takes no time.
     short: VecDeque<Job<O>>,
     long: VecDeque<Batch<O>>,
-    /// The last short batch waits for this node alone. Where it waits for others as well, a group of its own costs all of them
-    /// more than it saves.
+    /// The last short batch waits for this node alone. Where it waits for others as well, a group of its own costs all
+    /// of them more than it saves.
     is_alone: bool,
     /// When the last batch of each kind came.
     short_at: Option<Instant>,
     long_at: Option<Instant>,
     /// When the last short batch of a client came. Those of other nodes may be parts of long ones.
     single_at: Option<Instant>,
-    /// The last group had only short batches, so the next one begins with long ones. So they end however many short ones there
-    /// are.
+    /// The last group had only short batches, so the next one begins with long ones. So they end however many short
+    /// ones there are.
     long_is_due: bool,
     writes: usize,
     bytes: usize,
@@ -227,7 +227,7 @@ impl<O: Payload> State<O> {
 
 /// What writes take in memory.
 fn bytes_of<O: Payload>(submissions: &[Submission<O>]) -> usize {
-    submissions.iter().map(|submission| AROUND_BYTES + submission.operation.payload_bytes()).sum()
+    submissions.iter().map(|submission| OPERATION_OVERHEAD_BYTES + submission.operation.payload_bytes()).sum()
 }
 
 impl<O> Default for Queue<O> {
@@ -316,9 +316,9 @@ impl<O: Payload> Queue<O> {
         let _ = answer.recv();
     }
 
-    /// Waits for work and takes batches until the group is full. While there are short ones, groups have only parts of long
-    /// ones, and if nobody waits for other nodes besides, every second group is for short ones alone: it is durable soonest.
-    /// Returns `None` when the queue is closed and empty, and an empty group after the timeout.
+    /// Waits for work and takes batches until the group is full. While there are short ones, groups have only parts of
+    /// long ones, and if nobody waits for other nodes besides, every second group is for short ones alone: it is
+    /// durable soonest. Returns `None` when the queue is closed and empty, and an empty group after the timeout.
     pub(crate) fn take(&self, limits: GroupLimits, timeout: Duration) -> Option<Group<O>> {
         let mut state = self.lock();
         if state.is_empty() && !state.is_closed {

@@ -31,20 +31,20 @@ impl GroupReplies {
     /// Splits batches into numbered operations and the results owed for them.
     pub(crate) fn new<O>(batches: Vec<Batch<O>>) -> (Self, Vec<(usize, O)>) {
         let writes = batches.iter().map(|batch| batch.submissions.len()).sum();
-        let mut answers = Self { owed: Vec::with_capacity(writes), queues: Vec::new() };
+        let mut replies = Self { owed: Vec::with_capacity(writes), queues: Vec::new() };
         let mut operations = Vec::with_capacity(writes);
         for Batch { completions, submissions, .. } in batches {
-            let known = answers.queues.iter().position(|queue| Arc::ptr_eq(queue, &completions));
+            let known = replies.queues.iter().position(|queue| Arc::ptr_eq(queue, &completions));
             let queue = known.unwrap_or_else(|| {
-                answers.queues.push(completions);
-                answers.queues.len() - 1
+                replies.queues.push(completions);
+                replies.queues.len() - 1
             });
             for Submission { token, operation } in submissions {
-                operations.push((answers.owed.len(), operation));
-                answers.owed.push(PendingReply { queue, token, minted: None, is_shown: false, outcome: None });
+                operations.push((replies.owed.len(), operation));
+                replies.owed.push(PendingReply { queue, token, minted: None, is_shown: false, outcome: None });
             }
         }
-        (answers, operations)
+        (replies, operations)
     }
 
     /// Records the version that a write has created, to be reported before the commit.

@@ -32,7 +32,7 @@ use crate::{
         tables::{Environment, reopen},
         traits::{Journalled, Reopen},
     },
-    wal::commit_log::{self, Recovered},
+    wal::commit_log::{self, RecoveredJournal},
 };
 
 /// The name of the hints in the log.
@@ -58,7 +58,7 @@ pub(super) struct HintTables {
 }
 
 /// The environment and what was read from it.
-pub(super) struct Opened {
+pub(super) struct OpenHints {
     pub(super) tables: HintTables,
     pub(super) health: SharedHealth,
     pub(super) backlog: Vec<(NodeId, HintUsage)>,
@@ -121,9 +121,9 @@ pub(super) fn make(identity: &StoreIdentity, data: &Path, map_bytes: u64) -> Res
 /// Opens the environment, brings into its tables what only the journal has, and reads the rows of all owners. An
 /// unreadable row means that an unknown number of hints is lost, so opening fails. If the table has more or fewer hints
 /// than the rows say, the hints count as damaged and are only read.
-pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Journal), OpenError> {
+pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(OpenHints, Journal), OpenError> {
     // Damaged hints answer no read, and their owners sync: what the tables could not take stays in the journal.
-    let (tables, Recovered { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
+    let (tables, RecoveredJournal { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
         let tables = open_tables(directory, map_bytes)?;
         let journal = directory.open_journal(&tables, HINTS_NUMBER)?;
         Ok((tables, journal))
@@ -142,7 +142,7 @@ pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Jou
     } else if expected != hints {
         health.damaged(NAME, format!("the rows say {expected} hints, the table says {hints}"));
     }
-    Ok((Opened { tables, health, backlog, aside }, journal))
+    Ok((OpenHints { tables, health, backlog, aside }, journal))
 }
 
 /// Opens the tables and checks that they belong to this directory.

@@ -10,16 +10,16 @@ use dynamo::{
     ident::{NodeId, StoreKey},
 };
 
-use super::environment::{HintTables, NAME, Opened};
+use super::environment::{HintTables, NAME, OpenHints};
 use crate::{
     disk::health::SharedHealth,
     group_commit::{completion::CompletionQueue, queue::Queue},
     recent_writes::RecentWrites,
-    wal::shared_tables::{Readable, has_failed},
+    wal::shared_tables::{SharedTables, has_failed},
 };
 
 pub(super) struct SharedHints {
-    pub(super) tables: Arc<Readable<HintTables>>,
+    pub(super) tables: Arc<SharedTables<HintTables>>,
     pub(super) queue: Queue<HintOperation>,
     pub(super) health: SharedHealth,
     pub(super) bounds: HintBounds,
@@ -27,12 +27,12 @@ pub(super) struct SharedHints {
     /// Receives the results of this module's own operations, which are ignored.
     pub(super) ignored_completions: Arc<CompletionQueue>,
     pub(super) recent: Arc<RecentWrites>,
-    committed: RwLock<Committed>,
+    committed: RwLock<CommittedState>,
 }
 
 /// What is held in memory. The writer updates it before it acknowledges a commit, so that after an acknowledgement the
 /// hint's owner is found here.
-struct Committed {
+struct CommittedState {
     backlog: Vec<(NodeId, HintUsage)>,
     /// The keys that have a hint set aside.
     aside: BTreeSet<StoreKey>,
@@ -51,19 +51,19 @@ pub(super) struct Gauges {
 }
 
 impl SharedHints {
-    pub(super) fn new(opened: Opened, bounds: HintBounds, recent: Arc<RecentWrites>) -> Self {
-        let Opened { tables, health, backlog, aside } = opened;
+    pub(super) fn new(opened: OpenHints, bounds: HintBounds, recent: Arc<RecentWrites>) -> Self {
+        let OpenHints { tables, health, backlog, aside } = opened;
         let aside_count = aside.len() as u64;
         let aside = aside.into_iter().map(|key| key.store_key).collect();
         Self {
-            tables: Arc::new(Readable::new(tables)),
+            tables: Arc::new(SharedTables::new(tables)),
             queue: Queue::default(),
             health,
             bounds,
             gauges: Gauges::default(),
             ignored_completions: CompletionQueue::new(),
             recent,
-            committed: RwLock::new(Committed { backlog, aside, aside_count }),
+            committed: RwLock::new(CommittedState { backlog, aside, aside_count }),
         }
     }
 

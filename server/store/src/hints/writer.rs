@@ -57,7 +57,7 @@ pub(super) struct HintWriter {
 }
 
 /// An operation with its number in the group.
-type Numbered = (usize, HintOperation);
+type NumberedOperation = (usize, HintOperation);
 
 impl HintWriter {
     /// Runs until the queue is closed and empty. A panic, which is a bug, makes the hints fail: operations that were
@@ -67,8 +67,8 @@ impl HintWriter {
         if panic::catch_unwind(AssertUnwindSafe(|| self.run())).is_err() {
             shared.health.failed(NAME, "their writer panicked");
             while let Some(group) = shared.queue.take(LIMITS, IDLE) {
-                let (mut answers, _) = GroupReplies::new(group.batches);
-                answers.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
+                let (mut replies, _) = GroupReplies::new(group.batches);
+                replies.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
             }
         }
     }
@@ -104,9 +104,9 @@ impl HintWriter {
             self.store_all();
             let _ = done.send(());
         }
-        let (mut answers, mut operations) = GroupReplies::new(group.batches);
+        let (mut replies, mut operations) = GroupReplies::new(group.batches);
         if let Some(outcome) = abort_reason::write_refusal(&self.shared.health) {
-            answers.end_rest(&outcome);
+            replies.end_rest(&outcome);
             return;
         }
         if operations.is_empty() {
@@ -116,57 +116,57 @@ impl HintWriter {
         // Neighbouring names share pages. The sort is stable, so operations on one name stay in the order of their
         // arrival.
         operations.sort_by_key(|(_, operation)| (target(operation), *operation.store_key()));
-        match self.commit(&mut answers, &operations) {
+        match self.commit(&mut replies, &operations) {
             Ok(()) => {}
-            Err(AbortReason::Full) => self.commit_in_parts(&mut answers, &operations),
-            Err(aborted) => answers.end_rest(&aborted.outcome(NAME, &self.shared.health)),
+            Err(AbortReason::Full) => self.commit_in_parts(&mut replies, &operations),
+            Err(aborted) => replies.end_rest(&aborted.outcome(NAME, &self.shared.health)),
         }
     }
 
     /// Commits a group that is too large for the space that is left: first the deletes, a few at a time and with the
     /// ballast released if necessary, then the others, as far as there is space.
-    fn commit_in_parts(&mut self, answers: &mut GroupReplies, operations: &[Numbered]) {
-        answers.forget_minted();
-        let has_shown = answers.has_shown();
+    fn commit_in_parts(&mut self, replies: &mut GroupReplies, operations: &[NumberedOperation]) {
+        replies.forget_minted();
+        let has_shown = replies.has_shown();
         let (drops, others): (Vec<_>, Vec<_>) =
             operations.iter().cloned().partition(|(_, operation)| is_drop(operation));
         for part in drops.chunks(DELETES_AT_ONCE) {
-            let mut ended = self.commit(answers, part);
+            let mut ended = self.commit(replies, part);
             if matches!(ended, Err(AbortReason::Full)) && self.ballast.release() {
-                ended = self.commit(answers, part);
+                ended = self.commit(replies, part);
             }
-            self.end_part(answers, part, ended);
+            self.end_part(replies, part, ended);
         }
         if has_shown {
             // Versions that peers may have received must not be created again: it is unknown whether they were stored.
             let refused = ReplicaReply::Failed(error::full_after_sending());
             self.note_refused(&others);
-            return others.iter().for_each(|(number, _)| answers.end(*number, refused.clone()));
+            return others.iter().for_each(|(number, _)| replies.end(*number, refused.clone()));
         }
         for part in others.chunks(DELETES_AT_ONCE) {
-            let ended = self.commit(answers, part);
-            self.end_part(answers, part, ended);
+            let ended = self.commit(replies, part);
+            self.end_part(replies, part, ended);
         }
     }
 
-    fn end_part(&self, answers: &mut GroupReplies, part: &[Numbered], ended: Result<(), AbortReason>) {
+    fn end_part(&self, replies: &mut GroupReplies, part: &[NumberedOperation], ended: Result<(), AbortReason>) {
         let outcome = match (ended, abort_reason::write_refusal(&self.shared.health)) {
             (Ok(()), _) => return,
             (Err(_), Some(refusal)) => refusal,
             (Err(AbortReason::Full), None) => {
                 self.note_refused(part);
-                ReplicaReply::Failed(if answers.has_shown() { error::full_after_sending() } else { full() })
+                ReplicaReply::Failed(if replies.has_shown() { error::full_after_sending() } else { full() })
             }
             (Err(aborted), None) => aborted.outcome(NAME, &self.shared.health),
         };
-        answers.forget_minted();
-        part.iter().for_each(|(number, _)| answers.end(*number, outcome.clone()));
+        replies.forget_minted();
+        part.iter().for_each(|(number, _)| replies.end(*number, outcome.clone()));
     }
 
     /// Applies and commits operations. If it fails, none of them has a result yet.
-    fn commit(&mut self, answers: &mut GroupReplies, operations: &[Numbered]) -> Result<(), AbortReason> {
+    fn commit(&mut self, replies: &mut GroupReplies, operations: &[NumberedOperation]) -> Result<(), AbortReason> {
         let shared = Arc::clone(&self.shared);
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         let is_delete = operations.iter().all(|(_, operation)| is_drop(operation));
         let need = SpaceNeeded {
             writes: operations.len() as u64,
@@ -174,20 +174,20 @@ impl HintWriter {
             is_delete,
             only_frees: is_delete,
         };
-        if !need.is_delete && survey.pressure() == Pressure::Hard {
+        if !need.is_delete && usage.pressure() == Pressure::Hard {
             return Err(AbortReason::Full);
         }
-        self.log.prepare(&mut self.space, &survey, &need)?;
+        self.log.prepare(&mut self.space, &usage, &need)?;
 
         let mut rows = StoredHints::begin(&shared).map_err(AbortReason::by_engine)?;
         let mut batch = self.hint_table.begin();
         for (number, operation) in operations {
             if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
-                answers.mint(*number, minted);
+                replies.mint(*number, minted);
             }
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
-        answers.show_minted();
+        replies.show_minted();
         shared.publish_set_aside(rows.aside());
         let (began, (changeset, changes)) = (Instant::now(), rows.finish());
         self.log.commit(changeset).map_err(|error| self.log.aborted(error, &self.space))?;
@@ -198,7 +198,7 @@ impl HintWriter {
         for ((number, operation), outcome) in operations.iter().zip(outcomes) {
             written.extend(shared.recent.kept(operation, &outcome));
             self.count_outcome(operation, &outcome);
-            answers.end(*number, outcome);
+            replies.end(*number, outcome);
         }
         shared.recent.append(written);
         Ok(())
@@ -225,7 +225,7 @@ impl HintWriter {
         }
     }
 
-    fn note_refused(&self, operations: &[Numbered]) {
+    fn note_refused(&self, operations: &[NumberedOperation]) {
         for (_, operation) in operations.iter().filter(|(_, operation)| !is_drop(operation)) {
             self.shared.note_refused(target(operation));
         }

@@ -1,6 +1,6 @@
-//! Accounts for the pages of a file: each is free or has one place in one tree. A damaged page number may lead to an old copy
-//! of the right page, which is sound in itself; only that the copy is also on the free list gives it away. And a damaged free
-//! list would make LMDB overwrite pages that are in use.
+//! Accounts for the pages of a file: each is free or has one place in one tree. A damaged page number may lead to an
+//! old copy of the right page, which is sound in itself; only that the copy is also on the free list gives it away. And
+//! a damaged free list would make LMDB overwrite pages that are in use.
 //!
 //! Values are not read, and of large tables only the upper levels, so that a start takes bounded time.
 
@@ -19,8 +19,8 @@ use super::{
 };
 use crate::error::PageError;
 
-/// A table's leaves are read if it has at most so many, and so are its branches: 16 MiB each. The leaves of a gigabyte of
-/// blocks are within that.
+/// A table's leaves are read if it has at most this many, and so are its branches: 16 MiB each. The leaves of a
+/// gigabyte of blocks are within that.
 const PAGES_READ_MAX: u64 = 4_096;
 
 struct Audit {
@@ -38,8 +38,8 @@ pub(crate) fn audit_file(file: &File, header: &Header) -> Result<Findings> {
     Pages::closed(file, header, header.end())?.audit()
 }
 
-/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end before its last page,
-/// too: LMDB does not write a page that a transaction has taken and freed again.
+/// Whether a file of this length, which LMDB does not have open, lacks pages that are in use. A sound one may end
+/// before its last page, too: LMDB does not write a page that a transaction has taken and freed again.
 pub(crate) fn is_truncated(file: &File, header: &Header, length: u64) -> bool {
     let missing = length / header.page_bytes..header.last_page + 1;
     if missing.is_empty() {
@@ -79,7 +79,7 @@ impl Pages<'_> {
     /// Visits the numbers of all free pages.
     pub(super) fn free_pages(&self, mut visit: impl FnMut(u64)) -> Result<()> {
         let is_whole = self.walk(&self.roots.free, None, &mut |transaction, list| {
-            // A count, and so many numbers of pages.
+            // A count, followed by that many page numbers.
             let mut numbers = list.as_chunks::<8>().0.iter().map(|number| u64::from_ne_bytes(*number));
             match numbers.next() {
                 Some(count) if transaction.len() == 8 && count <= numbers.len() as u64 => {
@@ -108,7 +108,7 @@ impl Audit {
         self.damage.take().map_or(Ok(()), Err)
     }
 
-    /// Reads the page that a cursor leads to, if it is within so many levels.
+    /// Reads the page that a cursor leads to, if it is within the first `levels` levels.
     fn descend(&mut self, cursor: &mut Cursor<'_>, levels: usize) {
         let level = cursor.path.len();
         if level < levels {

@@ -1,5 +1,5 @@
-//! Finds values without following the tree, by reading every page that is not free. What is found may be anything, so the caller
-//! must recognise its own values by their checksums.
+//! Finds values without following the tree, by reading every page that is not free. What is found may be anything, so
+//! the caller must recognise its own values by their checksums.
 
 use super::{
     page::{NODE_HEAD_BYTES, NODE_LARGE, PAGE_BRANCH, PAGE_HEAD_BYTES, Reader, Result, counted_pages, half, long},

@@ -1,5 +1,5 @@
-//! A position in a tree. A search checks only the heads of the pages on its way, because a value that is found has its own
-//! checksum. That a key is absent needs a proof: two entries around it that are neighbours in sound pages.
+//! A position in a tree. A search checks only the heads of the pages on its way, because a value that is found has its
+//! own checksum. That a key is absent needs a proof: two entries around it that are neighbours in sound pages.
 
 use std::{borrow::Cow, ops::ControlFlow};
 
@@ -16,8 +16,8 @@ pub(crate) type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 pub(crate) struct Cursor<'p> {
     pub(super) reader: Reader<'p>,
     pub(super) tree: Tree,
-    /// The pages from the root down, each with the position in it; empty in an empty tree. In a leaf, the position may be
-    /// behind the last node.
+    /// The pages from the root down, each with the position in it; empty in an empty tree. In a leaf, the position may
+    /// be behind the last node.
     pub(super) path: Vec<(Page<'p>, usize)>,
 }
 
@@ -48,8 +48,8 @@ impl<'p> Cursor<'p> {
         self.reader.value(leaf, &leaf.node(at)?)
     }
 
-    /// The last entry before the key that was sought, and the first from that key on. Fails unless the pages prove that there
-    /// is none between them. Their keys may still be damaged.
+    /// The last entry before the key that was sought, and the first from that key on. Fails unless the pages prove that
+    /// there is none between them. Their keys may still be damaged.
     pub(crate) fn neighbours(&self) -> Result<[Option<Self>; 2]> {
         let Some((leaf, at)) = self.path.last() else { return Ok([None, None]) };
         if *at == 0 || *at == leaf.count {
@@ -94,8 +94,8 @@ impl<'p> Cursor<'p> {
         }
     }
 
-    /// Leaves the last page of the path for the nearest entry behind or before it, and checks the pages on the way down.
-    /// Returns whether there is one.
+    /// Leaves the last page of the path for the nearest entry behind or before it, and checks the pages on the way
+    /// down. Returns whether there is one.
     pub(super) fn step(&mut self, is_forward: bool) -> Result<bool> {
         let above = &self.path[..self.path.len().saturating_sub(1)];
         let turn = above.iter().rposition(|(page, at)| if is_forward { at + 1 < page.count } else { *at > 0 });

@@ -1,6 +1,7 @@
-//! The checks before a write transaction. LMDB would crash on a damaged page, or copy it into one that looks sound. So the
-//! pages that it is about to use are checked first: those on the way to each key, their siblings where it may rebalance them,
-//! and its own data (the headers, the table of tables and the free list), which must be as the last commit left them.
+//! The checks before a write transaction. LMDB would crash on a damaged page, or copy it into one that looks sound. So
+//! the pages that it is about to use are checked first: those on the way to each key, their siblings where it may
+//! rebalance them, and its own data (the headers, the table of tables and the free list), which must be as the last
+//! commit left them.
 
 use std::{ops::ControlFlow, sync::PoisonError};
 
@@ -19,7 +20,7 @@ use crate::error::PageError;
 
 /// The pages that were checked for one transaction.
 #[derive(Default)]
-struct Checked {
+struct CheckedPages {
     pages: FxHashSet<u64>,
     /// Those whose siblings were checked, too.
     with_siblings: FxHashSet<u64>,
@@ -35,7 +36,7 @@ pub(crate) fn check_before_write<'c, T: Journalled>(
     if let Some(damage) = &state.findings.damage {
         return Err(damage.clone().into());
     }
-    let (pages, mut checked) = (Pages::mapped(tables)?, Checked::default());
+    let (pages, mut checked) = (Pages::mapped(tables)?, CheckedPages::default());
     let found = checksum(&pages)?;
     let sealed = *state.seal.lock().unwrap_or_else(PoisonError::into_inner);
     if sealed.is_some_and(|(transaction, sealed)| transaction == pages.transaction() && sealed != found) {
@@ -91,7 +92,7 @@ fn checksum(pages: &Pages<'_>) -> Result<u64> {
     Ok(sum)
 }
 
-impl Checked {
+impl CheckedPages {
     fn path(&mut self, cursor: &Cursor<'_>) -> Result<()> {
         for (level, (page, _)) in cursor.path.iter().enumerate() {
             if self.pages.insert(page.number) {
@@ -122,7 +123,8 @@ impl Checked {
         if length.is_none_or(|length| length < node.value_bytes) { self.siblings(cursor) } else { Ok(()) }
     }
 
-    /// The pages on both sides of each page of the path. A page that was merged with its sibling may be merged with the next.
+    /// The pages on both sides of each page of the path. A page that was merged with its sibling may be merged with the
+    /// next.
     fn siblings(&mut self, cursor: &Cursor<'_>) -> Result<()> {
         for (level, (page, _)) in cursor.path.iter().enumerate().skip(1) {
             if !self.with_siblings.insert(page.number) {

@@ -169,8 +169,9 @@ mod tests {
         let header = read(&path, &file).unwrap();
         assert_eq!(header.page_bytes, 4096);
         assert!(file.metadata().unwrap().len() >= header.end());
-        // Page number, flags, magic, version, address, page size, the last page and the transaction, of both copies, in their high
-        // bytes: what a header check can know. Low bits of counters need the tree, see `Tables`. Roots count where they are in use.
+        // Page number, flags, magic, version, address, page size, the last page and the transaction, of both copies, in
+        // their high bytes: what a header check can know. Low bits of counters need the tree, see `Tables`. Roots count
+        // where they are in use.
         let numbers = [7, 10, 16, 19, 20, 24, 31, 41, 42, 43, 143, 151];
         let newer = if transaction_of(&file, 0) > transaction_of(&file, 4096) { 0 } else { 4096 };
         for copy in [0, 4096] {
@@ -197,7 +198,8 @@ mod tests {
         let file = std::fs::File::options().read(true).write(true).open(&path).unwrap();
         let before = read(&path, &file).unwrap();
         let older = if transaction_of(&file, 0) < transaction_of(&file, 4096) { 0 } else { 4096 };
-        // Roots far behind the last page that the old numbers know of, as those of a transaction that made the file longer.
+        // Roots far behind the last page that the old numbers know of, as those of a transaction that made the file
+        // longer.
         for root in [80, 128] {
             file.write_all_at(&(before.last_page + 1_000).to_ne_bytes(), older + root).unwrap();
         }

@@ -3,7 +3,8 @@
 //! LMDB sets the file's length without reserving disk space. On a full disk, the first reader that uses a new page of
 //! it would end the process by SIGBUS; on file systems that copy a page to overwrite it (btrfs, ZFS), any reader would.
 //! So the space is reserved before LMDB maps the file. Where space can't be reserved for good, the file is kept in
-//! memory: only this process uses it ([`crate::disk::directory_lock`]), and its content is worthless after the process has ended.
+//! memory: only this process uses it ([`crate::disk::directory_lock`]), and its content is worthless after the process
+//! has ended.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,6 +1,7 @@
 //! Where LMDB has mapped a file, so that [`super::pages`] can read single entries without a system call.
 //!
-//! LMDB does not say where that is, so the operating system is asked. Where it can't tell, pages are read from the file.
+//! LMDB does not say where that is, so the operating system is asked. Where it can't tell, pages are read from the
+//! file.
 
 use std::{fs, marker::PhantomData, path::Path, ptr, slice, sync::Arc};
 
@@ -58,8 +59,8 @@ impl Mapping {
         self.addresses.map(|(first, end)| Memory { first, end, env: PhantomData })
     }
 
-    /// Where in the file a value of LMDB begins, and the length of a page; `None` if that is unknown, or a transaction has the
-    /// value in memory.
+    /// Where in the file a value of LMDB begins, and the length of a page; `None` if that is unknown, or a transaction
+    /// has the value in memory.
     pub(crate) fn place(&self, value: &[u8]) -> Option<(u64, u64)> {
         let ((first, end), start) = (self.addresses?, value.as_ptr() as usize);
         (first..end).contains(&start).then(|| ((start - first) as u64, self.page_bytes as u64))
@@ -76,7 +77,8 @@ impl<'e> Memory<'e> {
             return None;
         }
         // SAFETY: the range lies within LMDB's read-only map, which is never resized and stays until the environment is
-        // closed. LMDB does not write the pages that a read transaction sees: it gives out its own values on the same terms.
+        // closed. LMDB does not write the pages that a read transaction sees: it gives out its own values on the same
+        // terms.
         Some(unsafe { slice::from_raw_parts(ptr::with_exposed_provenance::<u8>(start), length) })
     }
 }

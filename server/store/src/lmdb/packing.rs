@@ -1,9 +1,10 @@
 //! How the tables hold records. Long ones are entries of the table `records`. Short ones are packed
-//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`crate::format::block`]). A key is in only one of both: a
-//! record that was long once, or is of an earlier format, stays where it is, so that deleting it takes no new page.
+//! ([`dynamo::record::pack`]) and share the entries of the table `blocks` ([`crate::format::block`]). A key is in only
+//! one of both: a record that was long once, or is of an earlier format, stays where it is, so that deleting it takes
+//! no new page.
 //!
-//! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and all
-//! readers know only records, and one table of them.
+//! That happens on their way into LMDB and is undone on their way out, so that the journal, the overlays, the cache and
+//! all readers know only records, and one table of them.
 
 use std::{borrow::Cow, collections::VecDeque, ops::ControlFlow};
 
@@ -29,12 +30,13 @@ const BLOCKS_AT_ONCE_MAX: usize = 64;
 const DAMAGED_BLOCK: PageError = PageError::Content("a block of records is damaged");
 
 /// A record as it is stored.
-type Stored<'p> = Cow<'p, [u8]>;
+type StoredRecord<'p> = Cow<'p, [u8]>;
 
 /// The records of blocks, read ahead of a walk.
-struct Ahead<'s, 't> {
+struct BlockReadAhead<'s, 't> {
     pages: &'s Pages<'t>,
-    /// The keys of those that were read and not visited yet, each with the length of its record in `records`, from `at` on.
+    /// The keys of those that were read and not visited yet, each with the length of its record in `records`, from `at`
+    /// on.
     keys: VecDeque<(BlockKey, usize)>,
     records: Vec<u8>,
     at: usize,
@@ -47,7 +49,7 @@ struct Ahead<'s, 't> {
 }
 
 /// The record of a key. `None` only if the pages prove that there is none.
-pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<StoredRecord<'p>>, PageError> {
     let long = pages.seek(RECORDS, key)?;
     if long.key()? == Some(key) {
         return long.value().map(Some);
@@ -56,7 +58,8 @@ pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
         return Ok(Some(short));
     }
     for neighbour in long.neighbours()?.into_iter().flatten() {
-        // Keys are hashes, so only one that resembles this key can be what damage has left of it. That saves reading the others.
+        // Keys are hashes, so only one that resembles this key can be what damage has left of it. That saves reading
+        // the others.
         let other = neighbour.key()?.unwrap_or_default();
         if other.chunks(4).zip(key.chunks(4)).any(|(left, right)| left == right) {
             let claimed = record::claimed_key(record::unpacked(&neighbour.value()?, &mut Vec::new()));
@@ -69,7 +72,7 @@ pub(crate) fn find<'p>(pages: &'p Pages<'_>, key: &[u8]) -> Result<Option<Stored
 }
 
 /// The same among the short records, with a cursor that has sought the key in the table of blocks.
-pub(crate) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<Stored<'p>>, PageError> {
+pub(crate) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Option<StoredRecord<'p>>, PageError> {
     if cursor.key()?.is_some()
         && let ControlFlow::Break(found) = ask_block(cursor, key)?
     {
@@ -83,11 +86,12 @@ pub(crate) fn find_in_blocks<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<Opti
     Ok(None)
 }
 
-/// Breaks if the key lies between the first and the last key of a block. They have a checksum, so the block's answer is final.
-fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<Stored<'p>>>, PageError> {
+/// Breaks if the key lies between the first and the last key of a block. They have a checksum, so the block's answer is
+/// final.
+fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<StoredRecord<'p>>>, PageError> {
     fn ask<'b>(last: &[u8], bytes: &'b [u8], key: &[u8]) -> Result<ControlFlow<Option<&'b [u8]>>, PageError> {
-        let mut mended = Vec::new();
-        let block = Block::read(last, bytes, &mut mended).ok_or(DAMAGED_BLOCK)?;
+        let mut repaired = Vec::new();
+        let block = Block::read(last, bytes, &mut repaired).ok_or(DAMAGED_BLOCK)?;
         Ok(if block.spans(key) { ControlFlow::Break(block.get(key)) } else { ControlFlow::Continue(()) })
     }
     let last = cursor.key()?.unwrap_or_default();
@@ -97,8 +101,8 @@ fn ask_block<'p>(cursor: &Cursor<'p>, key: &[u8]) -> Result<ControlFlow<Option<S
     })
 }
 
-/// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns whether it reached
-/// the end.
+/// Visits the entries of a table in the order of their keys, all or from `from` on, until `visit` stops. Returns
+/// whether it reached the end.
 pub(crate) fn walk(
     pages: &Pages<'_>,
     table: &'static str,
@@ -110,10 +114,10 @@ pub(crate) fn walk(
     }
     let (keys, records, unpacked) = Default::default();
     let rest = Some(Ok(from.unwrap_or(&[0]).to_vec()));
-    let mut ahead = Ahead { pages, keys, records, at: 0, rest, last: None, blocks_at_once: 1, unpacked };
+    let mut ahead = BlockReadAhead { pages, keys, records, at: 0, rest, last: None, blocks_at_once: 1, unpacked };
     let mut goes_on = Ok(true);
     pages.walk(&pages.table(RECORDS)?, from, &mut |key, stored| {
-        let visit_long = |ahead: &mut Ahead<'_, '_>, visit: &mut Visit<'_>| {
+        let visit_long = |ahead: &mut BlockReadAhead<'_, '_>, visit: &mut Visit<'_>| {
             visit(key, record::unpacked(stored, &mut ahead.unpacked)).is_continue()
         };
         goes_on = ahead.visit_before(Some(key), visit).map(|goes_on| goes_on && visit_long(&mut ahead, visit));
@@ -122,7 +126,7 @@ pub(crate) fn walk(
     if goes_on? { ahead.visit_before(None, visit) } else { Ok(false) }
 }
 
-impl Ahead<'_, '_> {
+impl BlockReadAhead<'_, '_> {
     /// Visits the records up to a key, or all. Returns whether `visit` wants more.
     fn visit_before(&mut self, end: Option<&[u8]>, visit: &mut Visit<'_>) -> Result<bool, PageError> {
         loop {
@@ -157,8 +161,8 @@ impl Ahead<'_, '_> {
         let (is_start, mut is_spanned) = (before.is_none(), false);
         let walked = pages.walk(&pages.table(BLOCKS)?, Some(from), &mut |last, bytes| {
             let follows = |block: &Block<'_, '_>| before.as_ref() < block.range().map(|(first, _)| first);
-            let mut mended = Vec::new();
-            let Some(block) = Block::read(last, bytes, &mut mended).filter(follows) else {
+            let mut repaired = Vec::new();
+            let Some(block) = Block::read(last, bytes, &mut repaired).filter(follows) else {
                 *rest = Some(Err(DAMAGED_BLOCK));
                 return ControlFlow::Break(());
             };

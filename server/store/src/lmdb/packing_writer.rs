@@ -1,6 +1,6 @@
-//! Brings changes of records into the tables. A block that overflows shares its records with the emptier of its neighbours, and
-//! only when both are full do they become three (as in a B*-tree). So blocks are four fifths full on average, where LMDB's own
-//! pages, which split in two, are less than two thirds full.
+//! Brings changes of records into the tables. A block that overflows shares its records with the emptier of its
+//! neighbours, and only when both are full do they become three (as in a B*-tree). So blocks are four fifths full on
+//! average, where LMDB's own pages, which split in two, are less than two thirds full.
 
 use std::ops::Range;
 
@@ -32,13 +32,13 @@ pub(crate) struct RecordChanges {
 #[derive(Debug, Default)]
 struct Taken {
     bytes: Vec<u8>,
-    mended: Vec<u8>,
+    repaired: Vec<u8>,
 }
 
 type Change = (BlockKey, Option<Range<usize>>);
 
 /// An entry of the table of blocks.
-type Stored<'t> = (&'t [u8], &'t [u8]);
+type StoredBlock<'t> = (&'t [u8], &'t [u8]);
 
 impl RecordChanges {
     /// Changes the table `records` at once, and takes note of what becomes of the blocks.
@@ -72,7 +72,7 @@ impl RecordChanges {
             return Ok(());
         }
         let (blocks, mut changes, mut added) = (tables.table(BLOCKS), &self.changes[..], 0);
-        let is_replaceable = |(_, bytes): &Stored<'_>| is_replaceable(tables, bytes);
+        let is_replaceable = |(_, bytes): &StoredBlock<'_>| is_replaceable(tables, bytes);
         let (mut own, mut neighbour, mut encoded) = (Taken::default(), Taken::default(), Vec::new());
         while let Some((first, _)) = changes.first() {
             let (found, count) = match blocks.get_greater_than_or_equal_to(transaction, first)? {
@@ -112,9 +112,9 @@ impl RecordChanges {
         count(&tables.table(STAMPS), transaction, added)
     }
 
-    /// Leaves a damaged block as it is, and stores its changes in the table that is read first, so that LMDB does not free
-    /// the pages that its head names. Returns how many records of the block that hides. A key that is written is taken to have been
-    /// in an unreadable one, since only the cache can have told the writer of its record.
+    /// Leaves a damaged block as it is, and stores its changes in the table that is read first, so that LMDB does not
+    /// free the pages that its head names. Returns how many records of the block that hides. A key that is written is
+    /// taken to have been in an unreadable one, since only the cache can have told the writer of its record.
     fn set_aside(
         &self,
         records: &Table,
@@ -154,26 +154,26 @@ impl RecordChanges {
 
 impl Taken {
     /// An empty block if none was found; `None` if it is damaged as a whole.
-    fn take(&mut self, found: Option<Stored<'_>>) -> Option<Block<'_, '_>> {
+    fn take(&mut self, found: Option<StoredBlock<'_>>) -> Option<Block<'_, '_>> {
         let Some((last, bytes)) = found else { return Some(Block::default()) };
         self.bytes.clear();
         self.bytes.extend_from_slice(Some(bytes).filter(|bytes| bytes.len() <= BLOCK_BYTES_MAX)?);
-        Block::read(last, &self.bytes, &mut self.mended)
+        Block::read(last, &self.bytes, &mut self.repaired)
     }
 }
 
-fn is_readable((last, bytes): &Stored<'_>) -> bool {
+fn is_readable((last, bytes): &StoredBlock<'_>) -> bool {
     Block::read(last, bytes, &mut Vec::new()).is_some()
 }
 
-/// When LMDB replaces a value that has its own page, it frees the pages that the head of this page names. If that is damaged, those of
-/// other blocks would be overwritten later.
+/// When LMDB replaces a value that has its own page, it frees the pages that the head of this page names. If that is
+/// damaged, those of other blocks would be overwritten later.
 fn is_replaceable<T: Journalled>(tables: &T, block: &[u8]) -> bool {
     tables.mapping().place(block).is_none_or(|(at, page_bytes)| page::has_sound_head(tables.file(), at, page_bytes))
 }
 
-/// Adds the entries of a neighbour, and returns the key under which that is stored; `None` if there is none, or if it overlaps them, as
-/// an old copy may.
+/// Adds the entries of a neighbour, and returns the key under which that is stored; `None` if there is none, or if it
+/// overlaps them, as an old copy may.
 fn join<'e>(entries: &mut Vec<Entry<'e>>, neighbour: Block<'e, 'e>) -> Option<&'e BlockKey> {
     let (first, last) = neighbour.range()?;
     let at = entries.partition_point(|(key, _)| *key < first);
@@ -188,7 +188,7 @@ fn emptier_neighbour<'t>(
     blocks: &Table,
     transaction: &'t RwTxn<'_>,
     last: &BlockKey,
-) -> heed::Result<Option<Stored<'t>>> {
+) -> heed::Result<Option<StoredBlock<'t>>> {
     let both = [blocks.get_lower_than(transaction, last)?, blocks.get_greater_than(transaction, last)?];
     Ok(both.into_iter().flatten().min_by_key(|(_, bytes)| bytes.len()))
 }

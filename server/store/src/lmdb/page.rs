@@ -1,7 +1,8 @@
-//! One page of LMDB, and what makes it sound. Every access is checked against the page's bounds, whatever its bytes are.
+//! One page of LMDB, and what makes it sound. Every access is checked against the page's bounds, whatever its bytes
+//! are.
 //!
-//! LMDB keeps a page compact: its nodes fill it without gaps from the offset `upper` to its end. So their lengths must add
-//! up to that, which reveals a damaged count, offset or length although the page has no checksum.
+//! LMDB keeps a page compact: its nodes fill it without gaps from the offset `upper` to its end. So their lengths must
+//! add up to that, which reveals a damaged count, offset or length although the page has no checksum.
 
 use std::{borrow::Cow, cmp::Ordering, fs::File, ops::Range, os::unix::fs::FileExt};
 
@@ -150,7 +151,8 @@ impl Page<'_> {
         Ok(Node { key, flags: half(bytes, start + 4), value_bytes, value_at })
     }
 
-    /// In a leaf, the first node whose key is not less than `key`, or the count. In a branch, the node that leads to `key`.
+    /// In a leaf, the first node whose key is not less than `key`, or the count. In a branch, the node that leads to
+    /// `key`.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize> {
         // The first key of a branch stands for everything below the second.
         let (mut low, mut high) = (usize::from(self.is_branch), self.count);

@@ -1,7 +1,7 @@
-//! Reads LMDB's pages without trusting them. LMDB has no checksums: it follows a damaged page wherever it leads, reports
-//! the keys that such a page hides as absent, and may end the process. So all reads of shards and hints go through this
-//! module, and LMDB writes only to pages that were checked before. An open read transaction keeps LMDB from reusing the
-//! pages meanwhile. Related modules:
+//! Reads LMDB's pages without trusting them. LMDB has no checksums: it follows a damaged page wherever it leads,
+//! reports the keys that such a page hides as absent, and may end the process. So all reads of shards and hints go
+//! through this module, and LMDB writes only to pages that were checked before. An open read transaction keeps LMDB
+//! from reusing the pages meanwhile. Related modules:
 //!
 //! * [`super::page`]: one page, and what makes it sound;
 //! * [`super::cursor`]: searches, and the proof that a key is absent;
@@ -38,8 +38,8 @@ const DEPTH_MAX: u16 = 32;
 const TREE_OPTIONS: u16 = 0x7e;
 const TREE_INTEGER_KEYS: u16 = 0x08;
 
-/// Where a header page describes the list of free pages and the table of tables, and where it has the numbers of the last page
-/// and of the transaction.
+/// Where a header page describes the list of free pages and the table of tables, and where it has the numbers of the
+/// last page and of the transaction.
 const FREE_TREE_AT: usize = PAGE_HEAD_BYTES + 24;
 const MAIN_TREE_AT: usize = PAGE_HEAD_BYTES + 72;
 const LAST_PAGE_AT: usize = PAGE_HEAD_BYTES + 120;
@@ -170,7 +170,7 @@ impl Roots {
 }
 
 impl Tree {
-    /// `None` if a file of so many pages can't have such a tree.
+    /// `None` if a file of `pages_max` pages can't have such a tree.
     fn parse(bytes: &[u8], is_free_list: bool, pages_max: u64) -> Option<Self> {
         if bytes.len() != TREE_BYTES {
             return None;

@@ -65,8 +65,8 @@ pub(crate) fn parse_node_key(key: &[u8]) -> Option<TreePath> {
 /// Stores a value. Returns whether there was one before.
 pub(crate) fn replace(table: &Table, transaction: &mut RwTxn<'_>, key: &[u8], value: &[u8]) -> heed::Result<bool> {
     let before = table.get(transaction, key)?.map(<[u8]>::len);
-    // LMDB merges empty pages when it deletes, but not when it replaces: without this, a full store would stay full however much
-    // is deleted from it.
+    // LMDB merges empty pages when it deletes, but not when it replaces: without this, a full store would stay full
+    // however much is deleted from it.
     if before.is_some_and(|before| before > value.len() + SHRINK_BYTES) {
         table.delete(transaction, key)?;
     }

@@ -2,10 +2,10 @@
 //!
 //! LMDB reports a full disk in the middle of a commit, as an input/output error that looks like that of a failing disk.
 //! So where a disk is not nearly empty, the space that a group needs in the worst case is reserved in the file system
-//! *before* the group's transaction, when a refusal does no harm. If that much is not available, the group may still fit
-//! into free pages. This can't be known in advance: a long value needs adjacent pages, and pages freed last can't be used
-//! yet. A commit that fails then is attributed to the full disk ([`Space::is_disk_full`]). Two limits keep space for
-//! deletes, which need pages before they free any.
+//! *before* the group's transaction, when a refusal does no harm. If that much is not available, the group may still
+//! fit into free pages. This can't be known in advance: a long value needs adjacent pages, and pages freed last can't
+//! be used yet. A commit that fails then is attributed to the full disk ([`Space::is_disk_full`]). Two limits keep
+//! space for deletes, which need pages before they free any.
 
 use std::{
     cell::Cell,
@@ -29,23 +29,23 @@ pub const HARD_PERCENT: u64 = 95;
 const STEP_BYTES_MAX: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 1 << 20;
 
-/// A disk with as much free space for each shard, besides several times what its next transaction can need, is not
+/// A disk with this much free space for each shard, besides several times what its next transaction can need, is not
 /// about to be full: nothing is reserved there, and its free space is not measured for every group.
-const ROOMY_BYTES: u64 = 1 << 30;
-const ROOMY_TIMES: u64 = 4;
+const HEADROOM_BYTES: u64 = 1 << 30;
+const HEADROOM_FACTOR: u64 = 4;
 
-/// How old a measurement of such a disk may be: other programs write less than [`ROOMY_BYTES`] in that time.
+/// How old a measurement of such a disk may be: other programs write less than [`HEADROOM_BYTES`] in that time.
 const MEASURED_MAX: Duration = Duration::from_millis(100);
 
 /// Pages that a commit needs besides those of its writes: LMDB's list of free pages, the table of tables, the partition
 /// rows, the log's end and beginning, a stored tree node.
-const AROUND_PAGES: u64 = 16;
+const COMMIT_OVERHEAD_PAGES: u64 = 16;
 
 /// Deletes that share a transaction when the disk is nearly full: few enough to fit, enough to free space.
 pub(crate) const DELETES_AT_ONCE: usize = 4;
 
-/// Every other write leaves space for so many transactions of deletes: pages that one of them frees can be used by the
-/// third after it.
+/// Every other write leaves space for this many transactions of deletes: pages that one of them frees can be used by
+/// the third after it.
 const DELETES_AHEAD: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,8 +153,9 @@ impl Space {
     }
 
     fn disk(&self) -> DiskSpace {
-        let is_fresh =
-            |known: &DiskSpace| known.available_bytes / self.shards >= ROOMY_BYTES && known.at.elapsed() < MEASURED_MAX;
+        let is_fresh = |known: &DiskSpace| {
+            known.available_bytes / self.shards >= HEADROOM_BYTES && known.at.elapsed() < MEASURED_MAX
+        };
         self.measured.get().filter(is_fresh).unwrap_or_else(|| {
             let disk = DiskSpace {
                 at: Instant::now(),
@@ -194,20 +195,20 @@ impl Space {
 
     /// Makes sure that a group of this size can't run out of space, neither on disk nor within the size limit, where
     /// LMDB's map ends. A group with other writes than deletes must leave the space that deletes will need.
-    pub(crate) fn prepare(&mut self, survey: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
-        let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * survey.worst_bytes(DELETES_AT_ONCE as u64, 0) };
-        let worst = survey.worst_bytes(need.writes, need.bytes) + reserve;
+    pub(crate) fn prepare(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
+        let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0) };
+        let worst = usage.worst_bytes(need.writes, need.bytes) + reserve;
         self.worst_bytes = worst;
         // LMDB may use free pages before it appends new ones.
-        let free = survey.end_bytes.saturating_sub(survey.live_bytes);
-        let (most, least) = (survey.end_bytes + worst, survey.end_bytes + worst.saturating_sub(free));
-        let limit = self.limit(survey, need);
+        let free = usage.end_bytes.saturating_sub(usage.live_bytes);
+        let (most, least) = (usage.end_bytes + worst, usage.end_bytes + worst.saturating_sub(free));
+        let limit = self.limit(usage, need);
         if least > limit {
             return Err(NoSpace);
         }
         // Try what is reserved already, then one step more than needed, so that the next groups need not reserve, then
         // exactly what is needed.
-        let step = (survey.capacity_bytes / 64).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let step = (usage.capacity_bytes / 64).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         let is_ample = self.is_allocated(most.min(limit))
             || [most + step, most].into_iter().any(|end| self.allocate(end.min(limit)));
         self.backing = match self.promise {
@@ -236,7 +237,7 @@ impl Space {
             return false;
         }
         self.worst_bytes = worst;
-        if self.disk().available_bytes / self.shards >= ROOMY_BYTES + ROOMY_TIMES * worst {
+        if self.disk().available_bytes / self.shards >= HEADROOM_BYTES + HEADROOM_FACTOR * worst {
             self.backing = Backing::Disk;
             return true;
         }
@@ -273,8 +274,8 @@ impl Space {
         }
     }
 
-    /// Where the file has to end after a group. Deletes may go beyond a size limit that is lower than what was stored before:
-    /// they need pages, and nothing else makes the file smaller again.
+    /// Where the file has to end after a group. Deletes may go beyond a size limit that is lower than what was stored
+    /// before: they need pages, and nothing else makes the file smaller again.
     fn limit(&self, usage: &SpaceUsage, need: &SpaceNeeded) -> u64 {
         match self.budget_bytes {
             Some(budget) if need.only_frees => budget.max(usage.map_bytes),
@@ -321,8 +322,9 @@ impl SpaceUsage {
         usize::try_from(spare / 2 / (self.depth + 2)).unwrap_or(usize::MAX).max(1)
     }
 
-    /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes, as
-    /// many again if all of them are split, a neighbour for each block, the branches above them, and separate pages for large values.
+    /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes,
+    /// as many again if all of them are split, a neighbour for each block, the branches above them, and separate pages
+    /// for large values.
     fn checkpoint_bytes(&self, need: &SpaceNeeded) -> u64 {
         let changed = need.writes.min(self.live_bytes / self.page_bytes.max(1));
         let neighbours = need.writes.min(self.blocks);
@@ -331,7 +333,7 @@ impl SpaceUsage {
             + changed / 8
             + 2 * need.bytes / self.page_bytes.max(1)
             + self.depth
-            + AROUND_PAGES;
+            + COMMIT_OVERHEAD_PAGES;
         pages * self.page_bytes
     }
 
@@ -340,7 +342,7 @@ impl SpaceUsage {
     fn worst_bytes(&self, writes: u64, bytes: u64) -> u64 {
         let live = self.live_bytes / self.page_bytes.max(1);
         let copies = writes.saturating_mul(self.depth + 1).min(live);
-        let pages = copies + writes + writes / 8 + 2 * bytes / self.page_bytes.max(1) + AROUND_PAGES;
+        let pages = copies + writes + writes / 8 + 2 * bytes / self.page_bytes.max(1) + COMMIT_OVERHEAD_PAGES;
         pages * self.page_bytes
     }
 }
@@ -351,7 +353,7 @@ mod tests {
 
     use super::{NoSpace, Pressure, Space, SpaceNeeded, SpaceUsage};
 
-    fn survey(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
+    fn usage(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
         SpaceUsage {
             live_bytes,
             capacity_bytes,
@@ -365,11 +367,11 @@ mod tests {
 
     #[test]
     fn pressure_rises_at_85_and_at_95_percent() {
-        let of = |live| survey(live, 1_000_000).pressure();
+        let of = |live| usage(live, 1_000_000).pressure();
         assert_eq!([of(0), of(849_999), of(850_000)], [Pressure::Free, Pressure::Free, Pressure::Soft]);
         assert_eq!([of(949_999), of(950_000), of(2_000_000)], [Pressure::Soft, Pressure::Hard, Pressure::Hard]);
-        assert_eq!(survey(0, 0).pressure(), Pressure::Free);
-        assert_eq!(survey(1, 0).pressure(), Pressure::Hard);
+        assert_eq!(usage(0, 0).pressure(), Pressure::Free);
+        assert_eq!(usage(1, 0).pressure(), Pressure::Hard);
     }
 
     #[test]
@@ -380,16 +382,16 @@ mod tests {
         let need = |is_delete| SpaceNeeded { writes: 4, bytes: 400, is_delete, only_frees: is_delete };
         let ends: Vec<(u64, bool)> = (0..budget / 4096)
             .flat_map(|page| [false, true].map(|is_delete| (page * 4096, is_delete)))
-            .filter(|(end, is_delete)| space.prepare(&survey(*end, budget), &need(*is_delete)).is_ok())
+            .filter(|(end, is_delete)| space.prepare(&usage(*end, budget), &need(*is_delete)).is_ok())
             .collect();
         let last = |of: bool| ends.iter().filter(|(_, is_delete)| *is_delete == of).map(|(end, _)| *end).max().unwrap();
         assert!(last(true) > last(false) + (256 << 10), "{} and {}", last(true), last(false));
         assert!(last(true) < budget);
-        assert_eq!(space.prepare(&survey(budget, budget), &need(true)), Err(NoSpace));
+        assert_eq!(space.prepare(&usage(budget, budget), &need(true)), Err(NoSpace));
         assert!(file.metadata().unwrap().len() <= budget, "room was taken beyond the budget");
 
         // The limit was lowered below what is stored.
-        let stored = SpaceUsage { map_bytes: 3 * budget, ..survey(2 * budget, budget) };
+        let stored = SpaceUsage { map_bytes: 3 * budget, ..usage(2 * budget, budget) };
         assert_eq!(space.prepare(&stored, &need(false)), Err(NoSpace));
         assert_eq!(space.prepare(&stored, &SpaceNeeded { only_frees: false, ..need(true) }), Err(NoSpace));
         assert_eq!(space.prepare(&stored, &need(true)), Ok(()));

@@ -102,7 +102,8 @@ impl Tables {
         if !path.exists() {
             return Err(OpenError::Missing { path });
         }
-        // Keys are hashes, so the pages around a missing one would only push others out of memory (`read_ahead` fetches the right ones).
+        // Keys are hashes, so the pages around a missing one would only push others out of memory (`read_ahead` fetches
+        // the right ones).
         let (env, state) = open_environment(directory, map_bytes, EnvFlags::NO_READ_AHEAD)?;
         Self::new(env, state)
     }
@@ -247,14 +248,15 @@ fn open_environment(
 ///
 /// LMDB's conditions, and how they are met:
 /// * Nothing but LMDB changes the file while it is mapped. The lock on the data directory keeps other nodes out
-///   ([`crate::disk::directory_lock`]), and this process changes the file in only one other way: it extends the end, which is not mapped.
-/// * An environment is open only once per process. heed refuses a second time, and so does the directory's lock. A failed
-///   environment is opened a second time without LMDB's locks, for reading only ([`reopen`]): LMDB no longer writes to it,
-///   so its readers need no locks.
+///   ([`crate::disk::directory_lock`]), and this process changes the file in only one other way: it extends the end,
+///   which is not mapped.
+/// * An environment is open only once per process. heed refuses a second time, and so does the directory's lock. A
+///   failed environment is opened a second time without LMDB's locks, for reading only ([`reopen`]): LMDB no longer
+///   writes to it, so its readers need no locks.
 /// * The file is not on a remote file system: [`crate::disk::filesystem::check`].
 /// * The process does not fork: child processes are started by `exec` alone, and LMDB opens its files close-on-exec.
-/// * LMDB promises nothing about pages that it did not write (damage). So the headers are checked and the file's length is
-///   restored before, and LMDB is given only pages that [`super::pages`] has checked.
+/// * LMDB promises nothing about pages that it did not write (damage). So the headers are checked and the file's length
+///   is restored before, and LMDB is given only pages that [`super::pages`] has checked.
 #[allow(unsafe_code)]
 pub(crate) fn map(path: &Path, map_bytes: u64, flags: EnvFlags) -> heed::Result<Env<WithoutTls>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();

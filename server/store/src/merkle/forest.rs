@@ -232,7 +232,7 @@ fn note(
     }
 }
 
-/// The prefix, of so many bits, of an id that is given by its first 64 bits.
+/// The prefix of length `bits` of an id that is given by its first 64 bits.
 fn prefix_of(at: u64, bits: u8) -> u32 {
     at.checked_shr(64 - u32::from(bits)).map_or(0, |prefix| prefix as u32)
 }

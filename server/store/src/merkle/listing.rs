@@ -11,11 +11,11 @@ use dynamo::{ident::StoreKey, peer::TreePath, record};
 use crate::{
     limits::{SCAN_RECORDS_MAX, SCAN_TIME_MAX},
     lmdb::{schema::RECORDS, tables::Tables},
-    wal::shared_tables::Readable,
+    wal::shared_tables::SharedTables,
 };
 
 /// How often a listing checks the time.
-const KEYS_PER_LOOK: usize = 32;
+const KEYS_PER_CLOCK_CHECK: usize = 32;
 
 /// The keys of a range.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub(crate) struct ListingLimits {
 }
 
 impl ListingLimits {
-    /// At most so many keys, for the longest time that a snapshot may live.
+    /// At most `keys` keys, for the longest time that a snapshot may live.
     pub(crate) fn keys(keys: usize) -> Self {
         Self { keys, time: SCAN_TIME_MAX, is_deleted_counted: false }
     }
@@ -49,7 +49,7 @@ impl ListingLimits {
 
 /// Lists the keys from `first` to `last`.
 pub(crate) fn list(
-    tables: &Readable<Tables>,
+    tables: &SharedTables<Tables>,
     first: StoreKey,
     last: StoreKey,
     measure: ListingLimits,
@@ -65,7 +65,7 @@ pub(crate) fn list(
             return ControlFlow::Break(());
         }
         let count = listing.keys.len();
-        let is_late = count % KEYS_PER_LOOK == KEYS_PER_LOOK - 1 && began.elapsed() > measure.time;
+        let is_late = count % KEYS_PER_CLOCK_CHECK == KEYS_PER_CLOCK_CHECK - 1 && began.elapsed() > measure.time;
         if count >= measure.keys || is_late {
             listing.next = Some(key);
             return ControlFlow::Break(());
@@ -82,7 +82,7 @@ pub(crate) fn list(
 
 /// Lists a whole range, in as many snapshots as it takes, until it has `keys_max` keys. Changes in between may
 /// or may not be included, except when the shard's writer calls this: then there are none.
-pub(crate) fn list_all(tables: &Readable<Tables>, range: &TreePath, keys_max: usize) -> Result<Listing, String> {
+pub(crate) fn list_all(tables: &SharedTables<Tables>, range: &TreePath, keys_max: usize) -> Result<Listing, String> {
     let mut all = Listing { next: Some(range.first_key()), ..Listing::default() };
     while let Some(first) = all.next.filter(|_| all.keys.len() < keys_max) {
         let room = (keys_max - all.keys.len()).min(SCAN_RECORDS_MAX);

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use dynamo::{ident::StoreKey, merkle::Change, peer::TreePath, replica::PartitionCounts};
 
 use super::listing::{ListingLimits, list};
-use crate::{lmdb::tables::Tables, wal::shared_tables::Readable};
+use crate::{lmdb::tables::Tables, wal::shared_tables::SharedTables};
 
 /// Records of one piece: counting them takes less than a millisecond, for which writes wait.
 const PIECE_RECORDS: usize = 256;
@@ -61,7 +61,7 @@ impl Recount {
         }
     }
 
-    pub(crate) fn step(&mut self, tables: &Readable<Tables>) -> Result<RecountStep, String> {
+    pub(crate) fn step(&mut self, tables: &SharedTables<Tables>) -> Result<RecountStep, String> {
         let Some((first, last)) = self.left.pop() else {
             let pieces = self.done.values().map(|(_, counted)| counted);
             return Ok(RecountStep::Counted(pieces.fold(PartitionCounts::default(), |sum, piece| PartitionCounts {

@@ -25,11 +25,11 @@ use crate::{
         stamps::parse_stamp,
         tables::Tables,
     },
-    wal::{read_view::PagesView, shared_tables::Readable},
+    wal::{read_view::PagesView, shared_tables::SharedTables},
 };
 
 #[derive(Debug)]
-pub(crate) struct Replayed {
+pub(crate) struct RecoveredTrees {
     pub(crate) forest: Forest,
     /// Whether the shard was closed properly, at this position.
     pub(crate) is_clean: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Replayed {
 }
 
 /// Restores the trees as of the shard's last commit.
-pub(crate) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<Replayed, OpenError> {
+pub(crate) fn recover_trees(tables: &SharedTables<Tables>, rows: &PartitionRows) -> Result<RecoveredTrees, OpenError> {
     let path = tables.env.path();
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;
@@ -65,11 +65,11 @@ pub(crate) fn replay(tables: &Readable<Tables>, rows: &PartitionRows) -> Result<
         return Err(damaged(format!("the change log ends before position {closed:?}, where the shard was closed")));
     }
     let is_clean = closed == Some(forest.position());
-    Ok(Replayed { forest, is_clean, damage })
+    Ok(RecoveredTrees { forest, is_clean, damage })
 }
 
 /// The position at which the shard was last closed, according to its stamp; `None` if it never was.
-pub(crate) fn closed_at(tables: &Readable<Tables>) -> Result<Option<u64>, OpenError> {
+pub(crate) fn closed_at(tables: &SharedTables<Tables>) -> Result<Option<u64>, OpenError> {
     let path = tables.env.path();
     let view = tables.view().map_err(OpenError::engine(path, "begin a transaction"))?;
     let stamp = view.get(STAMPS, STAMP_CLOSED.as_bytes());
@@ -132,7 +132,7 @@ fn read_log(pages: &PagesView<'_>, forest: &mut Forest) -> Result<bool, String> 
 }
 
 /// Builds a partition's tree from its records; fails if they differ from what the row has counted.
-fn count(tables: &Readable<Tables>, (bits, prefix): (u8, u32), row: &PartitionRow) -> Result<MerkleTree, String> {
+fn count(tables: &SharedTables<Tables>, (bits, prefix): (u8, u32), row: &PartitionRow) -> Result<MerkleTree, String> {
     let range = TreePath::of_partition(prefix, bits);
     let mut tree = MerkleTree::new(prefix, bits);
     let (mut first, mut records, mut unreadable, mut sum) = (Some(range.first_key()), 0_u64, 0_u64, 0_u128);

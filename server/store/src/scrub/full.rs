@@ -16,7 +16,7 @@ use crate::{
         tables::Tables,
     },
     shard::state::Shard,
-    wal::shared_tables::Readable,
+    wal::shared_tables::SharedTables,
 };
 
 /// Damaged keys that a report lists; it counts all.
@@ -182,7 +182,7 @@ fn is_misplaced(key: &StoreKey, record: &[u8]) -> bool {
 }
 
 /// The current row of a partition.
-pub(crate) fn read_row(tables: &Readable<Tables>, partition: (u8, u32)) -> Result<PartitionRow, String> {
+pub(crate) fn read_row(tables: &SharedTables<Tables>, partition: (u8, u32)) -> Result<PartitionRow, String> {
     let pages = tables.pages().map_err(|error| error.to_string())?;
     find_row(partition, |from, visit| pages.walk(PARTITIONS, Some(from), visit))
 }

@@ -36,7 +36,8 @@ pub struct ScrubStep {
 }
 
 impl Shard {
-    /// Whether the tree, the row and the pages agree that a partition has no records. Any doubt is left to the full scrub.
+    /// Whether the tree, the row and the pages agree that a partition has no records. Any doubt is left to the full
+    /// scrub.
     pub(crate) fn is_empty(&self, prefix: u32, bits: u8) -> bool {
         let partition = (bits, prefix);
         let total = self.forest().total(partition);

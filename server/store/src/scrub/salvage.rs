@@ -1,10 +1,10 @@
-//! Repairs a damaged shard when the store is opened, by copying its records into a new file. Most damage to pages hides records
-//! and does not destroy them, and a record has its own name and checksum.
+//! Repairs a damaged shard when the store is opened, by copying its records into a new file. Most damage to pages hides
+//! records and does not destroy them, and a record has its own name and checksum.
 //!
-//! The copy replaces the file only if it is provably complete: every partition has the number of records and the 128-bit sum of
-//! their digests that its row says. No free page is read, so no record is an old copy: nothing is forgotten, no promise of a strong
-//! bucket either, and no other node is needed.
-//! Otherwise the file stays as it is, and the shard stays damaged.
+//! The copy replaces the file only if it is provably complete: every partition has the number of records and the
+//! 128-bit sum of their digests that its row says. No free page is read, so no record is an old copy: nothing is
+//! forgotten, no promise of a strong bucket either, and no other node is needed. Otherwise the file stays as it is, and
+//! the shard stays damaged.
 
 use std::{error::Error, fs, io, ops::ControlFlow, path::Path};
 
@@ -43,7 +43,7 @@ enum Source {
 }
 
 /// Called for each record that verifies, with its key and digest.
-type Found<'f> = dyn FnMut(StoreKey, u128, &[u8]) + 'f;
+type RecordVisitor<'f> = dyn FnMut(StoreKey, u128, &[u8]) + 'f;
 
 /// Writes entries into the copy. After an error it writes nothing more.
 struct Batches<'t> {
@@ -52,8 +52,8 @@ struct Batches<'t> {
     written: heed::Result<()>,
 }
 
-/// Tries to repair a damaged shard whose writer has not started. Returns whether its file was replaced: then the shard must
-/// be opened again.
+/// Tries to repair a damaged shard whose writer has not started. Returns whether its file was replaced: then the shard
+/// must be opened again.
 pub(crate) fn salvage(shard: &Shard) -> bool {
     let folder = shard.tables.env.path().join(FOLDER);
     tracing::warn!(shard = shard.number, "salvaging the records of a damaged shard; this reads its whole file");
@@ -123,12 +123,12 @@ fn is_complete(shard: &Shard, pages: &Pages<'_>, source: Source) -> bool {
 }
 
 /// Visits the records of a source, with the changes that only the journal has.
-fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut Found<'_>) -> Result<(), PageError> {
+fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut RecordVisitor<'_>) -> Result<(), PageError> {
     let journalled = shard.tables.overlays.active(Changeset::clone);
     for record in journalled.table(RECORDS).filter_map(|(_, record)| record.as_ref()) {
         recognise_record(record, found);
     }
-    let stored: &mut Found<'_> = &mut |key, digest, record| {
+    let stored: &mut RecordVisitor<'_> = &mut |key, digest, record| {
         if journalled.get(RECORDS, &key.0).is_none() {
             found(key, digest, record);
         }
@@ -150,13 +150,13 @@ fn records(shard: &Shard, pages: &Pages<'_>, source: Source, found: &mut Found<'
     }
 }
 
-fn recognise_block(bytes: &[u8], found: &mut Found<'_>) -> bool {
+fn recognise_block(bytes: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let Some(block) = Block::unchecked(bytes) else { return false };
     block.entries().filter(|(_, stored)| recognise_record(stored, found)).count() > 0
 }
 
 /// The key is made from the names in the record, because the stored one may be damaged.
-fn recognise_record(stored: &[u8], found: &mut Found<'_>) -> bool {
+fn recognise_record(stored: &[u8], found: &mut RecordVisitor<'_>) -> bool {
     let mut buffer = Vec::new();
     let record = record::unpacked(stored, &mut buffer);
     let Some(key) = record::claimed_key(record) else { return false };

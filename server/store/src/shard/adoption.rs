@@ -16,7 +16,7 @@ use dynamo::{
 
 use super::{
     rows::ShardRows,
-    state::{Committed, Shard},
+    state::{CommitEffects, Shard},
     writer::{Writer, aborted_by_rows, commit},
 };
 use crate::{
@@ -78,7 +78,12 @@ impl Writer {
         Ok(())
     }
 
-    fn follow(&mut self, shard: &Shard, adoption: &Adoption, due: &[PartitionId]) -> Result<Committed, AbortReason> {
+    fn follow(
+        &mut self,
+        shard: &Shard,
+        adoption: &Adoption,
+        due: &[PartitionId],
+    ) -> Result<CommitEffects, AbortReason> {
         let mut rows = self.begin(shard, due.len() as u64)?;
         let mut batch = self.replica.begin();
         if !batch.adopt(&mut rows, adoption, due).map_err(aborted_by_rows)? {
@@ -93,7 +98,7 @@ impl Writer {
         Ok(committed)
     }
 
-    fn hold(&mut self, shard: &Shard, views: &[View]) -> Result<Committed, AbortReason> {
+    fn hold(&mut self, shard: &Shard, views: &[View]) -> Result<CommitEffects, AbortReason> {
         let mut rows = self.begin(shard, views.len() as u64)?;
         for view in views {
             Replica::adopt(&mut rows, *view).map_err(aborted_by_rows)?;
@@ -103,11 +108,11 @@ impl Writer {
         Ok(committed)
     }
 
-    /// Makes sure that there is space for so many rows.
+    /// Makes sure that there is space for `rows_max` rows.
     fn begin<'s>(&mut self, shard: &'s Shard, rows_max: u64) -> Result<ShardRows<'s>, AbortReason> {
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: false, only_frees: false };
-        self.log.prepare(&mut self.space, &survey, &need)?;
+        self.log.prepare(&mut self.space, &usage, &need)?;
         ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)
     }
 }

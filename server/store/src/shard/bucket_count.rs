@@ -11,7 +11,7 @@ use std::{
 use dynamo::ident::StoreKey;
 
 use super::{
-    bucket_sizes::{BucketSizes, Counted, LAST_KEY, StoredSize, bucket_stamp_name},
+    bucket_sizes::{BucketSizes, CountProgress, LAST_KEY, StoredSize, bucket_stamp_name},
     rows::ShardRows,
     state::Shard,
     writer::{Writer, commit},
@@ -45,13 +45,13 @@ impl Writer {
     }
 
     fn bucket_sizes_are_stored(&mut self) {
-        self.counted = Counted::All;
+        self.counted = CountProgress::All;
         self.shard.has_bucket_sizes.store(true, Ordering::Release);
     }
 
     /// Counts the next records of a shard without sums. Returns whether more are to be counted now.
     pub(super) fn count_buckets(&mut self) -> bool {
-        let Counted::UpTo(last, sizes) = &mut self.counted else { return false };
+        let CountProgress::UpTo(last, sizes) = &mut self.counted else { return false };
         if *last != Some(LAST_KEY) {
             match count(&self.shard, *last, sizes) {
                 Ok(reached) => *last = Some(reached),
@@ -69,7 +69,7 @@ impl Writer {
     }
 
     fn store_bucket_sizes(&mut self) -> Result<(), AbortReason> {
-        let Counted::UpTo(_, sizes) = &self.counted else { return Ok(()) };
+        let CountProgress::UpTo(_, sizes) = &self.counted else { return Ok(()) };
         let (stale, _) = self.shard.counted_buckets().map_err(|error| AbortReason::by(error.kind(), &error))?;
         let mut sums: BTreeMap<Key, i64> = stale.into_iter().map(|bucket| (bucket, 0)).collect();
         sums.extend(sizes.0.iter().map(|(bucket, bytes)| (bucket.clone(), *bytes)));
@@ -79,9 +79,9 @@ impl Writer {
             // After a crash in between, none of them has the shard's position.
             let is_last = (at + 1) * SUMS_AT_ONCE >= sums.len();
             let position = if is_last { shard.position() } else { 0 };
-            let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+            let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
             let need = SpaceNeeded { writes: some.len() as u64, bytes: 0, is_delete: false, only_frees: false };
-            self.log.prepare(&mut self.space, &survey, &need)?;
+            self.log.prepare(&mut self.space, &usage, &need)?;
             let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
             for (bucket, bytes) in some {
                 let (name, bytes) = (bucket_stamp_name(bucket), u64::try_from(*bytes).unwrap_or(0));

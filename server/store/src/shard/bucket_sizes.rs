@@ -1,9 +1,9 @@
-//! How many bytes each bucket takes in a shard: the sum of its records, tombstones included. A commit stores the new sums
-//! together with the records.
+//! How many bytes each bucket takes in a shard: the sum of its records, tombstones included. A commit stores the new
+//! sums together with the records.
 //!
-//! A sum is a stamp, `bytes u64 | position u64`; the second is the number of the last change of a record that it knows. The
-//! highest of them is that of the shard, unless an earlier version, which has no sums, has written to the directory since.
-//! Then all records are counted anew, a little at a time.
+//! A sum is a stamp, `bytes u64 | position u64`; the second is the number of the last change of a record that it knows.
+//! The highest of them is that of the shard, unless an earlier version, which has no sums, has written to the directory
+//! since. Then all records are recounted, a little at a time.
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
@@ -25,7 +25,7 @@ use crate::{
 /// The stamp of a bucket is named by this and the bucket.
 const PREFIX: &str = "bucket/";
 
-/// The position of a sum that was damaged: the next start counts anew.
+/// The position of a sum that was damaged: the next start recounts.
 pub(super) const UNKNOWN: u64 = u64::MAX;
 
 pub(super) const LAST_KEY: StoreKey = StoreKey([0xff; 32]);
@@ -36,7 +36,7 @@ pub(super) struct BucketSizes(pub(super) BTreeMap<Key, i64>);
 
 /// Which records are in the sums.
 #[derive(Debug)]
-pub(super) enum Counted {
+pub(super) enum CountProgress {
     /// All, and the sums are stored.
     All,
     /// Those up to a key. Their sums are only here.
@@ -69,7 +69,7 @@ impl BucketSizes {
     }
 }
 
-impl Counted {
+impl CountProgress {
     /// The last key that is in the sums; `None` if no record is.
     pub(super) fn last(&self) -> Option<StoreKey> {
         match self {

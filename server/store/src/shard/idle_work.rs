@@ -114,10 +114,10 @@ impl Writer {
     /// Writes an exact count into a row.
     fn correct(&mut self, (bits, prefix): (u8, u32), counted: &PartitionCounts) -> Result<(), AbortReason> {
         let shard = Arc::clone(&self.shard);
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.log.prepare(
             &mut self.space,
-            &survey,
+            &usage,
             &SpaceNeeded { writes: 1, bytes: 0, is_delete: true, only_frees: false },
         )?;
         let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
@@ -180,8 +180,8 @@ impl Writer {
         }
         let writes = shard.forest().stale().min(NODES_AT_ONCE) as u64;
         let need = SpaceNeeded { writes, bytes: writes * NODE_BYTES as u64, is_delete: true, only_frees: false };
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        self.log.prepare(&mut self.space, &survey, &need)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        self.log.prepare(&mut self.space, &usage, &need)?;
         let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
         rows.store_nodes(&shard.forest(), NODES_AT_ONCE).map_err(|error| aborted_by_rows(error.into()))?;
         if is_last {

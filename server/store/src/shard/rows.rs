@@ -12,7 +12,7 @@ use dynamo::{
 
 use super::{
     bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
-    state::Committed,
+    state::CommitEffects,
 };
 use crate::{
     error::StorageErrorKind,
@@ -26,10 +26,10 @@ use crate::{
         change_log,
         forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
     },
-    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError, shared_tables::Readable},
+    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError, shared_tables::SharedTables},
 };
 
-/// After so many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
+/// After this many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
 /// copies share pages.
 pub(super) const CHECKPOINT_CHANGES: u64 = 2_048;
 
@@ -61,7 +61,7 @@ impl RowsError {
 }
 
 pub(super) struct ShardRows<'e> {
-    tables: &'e Readable<Tables>,
+    tables: &'e SharedTables<Tables>,
     edit: Edit<'e, Tables>,
     /// The rows that were written.
     changed: Vec<PartitionRow>,
@@ -73,7 +73,7 @@ pub(super) struct ShardRows<'e> {
     dropped: Vec<PartitionId>,
     /// The trees of new partitions.
     created: Vec<(PartitionId, MerkleTree)>,
-    is_fed: bool,
+    updates_trees: bool,
     /// By how much buckets grow, counted for records up to a key.
     sizes: BucketSizes,
     counted: Option<StoreKey>,
@@ -87,7 +87,7 @@ pub(super) struct ShardRows<'e> {
 }
 
 impl<'e> ShardRows<'e> {
-    pub(super) fn begin(tables: &'e Readable<Tables>) -> heed::Result<Self> {
+    pub(super) fn begin(tables: &'e SharedTables<Tables>) -> heed::Result<Self> {
         Ok(Self {
             tables,
             edit: Edit::begin(tables)?,
@@ -96,7 +96,7 @@ impl<'e> ShardRows<'e> {
             checkpoint: Checkpoint::default(),
             dropped: Vec::new(),
             created: Vec::new(),
-            is_fed: true,
+            updates_trees: true,
             sizes: BucketSizes::default(),
             counted: None,
             read: None,
@@ -133,8 +133,8 @@ impl<'e> ShardRows<'e> {
     }
 
     /// Whether changes are recorded for the hash trees from here on.
-    pub(super) fn update_trees(&mut self, is_fed: bool) {
-        self.is_fed = is_fed;
+    pub(super) fn update_trees(&mut self, updates_trees: bool) {
+        self.updates_trees = updates_trees;
     }
 
     /// Records with keys up to this one count for the sizes of buckets from here on.
@@ -152,8 +152,8 @@ impl<'e> ShardRows<'e> {
         forest.position() + self.changes.len() as u64
     }
 
-    /// Appends the changes to the log. After every [`CHECKPOINT_CHANGES`] changes it also stores copies of the tree nodes
-    /// that have been outdated the longest. So the log does not grow much longer than the trees.
+    /// Appends the changes to the log. After every [`CHECKPOINT_CHANGES`] changes it also stores copies of the tree
+    /// nodes that have been outdated the longest. So the log does not grow much longer than the trees.
     pub(super) fn append_changes(&mut self, forest: &Forest, nodes_max: usize) -> Result<(), ReadError> {
         let before = forest.position();
         change_log::append(&mut self.edit, before, &self.changes);
@@ -201,12 +201,12 @@ impl<'e> ShardRows<'e> {
     }
 
     /// What is to be committed to the tables, and what that changes for readers.
-    pub(super) fn finish(self) -> (Changeset, Committed) {
+    pub(super) fn finish(self) -> (Changeset, CommitEffects) {
         let Self { edit, changed: rows, changes, checkpoint, dropped, created, .. } = self;
-        (edit.finish(), Committed { rows, changes, checkpoint, dropped, created })
+        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created })
     }
 
-    /// Calls `visit` for the records from one key to another, at most so many.
+    /// Calls `visit` for the records from one key to another, up to `most` of them.
     fn visit(
         &self,
         first: &StoreKey,
@@ -273,7 +273,7 @@ impl Rows for ShardRows<'_> {
     }
 
     fn changed(&mut self, key: &StoreKey, before: Option<u128>, after: Option<u128>) -> Result<(), RowsError> {
-        if self.is_fed {
+        if self.updates_trees {
             self.changes.push(Change::of(key, before, after));
         }
         Ok(())

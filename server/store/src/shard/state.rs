@@ -33,12 +33,12 @@ use crate::{
     },
     merkle::{
         forest::{Checkpoint, Forest, PartitionId},
-        recovery::{Replayed, replay},
+        recovery::{RecoveredTrees, recover_trees},
     },
     recent_writes::RecentWrites,
     wal::{
         overlay::Overlays,
-        shared_tables::{Readable, has_failed},
+        shared_tables::{SharedTables, has_failed},
     },
 };
 
@@ -46,14 +46,14 @@ use crate::{
 const PUBLICATION_MAX: Duration = Duration::from_millis(100);
 
 /// How often a waiting thread checks for it.
-const PUBLICATION_LOOK: Duration = Duration::from_micros(100);
+const PUBLICATION_POLL_INTERVAL: Duration = Duration::from_micros(100);
 
 /// The file beside a shard's tables that says that damage was found in them.
 const DAMAGE_MARKER: &str = "DAMAGED";
 
 pub(crate) struct Shard {
     pub(crate) number: u8,
-    pub(crate) tables: Arc<Readable<Tables>>,
+    pub(crate) tables: Arc<SharedTables<Tables>>,
     pub(crate) queue: Queue<WriteOperation>,
     pub(crate) health: SharedHealth,
     pub(crate) gauges: Gauges,
@@ -78,7 +78,7 @@ pub(crate) struct Shard {
 
 /// What a commit has changed.
 #[derive(Debug, Default)]
-pub(crate) struct Committed {
+pub(crate) struct CommitEffects {
     pub(crate) rows: Vec<PartitionRow>,
     /// Changes of the hash trees.
     pub(crate) changes: Vec<Change>,
@@ -117,11 +117,11 @@ impl Gauges {
 }
 
 /// A running commit.
-pub(crate) struct Committing<'s> {
+pub(crate) struct CommitGuard<'s> {
     shard: &'s Shard,
 }
 
-impl Drop for Committing<'_> {
+impl Drop for CommitGuard<'_> {
     fn drop(&mut self) {
         self.shard.commits.fetch_add(1, Ordering::AcqRel);
     }
@@ -140,7 +140,7 @@ impl Shard {
         recent: Arc<RecentWrites>,
     ) -> Result<Self, OpenError> {
         let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
-        let tables = Arc::new(Readable::with(tables, Overlays::with_cache(cache_bytes)));
+        let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
         tables.overlays.add(unstored);
         let (rows, found) = read_rows(&tables)?;
         let expected = rows.values().map(|row| row.records).sum::<u64>();
@@ -150,7 +150,7 @@ impl Shard {
             health
                 .damaged(shard_name(number), format!("the partitions say {expected} records, the table says {found}"));
         }
-        let Replayed { forest, is_clean, damage } = replay(&tables, &rows)?;
+        let RecoveredTrees { forest, is_clean, damage } = recover_trees(&tables, &rows)?;
         if let Some(what) = damage {
             health.damaged(shard_name(number), what);
         }
@@ -191,9 +191,9 @@ impl Shard {
     }
 
     /// To be held from before a commit until it is published.
-    pub(crate) fn committing(&self) -> Committing<'_> {
+    pub(crate) fn committing(&self) -> CommitGuard<'_> {
         self.commits.fetch_add(1, Ordering::AcqRel);
-        Committing { shard: self }
+        CommitGuard { shard: self }
     }
 
     /// Waits until all commits that began before this call are published. Returns `false` if that takes too long.
@@ -204,13 +204,13 @@ impl Shard {
             if waited.elapsed() > PUBLICATION_MAX {
                 return false;
             }
-            thread::sleep(PUBLICATION_LOOK);
+            thread::sleep(PUBLICATION_POLL_INTERVAL);
         }
         true
     }
 
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
-    pub(crate) fn publish(&self, committed: &Committed) {
+    pub(crate) fn publish(&self, committed: &CommitEffects) {
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views();
             let differs =
@@ -267,7 +267,7 @@ pub(crate) fn shard_name(number: u8) -> String {
 }
 
 /// The rows of a shard, and the number of records according to its table.
-fn read_rows(tables: &Readable<Tables>) -> Result<(PartitionRows, u64), OpenError> {
+fn read_rows(tables: &SharedTables<Tables>) -> Result<(PartitionRows, u64), OpenError> {
     let path = tables.env.path();
     let damaged = |detail: String| OpenError::Damaged { path: path.to_owned(), detail };
     let pages = tables.pages().map_err(OpenError::engine(path, "begin a transaction"))?;

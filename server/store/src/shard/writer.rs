@@ -19,9 +19,9 @@ use dynamo::{
 };
 
 use super::{
-    bucket_sizes::{BucketSizes, Counted},
+    bucket_sizes::{BucketSizes, CountProgress},
     rows::{CHECKPOINT_CHANGES, CHECKPOINT_NODES, RowsError, ShardRows},
-    state::{Committed, Shard, shard_name},
+    state::{CommitEffects, Shard, shard_name},
 };
 use crate::{
     disk::ballast::Ballast,
@@ -52,44 +52,44 @@ pub(super) struct Writer {
     pub(super) blocked: BTreeMap<(u8, u32), u64>,
     /// The one that is being counted.
     pub(super) recount: Option<Recount>,
-    pub(super) counted: Counted,
+    pub(super) counted: CountProgress,
     /// How many writes fitted into the space that was left before the last group.
     pub(super) fitting: usize,
     pub(super) polling: Polling,
     /// Off only for measuring the cost of hash trees.
-    pub(super) is_fed: bool,
+    pub(super) updates_trees: bool,
 }
 
 /// An operation with its number in the group.
-type Numbered = (usize, WriteOperation);
+type NumberedOperation = (usize, WriteOperation);
 
 impl Writer {
     /// Handles a group that does not fit into the space that is left: operations that free space are committed, a few
     /// at a time and with the ballast released if necessary; the others are refused.
-    pub(super) fn commit_deletes(&mut self, answers: &mut GroupReplies, operations: Vec<Numbered>) {
-        answers.forget_minted();
+    pub(super) fn commit_deletes(&mut self, replies: &mut GroupReplies, operations: Vec<NumberedOperation>) {
+        replies.forget_minted();
         let (deletes, others): (Vec<_>, Vec<_>) =
             operations.into_iter().partition(|(_, operation)| is_admitted(Pressure::Hard, operation));
-        let refused = if answers.has_shown() { error::full_after_sending() } else { error::full() };
+        let refused = if replies.has_shown() { error::full_after_sending() } else { error::full() };
         for (number, _) in others {
-            answers.end(number, ReplicaReply::Failed(refused.clone()));
+            replies.end(number, ReplicaReply::Failed(refused.clone()));
         }
         for some in deletes.chunks(DELETES_AT_ONCE) {
-            let mut ended = self.commit(answers, some, Pressure::Hard);
+            let mut ended = self.commit(replies, some, Pressure::Hard);
             if matches!(ended, Err(AbortReason::Full)) && self.ballast.release() {
-                answers.forget_minted();
-                ended = self.commit(answers, some, Pressure::Hard);
+                replies.forget_minted();
+                ended = self.commit(replies, some, Pressure::Hard);
             }
             if let Err(aborted) = ended {
-                answers.forget_minted();
+                replies.forget_minted();
                 let outcome = match aborted {
-                    AbortReason::Full if answers.has_shown() => ReplicaReply::Failed(error::full_after_sending()),
+                    AbortReason::Full if replies.has_shown() => ReplicaReply::Failed(error::full_after_sending()),
                     aborted => self.outcome_of(aborted),
                 };
-                some.iter().for_each(|(number, _)| answers.end(*number, outcome.clone()));
+                some.iter().for_each(|(number, _)| replies.end(*number, outcome.clone()));
             }
             if let Some(outcome) = self.refusal() {
-                return answers.end_rest(&outcome);
+                return replies.end_rest(&outcome);
             }
         }
     }
@@ -107,19 +107,19 @@ impl Writer {
     /// `least`. Whether this succeeds or fails, the others have been refused.
     pub(super) fn commit(
         &mut self,
-        answers: &mut GroupReplies,
-        operations: &[Numbered],
+        replies: &mut GroupReplies,
+        operations: &[NumberedOperation],
         least: Pressure,
     ) -> Result<(), AbortReason> {
         let shard = Arc::clone(&self.shard);
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        self.gauge(&survey);
-        self.fitting = survey.writes_max();
-        let pressure = survey.pressure().max(least);
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        self.gauge(&usage);
+        self.fitting = usage.writes_max();
+        let pressure = usage.pressure().max(least);
         let (admitted, refused): (Vec<_>, Vec<_>) =
             operations.iter().partition(|(_, operation)| is_admitted(pressure, operation));
         for (number, _) in refused {
-            answers.end(*number, ReplicaReply::Failed(error::full()));
+            replies.end(*number, ReplicaReply::Failed(error::full()));
         }
         if admitted.is_empty() {
             return Ok(());
@@ -132,26 +132,26 @@ impl Writer {
             is_delete,
             only_frees: is_delete && !admitted.iter().any(|(_, operation)| restores(operation)),
         };
-        self.log.prepare(&mut self.space, &survey, &need)?;
+        self.log.prepare(&mut self.space, &usage, &need)?;
 
         let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
-        rows.update_trees(self.is_fed);
+        rows.update_trees(self.updates_trees);
         rows.count_up_to(self.counted.last());
         let mut batch = self.replica.begin();
         rows.prefetch(&admitted.iter().map(|(_, operation)| operation.store_key()).collect::<Vec<_>>());
         for (number, operation) in &admitted {
             if let Some(minted) = batch.apply(&mut rows, operation.clone()).map_err(aborted_by_rows)? {
-                answers.mint(*number, minted);
+                replies.mint(*number, minted);
             }
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
         let sizes = rows.take_sizes();
-        if matches!(self.counted, Counted::All) {
+        if matches!(self.counted, CountProgress::All) {
             let position = rows.position_after(&shard.forest());
             rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
         }
-        answers.show_minted();
+        replies.show_minted();
         let committing = shard.committing();
         let committed = commit(rows, &shard, &mut self.log, &self.space)?;
         shard.publish(&committed);
@@ -160,7 +160,7 @@ impl Writer {
         let mut written = Vec::with_capacity(admitted.len());
         for ((number, operation), outcome) in admitted.into_iter().zip(staged.committed()) {
             written.extend(shard.recent.written(operation, &outcome));
-            answers.end(*number, outcome);
+            replies.end(*number, outcome);
         }
         shard.recent.append(written);
         self.bucket_sizes_changed(sizes);
@@ -168,16 +168,16 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn gauge(&self, survey: &SpaceUsage) {
+    pub(super) fn gauge(&self, usage: &SpaceUsage) {
         let gauges = &self.shard.gauges;
-        gauges.live_bytes.store(survey.live_bytes, Ordering::Relaxed);
-        gauges.capacity_bytes.store(survey.capacity_bytes, Ordering::Relaxed);
-        gauges.set_pressure(survey.pressure());
+        gauges.live_bytes.store(usage.live_bytes, Ordering::Relaxed);
+        gauges.capacity_bytes.store(usage.capacity_bytes, Ordering::Relaxed);
+        gauges.set_pressure(usage.pressure());
     }
 
     /// Takes note of what a commit has changed, if the sums are not stored yet.
     pub(super) fn bucket_sizes_changed(&mut self, changes: BucketSizes) {
-        if let Counted::UpTo(_, sizes) = &mut self.counted {
+        if let CountProgress::UpTo(_, sizes) = &mut self.counted {
             changes.0.iter().for_each(|(bucket, bytes)| sizes.add(bucket, *bytes));
         }
     }
@@ -194,7 +194,7 @@ impl Writer {
     }
 
     /// To be called after each commit of writes.
-    pub(super) fn written(&mut self, committed: &Committed) {
+    pub(super) fn written(&mut self, committed: &CommitEffects) {
         self.note_inexact(&committed.rows);
         if let Some(recount) = &mut self.recount {
             recount.changed(&committed.changes);
@@ -208,7 +208,7 @@ pub(super) fn commit(
     shard: &Shard,
     log: &mut CommitLog<Tables>,
     space: &Space,
-) -> Result<Committed, AbortReason> {
+) -> Result<CommitEffects, AbortReason> {
     let (changes, committed) = rows.finish();
     if changes.is_empty() {
         return Ok(committed);
@@ -231,7 +231,7 @@ fn nodes_max(pressure: Pressure) -> usize {
     }
 }
 
-/// Bytes of the tree nodes that a group of so many writes may have to store.
+/// Bytes of the tree nodes that a group of `writes` writes may have to store.
 fn checkpoint_bytes(writes: usize, pressure: Pressure) -> u64 {
     let times = writes as u64 / CHECKPOINT_CHANGES + 1;
     match pressure {

@@ -1,5 +1,5 @@
-//! The thread of a shard's writer. Its loop takes a group from the queue, commits it ([`super::writer`]), adapts the size
-//! of the next group, and runs checkpoints and idle work.
+//! The thread of a shard's writer. Its loop takes a group from the queue, commits it ([`super::writer`]), adapts the
+//! size of the next group, and runs checkpoints and idle work.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use dynamo::replica::{Limits, Nonce, Replica, ReplicaReply, WriteOperation};
 use journal::Journal;
 
 use super::{
-    bucket_sizes::{BucketSizes, Counted},
+    bucket_sizes::{BucketSizes, CountProgress},
     state::{Shard, shard_name},
     writer::Writer,
 };
@@ -38,12 +38,13 @@ const GROUP_TIME_MAX: Duration = Duration::from_millis(100);
 /// Groups are not made smaller than this: the flushes would be the whole cost.
 const GROUP_WRITES_MIN: usize = 64;
 
-/// The most writes of long batches in a group while clients wait for single ones. The work for them takes about as long as
-/// a flush, so that a single write waits for two or three flushes and the others still get half of the time.
+/// The most writes of long batches in a group while clients wait for single ones. The work for them takes about as long
+/// as a flush, so that a single write waits for two or three flushes and the others still get half of the time.
 const SHARED_WRITES_MAX: usize = 1_024;
 
-/// A group has at most so many times as many writes as that, so that its flush is a small part of its cost. With more, workers and clients
-/// would wait for it instead of preparing the next one, and its records would not stay in the processor's cache.
+/// A group has at most this multiple of that number of writes, so that its flush is a small part of its cost. With
+/// more, workers and clients would wait for it instead of preparing the next one, and its records would not stay in the
+/// CPU cache.
 const GROUP_FLUSHES: usize = 4;
 
 /// How often an idle writer checks the disk space.
@@ -51,7 +52,7 @@ const IDLE: Duration = Duration::from_secs(5);
 
 /// Starts the writer of one of `count` shards.
 pub(crate) fn start(
-    (config, is_fed): (&StoreConfig, bool),
+    (config, updates_trees): (&StoreConfig, bool),
     count: u8,
     shard: Arc<Shard>,
     journal: Journal,
@@ -65,20 +66,20 @@ pub(crate) fn start(
     let log = CommitLog::new(shard_name(shard.number), Arc::clone(&shard.tables), journal);
     let log = log.map_err(OpenError::io(&path, "could not start the thread that makes checkpoints"))?;
     let name = format!("store-{}", shard.number);
-    let (unsure, blocked) = (BTreeMap::new(), BTreeMap::new());
+    let (inexact, blocked) = (BTreeMap::new(), BTreeMap::new());
     let writer = Writer {
         shard,
         replica,
         log,
         space,
         ballast,
-        inexact: unsure,
+        inexact,
         blocked,
         recount: None,
-        counted: Counted::UpTo(None, BucketSizes::default()),
+        counted: CountProgress::UpTo(None, BucketSizes::default()),
         fitting: GROUP_WRITES_MIN,
         polling: Polling::new(config.busy_poll),
-        is_fed,
+        updates_trees,
     };
     let run = move || writer.run_guarded();
     thread::Builder::new().name(name).spawn(run).map_err(OpenError::io(path, "could not start the writer"))
@@ -94,8 +95,8 @@ impl Writer {
             let limits =
                 GroupLimits { writes: GROUP_WRITES_MAX, bytes: GROUP_BYTES_MAX, shared_writes: GROUP_WRITES_MAX };
             while let Some(group) = shard.queue.take(limits, IDLE) {
-                let (mut answers, _) = GroupReplies::new(group.batches);
-                answers.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
+                let (mut replies, _) = GroupReplies::new(group.batches);
+                replies.end_rest(&ReplicaReply::Failed(error::stopped("its writer panicked")));
             }
         }
     }
@@ -159,24 +160,24 @@ impl Writer {
             }
             let _ = done.send(());
         }
-        let (mut answers, mut operations) = GroupReplies::new(group.batches);
+        let (mut replies, mut operations) = GroupReplies::new(group.batches);
         if let Some(outcome) = self.refusal() {
-            answers.end_rest(&outcome);
+            replies.end_rest(&outcome);
             return;
         }
         if operations.is_empty() {
             self.ballast.restore();
-            let survey = self.log.measure(&self.space);
-            survey.iter().for_each(|survey| self.gauge(survey));
-            self.fitting = survey.map_or(GROUP_WRITES_MIN, |survey| survey.writes_max());
+            let usage = self.log.measure(&self.space);
+            usage.iter().for_each(|usage| self.gauge(usage));
+            self.fitting = usage.map_or(GROUP_WRITES_MIN, |usage| usage.writes_max());
             return;
         }
         // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.
         operations.sort_by_cached_key(|(_, operation)| operation.store_key().first_bits());
-        match self.commit(&mut answers, &operations, Pressure::Free) {
+        match self.commit(&mut replies, &operations, Pressure::Free) {
             Ok(()) => {}
-            Err(AbortReason::Full) => self.commit_deletes(&mut answers, operations),
-            Err(aborted) => answers.end_rest(&self.outcome_of(aborted)),
+            Err(AbortReason::Full) => self.commit_deletes(&mut replies, operations),
+            Err(aborted) => replies.end_rest(&self.outcome_of(aborted)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use dynamo::replica::ReplicaReply;
 
-use super::shared_tables::{Readable, has_failed};
+use super::shared_tables::{SharedTables, has_failed};
 use crate::{
     disk::health::{Health, SharedHealth},
     error::{self, StorageErrorKind},
@@ -21,7 +21,8 @@ pub(crate) enum AbortReason {
     Other(String),
     /// The commit failed: whether it took effect is unknown.
     Commit(String),
-    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other nodes.
+    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other
+    /// nodes.
     DamagedCommit(String),
 }
 
@@ -45,7 +46,7 @@ impl AbortReason {
     pub(crate) fn by_commit<T: Reopen>(
         error: heed::Error,
         part: impl Display,
-        tables: &Readable<T>,
+        tables: &SharedTables<T>,
         space: &Space,
     ) -> Self {
         let is_full = match StorageErrorKind::of(&error) {

@@ -1,8 +1,8 @@
 //! Makes the changes of a writer durable: in the journal with one flush, and later, many at a time and sorted, in the
 //! tables (a checkpoint).
 //!
-//! The stamp `journal` of the tables has the position up to which they contain the journal. Each checkpoint writes it in
-//! its last transaction, so a start replays what is missing, however often it is interrupted.
+//! The stamp `journal` of the tables has the position up to which they contain the journal. Each checkpoint writes it
+//! in its last transaction, so a start replays what is missing, however often it is interrupted.
 //!
 //! A group goes into the journal only if its changes will certainly find space in the tables, together with all that
 //! are not there yet. Otherwise the overlay is emptied, and the group is committed to the tables at once, where a full
@@ -19,14 +19,14 @@ use std::{
 use dynamo::ident::StoreKey;
 use journal::{Disk, Folder, Journal, JournalError, Position, Settings};
 
-use super::{abort_reason::AbortReason, overlay::Overlay, read_ahead, shared_tables::Readable};
+use super::{abort_reason::AbortReason, overlay::Overlay, read_ahead, shared_tables::SharedTables};
 use crate::{
     bug::{self, Bug},
     disk::filesystem,
     error::{OpenError, StorageErrorKind},
     format::{
         changeset::Changeset,
-        key::{Changed, Key},
+        key::{Key, NewValue},
     },
     lmdb::{
         guard,
@@ -53,29 +53,32 @@ const SEGMENTS_MAX: usize = 2 * (JOURNAL_BYTES_MAX / SEGMENT_BYTES) as usize + 7
 /// What an idle journal keeps of the segments that heavy writes have needed: enough for a few thousand writes a second.
 const IDLE_JOURNAL_BYTES: u64 = 8 << 20;
 
-/// It shrinks after so long without heavy writes. Loads that come in bursts keep its segments, which take time to create.
+/// The journal shrinks after this long without heavy writes. Loads that come in bursts keep its segments, which take
+/// time to create.
 const JOURNAL_IDLE: Duration = Duration::from_secs(60);
 
 /// Segments that are deleted between two groups, which takes some milliseconds.
 const SEGMENTS_AT_ONCE: usize = 8;
 
-/// A checkpoint begins when the keys and values of the active overlay take an eighth of what the cache may, with which it
-/// shares its records, but within these limits. The more it has, the fewer pages it writes for each write.
+/// A checkpoint begins when the keys and values of the active overlay take an eighth of what the cache may, with which
+/// it shares its records, but within these limits. The more it has, the fewer pages it writes for each write.
 const OVERLAYS_IN_CACHE: u64 = 8;
 const OVERLAY_BYTES_MIN: u64 = 32 << 20;
 const OVERLAY_BYTES_MAX: u64 = 256 << 20;
 
-/// Where few keys are written again and again, it begins when the journal has so many times what it would write.
-const JOURNAL_TIMES: u64 = 4;
+/// When a few keys are overwritten repeatedly, a checkpoint begins at this ratio of journal size to overlay size.
+const JOURNAL_TO_OVERLAY_RATIO: u64 = 4;
 
-/// At the latest it begins when the journal has as much of the active overlay: a start replays twice that in some seconds.
+/// A checkpoint begins at the latest when the active overlay takes this much of the journal: a start replays twice that
+/// in a few seconds.
 const JOURNAL_BYTES_MAX: u64 = 256 << 20;
 
-/// On a small disk an overlay has at most one of so many parts of it, because the journal holds up to three overlays.
+/// On a small disk an overlay takes at most the disk's size divided by this, because the journal holds up to three
+/// overlays.
 const OVERLAYS_ON_DISK: u64 = 64;
 
-/// On a small disk an overlay has at most one entry for so many bytes of it: each can cost a checkpoint three pages, so that
-/// it needs at most a tenth of the disk.
+/// On a small disk an overlay has at most one entry per this many bytes of disk: each can cost a checkpoint three
+/// pages, so that it needs at most a tenth of the disk.
 const DISK_BYTES_PER_ENTRY: u64 = 128 << 10;
 
 /// How many entries a checkpoint brings into the tables with one transaction. The journal's flushes wait for that of a
@@ -85,9 +88,10 @@ const PART_ENTRIES: usize = if cfg!(test) { 2 } else { 4_096 };
 /// The same while clients wait for single writes, whose flushes should not wait long.
 const SHARED_PART_ENTRIES: usize = if cfg!(test) { 2 } else { 64 };
 
-/// After such a part it leaves the disk to them for so many times as long, up to a limit: writes may begin to wait for it meanwhile.
-const SHARED_REST_TIMES: u32 = 4;
-const SHARED_REST_MAX: Duration = Duration::from_millis(10);
+/// After such a transaction the checkpoint pauses for this multiple of its duration, up to a limit, because writes may
+/// start to wait for it.
+const SHARED_PAUSE_FACTOR: u32 = 4;
+const SHARED_PAUSE_MAX: Duration = Duration::from_millis(10);
 
 /// More than replaying a full journal can take.
 const REPLAY_BYTES: u64 = 4 << 30;
@@ -96,24 +100,24 @@ const REPLAY_BYTES: u64 = 4 << 30;
 /// after one that found no space.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often a writer that is ahead of a checkpoint looks how far that has come.
-const PROGRESS_LOOK: Duration = Duration::from_millis(1);
+/// How often a writer that is ahead of a checkpoint polls its progress.
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// What a write stores besides its key and value: a record's head, its key in the table, and parts of the hash trees.
-const AROUND_BYTES: u64 = 512;
+const WRITE_OVERHEAD_BYTES: u64 = 512;
 
 /// The journal and the checkpoints of one environment. Belongs to its writer.
 pub(crate) struct CommitLog<T, D: Disk = Folder> {
     /// The name of the environment in the log and in errors.
     part: String,
-    tables: Arc<Readable<T>>,
+    tables: Arc<SharedTables<T>>,
     journal: Journal<D>,
-    active: Pending,
-    frozen: Pending,
+    active: OverlaySize,
+    frozen: OverlaySize,
     /// The position up to which the running checkpoint brings the tables.
     running: Option<Position>,
     checkpointer: Checkpointer,
-    /// A checkpoint begins when the active overlay has as much.
+    /// A checkpoint begins when the active overlay reaches this size.
     overlay_max: OverlayMax,
     /// The last checkpoint found no space.
     retry: Option<Retry>,
@@ -124,7 +128,7 @@ pub(crate) struct CommitLog<T, D: Disk = Folder> {
 }
 
 /// A journal that was opened.
-pub(crate) struct Recovered<D: Disk = Folder> {
+pub(crate) struct RecoveredJournal<D: Disk = Folder> {
     pub(crate) journal: Journal<D>,
     /// Why the tables can't be written, if they are damaged.
     pub(crate) damage: Option<String>,
@@ -149,7 +153,7 @@ struct OverlayMax {
 
 /// What an overlay holds.
 #[derive(Clone, Copy, Debug, Default)]
-struct Pending {
+struct OverlaySize {
     entries: u64,
     /// The length of their keys and values.
     bytes: u64,
@@ -176,8 +180,8 @@ pub(crate) enum CommitError {
     Ended,
 }
 
-/// Creates the journal of an environment that has none. One that an interrupted attempt has left holds no record, and is
-/// replaced.
+/// Creates the journal of an environment that has none. One that an interrupted attempt has left holds no record, and
+/// is replaced.
 pub(crate) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<(), OpenError> {
     let path = tables.env().path().join(FOLDER);
     match fs::remove_dir_all(&path) {
@@ -190,8 +194,8 @@ pub(crate) fn create<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<()
     store(tables, &Changeset::default(), journal.end()).map_err(OpenError::engine(&path, "store the position"))
 }
 
-/// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it was
-/// lowered for example, the environment gets more this time.
+/// Opens an environment with its journal. Where the size limit leaves no space for what the journal holds, because it
+/// was lowered for example, the environment gets more this time.
 pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, OpenError>) -> Result<T, OpenError> {
     match open(map_bytes) {
         Err(OpenError::Engine { source: heed::Error::Mdb(heed::MdbError::MapFull), .. }) => {
@@ -201,9 +205,9 @@ pub(crate) fn with_space<T>(map_bytes: u64, open: impl Fn(u64) -> Result<T, Open
     }
 }
 
-/// Opens the journal of an environment, and brings into the tables what only the journal has. A damaged journal has lost
-/// nobody knows which writes, so the environment can't be opened then.
-pub(crate) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Recovered, OpenError> {
+/// Opens the journal of an environment, and brings into the tables what only the journal has. A damaged journal has
+/// lost an unknown set of writes, so the environment can't be opened then.
+pub(crate) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<RecoveredJournal, OpenError> {
     let path = tables.env().path().join(FOLDER);
     open_with(tables, |from, visit| Journal::open(&path, &settings(identity), from, visit))
 }
@@ -212,7 +216,7 @@ pub(crate) fn open<T: Journalled>(tables: &T, identity: [u8; 16]) -> Result<Reco
 fn open_with<T: Journalled, D: Disk>(
     tables: &T,
     open_journal: impl FnOnce(Position, &mut dyn FnMut(Position, &[u8])) -> Result<Journal<D>, JournalError>,
-) -> Result<Recovered<D>, OpenError> {
+) -> Result<RecoveredJournal<D>, OpenError> {
     let path = tables.env().path().join(FOLDER);
     let transaction = tables.env().read_txn().map_err(OpenError::engine(&path, "begin a transaction"))?;
     let damaged = |detail: &str| OpenError::Damaged { path: path.clone(), detail: detail.to_owned() };
@@ -230,17 +234,18 @@ fn open_with<T: Journalled, D: Disk>(
     let missing = missing.ok_or_else(|| damaged("a record can't be understood, though its checksum is right"))?;
     if !missing.is_empty() {
         tracing::info!(path = %path.display(), entries = missing.len(), "replaying the journal");
-        // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by others.
+        // The tables have had space for all of it, unless the file system copies what is overwritten and was filled by
+        // others.
         match store_replayed(tables, &missing, journal.end()) {
             Err(error) if StorageErrorKind::of(&error) == StorageErrorKind::Damage => {
-                return Ok(Recovered { journal, damage: Some(error.to_string()), unstored: missing });
+                return Ok(RecoveredJournal { journal, damage: Some(error.to_string()), unstored: missing });
             }
             replayed => replayed.map_err(OpenError::of_write(&path, tables.file(), "replay the journal"))?,
         }
         journal.release(journal.end());
     }
     let damage = tables.mapping().state.findings.damage.as_ref().map(ToString::to_string);
-    Ok(Recovered { journal, damage, unstored: Changeset::default() })
+    Ok(RecoveredJournal { journal, damage, unstored: Changeset::default() })
 }
 
 fn settings(identity: [u8; 16]) -> Settings {
@@ -261,9 +266,9 @@ fn store_replayed<T: Journalled>(tables: &T, changes: &Changeset, end: Position)
     store_part(tables, entries, Some(end))
 }
 
-/// The same in several transactions, which a crash may divide: the journal has everything until the last one. In between
-/// the tables have only some of the changes, and readers need the overlay.
-fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end: Position) -> heed::Result<()> {
+/// The same in several transactions, which a crash may divide: the journal has everything until the last one. In
+/// between the tables have only some of the changes, and readers need the overlay.
+fn store_in_parts<T: Journalled>(tables: &SharedTables<T>, changes: &Changeset, end: Position) -> heed::Result<()> {
     let (mut entries, mut left) = (changes.entries(), changes.len());
     tables.change_in_parts(|is_partial| {
         for number in 0_usize.. {
@@ -282,7 +287,7 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
                 break;
             }
             if is_shared {
-                thread::sleep((began.elapsed() * SHARED_REST_TIMES).min(SHARED_REST_MAX));
+                thread::sleep((began.elapsed() * SHARED_PAUSE_FACTOR).min(SHARED_PAUSE_MAX));
             }
         }
         Ok(())
@@ -292,7 +297,7 @@ fn store_in_parts<T: Journalled>(tables: &Readable<T>, changes: &Changeset, end:
 /// Brings entries into the tables with one transaction, and with them the journal's position `end`.
 pub(crate) fn store_part<'c, T: Journalled>(
     tables: &T,
-    entries: impl Iterator<Item = (&'static str, &'c Key, &'c Changed)>,
+    entries: impl Iterator<Item = (&'static str, &'c Key, &'c NewValue)>,
     end: Option<Position>,
 ) -> heed::Result<()> {
     let entries: Vec<_> = entries.collect();
@@ -321,14 +326,14 @@ pub(crate) fn store_part<'c, T: Journalled>(
 }
 
 impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
-    pub(crate) fn new(part: String, tables: Arc<Readable<T>>, journal: Journal<D>) -> io::Result<Self> {
+    pub(crate) fn new(part: String, tables: Arc<SharedTables<T>>, journal: Journal<D>) -> io::Result<Self> {
         let checkpointer = Checkpointer::start(&part, Arc::clone(&tables))?;
         Ok(Self {
             part,
             tables,
             journal,
-            active: Pending::default(),
-            frozen: Pending::default(),
+            active: OverlaySize::default(),
+            frozen: OverlaySize::default(),
             running: None,
             checkpointer,
             overlay_max: OverlayMax::of(u64::MAX, 0),
@@ -343,8 +348,8 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         Ok(space.measure(&**self.tables)?.with_pending(self.active.bytes + self.frozen.bytes))
     }
 
-    /// To be called before the changes of a group are made: finds out whether there is space for them, and how they will
-    /// be committed.
+    /// To be called before the changes of a group are made: finds out whether there is space for them, and how they
+    /// will be committed.
     pub(crate) fn prepare(
         &mut self,
         space: &mut Space,
@@ -353,7 +358,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
     ) -> Result<(), AbortReason> {
         self.is_direct = false;
         self.overlay_max = OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max());
-        let group = SpaceNeeded { bytes: need.bytes + need.writes * AROUND_BYTES, ..*need };
+        let group = SpaceNeeded { bytes: need.bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
         let pending = SpaceNeeded {
             writes: group.writes + self.active.entries + self.frozen.entries,
             bytes: group.bytes + self.active.bytes + self.frozen.bytes,
@@ -423,13 +428,13 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         self.journal.append_durably(record)
     }
 
-    /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. It waits while
-    /// writes are ahead of the running one.
+    /// To be called between groups: takes note of a checkpoint that has ended, and begins one that is due. It waits
+    /// while writes are ahead of the running one.
     pub(crate) fn turn(&mut self, space: &Space) -> Result<(), AbortReason> {
         while self.running.is_some() {
             let left = self.tables.entries_left.load(Ordering::Relaxed) as f64 / self.frozen.entries as f64;
             let is_ahead = is_ahead(self.overlay_max.share(self.active), left);
-            match self.end_checkpoint(if is_ahead { PROGRESS_LOOK } else { Duration::ZERO }) {
+            match self.end_checkpoint(if is_ahead { PROGRESS_POLL_INTERVAL } else { Duration::ZERO }) {
                 Ok(true) => {}
                 // Single writes wait as well, so small steps would help none.
                 Ok(false) if is_ahead => self.tables.is_shared.store(false, Ordering::Relaxed),
@@ -449,7 +454,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
     }
 
-    /// Gives at most so many unused segments of the journal back to the disk.
+    /// Returns up to `segments` unused segments of the journal to the disk.
     fn shrink(&mut self, segments: usize) -> Result<(), AbortReason> {
         let shrunk = (0..segments).try_for_each(|_| self.journal.shrink(IDLE_JOURNAL_BYTES).map(drop));
         shrunk.map_err(|error| AbortReason::Commit(error.to_string()))
@@ -495,13 +500,13 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         }
     }
 
-    /// Waits for the running checkpoint. Returns whether none runs any more. If it has failed, the tables are as they were
-    /// before, and its overlay is part of the active one again.
+    /// Waits for the running checkpoint. Returns whether none runs any more. If it has failed, the tables are as they
+    /// were before, and its overlay is part of the active one again.
     fn end_checkpoint(&mut self, timeout: Duration) -> Result<bool, CommitError> {
         let Some(end) = self.running else { return Ok(true) };
         let error = match self.checkpointer.results.recv_timeout(timeout) {
             Ok(Ok(())) => {
-                (self.running, self.frozen, self.retry) = (None, Pending::default(), None);
+                (self.running, self.frozen, self.retry) = (None, OverlaySize::default(), None);
                 self.journal.release(end);
                 return Ok(true);
             }
@@ -511,7 +516,7 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         };
         self.tables.overlays.thaw();
         let frozen = std::mem::take(&mut self.frozen);
-        self.active = Pending { journal_bytes: frozen.journal_bytes + self.active.journal_bytes, ..frozen };
+        self.active = OverlaySize { journal_bytes: frozen.journal_bytes + self.active.journal_bytes, ..frozen };
         self.measure_active();
         let available_bytes = filesystem::available_bytes(self.tables.file());
         (self.running, self.retry) = (None, Some(Retry { at: Instant::now() + CHECKPOINT_INTERVAL, available_bytes }));
@@ -542,21 +547,21 @@ impl OverlayMax {
     }
 
     /// How full an overlay is; a checkpoint is due at 1.
-    fn share(self, held: Pending) -> f64 {
-        let journal_bytes = (JOURNAL_TIMES * held.bytes).max(OVERLAY_BYTES_MIN).min(self.journal_bytes);
+    fn share(self, held: OverlaySize) -> f64 {
+        let journal_bytes = (JOURNAL_TO_OVERLAY_RATIO * held.bytes).max(OVERLAY_BYTES_MIN).min(self.journal_bytes);
         let parts = [(held.entries, self.entries), (held.bytes, self.bytes), (held.journal_bytes, journal_bytes)];
         parts.into_iter().map(|(held, most)| held as f64 / most.max(1) as f64).fold(0.0, f64::max)
     }
 }
 
-/// Whether writes must wait for a checkpoint of which this share is left. They may fill half of the next overlay at once,
-/// and the rest in step with it: so they wait for one of its parts now and then, instead of for the whole.
+/// Whether writes must wait for a checkpoint of which this share is left. They may fill half of the next overlay at
+/// once, and the rest in step with it: so they wait for one of its parts now and then, instead of for the whole.
 fn is_ahead(filled: f64, left: f64) -> bool {
     filled >= 1.0 - left / 2.0
 }
 
 impl Checkpointer {
-    fn start<T: Journalled + Send + 'static>(part: &str, tables: Arc<Readable<T>>) -> io::Result<Self> {
+    fn start<T: Journalled + Send + 'static>(part: &str, tables: Arc<SharedTables<T>>) -> io::Result<Self> {
         let (overlays, frozen) = mpsc::channel::<(Arc<Overlay>, Position)>();
         let (results_in, results) = mpsc::channel();
         let name = part.to_owned();

@@ -1,5 +1,5 @@
-//! The changes that a group of writes is making. They are read like the tables, over what is committed, and belong to the
-//! writer alone until they are committed ([`super::commit_log`]).
+//! The changes that a group of writes is making. They are read like the tables, over what is committed, and belong to
+//! the writer alone until they are committed ([`super::commit_log`]).
 
 use std::ops::{Bound, ControlFlow};
 
@@ -7,12 +7,12 @@ use bytes::Bytes;
 
 use super::{
     read_view::{ReadError, View},
-    shared_tables::Readable,
+    shared_tables::SharedTables,
 };
 use crate::{
     format::{
         changeset::Changeset,
-        key::{Changed, Key},
+        key::{Key, NewValue},
     },
     lmdb::{cursor::Visit, traits::Journalled},
 };
@@ -23,12 +23,12 @@ pub(crate) struct Edit<'e, T> {
 }
 
 impl<'e, T: Journalled> Edit<'e, T> {
-    pub(crate) fn begin(tables: &'e Readable<T>) -> heed::Result<Self> {
+    pub(crate) fn begin(tables: &'e SharedTables<T>) -> heed::Result<Self> {
         Ok(Self { committed: tables.view()?, changes: Changeset::default() })
     }
 
     /// What these changes have made of an entry; `None` if they have not touched it.
-    pub(crate) fn changed(&self, table: &'static str, key: &[u8]) -> Option<&Changed> {
+    pub(crate) fn changed(&self, table: &'static str, key: &[u8]) -> Option<&NewValue> {
         self.changes.get(table, key)
     }
 

@@ -18,16 +18,16 @@ use crate::{
     bug::{self, Bug},
     format::{
         changeset::Changeset,
-        key::{Changed, Key},
+        key::{Key, NewValue},
     },
     lmdb::{cursor::Visit, schema::RECORDS},
 };
 
 /// The overlays of an environment, and the records of a shard that are cached above them.
 ///
-/// No reader may find an older record than another one has found before. So the cache and the active overlay change in one
-/// step, under the lock of the overlay; and a reader adds a record only while it holds that lock and knows that nothing
-/// has changed since it found it.
+/// No reader may find an older record than another one has found before. So the cache and the active overlay change in
+/// one step, under the lock of the overlay; and a reader adds a record only while it holds that lock and knows that
+/// nothing has changed since it found it.
 #[derive(Debug, Default)]
 pub(crate) struct Overlays {
     current: RwLock<Layers>,
@@ -112,7 +112,8 @@ impl Overlays {
         self.layers().active.read(read)
     }
 
-    /// The journal's record of the next group. It refers only to the active overlay: a replay may begin behind the frozen one.
+    /// The journal's record of the next group. It refers only to the active overlay: a replay may begin behind the
+    /// frozen one.
     pub(crate) fn encode(&self, changes: &Changeset) -> Vec<u8> {
         let Layers { active, frozen } = self.layers();
         let before = frozen.filter(|_| bug::is_on(Bug::DeltaOfFrozen)).unwrap_or(active);
@@ -162,7 +163,7 @@ impl Overlays {
 
 impl Layers {
     /// What has become of an entry; `None` if the tables have its current state.
-    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<Changed> {
+    pub(crate) fn get(&self, table: &str, key: &[u8]) -> Option<NewValue> {
         let get = |overlay: &Overlay| overlay.read(|changes| changes.get(table, key).cloned());
         if bug::is_on(Bug::FrozenFirst) {
             return self.frozen.as_deref().and_then(get).or_else(|| get(&self.active));
@@ -172,9 +173,9 @@ impl Layers {
     }
 
     /// The first changed entry from a key on.
-    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(Key, Changed)> {
+    pub(crate) fn next(&self, table: &str, from: Bound<&[u8]>) -> Option<(Key, NewValue)> {
         let next = |overlay: &Overlay| {
-            let found = |(key, changed): (&Key, &Changed)| (key.clone(), changed.clone());
+            let found = |(key, changed): (&Key, &NewValue)| (key.clone(), changed.clone());
             overlay.read(|changes| changes.next(table, from).map(found))
         };
         first_of(next(&self.active), self.frozen.as_deref().and_then(next))
@@ -192,7 +193,7 @@ impl Overlay {
 }
 
 /// The entry with the lower key. Of two with the same key, the one that was changed later.
-pub(crate) fn first_of(later: Option<(Key, Changed)>, earlier: Option<(Key, Changed)>) -> Option<(Key, Changed)> {
+pub(crate) fn first_of(later: Option<(Key, NewValue)>, earlier: Option<(Key, NewValue)>) -> Option<(Key, NewValue)> {
     match (later, earlier) {
         (Some(later), Some(earlier)) => Some(if earlier.0 < later.0 { earlier } else { later }),
         (later, earlier) => later.or(earlier),
@@ -202,7 +203,7 @@ pub(crate) fn first_of(later: Option<(Key, Changed)>, earlier: Option<(Key, Chan
 /// Visits the entries of a table in the order of their keys, from `from` on, until `visit` stops: those that `walk`
 /// visits, with the changes that `next` finds from a key on. Returns whether it reached the end.
 pub(crate) fn merge<E>(
-    next: impl Fn(Bound<&[u8]>) -> Option<(Key, Changed)>,
+    next: impl Fn(Bound<&[u8]>) -> Option<(Key, NewValue)>,
     from: Option<&[u8]>,
     walk: impl FnOnce(&mut Visit<'_>) -> Result<bool, E>,
     visit: &mut Visit<'_>,

@@ -1,6 +1,7 @@
-//! Has the disk read the pages of many keys at once. A lookup in LMDB waits for each page that is not in memory, so one thread gets a few
-//! thousand records a second from a disk that could give it many times as many. When lookups turn out to wait, other threads make the
-//! following ones in advance and discard what they find: only the kernel's cache is different afterwards.
+//! Has the disk read the pages of many keys at once. A lookup in LMDB waits for each page that is not in memory, so one
+//! thread gets a few thousand records a second from a disk that could give it many times as many. When lookups turn out
+//! to wait, other threads make the following ones in advance and discard what they find: only the kernel's cache is
+//! different afterwards.
 
 use std::{
     cell::Cell,
@@ -15,19 +16,19 @@ use dynamo::ident::StoreKey;
 use super::read_view::View;
 use crate::lmdb::{schema::RECORDS, traits::Journalled};
 
-/// A lookup that takes longer may have waited for the disk; or for a processor, or its record is long.
+/// A lookup that takes longer may have waited for the disk; or for a CPU, or its record is long.
 const SLOW: Duration = Duration::from_micros(20);
 
-/// With fewer, it may have been the processor.
+/// With fewer, the cause may have been CPU contention.
 const SLOW_LOOKUPS_MIN: u32 = 2;
 
-/// Each thread must save so much waiting, which is several times what starting it costs.
+/// Each thread must save this much waiting, which is several times what starting it costs.
 const SAVED_BY_THREAD: Duration = Duration::from_micros(400);
 
 /// Disks gain little from more requests at a time.
 const THREADS_MAX: usize = 16;
 
-/// Of keys that are about to be changed, one in so many shows whether their pages are in memory.
+/// Of keys that are about to be changed, one in this many shows whether their pages are in memory.
 const SAMPLED: usize = 64;
 
 /// What the lookups of one batch have shown so far.
@@ -43,8 +44,8 @@ pub(crate) struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// To be called before each lookup, with the tables and the key of that one and of those that follow it. Returns what
-    /// [`ReadAhead::end`] needs.
+    /// To be called before each lookup, with the tables and the key of that one and of those that follow it. Returns
+    /// what [`ReadAhead::end`] needs.
     pub(crate) fn begin<'t, T: Journalled + 't>(
         &mut self,
         lookups: impl ExactSizeIterator<Item = (&'t T, StoreKey)>,
@@ -76,7 +77,7 @@ impl ReadAhead {
         }
     }
 
-    /// How many threads pay for so many further lookups.
+    /// How many threads are worth starting for the remaining lookups.
     fn threads_for(&self, lookups: usize) -> usize {
         if self.slow < SLOW_LOOKUPS_MIN || self.covered > 0 {
             return 0;
@@ -97,7 +98,8 @@ pub(crate) fn fetch_if_missing<T: Journalled>(tables: &T, keys: &[StoreKey]) {
     ahead.begin(keys.iter().map(|key| (tables, *key)));
 }
 
-/// Whether this thread has waited for a mapped page since it last asked (a major fault); `true` where the system does not say.
+/// Whether this thread has waited for a mapped page since it last asked (a major fault); `true` where the system does
+/// not say.
 fn has_waited_for_disk() -> bool {
     thread_local!(static FAULTS: Cell<u64> = const { Cell::new(0) });
     let stat = fs::read_to_string("/proc/thread-self/stat").unwrap_or_default();
@@ -110,7 +112,8 @@ fn touch<T: Journalled>(tables: &T, key: &StoreKey) {
     let _ = View::without_overlays(tables).map(|view| view.get(RECORDS, &key.0).is_ok());
 }
 
-/// Calls `work` once for each item, on so many threads including this one; on fewer if the system has none to spare.
+/// Calls `work` once for each item, on the given number of threads including this one; on fewer if the system has none
+/// to spare.
 fn in_parallel<T: Sync>(items: &[T], threads: usize, work: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
     let work = || std::iter::from_fn(|| items.get(next.fetch_add(1, Ordering::Relaxed))).for_each(&work);
@@ -143,7 +146,7 @@ mod tests {
     #[test]
     fn threads_are_started_only_where_they_save_waiting() {
         assert_eq!(after(&[3; 100]).threads_for(4_000), 0, "all is in memory");
-        assert_eq!(after(&[3, 20_000, 3]).threads_for(4_000), 0, "another thread had the processor once");
+        assert_eq!(after(&[3, 20_000, 3]).threads_for(4_000), 0, "another thread had the CPU once");
         assert_eq!(
             after(&[[3; 98].as_slice(), &[50, 20_000]].concat()).threads_for(400),
             0,

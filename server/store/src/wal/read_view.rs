@@ -11,12 +11,12 @@ use dynamo::record;
 
 use super::{
     overlay::{Layers, first_of, merge},
-    shared_tables::Readable,
+    shared_tables::SharedTables,
 };
 use crate::{
     bug::{self, Bug},
     error::{PageError, StorageErrorKind},
-    format::key::{Changed, Key},
+    format::key::{Key, NewValue},
     lmdb::{cursor::Visit, packing, pages::Pages, schema::RECORDS, traits::Journalled},
 };
 
@@ -58,7 +58,7 @@ pub(crate) struct PagesView<'t> {
     pages: Pages<'t>,
 }
 
-impl<T: Journalled> Readable<T> {
+impl<T: Journalled> SharedTables<T> {
     pub(crate) fn view(&self) -> heed::Result<View<'_, T>> {
         let tables = self.for_reading();
         if bug::is_on(Bug::SnapshotBeforeOverlays) {
@@ -136,7 +136,7 @@ impl<'t, T: Journalled> View<'t, T> {
         &self,
         table: &'static str,
         from: &[u8],
-        next: impl Fn(Bound<&[u8]>) -> Option<(Key, Changed)>,
+        next: impl Fn(Bound<&[u8]>) -> Option<(Key, NewValue)>,
         visit: &mut Visit<'_>,
     ) -> Result<(), ReadError> {
         let next = |from: Bound<&[u8]>| first_of(next(from), self.layers.next(table, from));

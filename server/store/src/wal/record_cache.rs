@@ -15,7 +15,7 @@ use rustc_hash::FxBuildHasher;
 use crate::{format::changeset::Changeset, lmdb::schema::RECORDS};
 
 /// What a record takes in addition: its key, twice its place in the tables of the cache, and what allocating it costs.
-const AROUND_BYTES: u64 = 160;
+const ENTRY_OVERHEAD_BYTES: u64 = 160;
 
 /// The usual length of a record: the cache makes space for the names of as many.
 const RECORD_BYTES_USUAL: u64 = 256;
@@ -23,7 +23,7 @@ const RECORD_BYTES_USUAL: u64 = 256;
 /// A record that takes more than this part of the cache is not worth the others.
 const PARTS_MIN: u64 = 64;
 
-/// What a processor fetches at once, and how much of a record it is made to fetch: it foresees the rest of a longer one by itself.
+/// The CPU's cache line, and how much of a record is prefetched: the hardware prefetcher reads the rest.
 const LINE_BYTES: usize = 64;
 const PREFETCHED_BYTES: usize = 2 << 10;
 
@@ -40,13 +40,13 @@ struct Weight;
 
 impl Weighter<StoreKey, Bytes> for Weight {
     fn weight(&self, _: &StoreKey, record: &Bytes) -> u64 {
-        AROUND_BYTES + record.len() as u64
+        ENTRY_OVERHEAD_BYTES + record.len() as u64
     }
 }
 
 impl RecordCache {
     pub(crate) fn new(bytes_max: u64) -> Self {
-        let usual = usize::try_from(bytes_max / (AROUND_BYTES + RECORD_BYTES_USUAL)).unwrap_or(usize::MAX);
+        let usual = usize::try_from(bytes_max / (ENTRY_OVERHEAD_BYTES + RECORD_BYTES_USUAL)).unwrap_or(usize::MAX);
         let records = Cache::with(usual, bytes_max, Weight, FxBuildHasher, DefaultLifecycle::default());
         Self { records, bytes_max, is_paused: AtomicBool::new(false) }
     }
@@ -55,8 +55,8 @@ impl RecordCache {
         if self.is_paused.load(Ordering::Acquire) { None } else { self.records.get(key) }
     }
 
-    /// The cached ones of records that are about to be used, in the order of the keys, and in the processor's cache. In short loops it waits
-    /// for the memory of several at once; between the steps of a write it would wait for each by itself.
+    /// The cached records among `keys`, in order, prefetched into the CPU cache. A tight loop overlaps
+    /// their cache misses; between the steps of a write, each miss would stall on its own.
     pub(crate) fn prefetch(&self, keys: &[StoreKey]) -> Vec<(StoreKey, Bytes)> {
         let records: Vec<_> = keys.iter().filter_map(|key| Some((*key, self.get(key)?))).collect();
         let lines = records.iter().flat_map(|(_, record)| record.iter().take(PREFETCHED_BYTES).step_by(LINE_BYTES));
@@ -66,7 +66,7 @@ impl RecordCache {
 
     /// Adds a verified record, if it is not too long.
     pub(crate) fn insert(&self, key: StoreKey, record: Bytes) {
-        if (AROUND_BYTES + record.len() as u64) * PARTS_MIN > self.bytes_max {
+        if (ENTRY_OVERHEAD_BYTES + record.len() as u64) * PARTS_MIN > self.bytes_max {
             self.records.remove(&key);
         } else if !self.is_paused.load(Ordering::Acquire) {
             self.records.insert(key, record);
@@ -113,7 +113,7 @@ mod tests {
     use bytes::Bytes;
     use dynamo::ident::StoreKey;
 
-    use super::{AROUND_BYTES, RecordCache};
+    use super::{ENTRY_OVERHEAD_BYTES, RecordCache};
 
     #[test]
     fn it_keeps_to_its_size_and_takes_no_record_that_would_push_out_the_others() {
@@ -126,7 +126,7 @@ mod tests {
         assert!(cache.bytes() <= 1 << 20 && cache.bytes() > 1 << 19, "{}", cache.bytes());
         cache.insert(StoreKey([7; 32]), Bytes::from(vec![1; 400]));
         assert!(cache.get(&StoreKey([7; 32])).is_some());
-        cache.insert(StoreKey([7; 32]), Bytes::from(vec![2; (1 << 14) - AROUND_BYTES as usize + 1]));
+        cache.insert(StoreKey([7; 32]), Bytes::from(vec![2; (1 << 14) - ENTRY_OVERHEAD_BYTES as usize + 1]));
         assert_eq!(cache.get(&StoreKey([7; 32])), None, "the shorter one is outdated, and the longer one is too long");
     }
 }

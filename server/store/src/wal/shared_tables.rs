@@ -22,7 +22,7 @@ use crate::lmdb::traits::Reopen;
 /// Tables that stay readable after they can no longer be written, with what is not in them yet. The writer uses them
 /// through `Deref`.
 #[derive(Debug)]
-pub(crate) struct Readable<T> {
+pub(crate) struct SharedTables<T> {
     tables: T,
     reopened: OnceLock<T>,
     pub(crate) overlays: Overlays,
@@ -32,12 +32,12 @@ pub(crate) struct Readable<T> {
     pub(crate) is_shared: AtomicBool,
     /// How many entries the running checkpoint has not stored yet.
     pub(crate) entries_left: AtomicU64,
-    /// After so many transactions the next checkpoint fails.
+    /// After this many transactions the next checkpoint fails.
     #[cfg(test)]
     pub(crate) parts_until_failure: std::sync::atomic::AtomicUsize,
 }
 
-impl<T: Reopen> Readable<T> {
+impl<T: Reopen> SharedTables<T> {
     pub(crate) fn new(tables: T) -> Self {
         Self::with(tables, Overlays::default())
     }
@@ -60,14 +60,14 @@ impl<T: Reopen> Readable<T> {
         self.reopened.get().unwrap_or(&self.tables)
     }
 
-    /// Changes the tables with several transactions. Meanwhile [`Readable::while_whole`] waits. `change` sets whether more
-    /// have to follow.
+    /// Changes the tables with several transactions. Meanwhile [`SharedTables::while_whole`] waits. `change` sets
+    /// whether more have to follow.
     pub(crate) fn change_in_parts(&self, change: impl FnOnce(&mut bool) -> heed::Result<()>) -> heed::Result<()> {
         change(&mut self.is_partial.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Begins to read the tables alone, without the overlays: they are as a checkpoint has left them. Fails while there is
-    /// no space for the rest of one.
+    /// Begins to read the tables alone, without the overlays: they are as a checkpoint has left them. Fails while there
+    /// is no space for the rest of one.
     pub(crate) fn while_whole<R>(&self, begin: impl FnOnce() -> heed::Result<R>) -> heed::Result<R> {
         let is_partial = self.is_partial.read().unwrap_or_else(PoisonError::into_inner);
         if *is_partial {
@@ -77,7 +77,8 @@ impl<T: Reopen> Readable<T> {
         begin()
     }
 
-    /// To be called after a failed commit by the thread that made it: makes sure that the data committed before can be read.
+    /// To be called after a failed commit by the thread that made it: makes sure that the data committed before can be
+    /// read.
     pub(crate) fn reopen_if_failed(&self, part: impl Display) {
         if !has_failed(self.tables.env()) || self.reopened.get().is_some() {
             return;
@@ -94,7 +95,7 @@ impl<T: Reopen> Readable<T> {
     }
 }
 
-impl<T> Deref for Readable<T> {
+impl<T> Deref for SharedTables<T> {
     type Target = T;
 
     fn deref(&self) -> &T {

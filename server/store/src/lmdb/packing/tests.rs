@@ -22,15 +22,15 @@ use crate::{
         tables::Tables,
         traits::Journalled,
     },
-    wal::shared_tables::Readable,
+    wal::shared_tables::SharedTables,
 };
 
 type Model = BTreeMap<BlockKey, Vec<u8>>;
 type Listed = Vec<(Vec<u8>, Vec<u8>)>;
 type Changes = BTreeMap<BlockKey, Option<Vec<u8>>>;
 
-fn created(directory: &Path) -> Readable<Tables> {
-    Readable::new(Tables::create(directory, 1 << 30).unwrap())
+fn created(directory: &Path) -> SharedTables<Tables> {
+    SharedTables::new(Tables::create(directory, 1 << 30).unwrap())
 }
 
 pub(crate) fn key(number: u64) -> BlockKey {
@@ -54,7 +54,7 @@ fn store(tables: &Tables, changes: &Changes) -> heed::Result<()> {
     transaction.commit()
 }
 
-fn listed(tables: &Readable<Tables>, from: &[u8], most: usize) -> Result<Listed, PageError> {
+fn listed(tables: &SharedTables<Tables>, from: &[u8], most: usize) -> Result<Listed, PageError> {
     let mut seen = Vec::new();
     walk(&tables.stored_pages().unwrap(), RECORDS, Some(from), &mut |key, record| {
         seen.push((key.to_vec(), record.to_vec()));
@@ -63,7 +63,7 @@ fn listed(tables: &Readable<Tables>, from: &[u8], most: usize) -> Result<Listed,
     Ok(seen)
 }
 
-fn get(tables: &Readable<Tables>, key: &BlockKey) -> Result<Option<Vec<u8>>, StorageErrorKind> {
+fn get(tables: &SharedTables<Tables>, key: &BlockKey) -> Result<Option<Vec<u8>>, StorageErrorKind> {
     let view = tables.view().unwrap();
     view.get(RECORDS, key).map(|found| found.map(|record| record.to_vec())).map_err(|error| error.kind())
 }
@@ -125,7 +125,7 @@ fn blocks_are_fuller_than_pages_that_split_in_two_and_merge_when_records_are_rem
 }
 
 /// Stores 200 records, and changes the bytes of their second block. Returns the keys that were in it.
-fn damaged(tables: &Readable<Tables>, harm: impl FnOnce(&mut [u8])) -> Vec<BlockKey> {
+fn damaged(tables: &SharedTables<Tables>, harm: impl FnOnce(&mut [u8])) -> Vec<BlockKey> {
     let changes: Changes = (0..200).map(|number| (key(number), Some(record_of(number)))).collect();
     store(tables, &changes).unwrap();
     let mut transaction = tables.env.write_txn().unwrap();
@@ -154,7 +154,7 @@ fn a_damaged_block_is_an_error_for_its_keys_and_for_no_others() {
 }
 
 /// Makes every record longer, a few at a time, so that blocks overflow into their neighbours and pages are used again.
-fn lengthen(tables: &Readable<Tables>, keys: &[BlockKey]) {
+fn lengthen(tables: &SharedTables<Tables>, keys: &[BlockKey]) {
     for some in keys.chunks(3) {
         store(tables, &some.iter().map(|key| (*key, Some(vec![key[0]; 300]))).collect()).unwrap();
     }
@@ -205,7 +205,7 @@ fn records_are_counted_where_their_count_is_damaged_or_lost() {
         stamp.iter().for_each(|stamp| tables.stamps.put(&mut transaction, name, stamp).unwrap());
         transaction.commit().unwrap();
         drop(tables);
-        let tables = Readable::new(Tables::open(directory.path(), MAP_BYTES).unwrap());
+        let tables = SharedTables::new(Tables::open(directory.path(), MAP_BYTES).unwrap());
         store(&tables, &Changes::from([(key(200), Some(record_of(200)))])).unwrap();
         assert_eq!(records(&tables.stored_pages().unwrap()), Ok(201));
     }

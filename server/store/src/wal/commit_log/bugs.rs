@@ -1,6 +1,6 @@
-//! Random schedules of writes, checkpoints, readers, failing flushes and power cuts, on a simulated disk under the journal.
-//! Whatever happens, readers find what was acknowledged last, and nothing that was not. Each mistake that the engine can
-//! make breaks this in one of the schedules.
+//! Random schedules of writes, checkpoints, readers, failing flushes and power cuts, on a simulated disk under the
+//! journal. Whatever happens, readers find what was acknowledged last, and nothing that was not. Each mistake that the
+//! engine can make breaks this in one of the schedules.
 
 use std::{
     cell::RefCell,
@@ -21,7 +21,7 @@ use crate::{
     bug::{self, ALL},
     format::changeset::Changeset,
     lmdb::{schema::RECORDS, tables::Tables},
-    wal::{edit::Edit, overlay::Overlays, read_view::View, shared_tables::Readable},
+    wal::{edit::Edit, overlay::Overlays, read_view::View, shared_tables::SharedTables},
 };
 
 #[path = "../../../../journal/tests/journal/disk.rs"]
@@ -42,7 +42,7 @@ type Model = BTreeMap<StoreKey, Bytes>;
 type Log = CommitLog<Tables, SimulatedDisk>;
 
 struct Engine {
-    tables: Arc<Readable<Tables>>,
+    tables: Arc<SharedTables<Tables>>,
     log: Rc<RefCell<Log>>,
 }
 
@@ -66,7 +66,7 @@ impl Engine {
         let tables = Tables::open(directory, MAP_BYTES).map_err(|error| error.to_string())?;
         let open = |from, visit: &mut dyn FnMut(_, &[u8])| Journal::open_on(disk.clone(), &SETTINGS, from, visit);
         let journal = open_with(&tables, open).map_err(|error| error.to_string())?.journal;
-        let tables = Arc::new(Readable::with(tables, Overlays::with_cache(cache_bytes)));
+        let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
         let log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).map_err(|error| error.to_string())?;
         Ok(Self { tables, log: Rc::new(RefCell::new(log)) })
     }

@@ -1,5 +1,5 @@
-//! What is read over a journal, its overlays and the tables, compared with a plain map; and starts after power cuts, kills
-//! and damage.
+//! What is read over a journal, its overlays and the tables, compared with a plain map; and starts after power cuts,
+//! kills and damage.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ use crate::{
         stamps::put_stamp,
         tables::Tables,
     },
-    wal::{edit::Edit, overlay::Overlay, shared_tables::Readable},
+    wal::{edit::Edit, overlay::Overlay, shared_tables::SharedTables},
 };
 
 const IDENTITY: [u8; 16] = [5; 16];
@@ -87,7 +87,7 @@ proptest! {
     #[test]
     fn readers_see_what_a_map_would_hold_at_every_step_of_a_checkpoint(steps in steps(), from in any::<u8>()) {
         let directory = tempfile::tempdir().unwrap();
-        let tables = Readable::new(created(directory.path()));
+        let tables = SharedTables::new(created(directory.path()));
         let (mut model, mut frozen): (Model, Option<(Arc<Overlay>, bool)>) = (Model::new(), None);
         let mut version = 0_u8;
         for step in steps {
@@ -218,7 +218,7 @@ fn checkpoints_empty_the_journal_while_groups_go_on_and_a_start_finds_all() {
     let tables = created(directory.path());
     let journal = open(&tables, IDENTITY).unwrap().journal;
     let mut space = Space::new(Arc::clone(&tables.file), Some(MAP_BYTES), 1);
-    let tables = Arc::new(Readable::new(tables));
+    let tables = Arc::new(SharedTables::new(tables));
     let mut log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).unwrap();
     let (mut model, mut checkpoints, mut before) = (Model::new(), 0, Position(0));
     let need = SpaceNeeded { writes: 20, bytes: 20_000, is_delete: false, only_frees: false };
@@ -272,7 +272,7 @@ fn large(directory: &Path) -> (CommitLog<Tables>, Space) {
     let tables = Tables::create(directory, 1 << 30).unwrap();
     create(&tables, IDENTITY).unwrap();
     let (journal, space) = (open(&tables, IDENTITY).unwrap().journal, Space::new(Arc::clone(&tables.file), None, 1));
-    (CommitLog::new("test".to_owned(), Arc::new(Readable::new(tables)), journal).unwrap(), space)
+    (CommitLog::new("test".to_owned(), Arc::new(SharedTables::new(tables)), journal).unwrap(), space)
 }
 
 #[test]
