@@ -19,10 +19,21 @@ use dynamo::{
     version::Content,
 };
 
-use super::{
-    CompletionQueue, Health, OpenError, Progress, Store, StoreConfig, Submission,
-    packing::RecordChanges,
-    tables::{MAP_BYTES, RECORDS, Table, Tables},
+use crate::{
+    api::store::Store,
+    config::StoreConfig,
+    disk::health::Health,
+    error::OpenError,
+    group_commit::{
+        completion::{CompletionQueue, Progress},
+        queue::Submission,
+    },
+    limits::MAP_BYTES,
+    lmdb::{
+        packing_writer::RecordChanges,
+        schema::{RECORDS, Table},
+        tables::Tables,
+    },
 };
 
 const BITS: u8 = 6;
@@ -51,7 +62,7 @@ fn address(number: u64) -> Address {
     Address::new(Bytes::from_static(b"default"), Bytes::from(format!("inside {number}")))
 }
 
-/// Puts a value under each key, so many at once, and waits until all are durable.
+/// Puts a value under each key, in batches, and waits until all are durable.
 fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
     let queue = CompletionQueue::new();
     for some in numbers.collect::<Vec<_>>().chunks(at_once) {
@@ -291,7 +302,7 @@ fn a_row_that_contradicts_its_tree_is_noticed() {
     let mut row = *store.shard(0).views().get(&(BITS, prefix)).unwrap();
     row.records += 1;
     let mut transaction = tables.env.write_txn().unwrap();
-    tables.partitions.put(&mut transaction, &super::tables::partition_key(prefix, BITS), &row.encode()).unwrap();
+    tables.partitions.put(&mut transaction, &crate::lmdb::schema::partition_key(prefix, BITS), &row.encode()).unwrap();
     transaction.commit().unwrap();
     assert!(store.scrub_partition(prefix, BITS, None).unwrap().is_missing);
 }

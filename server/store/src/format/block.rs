@@ -4,34 +4,36 @@
 //! count u16 | checksum of the keys u32 | count × store key, ascending | count × end of its record u16 | records
 //! ```
 //!
-//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised. Its records have
-//! their own checksums, so damage to one leaves the others readable; and they have their names, from which damaged keys are made anew.
+//! Numbers are little-endian. A block is stored under its last key, by which one in the place of another is recognised.
+//! Its records have their own checksums, so damage to one leaves the others readable; and they have their names, from
+//! which damaged keys are reconstructed.
 
 use dynamo::record;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// What a page of 4 KiB has room for.
-pub(super) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
+pub(crate) const BLOCK_BYTES_MAX: usize = 4_096 - 16;
 
 const HEAD_BYTES: usize = 6;
 const END_BYTES: usize = 2;
 
-pub(super) type BlockKey = [u8; 32];
+pub(crate) type BlockKey = [u8; 32];
 
 /// A record as it is stored, with its key.
-pub(super) type Entry<'b> = (&'b BlockKey, &'b [u8]);
+pub(crate) type Entry<'b> = (&'b BlockKey, &'b [u8]);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Block<'k, 'b> {
-    /// They are elsewhere if they were mended.
+pub(crate) struct Block<'k, 'b> {
+    /// They are elsewhere if they were repaired.
     keys: &'k [BlockKey],
     ends: &'b [[u8; END_BYTES]],
     records: &'b [u8],
 }
 
 impl<'k, 'b: 'k> Block<'k, 'b> {
-    /// The block that is stored under a key, in `mended` if keys of it were damaged. `None` if it is damaged as a whole.
-    pub(super) fn read(last: &[u8], bytes: &'b [u8], mended: &'k mut Vec<u8>) -> Option<Self> {
+    /// The block that is stored under a key, in `repaired` if keys of it were damaged. `None` if it is damaged as a
+    /// whole.
+    pub(crate) fn read(last: &[u8], bytes: &'b [u8], repaired: &'k mut Vec<u8>) -> Option<Self> {
         let (mut block, stored) = Self::parse(bytes)?;
         if stored != checksum(block.keys.as_flattened()) {
             let mut buffer = Vec::new();
@@ -41,11 +43,11 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
                 (claimed.map_or(*key, |claimed| claimed.0), claimed.is_some())
             };
             let (keys, are_verified): (Vec<BlockKey>, Vec<bool>) = block.entries().map(claimed).unzip();
-            *mended = keys.into_flattened();
-            block.keys = mended.as_chunks().0;
+            *repaired = keys.into_flattened();
+            block.keys = repaired.as_chunks().0;
             // The checksum may be what is damaged.
             let is_whole = block.keys.is_sorted_by(|left, right| left < right) && !are_verified.contains(&false);
-            if stored != checksum(mended) && !is_whole {
+            if stored != checksum(repaired) && !is_whole {
                 return None;
             }
         }
@@ -53,7 +55,7 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
     }
 
     /// What may be a block, with any bytes behind it. Only its records' own checksums tell.
-    pub(super) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
+    pub(crate) fn unchecked(bytes: &'b [u8]) -> Option<Self> {
         Self::parse(&bytes[..bytes.len().min(BLOCK_BYTES_MAX)]).map(|(block, _)| block)
     }
 
@@ -65,22 +67,22 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
         Some((Self { keys: keys.as_chunks().0, ends: ends.as_chunks().0, records }, *stored))
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
+    pub(crate) fn get(&self, key: &[u8]) -> Option<&'b [u8]> {
         let key: &BlockKey = key.try_into().ok()?;
         self.keys.iter().position(|other| other == key).map(|at| self.record(at))
     }
 
     /// Whether a key lies between its first and its last one, so that no other block can have it.
-    pub(super) fn spans(&self, key: &[u8]) -> bool {
+    pub(crate) fn spans(&self, key: &[u8]) -> bool {
         self.range().is_some_and(|(first, last)| first[..] <= *key && *key <= last[..])
     }
 
     /// Its first and its last key.
-    pub(super) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
+    pub(crate) fn range(&self) -> Option<(&'k BlockKey, &'k BlockKey)> {
         self.keys.first().zip(self.keys.last())
     }
 
-    pub(super) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'k>> {
+    pub(crate) fn entries(self) -> impl ExactSizeIterator<Item = Entry<'k>> {
         let Self { keys, ends, records } = self;
         let block = Block { keys, ends, records };
         keys.iter().enumerate().map(move |(at, key)| (key, block.record(at)))
@@ -94,12 +96,12 @@ impl<'k, 'b: 'k> Block<'k, 'b> {
 }
 
 /// The length of one block with these entries.
-pub(super) fn length(entries: &[Entry<'_>]) -> usize {
+pub(crate) fn length(entries: &[Entry<'_>]) -> usize {
     HEAD_BYTES + entries.iter().map(entry_bytes).sum::<usize>()
 }
 
 /// Divides entries among as few blocks as can take them, all about equally full.
-pub(super) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item = &'e [Entry<'b>]> {
+pub(crate) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item = &'e [Entry<'b>]> {
     const ROOM: usize = BLOCK_BYTES_MAX - HEAD_BYTES;
     let mut left = length(entries) - HEAD_BYTES;
     std::iter::from_fn(move || {
@@ -116,7 +118,7 @@ pub(super) fn divide<'e, 'b>(mut entries: &'e [Entry<'b>]) -> impl Iterator<Item
 }
 
 /// Replaces the content of `bytes` by the block of entries that fit into one.
-pub(super) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
+pub(crate) fn encode(entries: &[Entry<'_>], bytes: &mut Vec<u8>) {
     debug_assert!(length(entries) <= BLOCK_BYTES_MAX);
     bytes.clear();
     bytes.extend_from_slice(&(entries.len() as u16).to_le_bytes());
@@ -148,7 +150,7 @@ mod tests {
     };
 
     use super::{BLOCK_BYTES_MAX, Block, BlockKey, Entry, HEAD_BYTES, divide, encode, length};
-    use crate::packing::tests::{key, record_of};
+    use crate::lmdb::packing::tests::{key, record_of};
 
     fn records(lengths: &[usize]) -> Vec<(BlockKey, Vec<u8>)> {
         (0..).zip(lengths).map(|(number, length)| ([number; 32], vec![number; *length])).collect()
@@ -161,14 +163,14 @@ mod tests {
     proptest! {
         #[test]
         fn entries_are_divided_among_full_blocks_and_found_there(lengths in vec(0..=512_usize, 0..200)) {
-            let (records, mut bytes, mut mended) = (records(&lengths), Vec::new(), Vec::new());
+            let (records, mut bytes, mut repaired) = (records(&lengths), Vec::new(), Vec::new());
             let entries = entries(&records);
             let parts: Vec<_> = divide(&entries).collect();
             assert_eq!(parts.concat(), entries);
             assert!(parts.len() <= 1 + length(&entries) / (BLOCK_BYTES_MAX - 550));
             for part in parts {
                 encode(part, &mut bytes);
-                let block = Block::read(part[part.len() - 1].0, &bytes, &mut mended).unwrap();
+                let block = Block::read(part[part.len() - 1].0, &bytes, &mut repaired).unwrap();
                 assert!(block.entries().eq(part.iter().copied()));
                 assert!(part.iter().all(|(key, record)| block.get(*key) == Some(record)));
                 assert_eq!(block.get(&[255; 32]), None);
@@ -186,14 +188,14 @@ mod tests {
     fn a_flipped_bit_in_a_key_harms_nothing_and_elsewhere_is_noticed_or_harms_at_most_two_records() {
         let mut records: Vec<_> = (0..20).map(|number| (key(number), record_of(number))).collect();
         records.sort();
-        let (last, mut bytes, mut mended) = (records[19].0, Vec::new(), Vec::new());
+        let (last, mut bytes, mut repaired) = (records[19].0, Vec::new(), Vec::new());
         encode(&entries(&records), &mut bytes);
-        assert!(Block::read(&records[18].0, &bytes, &mut mended).is_none(), "in the place of another");
-        assert!(Block::read(&[0; 32], &[0; 100], &mut mended).is_none(), "zeros");
+        assert!(Block::read(&records[18].0, &bytes, &mut repaired).is_none(), "in the place of another");
+        assert!(Block::read(&[0; 32], &[0; 100], &mut repaired).is_none(), "zeros");
         for bit in 0..8 * bytes.len() {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let harmed = Block::read(&last, &flipped, &mut mended)
+            let harmed = Block::read(&last, &flipped, &mut repaired)
                 .map(|block| records.iter().filter(|(key, record)| block.get(key) != Some(record)).count());
             match bit / 8 {
                 0..2 => assert_eq!(harmed, None, "the count, bit {bit}"),

@@ -18,20 +18,25 @@ use dynamo::{
 use heed::{CommitOrAbort, Env, WithoutTls};
 use journal::Journal;
 
-use super::shared::NAME;
 use crate::{
-    StoreIdentity,
-    bounds::Mapping,
-    commit_log::{self, Recovered},
+    config::StoreIdentity,
     directory::{Directory, HINTS_NUMBER, journal_identity},
+    disk::{filesystem, health::SharedHealth},
     error::OpenError,
-    filesystem,
-    health::SharedHealth,
-    pages::{self, Pages},
-    readable::Reopen,
-    tables::{DATA_FILE, Environment, STAMPS, Table, put_stamp, reopen, stamp},
-    view::Journalled,
+    lmdb::{
+        guard,
+        mapping::Mapping,
+        pages::Pages,
+        schema::{DATA_FILE, STAMPS, Table},
+        stamps::{put_stamp, stamp},
+        tables::{Environment, reopen},
+        traits::{Journalled, Reopen},
+    },
+    wal::commit_log::{self, RecoveredJournal},
 };
+
+/// The name of the hints in the log.
+pub(super) const NAME: &str = "hints";
 
 const ENVIRONMENT: &str = "hints";
 pub(super) const HINTS: &str = "hints";
@@ -53,7 +58,7 @@ pub(super) struct HintTables {
 }
 
 /// The environment and what was read from it.
-pub(super) struct Opened {
+pub(super) struct OpenHints {
     pub(super) tables: HintTables,
     pub(super) health: SharedHealth,
     pub(super) backlog: Vec<(NodeId, HintUsage)>,
@@ -116,9 +121,9 @@ pub(super) fn make(identity: &StoreIdentity, data: &Path, map_bytes: u64) -> Res
 /// Opens the environment, brings into its tables what only the journal has, and reads the rows of all owners. An
 /// unreadable row means that an unknown number of hints is lost, so opening fails. If the table has more or fewer hints
 /// than the rows say, the hints count as damaged and are only read.
-pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Journal), OpenError> {
+pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(OpenHints, Journal), OpenError> {
     // Damaged hints answer no read, and their owners sync: what the tables could not take stays in the journal.
-    let (tables, Recovered { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
+    let (tables, RecoveredJournal { journal, damage, .. }) = commit_log::with_space(map_bytes, |map_bytes| {
         let tables = open_tables(directory, map_bytes)?;
         let journal = directory.open_journal(&tables, HINTS_NUMBER)?;
         Ok((tables, journal))
@@ -137,7 +142,7 @@ pub(super) fn open(directory: &Directory, map_bytes: u64) -> Result<(Opened, Jou
     } else if expected != hints {
         health.damaged(NAME, format!("the rows say {expected} hints, the table says {hints}"));
     }
-    Ok((Opened { tables, health, backlog, aside }, journal))
+    Ok((OpenHints { tables, health, backlog, aside }, journal))
 }
 
 /// Opens the tables and checks that they belong to this directory.
@@ -157,7 +162,7 @@ fn open_tables(directory: &Directory, map_bytes: u64) -> Result<HintTables, Open
         return Err(OpenError::WrongIdentity { path: path.to_owned(), what: "directory", found, expected });
     }
     drop(transaction);
-    pages::seal(&tables);
+    guard::seal(&tables);
     Ok(tables)
 }
 

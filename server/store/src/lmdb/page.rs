@@ -1,12 +1,13 @@
-//! One page of LMDB, and what makes it sound. Every access is checked against the page's bounds, whatever its bytes are.
+//! One page of LMDB, and what makes it sound. Every access is checked against the page's bounds, whatever its bytes
+//! are.
 //!
-//! LMDB keeps a page compact: its nodes fill it without gaps from the offset `upper` to its end. So their lengths must add
-//! up to that, which reveals a damaged count, offset or length although the page has no checksum.
+//! LMDB keeps a page compact: its nodes fill it without gaps from the offset `upper` to its end. So their lengths must
+//! add up to that, which reveals a damaged count, offset or length although the page has no checksum.
 
 use std::{borrow::Cow, cmp::Ordering, fs::File, ops::Range, os::unix::fs::FileExt};
 
-use super::{PageError, Result};
-use crate::{bounds::Memory, filesystem};
+use super::mapping::Memory;
+use crate::{disk::filesystem, error::PageError};
 
 pub(super) const PAGE_HEAD_BYTES: usize = 16;
 pub(super) const NODE_HEAD_BYTES: usize = 8;
@@ -22,6 +23,8 @@ const NODE_TABLE: u16 = 0x02;
 
 /// The pages of a longer value are asked for at once: touching them would fetch one after the other.
 const LONG_VALUE_BYTES: usize = 8 << 10;
+
+pub(super) type Result<T, E = PageError> = std::result::Result<T, E>;
 
 /// Reads pages by their numbers.
 #[derive(Clone, Copy)]
@@ -148,7 +151,8 @@ impl Page<'_> {
         Ok(Node { key, flags: half(bytes, start + 4), value_bytes, value_at })
     }
 
-    /// In a leaf, the first node whose key is not less than `key`, or the count. In a branch, the node that leads to `key`.
+    /// In a leaf, the first node whose key is not less than `key`, or the count. In a branch, the node that leads to
+    /// `key`.
     pub(super) fn search(&self, key: &[u8]) -> Result<usize> {
         // The first key of a branch stands for everything below the second.
         let (mut low, mut high) = (usize::from(self.is_branch), self.count);

@@ -2,22 +2,22 @@
 //!
 //! LMDB reports a full disk in the middle of a commit, as an input/output error that looks like that of a failing disk.
 //! So where a disk is not nearly empty, the space that a group needs in the worst case is reserved in the file system
-//! *before* the group's transaction, when a refusal does no harm. If that much is not available, the group may still fit
-//! into free pages. This can't be known in advance: a long value needs adjacent pages, and pages freed last can't be used
-//! yet. A commit that fails then is attributed to the full disk ([`Space::is_disk_full`]). Two limits keep space for
-//! deletes, which need pages before they free any.
+//! *before* the group's transaction, when a refusal does no harm. If that much is not available, the group may still
+//! fit into free pages. This can't be known in advance: a long value needs adjacent pages, and pages freed last can't
+//! be used yet. A commit that fails then is attributed to the full disk ([`Space::is_disk_full`]). Two limits keep
+//! space for deletes, which need pages before they free any.
 
 use std::{
     cell::Cell,
-    fs::{self, File},
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    fs::File,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use rustix::io::Errno;
 
-use super::{directory::BALLAST_FILE, error::OpenError, filesystem, pages::Pages, tables::BLOCKS, view::Journalled};
+use super::{pages::Pages, schema::BLOCKS, traits::Journalled};
+use crate::{disk::filesystem, error::is_out_of_space};
 
 /// From here on clients may not write values; peers may still replicate values that they have accepted.
 pub const SOFT_PERCENT: u64 = 85;
@@ -25,33 +25,27 @@ pub const SOFT_PERCENT: u64 = 85;
 /// From here on only deletes are accepted.
 pub const HARD_PERCENT: u64 = 95;
 
-/// The size of the ballast on a large disk: space for a few thousand deletes, which free more.
-const BALLAST_BYTES_MAX: u64 = 32 << 20;
-
 /// Space is reserved in steps of this size, so that few commits pay for it.
 const STEP_BYTES_MAX: u64 = 64 << 20;
 const STEP_BYTES_MIN: u64 = 1 << 20;
 
-/// A disk with as much free space for each shard, besides several times what its next transaction can need, is not
+/// A disk with this much free space for each shard, besides several times what its next transaction can need, is not
 /// about to be full: nothing is reserved there, and its free space is not measured for every group.
-const ROOMY_BYTES: u64 = 1 << 30;
-const ROOMY_TIMES: u64 = 4;
+const HEADROOM_BYTES: u64 = 1 << 30;
+const HEADROOM_FACTOR: u64 = 4;
 
-/// How old a measurement of such a disk may be: other programs write less than [`ROOMY_BYTES`] in that time.
+/// How old a measurement of such a disk may be: other programs write less than [`HEADROOM_BYTES`] in that time.
 const MEASURED_MAX: Duration = Duration::from_millis(100);
-
-/// How long to wait before trying to restore the ballast.
-const BALLAST_PAUSE: Duration = Duration::from_secs(10);
 
 /// Pages that a commit needs besides those of its writes: LMDB's list of free pages, the table of tables, the partition
 /// rows, the log's end and beginning, a stored tree node.
-const AROUND_PAGES: u64 = 16;
+const COMMIT_OVERHEAD_PAGES: u64 = 16;
 
 /// Deletes that share a transaction when the disk is nearly full: few enough to fit, enough to free space.
-pub(super) const DELETES_AT_ONCE: usize = 4;
+pub(crate) const DELETES_AT_ONCE: usize = 4;
 
-/// Every other write leaves space for so many transactions of deletes: pages that one of them frees can be used by the
-/// third after it.
+/// Every other write leaves space for this many transactions of deletes: pages that one of them frees can be used by
+/// the third after it.
 const DELETES_AHEAD: u64 = 3;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,11 +59,11 @@ pub enum Pressure {
 
 /// How much space a shard uses and may use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct SpaceUsage {
+pub(crate) struct SpaceUsage {
     /// Bytes of the pages in use.
-    pub(super) live_bytes: u64,
+    pub(crate) live_bytes: u64,
     /// Bytes that may be in use: the size limit, or what the disk has.
-    pub(super) capacity_bytes: u64,
+    pub(crate) capacity_bytes: u64,
     /// Bytes up to the file's last page, including free pages.
     end_bytes: u64,
     page_bytes: u64,
@@ -82,22 +76,22 @@ pub(super) struct SpaceUsage {
 
 /// The space that a group needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SpaceNeeded {
-    pub(super) writes: u64,
-    pub(super) bytes: u64,
+pub(crate) struct SpaceNeeded {
+    pub(crate) writes: u64,
+    pub(crate) bytes: u64,
     /// Whether its operations leave no space for deletes: they free some, or restore what there was.
-    pub(super) is_delete: bool,
+    pub(crate) is_delete: bool,
     /// Whether all of them free space.
-    pub(super) only_frees: bool,
+    pub(crate) only_frees: bool,
 }
 
 /// There is not enough space for a group.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct NoSpace;
+pub(crate) struct NoSpace;
 
 /// The disk space of one shard, or of the hints.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(crate) struct Space {
     file: Arc<File>,
     /// The shard's part of the configured size limit.
     budget_bytes: Option<u64>,
@@ -144,7 +138,7 @@ enum Promise {
 
 impl Space {
     /// The space of the shard that has this file open.
-    pub(super) fn new(file: Arc<File>, budget_bytes: Option<u64>, shards: u8) -> Self {
+    pub(crate) fn new(file: Arc<File>, budget_bytes: Option<u64>, shards: u8) -> Self {
         let promise = if filesystem::is_overwritten_in_place(&file) { Promise::Kept } else { Promise::Copied };
         Self {
             file,
@@ -159,8 +153,9 @@ impl Space {
     }
 
     fn disk(&self) -> DiskSpace {
-        let is_fresh =
-            |known: &DiskSpace| known.available_bytes / self.shards >= ROOMY_BYTES && known.at.elapsed() < MEASURED_MAX;
+        let is_fresh = |known: &DiskSpace| {
+            known.available_bytes / self.shards >= HEADROOM_BYTES && known.at.elapsed() < MEASURED_MAX
+        };
         self.measured.get().filter(is_fresh).unwrap_or_else(|| {
             let disk = DiskSpace {
                 at: Instant::now(),
@@ -173,7 +168,7 @@ impl Space {
     }
 
     /// Measures how full an environment is.
-    pub(super) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
+    pub(crate) fn measure<T: Journalled>(&self, tables: &T) -> heed::Result<SpaceUsage> {
         let (pages, page_bytes) = (Pages::copied(tables)?, tables.mapping().page_bytes as u64);
         let (mut live_pages, mut depth, mut blocks_depth, mut blocks) = (0, 0, 0, 0);
         for name in T::TABLES {
@@ -200,20 +195,20 @@ impl Space {
 
     /// Makes sure that a group of this size can't run out of space, neither on disk nor within the size limit, where
     /// LMDB's map ends. A group with other writes than deletes must leave the space that deletes will need.
-    pub(super) fn prepare(&mut self, survey: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
-        let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * survey.worst_bytes(DELETES_AT_ONCE as u64, 0) };
-        let worst = survey.worst_bytes(need.writes, need.bytes) + reserve;
+    pub(crate) fn prepare(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
+        let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0) };
+        let worst = usage.worst_bytes(need.writes, need.bytes) + reserve;
         self.worst_bytes = worst;
         // LMDB may use free pages before it appends new ones.
-        let free = survey.end_bytes.saturating_sub(survey.live_bytes);
-        let (most, least) = (survey.end_bytes + worst, survey.end_bytes + worst.saturating_sub(free));
-        let limit = self.limit(survey, need);
+        let free = usage.end_bytes.saturating_sub(usage.live_bytes);
+        let (most, least) = (usage.end_bytes + worst, usage.end_bytes + worst.saturating_sub(free));
+        let limit = self.limit(usage, need);
         if least > limit {
             return Err(NoSpace);
         }
         // Try what is reserved already, then one step more than needed, so that the next groups need not reserve, then
         // exactly what is needed.
-        let step = (survey.capacity_bytes / 64).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
+        let step = (usage.capacity_bytes / 64).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         let is_ample = self.is_allocated(most.min(limit))
             || [most + step, most].into_iter().any(|end| self.allocate(end.min(limit)));
         self.backing = match self.promise {
@@ -233,7 +228,7 @@ impl Space {
     /// Whether a group, whose changes reach the tables later and together with others, will certainly find space there.
     /// If there are free pages enough, of which readers may still hold some, only long values need space behind the
     /// file's end, because their pages must be neighbours. Space there is reserved now. Leaves what deletes will need.
-    pub(super) fn is_certain(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> bool {
+    pub(crate) fn is_certain(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> bool {
         let worst = usage.checkpoint_bytes(need) + DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0);
         let is_within = usage.end_bytes.saturating_sub(usage.live_bytes) >= 2 * worst;
         let end = usage.end_bytes + if is_within { 2 * need.bytes } else { worst };
@@ -242,7 +237,7 @@ impl Space {
             return false;
         }
         self.worst_bytes = worst;
-        if self.disk().available_bytes / self.shards >= ROOMY_BYTES + ROOMY_TIMES * worst {
+        if self.disk().available_bytes / self.shards >= HEADROOM_BYTES + HEADROOM_FACTOR * worst {
             self.backing = Backing::Disk;
             return true;
         }
@@ -263,7 +258,7 @@ impl Space {
     /// Whether a full disk explains the failed commit of the group that was prepared last. This holds only if LMDB has
     /// not failed for good: it writes pages first and its header last, so nothing was changed then, and the next group
     /// may be tried.
-    pub(super) fn is_disk_full(&self, error: &heed::Error) -> bool {
+    pub(crate) fn is_disk_full(&self, error: &heed::Error) -> bool {
         match error {
             // The error that LMDB gives when the disk fills up in the middle of a write.
             heed::Error::Io(error) if Errno::from_io_error(error) == Some(Errno::IO) => {
@@ -274,13 +269,13 @@ impl Space {
                     Backing::Disk => filesystem::available_bytes(&self.file) < self.worst_bytes + STEP_BYTES_MAX,
                 }
             }
-            heed::Error::Io(error) => filesystem::is_full(error),
+            heed::Error::Io(error) => is_out_of_space(error),
             _ => false,
         }
     }
 
-    /// Where the file has to end after a group. Deletes may go beyond a size limit that is lower than what was stored before:
-    /// they need pages, and nothing else makes the file smaller again.
+    /// Where the file has to end after a group. Deletes may go beyond a size limit that is lower than what was stored
+    /// before: they need pages, and nothing else makes the file smaller again.
     fn limit(&self, usage: &SpaceUsage, need: &SpaceNeeded) -> u64 {
         match self.budget_bytes {
             Some(budget) if need.only_frees => budget.max(usage.map_bytes),
@@ -308,11 +303,11 @@ impl Space {
 
 impl SpaceUsage {
     /// Counts what the tables do not have yet.
-    pub(super) fn with_pending(self, bytes: u64) -> Self {
+    pub(crate) fn with_pending(self, bytes: u64) -> Self {
         Self { live_bytes: self.live_bytes + bytes, ..self }
     }
 
-    pub(super) fn pressure(&self) -> Pressure {
+    pub(crate) fn pressure(&self) -> Pressure {
         let percent = self.live_bytes.saturating_mul(100) / self.capacity_bytes.max(1);
         match percent {
             HARD_PERCENT.. => Pressure::Hard,
@@ -322,13 +317,14 @@ impl SpaceUsage {
     }
 
     /// How many writes may share a transaction, so that it needs at most half of the space that is left.
-    pub(super) fn writes_max(&self) -> usize {
+    pub(crate) fn writes_max(&self) -> usize {
         let spare = self.capacity_bytes.saturating_sub(self.live_bytes) / self.page_bytes.max(1);
         usize::try_from(spare / 2 / (self.depth + 2)).unwrap_or(usize::MAX).max(1)
     }
 
-    /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes, as
-    /// many again if all of them are split, a neighbour for each block, the branches above them, and separate pages for large values.
+    /// The most that a transaction with many sorted changes can add to the file: a copy of every page that it changes,
+    /// as many again if all of them are split, a neighbour for each block, the branches above them, and separate pages
+    /// for large values.
     fn checkpoint_bytes(&self, need: &SpaceNeeded) -> u64 {
         let changed = need.writes.min(self.live_bytes / self.page_bytes.max(1));
         let neighbours = need.writes.min(self.blocks);
@@ -337,7 +333,7 @@ impl SpaceUsage {
             + changed / 8
             + 2 * need.bytes / self.page_bytes.max(1)
             + self.depth
-            + AROUND_PAGES;
+            + COMMIT_OVERHEAD_PAGES;
         pages * self.page_bytes
     }
 
@@ -346,83 +342,9 @@ impl SpaceUsage {
     fn worst_bytes(&self, writes: u64, bytes: u64) -> u64 {
         let live = self.live_bytes / self.page_bytes.max(1);
         let copies = writes.saturating_mul(self.depth + 1).min(live);
-        let pages = copies + writes + writes / 8 + 2 * bytes / self.page_bytes.max(1) + AROUND_PAGES;
+        let pages = copies + writes + writes / 8 + 2 * bytes / self.page_bytes.max(1) + COMMIT_OVERHEAD_PAGES;
         pages * self.page_bytes
     }
-}
-
-/// A file that only takes up space. It is deleted when the disk is so full that not even deletes could be written.
-#[derive(Debug)]
-pub(super) struct Ballast {
-    path: PathBuf,
-    state: Mutex<BallastState>,
-}
-
-#[derive(Debug, Default)]
-struct BallastState {
-    held_bytes: u64,
-    tried: Option<Instant>,
-}
-
-impl Ballast {
-    /// The ballast of a data directory, created if there is enough space.
-    pub(super) fn take(path: PathBuf) -> Self {
-        let ballast = Self { path, state: Mutex::default() };
-        ballast.restore();
-        ballast
-    }
-
-    /// Deletes the ballast. Returns whether that freed any space.
-    pub(super) fn release(&self) -> bool {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.held_bytes == 0 {
-            return false;
-        }
-        *state = BallastState { held_bytes: 0, tried: Some(Instant::now()) };
-        delete_ballast(&self.path)
-    }
-
-    /// Creates the ballast again if it was deleted or is too small, and the disk has several times as much free space.
-    pub(super) fn restore(&self) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if state.held_bytes >= BALLAST_BYTES_MAX || state.tried.is_some_and(|tried| tried.elapsed() < BALLAST_PAUSE) {
-            return;
-        }
-        state.tried = Some(Instant::now());
-        let take = || {
-            let file = File::options().write(true).create(true).truncate(false).open(&self.path)?;
-            let held = filesystem::occupied_bytes(&file);
-            let bytes = (filesystem::available_bytes(&file).saturating_add(held) / 16).min(BALLAST_BYTES_MAX);
-            if held < bytes {
-                filesystem::allocate(&file, 0, bytes)?;
-            }
-            std::io::Result::Ok(filesystem::occupied_bytes(&file))
-        };
-        match take() {
-            Ok(held_bytes) => state.held_bytes = held_bytes,
-            Err(error) => tracing::warn!(%error, "no space for the ballast file yet"),
-        }
-    }
-}
-
-/// Runs an action in a data directory; if the disk is full, deletes the ballast and tries again. For callers that are
-/// opening the directory and have no [`Ballast`] yet.
-pub(super) fn with_ballast_released<T>(
-    directory: &Path,
-    act: impl Fn() -> Result<T, OpenError>,
-) -> Result<T, OpenError> {
-    match act() {
-        Err(error) if error.is_full() && delete_ballast(&directory.join(BALLAST_FILE)) => act(),
-        result => result,
-    }
-}
-
-fn delete_ballast(path: &Path) -> bool {
-    let is_freed = fs::remove_file(path).is_ok();
-    if is_freed {
-        tracing::warn!("the disk is full: the ballast file is deleted, so that deletes can still be written");
-    }
-    is_freed
 }
 
 #[cfg(test)]
@@ -431,7 +353,7 @@ mod tests {
 
     use super::{NoSpace, Pressure, Space, SpaceNeeded, SpaceUsage};
 
-    fn survey(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
+    fn usage(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
         SpaceUsage {
             live_bytes,
             capacity_bytes,
@@ -445,11 +367,11 @@ mod tests {
 
     #[test]
     fn pressure_rises_at_85_and_at_95_percent() {
-        let of = |live| survey(live, 1_000_000).pressure();
+        let of = |live| usage(live, 1_000_000).pressure();
         assert_eq!([of(0), of(849_999), of(850_000)], [Pressure::Free, Pressure::Free, Pressure::Soft]);
         assert_eq!([of(949_999), of(950_000), of(2_000_000)], [Pressure::Soft, Pressure::Hard, Pressure::Hard]);
-        assert_eq!(survey(0, 0).pressure(), Pressure::Free);
-        assert_eq!(survey(1, 0).pressure(), Pressure::Hard);
+        assert_eq!(usage(0, 0).pressure(), Pressure::Free);
+        assert_eq!(usage(1, 0).pressure(), Pressure::Hard);
     }
 
     #[test]
@@ -460,16 +382,16 @@ mod tests {
         let need = |is_delete| SpaceNeeded { writes: 4, bytes: 400, is_delete, only_frees: is_delete };
         let ends: Vec<(u64, bool)> = (0..budget / 4096)
             .flat_map(|page| [false, true].map(|is_delete| (page * 4096, is_delete)))
-            .filter(|(end, is_delete)| space.prepare(&survey(*end, budget), &need(*is_delete)).is_ok())
+            .filter(|(end, is_delete)| space.prepare(&usage(*end, budget), &need(*is_delete)).is_ok())
             .collect();
         let last = |of: bool| ends.iter().filter(|(_, is_delete)| *is_delete == of).map(|(end, _)| *end).max().unwrap();
         assert!(last(true) > last(false) + (256 << 10), "{} and {}", last(true), last(false));
         assert!(last(true) < budget);
-        assert_eq!(space.prepare(&survey(budget, budget), &need(true)), Err(NoSpace));
+        assert_eq!(space.prepare(&usage(budget, budget), &need(true)), Err(NoSpace));
         assert!(file.metadata().unwrap().len() <= budget, "room was taken beyond the budget");
 
         // The limit was lowered below what is stored.
-        let stored = SpaceUsage { map_bytes: 3 * budget, ..survey(2 * budget, budget) };
+        let stored = SpaceUsage { map_bytes: 3 * budget, ..usage(2 * budget, budget) };
         assert_eq!(space.prepare(&stored, &need(false)), Err(NoSpace));
         assert_eq!(space.prepare(&stored, &SpaceNeeded { only_frees: false, ..need(true) }), Err(NoSpace));
         assert_eq!(space.prepare(&stored, &need(true)), Ok(()));

@@ -9,21 +9,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{
-    merkle::NODE_BYTES,
-    replica::{PartitionCounts, PartitionRow},
-};
+use dynamo::{merkle::NODE_BYTES, replica::PartitionCounts};
 
 use super::{
-    abort_reason::AbortReason,
-    forest::TreeRange,
-    listing::list_all,
-    recount::{Recount, RecountStep},
-    replay::closed_at,
     rows::ShardRows,
-    shard::{Committed, Shard, partition_id},
-    space::SpaceNeeded,
+    state::Shard,
     writer::{Writer, aborted_by_rows, commit},
+};
+use crate::{
+    lmdb::space::SpaceNeeded,
+    merkle::{
+        forest::TreeRange,
+        listing::list_all,
+        recount::{Recount, RecountStep},
+        recovery::closed_at,
+    },
+    wal::abort_reason::AbortReason,
 };
 
 /// The longest time for one turn: writes wait meanwhile.
@@ -60,25 +61,6 @@ impl Shard {
 }
 
 impl Writer {
-    /// Records which rows have inexact sums.
-    pub(super) fn note_inexact<'r>(&mut self, rows: impl IntoIterator<Item = &'r PartitionRow>) {
-        for row in rows.into_iter().filter(|row| row.inexact > 0) {
-            // While a record can't be read, the partition can't be counted. When the record is rebuilt, the row's
-            // number changes.
-            if self.blocked.get(&partition_id(&row.view)) != Some(&row.inexact) {
-                self.inexact.insert(partition_id(&row.view), row.inexact);
-            }
-        }
-    }
-
-    /// To be called after each commit of writes.
-    pub(super) fn written(&mut self, committed: &Committed) {
-        self.note_inexact(&committed.rows);
-        if let Some(recount) = &mut self.recount {
-            recount.changed(&committed.changes);
-        }
-    }
-
     /// Works on pending tasks for a short time. Returns whether there are more that can be done now.
     pub(super) fn do_idle_work(&mut self) -> bool {
         let began = Instant::now();
@@ -132,10 +114,10 @@ impl Writer {
     /// Writes an exact count into a row.
     fn correct(&mut self, (bits, prefix): (u8, u32), counted: &PartitionCounts) -> Result<(), AbortReason> {
         let shard = Arc::clone(&self.shard);
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.log.prepare(
             &mut self.space,
-            &survey,
+            &usage,
             &SpaceNeeded { writes: 1, bytes: 0, is_delete: true, only_frees: false },
         )?;
         let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
@@ -198,8 +180,8 @@ impl Writer {
         }
         let writes = shard.forest().stale().min(NODES_AT_ONCE) as u64;
         let need = SpaceNeeded { writes, bytes: writes * NODE_BYTES as u64, is_delete: true, only_frees: false };
-        let survey = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
-        self.log.prepare(&mut self.space, &survey, &need)?;
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        self.log.prepare(&mut self.space, &usage, &need)?;
         let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
         rows.store_nodes(&shard.forest(), NODES_AT_ONCE).map_err(|error| aborted_by_rows(error.into()))?;
         if is_last {

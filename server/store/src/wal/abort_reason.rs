@@ -4,15 +4,15 @@ use std::fmt::Display;
 
 use dynamo::replica::ReplicaReply;
 
-use super::{
+use super::shared_tables::{SharedTables, has_failed};
+use crate::{
+    disk::health::{Health, SharedHealth},
     error::{self, StorageErrorKind},
-    health::{Health, SharedHealth},
-    readable::{Readable, Reopen, has_failed},
-    space::Space,
+    lmdb::{space::Space, traits::Reopen},
 };
 
 /// Why a group's transaction was aborted. Unless the commit itself failed, nothing of it was applied.
-pub(super) enum AbortReason {
+pub(crate) enum AbortReason {
     /// The disk, or the store's share of it, is full.
     Full,
     /// The store's file is damaged.
@@ -21,13 +21,14 @@ pub(super) enum AbortReason {
     Other(String),
     /// The commit failed: whether it took effect is unknown.
     Commit(String),
-    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other nodes.
+    /// The commit met a damaged page. Nothing is stored here, but the group's versions may have been sent to other
+    /// nodes.
     DamagedCommit(String),
 }
 
 impl AbortReason {
     /// For an error before the commit.
-    pub(super) fn by(kind: StorageErrorKind, error: &impl Display) -> Self {
+    pub(crate) fn by(kind: StorageErrorKind, error: &impl Display) -> Self {
         match kind {
             StorageErrorKind::Full => Self::Full,
             StorageErrorKind::Damage => Self::Damage(error.to_string()),
@@ -36,16 +37,16 @@ impl AbortReason {
     }
 
     /// For an error of LMDB before the commit.
-    pub(super) fn by_engine(error: heed::Error) -> Self {
+    pub(crate) fn by_engine(error: heed::Error) -> Self {
         Self::by(StorageErrorKind::of(&error), &error)
     }
 
     /// For an error of the commit of a group that `space` was prepared for. If LMDB has failed for good, the tables are
     /// opened again for reading.
-    pub(super) fn by_commit<T: Reopen>(
+    pub(crate) fn by_commit<T: Reopen>(
         error: heed::Error,
         part: impl Display,
-        tables: &Readable<T>,
+        tables: &SharedTables<T>,
         space: &Space,
     ) -> Self {
         let is_full = match StorageErrorKind::of(&error) {
@@ -64,7 +65,7 @@ impl AbortReason {
     }
 
     /// The outcome of each write of the group. Damage and failures are recorded in `health`.
-    pub(super) fn outcome(self, part: impl Display, health: &SharedHealth) -> ReplicaReply {
+    pub(crate) fn outcome(self, part: impl Display, health: &SharedHealth) -> ReplicaReply {
         match self {
             Self::Full => ReplicaReply::Failed(error::full()),
             Self::Damage(what) => {
@@ -88,7 +89,7 @@ impl AbortReason {
 }
 
 /// The outcome of every write while the store accepts none; `None` if it accepts writes.
-pub(super) fn write_refusal(health: &SharedHealth) -> Option<ReplicaReply> {
+pub(crate) fn write_refusal(health: &SharedHealth) -> Option<ReplicaReply> {
     if health.is_sound() {
         return None;
     }
