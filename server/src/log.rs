@@ -29,6 +29,20 @@ const RELEASED_MODULES: [(&str, &[&str]); 7] = [
     ("worker", &["server::peer", "server::rpc"]),
 ];
 
+/// The modules of the store that log, by their released names, and where their messages come from today.
+const MOVED_STORE_MODULES: [(&str, &str); 10] = [
+    ("commit_log", "wal::commit_log"),
+    ("filesystem", "disk::filesystem"),
+    ("health", "disk::health"),
+    ("idle_work", "shard::idle_work"),
+    ("readable", "wal::shared_tables"),
+    ("reader_table", "lmdb::lock_file"),
+    ("replay", "merkle::recovery"),
+    ("salvage", "scrub::salvage"),
+    ("space", "disk::ballast"),
+    ("verify", "scrub::full"),
+];
+
 /// The log of this process. Dropping it waits until all lines are written, unless the reader has stopped reading.
 #[derive(Debug)]
 #[must_use = "what was logged last is written when this is dropped"]
@@ -87,7 +101,18 @@ fn with_released_modules(filter: &str) -> String {
     };
     let mut directives: Vec<String> = filter.split(',').filter_map(today).flatten().collect();
     directives.push(filter.to_owned());
+    let filter = directives.join(",");
+    let mut directives: Vec<String> = filter.split(',').filter_map(for_moved_store_module).collect();
+    directives.push(filter);
     directives.join(",")
+}
+
+/// The same directive for the current path of a module of the store, if it names one that has moved.
+fn for_moved_store_module(directive: &str) -> Option<String> {
+    let path = directive.trim().strip_prefix("store::")?;
+    let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));
+    let (_, place) = MOVED_STORE_MODULES.iter().find(|(name, _)| *name == module)?;
+    Some(format!("store::{place}{rest}"))
 }
 
 #[cfg(test)]
@@ -102,6 +127,8 @@ mod tests {
             ("info", "info"),
             ("warn,server=debug", "store=debug,cli=debug,warn,server=debug"),
             ("server", "store,cli,server"),
+            ("info,store::health=off", "store::disk::health=off,info,store::health=off"),
+            ("server::store::replay=off", "store::merkle::recovery=off,store::replay=off,server::store::replay=off"),
             ("info,server::store::writer=trace", "store::writer=trace,info,server::store::writer=trace"),
             ("info,server::gossip=debug,server::stores=debug", "info,server::gossip=debug,server::stores=debug"),
             ("server::worker=trace", "server::peer=trace,server::rpc=trace,server::worker=trace"),

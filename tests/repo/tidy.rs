@@ -232,6 +232,48 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("node", 10),
 ];
 
+/// The layers of the store, by the same rule. Its `lib.rs` describes them.
+const STORE_RANKS: &[(&str, u8)] = &[
+    ("bug", 0),
+    ("error", 0),
+    ("limits", 0),
+    ("config", 1),
+    ("disk", 1),
+    ("format", 1),
+    ("group_commit", 2),
+    ("recent_writes", 2),
+    ("lmdb", 3),
+    ("wal", 4),
+    ("directory", 5),
+    ("merkle", 5),
+    ("shard", 6),
+    ("hints", 7),
+    ("scrub", 7),
+    ("api", 8),
+    ("tests", 9),
+];
+
+/// The modules inside each layer of the store, lowest first: a module may use only those before it.
+const STORE_MODULES: &[(&str, &str)] = &[
+    ("disk", "filesystem directory_lock ballast health"),
+    ("format", "partitioning block key sorted_entries changeset changeset_codec"),
+    ("group_commit", "latency polling completion queue replies"),
+    (
+        "lmdb",
+        "schema stamps header lock_file file_state mapping traits page cursor pages audit carving packing \
+         packing_writer guard space tables raw",
+    ),
+    ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log"),
+    ("merkle", "forest change_log listing recount recovery"),
+    ("shard", "view_feed state bucket_sizes rows writer adoption bucket_count idle_work writer_loop"),
+    ("hints", "environment shared rows writer handle reading scrub"),
+    ("scrub", "full incremental salvage"),
+    (
+        "api",
+        "open_snapshots store cluster_state disk_usage partitions sampling status tree_queries snapshot scan scrub",
+    ),
+];
+
 /// Lines after which a file wants splitting.
 const FILE_LINES_MAX: usize = 800;
 
@@ -335,6 +377,45 @@ fn modules_of_the_server_import_each_other_in_one_direction() {
     check_ranks("server/src/", SERVER_RANKS);
 }
 
+#[test]
+fn layers_of_the_store_import_each_other_in_one_direction() {
+    check_ranks("server/store/src/", STORE_RANKS);
+}
+
+#[test]
+fn modules_inside_a_layer_of_the_store_import_each_other_in_one_direction() {
+    let (mut modules, mut uses) = (0, 0);
+    for file in repository::sources() {
+        let Some(path) = file.strip_prefix("server/store/src/") else { continue };
+        let names: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
+        if names == ["lib"] || matches!(names[..], [.., "tests"] | [_, _, "bugs"]) {
+            continue;
+        }
+        let text = repository::read(&file);
+        // Through a re-export or the name of its own layer, a module could reach a sibling unnoticed.
+        for name in names_from_root(&text, names.len()) {
+            let is_other_layer = name != names[0] && STORE_RANKS.iter().any(|(layer, _)| *layer == name);
+            assert!(is_other_layer, "{file} uses crate::{name}: name the layer that defines it, or use `super::`");
+        }
+        let order = STORE_MODULES.iter().find(|(layer, _)| *layer == names[0]).map_or("", |(_, order)| *order);
+        let rank = |module: &str| order.split(' ').position(|other| other == module);
+        let Some(&module) = names.get(1) else {
+            assert!(order.is_empty() || !production_code(&text).contains("use "), "{file} may only declare modules");
+            continue;
+        };
+        let own = rank(module).unwrap_or_else(|| panic!("{file}: give {module} a place in STORE_MODULES"));
+        // Seen from the layer, as if it were a crate of its own.
+        for other in names_from_root(&text.replace("crate::", "outside::"), names.len() - 1) {
+            assert!(rank(&other).is_none_or(|rank| rank <= own), "{file} may not use {other}, which comes after it");
+            uses += 1;
+        }
+        modules += usize::from(names.len() == 2);
+    }
+    let listed: usize = STORE_MODULES.iter().map(|(_, order)| order.split(' ').count()).sum();
+    assert_eq!(listed, modules, "STORE_MODULES lists modules that the store does not have");
+    assert!(uses > modules, "hardly any module of the store uses a sibling, so this rule read them wrongly");
+}
+
 /// Checks that the files of each module of a crate use only modules of a smaller rank, tests apart.
 fn check_ranks(folder: &str, ranks: &[(&str, u8)]) {
     let ranks: BTreeMap<&str, u8> = ranks.iter().copied().collect();
@@ -366,7 +447,10 @@ fn exports(root: &str) -> BTreeMap<String, String> {
     let mut exports = BTreeMap::new();
     for statement in root.split("\npub use ").skip(1).filter_map(|rest| rest.split(';').next()) {
         let Some((module, names)) = statement.split_once("::") else { continue };
-        exports.extend(names.split(is_no_name).map(|name| (name.to_owned(), module.to_owned())));
+        let last_names = names.split(',').filter_map(|path| path.rsplit("::").next());
+        exports.extend(
+            last_names.flat_map(|name| name.split(is_no_name)).map(|name| (name.to_owned(), module.to_owned())),
+        );
     }
     exports
 }
