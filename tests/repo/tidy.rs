@@ -120,6 +120,23 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "xxhash-rust",
         ],
     ),
+    // Reports and errors as values: no argument parser, no terminal, no HTTP.
+    (
+        "server/admin",
+        &[
+            "base64",
+            "blake3",
+            "bytes",
+            "futures-util",
+            "getrandom",
+            "quorate",
+            "quorate-daemon",
+            "quorate-dynamo",
+            "quorate-store",
+            "serde_json",
+            "tokio",
+        ],
+    ),
     // Skins: conversions and waking. Whatever knows the protocol is in the client.
     ("sdk-python", &["bytes", "pyo3", "quorate", "rustix"]),
     ("sdk-node", &["bytes", "napi", "napi-derive", "quorate"]),
@@ -232,6 +249,26 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("node", 10),
 ];
 
+/// The same inside `server/admin`.
+const ADMIN_RANKS: &[(&str, u8)] = &[
+    ("encoding", 0),
+    ("error", 0),
+    ("format", 0),
+    ("client", 1),
+    ("clients", 2),
+    ("coverage", 2),
+    ("drain", 2),
+    ("hot_keys", 2),
+    ("key_inspection", 2),
+    ("kv", 2),
+    ("repair", 2),
+    ("ring", 2),
+    ("upgrade", 2),
+    ("users", 2),
+    ("bucket", 3),
+    ("status", 3),
+];
+
 /// Lines after which a file wants splitting.
 const FILE_LINES_MAX: usize = 800;
 
@@ -278,7 +315,7 @@ fn the_command_uses_the_client_behind_one_module() {
             users.push(file);
         }
     }
-    users.retain(|file| file != "server/cli/src/client.rs" && !file.starts_with("server/cli/src/client/"));
+    users.retain(|file| file != "server/cli/src/client.rs");
     assert!(users.is_empty(), "only server/cli/src/client.rs may use the SDK, but these do: {users:?}");
 }
 
@@ -333,6 +370,11 @@ fn modules_of_the_client_build_on_each_other_in_one_direction() {
 #[test]
 fn modules_of_the_server_import_each_other_in_one_direction() {
     check_ranks("server/src/", SERVER_RANKS);
+}
+
+#[test]
+fn modules_of_admin_import_each_other_in_one_direction() {
+    check_ranks("server/admin/src/", ADMIN_RANKS);
 }
 
 /// Checks that the files of each module of a crate use only modules of a smaller rank, tests apart.

@@ -11,9 +11,11 @@ use dynamo::{
     layout::{Level, REPLICAS_MAX},
     operation::Consistency,
 };
-use server::{config::parse_bytes, units::TIMES};
+use server::config::parse_bytes;
 
 use super::output::Output;
+
+pub use admin::format::parse_duration as duration;
 
 /// The endpoint if none is given: the default address of a node, and the first one of `quorate dev`.
 pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:7601";
@@ -184,56 +186,9 @@ pub fn size(text: &str) -> Result<u64, String> {
     parse_bytes(text)
 }
 
-/// Parses a duration: numbers with their units, such as 500ms, 7d and 1h30m. A number alone is in seconds.
-pub fn duration(text: &str) -> Result<Duration, String> {
-    const FORM: &str = "a duration is a number with ms, s, m, h or d behind it, such as 90s, 7d or 1h30m";
-    let is_digit = |character: char| character.is_ascii_digit() || character == '.';
-    let number = |digits: &str| digits.parse::<f64>().map_err(|_| FORM.to_owned());
-    let (mut rest, mut seconds) = (text.trim(), 0.0);
-    if rest.chars().all(is_digit) {
-        seconds = number(rest)?;
-        rest = "";
-    }
-    while !rest.is_empty() {
-        let unit_at = rest.find(|character| !is_digit(character)).unwrap_or(rest.len());
-        let next_at = rest[unit_at..].find(is_digit).map_or(rest.len(), |at| unit_at + at);
-        let unit = rest[unit_at..next_at].trim();
-        let (_, milliseconds) = TIMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or(FORM)?;
-        seconds += number(&rest[..unit_at])? * milliseconds / 1e3;
-        rest = &rest[next_at..];
-    }
-    // A year is more than any command needs; beyond it, arithmetic on instants might overflow.
-    if seconds <= 0.0 || seconds > 365.0 * 86_400.0 {
-        return Err("a duration is between a millisecond and a year".to_owned());
-    }
-    Ok(Duration::from_secs_f64(seconds))
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use super::{bucket, duration};
-
-    #[test]
-    fn times_have_units() {
-        assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(duration("1.5"), Ok(Duration::from_millis(1500)));
-        assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        for (long, seconds) in [
-            ("7d", 604_800),
-            ("1h30m", 5_400),
-            ("2 Days", 172_800),
-            ("1 h 5 min", 3_900),
-            ("90 seconds", 90),
-            ("1W", 604_800),
-        ] {
-            assert_eq!(duration(long), Ok(Duration::from_secs(seconds)), "{long}");
-        }
-        for wrong in ["", "s", "0s", "1y", "-1s", "1e9h", "99999999h", "1.2.3s", "1h30", "1,5h", "."] {
-            assert!(duration(wrong).is_err(), "{wrong}");
-        }
-    }
+    use super::bucket;
 
     #[test]
     fn bucket_names_are_checked_before_anything_is_sent() {

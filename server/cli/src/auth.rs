@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use admin::users::{self, check_name, new_token, user_as_json, word};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     arguments::{self, Cluster},
-    client::{self, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest, wall_ms},
+    client::{self, Limits, Right, Role, TokenEntry, UserChange, Users, UsersRequest},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
-
-/// As many random bytes as the hash of a token has.
-const TOKEN_BYTES: usize = 32;
 
 #[derive(Debug, Subcommand)]
 pub enum Auth {
@@ -226,7 +223,7 @@ impl Auth {
             }
             Self::Remove(Remove { name, cluster }) => (cluster, UserChange { is_removal: true, ..of(name) }, None),
         };
-        check_name(&cluster, &change, is_new)?;
+        client::with_connection(&cluster, async |connection| Ok(check_name(connection, &change, is_new).await?))?;
         let name = change.name.clone();
         let users = ask(&cluster, UsersRequest::User(change))?;
         match (cluster.output, token) {
@@ -242,48 +239,15 @@ impl Auth {
     }
 }
 
-/// A name that was mistyped must neither make a user nor seem to remove a token.
-fn check_name(cluster: &Cluster, change: &UserChange, is_new: bool) -> Result<(), CommandError> {
-    let (name, users) = (&change.name, ask(cluster, UsersRequest::List)?.users);
-    let known = users.iter().find(|user| user.name == *name);
-    let has_token = |wanted: &String| known.is_some_and(|user| user.tokens.iter().any(|token| token.name == *wanted));
-    let problem = match (known, change.remove_tokens.iter().find(|token| !has_token(token))) {
-        (Some(_), _) if is_new => format!("there is a user {name} already"),
-        (None, _) if !is_new => format!("there is no user {name}"),
-        (Some(_), Some(token)) => format!("user {name} has no token {token}"),
-        _ => return Ok(()),
-    };
-    Err(CommandError::new(Exit::Refused, format!("{problem}; nothing was changed")).next("quorate auth list"))
-}
-
-/// A token, and what the cluster keeps of it.
-fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token), CommandError> {
-    let mut secret = [0; TOKEN_BYTES];
-    getrandom::fill(&mut secret)
-        .map_err(|error| CommandError::failed(format!("the system gives no random numbers: {error}")))?;
-    let token = format!("{user}.{}", URL_SAFE_NO_PAD.encode(secret));
-    let expires_ms = expires.map_or(0, |expires| wall_ms() + expires.as_millis() as u64);
-    let hash = *blake3::hash(token.as_bytes()).as_bytes();
-    Ok((token, Token { hash, expires_ms }))
-}
-
 /// Changes or lists users at any node.
 pub fn ask(cluster: &Cluster, request: UsersRequest) -> Result<Users, CommandError> {
-    client::with_session(cluster, async |session| {
-        Ok(session.ask_for_feature(async |node| node.users(request.clone()).await).await?)
-    })
+    client::with_connection(cluster, async |connection| Ok(users::ask(connection, request).await?))
 }
 
 fn list(cluster: &Cluster) -> Result<Exit, CommandError> {
     let users = ask(cluster, UsersRequest::List)?;
     match cluster.output {
-        Output::Json => {
-            let limits =
-                |(bucket, limits): &(String, Limits)| json!({"bucket": bucket, "limits": limits_as_json(limits)});
-            let buckets: Vec<Value> = users.buckets.iter().map(limits).collect();
-            let users: Vec<Value> = users.users.iter().map(user_as_json).collect();
-            output::print_json(&json!({"users": users, "buckets": buckets}))?;
-        }
+        Output::Json => output::print_json(&users::as_json(&users))?,
         Output::Table => print(&users)?,
     }
     Ok(Exit::Done)
@@ -321,28 +285,4 @@ pub fn limits_text(limits: &Limits) -> String {
     let bytes = (limits.bytes > 0).then(|| format!("{}/s", output::bytes(limits.bytes)));
     let stored = (limits.stored_bytes > 0).then(|| format!("{} stored", output::bytes(limits.stored_bytes)));
     [operations, bytes, stored].into_iter().flatten().collect::<Vec<_>>().join(", ")
-}
-
-pub fn limits_as_json(limits: &Limits) -> Value {
-    json!({"operations_per_second": limits.operations, "bytes_per_second": limits.bytes, "stored_bytes": limits.stored_bytes})
-}
-
-fn user_as_json(user: &UserEntry) -> Value {
-    let right = |right: &Right| json!({"role": word(right.role), "buckets": right.buckets});
-    let token = |token: &TokenEntry| json!({"name": token.name, "expires_ms": token.expires_ms});
-    json!({
-        "name": user.name,
-        "rights": user.rights.iter().map(right).collect::<Vec<_>>(),
-        "tokens": user.tokens.iter().map(token).collect::<Vec<_>>(),
-        "limits": limits_as_json(&user.limits),
-    })
-}
-
-fn word(role: Role) -> &'static str {
-    match role {
-        Role::Read => "read",
-        Role::Write => "write",
-        Role::Owner => "owner",
-        Role::Operator => "operator",
-    }
 }

@@ -4,19 +4,14 @@ mod create;
 mod empty;
 mod old_clients;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    pin::pin,
+use admin::{
+    bucket::{self, level_word, list_as_json, properties, rule_word},
+    coverage,
+    users::limits_as_json,
 };
-
 use clap::{Args, Subcommand};
-use dynamo::{
-    access::{Role, User},
-    layout::{BucketProperties, ConflictRule, Layout, Level},
-    operation::Consistency,
-};
-use futures_util::StreamExt;
-use serde_json::{Value, json};
+use dynamo::layout::BucketProperties;
+use serde_json::json;
 
 use self::{
     create::{Create, Set},
@@ -24,9 +19,8 @@ use self::{
 };
 use super::{
     arguments::{self, Cluster},
-    auth::{LimitArguments, ask, limits_as_json, limits_text},
-    client::{self, Limits, Session, UsersRequest},
-    coverage,
+    auth::{LimitArguments, ask, limits_text},
+    client::{self, ClusterConnection, Limits, UsersRequest},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -82,13 +76,6 @@ pub struct Limit {
     cluster: Cluster,
 }
 
-/// What a scan has found in a bucket.
-#[derive(Clone, Copy, Debug, Default)]
-struct Content {
-    keys: u64,
-    value_bytes: u64,
-}
-
 impl Bucket {
     pub fn run(self) -> Result<Exit, CommandError> {
         match self {
@@ -114,14 +101,19 @@ impl Bucket {
 
 /// Shows one bucket, or all.
 fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
-    let (found, layout) = client::with_session(cluster, async |session| {
-        let found = match look(session, name).await {
-            Err(error) if error.code == "forbidden" && name.is_none() => look_as_owner(session).await?.ok_or(error),
-            found => found,
+    let (found, layout) = client::with_connection(cluster, async |connection| {
+        let found = match bucket::list(connection, name).await {
+            Err(error) if error.code == "forbidden" && name.is_none() => {
+                let owned = bucket::list_owned(connection).await?.ok_or(error)?;
+                eprintln!(
+                    "this user may not read all buckets; these are those of its own that have properties, limits or rights by name"
+                );
+                owned
+            }
+            found => found?,
         };
-        let found = found?;
-        coverage::warn_if_partial(session).await;
-        Ok((found, session.layout()))
+        warn_if_partial(connection).await;
+        Ok((found, connection.layout()))
     })?;
     if cluster.output == Output::Json {
         output::print_json(&list_as_json(&found, &layout, name))?;
@@ -145,101 +137,9 @@ fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
     Ok(Exit::Done)
 }
 
-/// The buckets by name.
-type Buckets = BTreeMap<String, (Content, Limits)>;
-
-/// What is in one bucket, or in all, with its limits.
-async fn look(session: &Session, name: Option<&str>) -> Result<Buckets, CommandError> {
-    let contents = count(session, name, Consistency::default()).await?;
-    // Only operators and a bucket's owners may see its limits.
-    let users = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await;
-    let limits: BTreeMap<String, Limits> = users.map(|users| users.buckets).unwrap_or_default().into_iter().collect();
-    let layout = session.layout();
-    let configured = layout.buckets.keys().chain(limits.keys()).filter(|_| name.is_none()).cloned();
-    let names: BTreeSet<String> = configured.chain(name.map(str::to_owned)).chain(contents.keys().cloned()).collect();
-    let of = |name: &String| {
-        (contents.get(name).copied().unwrap_or_default(), limits.get(name).copied().unwrap_or_default())
-    };
-    Ok(names.into_iter().map(|name| (name.clone(), of(&name))).collect())
-}
-
-/// The buckets of a user who may not read all, as far as their names are known without that. `None` if it owns none.
-async fn look_as_owner(session: &Session) -> Result<Option<Buckets>, CommandError> {
-    let Ok(table) = session.ask_in_turn(async |node| node.users(UsersRequest::List).await).await else {
-        return Ok(None);
-    };
-    // It is shown its own rights, and those of others in its buckets.
-    let shown = User { rights: table.users.into_iter().flat_map(|user| user.rights).collect(), ..User::default() };
-    let (layout, limited) = (session.layout(), table.buckets.iter().map(|(name, _)| name));
-    let named = layout.buckets.keys().chain(limited).chain(shown.rights.iter().map(|right| &right.buckets));
-    let names: BTreeSet<&String> = named.filter(|name| !name.ends_with('*') && shown.may(Role::Read, name)).collect();
-    let mut found = Buckets::new();
-    for name in names {
-        found.extend(look(session, Some(name)).await?);
-    }
-    eprintln!(
-        "this user may not read all buckets; these are those of its own that have properties, limits or rights by name"
-    );
-    Ok(Some(found))
-}
-
-/// One bucket, or all, for programs.
-pub(crate) async fn report(session: &Session, name: Option<&str>) -> Result<Value, CommandError> {
-    Ok(list_as_json(&look(session, name).await?, &session.layout(), name))
-}
-
-fn list_as_json(found: &Buckets, layout: &Layout, name: Option<&str>) -> Value {
-    let mut buckets: Vec<Value> = found.iter().map(|(name, of)| as_json(name, layout, *of)).collect();
-    if name.is_some() { buckets.pop().unwrap_or_default() } else { Value::Array(buckets) }
-}
-
-/// Counts the keys of one bucket, or of all.
-async fn count(
-    session: &Session,
-    name: Option<&str>,
-    consistency: Consistency,
-) -> Result<BTreeMap<String, Content>, CommandError> {
-    let (mut scan, mut contents) = (pin!(session.scan(name, consistency)), BTreeMap::<String, Content>::new());
-    while let Some(scanned) = scan.next().await {
-        let scanned = scanned?;
-        let content = contents.entry(scanned.bucket).or_default();
-        content.keys += 1;
-        content.value_bytes += scanned.value_bytes;
-    }
-    Ok(contents)
-}
-
-fn as_json(name: &str, layout: &Layout, (content, limits): (Content, Limits)) -> Value {
-    let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
-    json!({
-        "bucket": name, "keys": content.keys, "value_bytes": content.value_bytes, "level": level_word(level), "r": r, "w": w,
-        "conflict_rule": rule_word(conflict_rule), "limits": limits_as_json(&limits),
-    })
-}
-
-/// How a bucket works. A strong one has one level, whatever was set.
-fn properties(layout: &Layout, name: &str) -> BucketProperties {
-    match layout.bucket(name) {
-        BucketProperties { conflict_rule: ConflictRule::Strong, .. } => {
-            BucketProperties { level: Level::Quorum, r: 0, w: 0, conflict_rule: ConflictRule::Strong }
-        }
-        other => other,
-    }
-}
-
-fn level_word(level: Level) -> &'static str {
-    match level {
-        Level::One => "one",
-        Level::Available => "available",
-        Level::Quorum => "quorum",
-        Level::All => "all",
-    }
-}
-
-fn rule_word(rule: ConflictRule) -> &'static str {
-    match rule {
-        ConflictRule::Siblings => "siblings",
-        ConflictRule::LastWriterWins => "lww",
-        ConflictRule::Strong => "strong",
+/// For commands that count what can be reached: warns if that need not include a majority of the owners that are in sync.
+pub(crate) async fn warn_if_partial(connection: &ClusterConnection) {
+    if let Some(owners) = coverage::unreliable_owners(connection).await {
+        eprintln!("warning: keys may be missing here; these owners are down or wait for hints: {}", owners.join(", "));
     }
 }

@@ -1,7 +1,7 @@
 //! `quorate clients`: who is connected to the nodes, and how much they do.
 
+use admin::clients;
 use clap::Args;
-use serde_json::{Value, json};
 
 use super::{
     arguments::Cluster,
@@ -38,11 +38,10 @@ impl Clients {
     pub fn run(self) -> Result<Exit, CommandError> {
         let Self { end_user, end_address, cluster } = self;
         let request = ClientsRequest { end_user, end_address };
-        let replies = client::with_session(&cluster, async |session| {
-            Ok(session.ask(&session.present(), async |node| node.clients(request.clone()).await).await)
-        })?;
+        let replies =
+            client::with_connection(&cluster, async |connection| Ok(clients::query(connection, &request).await))?;
         match cluster.output {
-            Output::Json => output::print_json(&as_json(&replies))?,
+            Output::Json => output::print_json(&clients::as_json(&replies))?,
             Output::Table => print_table(&replies)?,
         }
         let silent = replies.iter().filter(|reply| reply.answer.is_err()).count();
@@ -81,21 +80,4 @@ fn print_table(replies: &[NodeReply<Vec<ConnectedClient>>]) -> Result<(), Comman
     }
     rows.print()?;
     Ok(())
-}
-
-/// The clients of some nodes, for programs.
-pub(crate) fn as_json(replies: &[NodeReply<Vec<ConnectedClient>>]) -> Value {
-    let client = |client: &ConnectedClient| {
-        json!({
-            "user": client.user, "address": client.address, "client": client.client, "tls": client.is_encrypted,
-            "seconds": client.seconds, "operations": client.operations, "bytes": client.bytes, "ended": client.is_ended,
-        })
-    };
-    replies
-        .iter()
-        .map(|reply| match &reply.answer {
-            Ok(clients) => json!({"node": reply.name, "clients": clients.iter().map(client).collect::<Vec<_>>()}),
-            Err(error) => json!({"node": reply.name, "error": error.to_string()}),
-        })
-        .collect()
 }

@@ -6,9 +6,11 @@ mod remote;
 
 use std::{env, net::TcpStream, path::PathBuf, time::Instant};
 
+use admin::key_inspection::{Agreement, KeyInspection};
 use bytes::Bytes;
 use clap::Args;
 use dynamo::{layout::Level, operation::Consistency};
+use server::signals::TerminationSignals;
 use tokio::{
     select,
     time::{Duration, interval},
@@ -17,15 +19,13 @@ use tokio::{
 use self::control::Control;
 use super::{
     arguments::{Cluster, Identity},
-    client::{self, Context, Key, Lookup, Session, sleep},
+    client::{self, ClusterConnection, Context, Key, Lookup, sleep},
     encoding::cell,
     exit::{CommandError, Exit},
-    key_inspection::Agreement,
     local::{self, LocalCluster, NODES_MAX, Setup},
     output::{self, Output, Rows},
     ring,
 };
-use server::signals::TerminationSignals;
 
 const WATCH_EVERY: Duration = Duration::from_millis(250);
 
@@ -165,13 +165,13 @@ async fn serve(
 
 /// Writes, reads, creates and resolves a conflict, kills a node, and shows the ring.
 async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
-    let session = Session::connect(&arguments_for(cluster.endpoints(), cluster.identity())).await?;
-    show_put_and_get(&session).await?;
-    show_conflict(&session).await?;
-    show_a_death(cluster, &session).await?;
+    let connection = client::connect(&arguments_for(cluster.endpoints(), cluster.identity())).await?;
+    show_put_and_get(&connection).await?;
+    show_conflict(&connection).await?;
+    show_a_death(cluster, &connection).await?;
     output::print_line("\n# the ring")?;
-    ring::current_table(&session).await.print()?;
-    session.close().await;
+    ring::current_table(&connection).await.print()?;
+    connection.close().await;
     show_next(cluster)?;
     Ok(())
 }
@@ -181,35 +181,35 @@ fn arguments_for(endpoints: Vec<String>, identity: Identity) -> Cluster {
     Cluster { endpoints, identity, timeout: TIMEOUT, fail_fast: false, output: Output::Table }
 }
 
-async fn show_put_and_get(session: &Session) -> Result<(), CommandError> {
+async fn show_put_and_get(connection: &ClusterConnection) -> Result<(), CommandError> {
     let consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
     let name = Bytes::from_static(b"greeting");
     let key = Key { bucket: BUCKET, key: &name };
     output::print_line(
         "\n# a write at level quorum: a majority of the key's owners has it on disk, so a read at quorum sees it",
     )?;
-    let written = session.put(key, Bytes::from_static(b"hello"), None, consistency, None).await?;
-    output::say!("put greeting = hello   {}", session.describe(&written.receipt))?;
-    let got = session.get(key, consistency).await?;
+    let written = connection.put(key, Bytes::from_static(b"hello"), None, consistency, None).await?;
+    output::say!("put greeting = hello   {}", connection.describe(&written.receipt))?;
+    let got = connection.get(key, consistency).await?;
     let value: Vec<_> = got.siblings().iter().map(|sibling| cell(&sibling.value)).collect();
     if value != ["hello"] {
         return Err(CommandError::failed(format!("read {value:?} instead of what was just written")));
     }
-    output::say!("get greeting = {}   {}", value[0], session.describe(got.receipt()))?;
+    output::say!("get greeting = {}   {}", value[0], connection.describe(got.receipt()))?;
     Ok(())
 }
 
-async fn show_conflict(session: &Session) -> Result<(), CommandError> {
+async fn show_conflict(connection: &ClusterConnection) -> Result<(), CommandError> {
     let consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
     let name = Bytes::from_static(b"cart");
     let key = Key { bucket: BUCKET, key: &name };
     output::print_line("\n# two concurrent writes: both are kept as siblings, and a read returns both")?;
-    session.delete(key, None, consistency).await?;
+    connection.delete(key, None, consistency).await?;
     for value in ["bread", "milk"] {
-        session.put(key, Bytes::from_static(value.as_bytes()), Some(Context::EMPTY), consistency, None).await?;
+        connection.put(key, Bytes::from_static(value.as_bytes()), Some(Context::EMPTY), consistency, None).await?;
         output::say!("put cart = {value} (as a sibling)")?;
     }
-    let Lookup::Found(found) = session.get(key, consistency).await? else {
+    let Lookup::Found(found) = connection.get(key, consistency).await? else {
         return Err(CommandError::failed("two values were written and a read returned none"));
     };
     let siblings = found.siblings();
@@ -225,9 +225,9 @@ async fn show_conflict(session: &Session) -> Result<(), CommandError> {
     values.sort();
     let merged = values.join(" + ");
     output::print_line("\n# merged, and put with the context of that read: it replaces exactly those two")?;
-    let written = session.put(key, merged.clone().into(), Some(found.context().clone()), consistency, None).await?;
-    output::say!("put cart = {merged}   {}", session.describe(&written.receipt))?;
-    match session.get(key, consistency).await?.siblings() {
+    let written = connection.put(key, merged.clone().into(), Some(found.context().clone()), consistency, None).await?;
+    output::say!("put cart = {merged}   {}", connection.describe(&written.receipt))?;
+    match connection.get(key, consistency).await?.siblings() {
         [only] if only.value == merged.as_bytes() => {
             output::say!("get cart = {merged}")?;
             Ok(())
@@ -237,11 +237,11 @@ async fn show_conflict(session: &Session) -> Result<(), CommandError> {
 }
 
 /// Kills an owner, writes at level `available` without it, and starts it again.
-async fn show_a_death(cluster: &mut LocalCluster, session: &Session) -> Result<(), CommandError> {
+async fn show_a_death(cluster: &mut LocalCluster, connection: &ClusterConnection) -> Result<(), CommandError> {
     let name = Bytes::from_static(b"greeting");
     let key = Key { bucket: BUCKET, key: &name };
-    let layout = session.layout();
-    let owners: Vec<_> = layout.owners(session.partition(key)).filter_map(|owner| layout.member(owner)).collect();
+    let layout = connection.layout();
+    let owners: Vec<_> = layout.owners(connection.partition(key)).filter_map(|owner| layout.member(owner)).collect();
     let [.., last] = &owners[..] else { return Ok(()) };
     // With fewer owners, the others are no majority.
     if owners.len() < OWNERS_TO_LOSE_ONE {
@@ -251,12 +251,12 @@ async fn show_a_death(cluster: &mut LocalCluster, session: &Session) -> Result<(
     let at = cluster.position(&last.name)?;
     cluster.kill(at)?;
     let available = Consistency { level: Some(Level::Available), ..Consistency::default() };
-    let written = session.put(key, Bytes::from_static(b"still here"), None, available, None).await?;
-    output::say!("put greeting = still here   {}", session.describe(&written.receipt))?;
+    let written = connection.put(key, Bytes::from_static(b"still here"), None, available, None).await?;
+    output::say!("put greeting = still here   {}", connection.describe(&written.receipt))?;
     cluster.start_again(at).await?;
     let began = Instant::now();
     while began.elapsed() < REPAIR_SHOWN {
-        if matches!(session.inspect(key).await.agreement(), Agreement::Same(_)) {
+        if matches!(KeyInspection::query(connection, key).await.agreement(), Agreement::Same(_)) {
             output::say!("{} is back and has caught up: all owners hold the same", last.name)?;
             return Ok(());
         }

@@ -2,7 +2,7 @@
 //!
 //! A key or value on the command line is taken as its UTF-8 bytes, unless an option says that it is hexadecimal,
 //! base64, or in a file. Output never loses a byte: what is not printable text is escaped in tables, and base64 in
-//! JSON.
+//! JSON ([`admin::encoding`]).
 
 use std::{
     fs,
@@ -10,9 +10,7 @@ use std::{
     path::Path,
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use serde_json::{Value, json};
 
 use super::exit::{CommandError, Exit};
 
@@ -107,26 +105,9 @@ pub fn in_shell(argument: &str) -> String {
     }
 }
 
-/// Adds bytes to a JSON object: under `name` when they are UTF-8 text, under `name_base64` when they are not.
-pub fn insert_json(object: &mut Value, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object[name] = text.into(),
-        Err(_) => object[format!("{name}_base64")] = STANDARD.encode(bytes).into(),
-    }
-}
-
-/// Adds a hybrid logical clock to a JSON object: as a number, and as text under `as_text`, because programs that read
-/// numbers as JavaScript does round those above 2^53.
-pub fn insert_clock(object: &mut Value, clock: u64) {
-    object["as_text"] = json!({"clock": clock.to_string()});
-    object["clock"] = clock.into();
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
-    use super::{Encoding, cell, insert_json, parse};
+    use super::{Encoding, cell, parse};
 
     #[test]
     fn arguments_are_text_hex_or_base64() {
@@ -150,13 +131,5 @@ mod tests {
         assert_eq!(cell("ü".as_bytes()), "ü");
         assert_eq!(cell(b"a\n\\\xff\x00"), "a\\n\\\\\\xff\\u{0}");
         assert_eq!(cell(&[b'a'; 100]).chars().count(), 61);
-    }
-
-    #[test]
-    fn json_names_the_notation() {
-        let mut object = Value::Null;
-        insert_json(&mut object, "key", b"text");
-        insert_json(&mut object, "value", b"\xff");
-        assert_eq!(object.to_string(), r#"{"key":"text","value_base64":"/w=="}"#);
     }
 }

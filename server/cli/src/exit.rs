@@ -5,6 +5,11 @@
 
 use std::{fmt, io, process::ExitCode};
 
+use admin::{
+    AdminError, ErrorKind,
+    client::{Error, RingRequestError},
+};
+
 /// What the exit code of every `quorate` command means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -96,6 +101,31 @@ impl fmt::Display for CommandError {
 
 impl std::error::Error for CommandError {}
 
+impl From<AdminError> for CommandError {
+    fn from(AdminError { kind, message, code, next }: AdminError) -> Self {
+        let exit = match kind {
+            ErrorKind::Failed => Exit::Failed,
+            ErrorKind::Invalid => Exit::Usage,
+            ErrorKind::Unavailable => Exit::Unavailable,
+            ErrorKind::MaybeApplied => Exit::MaybeApplied,
+            ErrorKind::Refused => Exit::Refused,
+        };
+        Self { exit, message, code, next }
+    }
+}
+
+impl From<Error> for CommandError {
+    fn from(error: Error) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
+impl From<RingRequestError> for CommandError {
+    fn from(error: RingRequestError) -> Self {
+        AdminError::from(error).into()
+    }
+}
+
 /// A closed pipe is the normal end of `quorate … | head`, and no error.
 impl From<io::Error> for CommandError {
     fn from(error: io::Error) -> Self {
@@ -123,7 +153,19 @@ pub fn conclude(result: Result<Exit, CommandError>) -> ExitCode {
 mod tests {
     use std::io;
 
-    use super::{CommandError, Exit, MEANINGS};
+    use super::{AdminError, CommandError, ErrorKind, Exit, MEANINGS};
+
+    #[test]
+    fn each_kind_of_error_has_its_exit_code() {
+        let kinds = [
+            ErrorKind::Failed,
+            ErrorKind::Invalid,
+            ErrorKind::Unavailable,
+            ErrorKind::MaybeApplied,
+            ErrorKind::Refused,
+        ];
+        assert_eq!(kinds.map(|kind| CommandError::from(AdminError::new(kind, "")).exit as u8), [1, 2, 6, 7, 8]);
+    }
 
     #[test]
     fn exit_codes_are_distinct_and_keep_their_numbers() {

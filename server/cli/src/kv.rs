@@ -19,11 +19,6 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use dynamo::ident::{BUCKET_DEFAULT, KEY_BYTES_MAX};
 
-pub(crate) use self::{
-    get::{as_json, scanned_as_json},
-    put::stored_as_json,
-    watch::change_as_json,
-};
 use super::{
     arguments,
     client::Key,

@@ -9,6 +9,10 @@
 
 use std::time::Duration;
 
+use admin::{
+    encoding::insert_json,
+    key_inspection::{Agreement, KeyInspection},
+};
 use bytes::Bytes;
 use clap::Args;
 use dynamo::{layout::NodeIndex, operation::Consistency};
@@ -17,10 +21,9 @@ use serde_json::json;
 
 use super::{
     arguments::{self, Cluster},
-    client::{self, Key, NodeReply, Session, clock_now, sleep},
-    encoding::{cell, in_shell, insert_json},
+    client::{self, ClusterConnection, Key, NodeReply, clock_now, sleep},
+    encoding::{cell, in_shell},
     exit::{CommandError, Exit},
-    key_inspection::Agreement,
     output::{self, Output},
 };
 
@@ -84,37 +87,43 @@ struct ReapCandidate {
 
 impl Reap {
     pub fn run(self) -> Result<Exit, CommandError> {
-        client::with_session(&self.cluster, async |session| self.reap(session).await)
+        client::with_connection(&self.cluster, async |connection| self.reap(connection).await)
     }
 
     fn bucket(&self) -> &str {
         self.bucket.as_deref().unwrap_or(dynamo::ident::BUCKET_DEFAULT)
     }
 
-    async fn reap(&self, session: &Session) -> Result<Exit, CommandError> {
-        self.lock_out_replaced(session).await?;
+    async fn reap(&self, connection: &ClusterConnection) -> Result<Exit, CommandError> {
+        self.lock_out_replaced(connection).await?;
         let mut tally = ReapCounts::default();
         match &self.key {
-            Some(key) => self.reap_keys(session, vec![Bytes::copy_from_slice(key.as_bytes())], &mut tally).await?,
+            Some(key) => self.reap_keys(connection, vec![Bytes::copy_from_slice(key.as_bytes())], &mut tally).await?,
             None => {
-                let mut deleted = std::pin::pin!(session.scan(Some(self.bucket()), Consistency::default()).deleted());
+                let mut deleted =
+                    std::pin::pin!(connection.scan(Some(self.bucket()), Consistency::default()).deleted());
                 let (mut keys, mut bytes) = (Vec::new(), 0);
                 while let Some(key) = deleted.next().await {
                     keys.push(key?.key);
                     bytes += keys.last().map_or(0, Bytes::len);
                     if keys.len() == KEYS_TOGETHER || bytes >= KEY_BYTES_TOGETHER {
-                        self.reap_keys(session, std::mem::take(&mut keys), &mut tally).await?;
+                        self.reap_keys(connection, std::mem::take(&mut keys), &mut tally).await?;
                         bytes = 0;
                     }
                 }
-                self.reap_keys(session, keys, &mut tally).await?;
+                self.reap_keys(connection, keys, &mut tally).await?;
             }
         }
         self.conclude(&tally)
     }
 
-    async fn reap_keys(&self, session: &Session, keys: Vec<Bytes>, tally: &mut ReapCounts) -> Result<(), CommandError> {
-        let first = self.judge(session, keys).await;
+    async fn reap_keys(
+        &self,
+        connection: &ClusterConnection,
+        keys: Vec<Bytes>,
+        tally: &mut ReapCounts,
+    ) -> Result<(), CommandError> {
+        let first = self.judge(connection, keys).await;
         let (clear, refused): (Vec<_>, Vec<_>) = first.into_iter().partition(|judged| judged.objections.is_empty());
         for judged in &refused {
             self.report(judged, "kept", tally)?;
@@ -127,9 +136,9 @@ impl Reap {
         }
         sleep(RECHECK_AFTER).await;
         // The ring may have changed since the last keys.
-        self.lock_out_replaced(session).await?;
+        self.lock_out_replaced(connection).await?;
         let digests: Vec<Option<u128>> = clear.iter().map(|judged| judged.digest).collect();
-        let mut again = self.judge(session, clear.into_iter().map(|judged| judged.key).collect()).await;
+        let mut again = self.judge(connection, clear.into_iter().map(|judged| judged.key).collect()).await;
         for (before, judged) in digests.into_iter().zip(&mut again) {
             if judged.objections.is_empty() && judged.digest != before {
                 judged.objections.push("it was written during the check".to_owned());
@@ -138,10 +147,10 @@ impl Reap {
         let clear = again.iter().filter(|judged| judged.objections.is_empty());
         let named: Vec<Named> =
             clear.filter_map(|judged| judged.digest.map(|digest| (judged.key.clone(), digest))).collect();
-        let mut removed = ask(session, self.bucket(), &named, true).await.into_iter();
+        let mut removed = ask(connection, self.bucket(), &named, true).await.into_iter();
         for mut judged in again {
             if judged.objections.is_empty() && removed.next().flatten().is_none() {
-                judged.objections = self.remove(session, &judged).await;
+                judged.objections = self.remove(connection, &judged).await;
             }
             self.report(&judged, if judged.objections.is_empty() { "removed" } else { "kept" }, tally)?;
         }
@@ -150,10 +159,10 @@ impl Reap {
 
     /// Locks out the nodes that were replaced, do not answer, and may still hold what is removed. All other nodes must
     /// confirm that first.
-    async fn lock_out_replaced(&self, session: &Session) -> Result<(), CommandError> {
-        session.refresh_overview().await;
-        let layout = session.layout();
-        for node in session.replaced() {
+    async fn lock_out_replaced(&self, connection: &ClusterConnection) -> Result<(), CommandError> {
+        connection.refresh_overview().await;
+        let layout = connection.layout();
+        for node in connection.replaced() {
             let name = layout.index_of(node).and_then(|at| layout.member(at)).map_or("?", |member| &member.name);
             if !self.yes {
                 eprintln!(
@@ -161,7 +170,7 @@ impl Reap {
                 );
                 continue;
             }
-            if let Some(other) = session.lock_out(node).await.first() {
+            if let Some(other) = connection.lock_out(node).await.first() {
                 let reason = other.answer.as_ref().err().map(ToString::to_string).unwrap_or_default();
                 let message = format!(
                     "{name} was replaced and does not answer, and {} did not confirm that it refuses its data: {reason}; nothing was \
@@ -177,17 +186,17 @@ impl Reap {
 
     /// Checks keys, in their order: all of them together, and then singly those that can't be removed, to get the
     /// reasons.
-    async fn judge(&self, session: &Session, keys: Vec<Bytes>) -> Vec<ReapCandidate> {
-        session.refresh_overview().await;
+    async fn judge(&self, connection: &ClusterConnection, keys: Vec<Bytes>) -> Vec<ReapCandidate> {
+        connection.refresh_overview().await;
         let named: Vec<Named> = keys.iter().map(|key| (key.clone(), 0)).collect();
-        let clear = ask(session, self.bucket(), &named, false).await;
+        let clear = ask(connection, self.bucket(), &named, false).await;
         let look = |(key, clear): (Bytes, Option<u128>)| async move {
             if clear.is_some() {
                 return ReapCandidate { key, digest: clear, is_absent: false, objections: Vec::new() };
             }
-            let holdings = session.inspect(Key { bucket: self.bucket(), key: &key }).await;
+            let holdings = KeyInspection::query(connection, Key { bucket: self.bucket(), key: &key }).await;
             let mut objections = holdings.reap_blockers(clock_now());
-            if session.layout().is_strong(self.bucket()) && objections.is_empty() {
+            if connection.layout().is_strong(self.bucket()) && objections.is_empty() {
                 objections.push(
                     "another write of it was begun and may be under way: delete it again, then repeat".to_owned(),
                 );
@@ -199,13 +208,13 @@ impl Reap {
     }
 
     /// Removes a key's record at each owner, and returns what went wrong.
-    async fn remove(&self, session: &Session, judged: &ReapCandidate) -> Vec<String> {
+    async fn remove(&self, connection: &ClusterConnection, judged: &ReapCandidate) -> Vec<String> {
         let key = Key { bucket: self.bucket(), key: &judged.key };
-        let (layout, mut problems) = (session.layout(), Vec::new());
+        let (layout, mut problems) = (connection.layout(), Vec::new());
         let Some(digest) = judged.digest else { return problems };
-        for owner in layout.owners(session.partition(key)) {
+        for owner in layout.owners(connection.partition(key)) {
             let name = layout.member(owner).map_or("?", |member| &member.name);
-            match session.node(owner).reap(key.bucket, key.key.clone(), digest).await {
+            match connection.node(owner).reap(key.bucket, key.key.clone(), digest).await {
                 Ok(true) => {}
                 Ok(false) => problems.push(format!("{name} did not remove it")),
                 Err(reason) => problems.push(format!("{name} did not remove it: {reason}")),
@@ -273,24 +282,24 @@ type Named = (Bytes, u128);
 
 /// For each key the digest of the record that all owners hold, if no node objects to its removal; or that all of them have
 /// removed.
-async fn ask(session: &Session, bucket: &str, keys: &[Named], is_removal: bool) -> Vec<Option<u128>> {
+async fn ask(connection: &ClusterConnection, bucket: &str, keys: &[Named], is_removal: bool) -> Vec<Option<u128>> {
     // Nodes that are gone or force-removed are not asked, and do not count as owners.
-    let nodes = session.present();
-    let requests = keys.chunks(KEYS_PER_REQUEST).map(|some| ask_together(session, bucket, &nodes, some, is_removal));
+    let nodes = connection.present();
+    let requests = keys.chunks(KEYS_PER_REQUEST).map(|some| ask_together(connection, bucket, &nodes, some, is_removal));
     stream::iter(requests).buffered(REQUESTS_TOGETHER).concat().await
 }
 
 async fn ask_together(
-    session: &Session,
+    connection: &ClusterConnection,
     bucket: &str,
     nodes: &[NodeIndex],
     keys: &[Named],
     is_removal: bool,
 ) -> Vec<Option<u128>> {
-    let answers = session.ask(nodes, async |node| node.reap_many(bucket, keys.to_vec(), is_removal).await).await;
-    let layout = session.layout();
+    let answers = connection.ask(nodes, async |node| node.reap_many(bucket, keys.to_vec(), is_removal).await).await;
+    let layout = connection.layout();
     let agreed = |(at, (key, _)): (usize, &Named)| {
-        let owners: Vec<NodeIndex> = layout.owners(session.partition(Key { bucket, key })).collect();
+        let owners: Vec<NodeIndex> = layout.owners(connection.partition(Key { bucket, key })).collect();
         let mut agreed = None;
         for NodeReply { index: node, answer, .. } in &answers {
             let result = answer.as_ref().ok()?.get(at).filter(|result| result.is_clear)?;

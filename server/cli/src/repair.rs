@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
+use admin::repair::{self, RepairReport, RepairRequest};
 use clap::{Args, Subcommand};
-use dynamo::layout::{Layout, NodeIndex};
-use serde_json::{Value, json};
 
 use super::{
     arguments::{self, Cluster},
-    client::{self, Node, NodeReply, RepairRun, RepairStatus, RepairTask, Session, sleep},
+    client::{self, NodeReply, RepairStatus, RepairTask},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -51,26 +50,21 @@ pub struct Status {
 
 impl Status {
     fn run(self) -> Result<Exit, CommandError> {
-        client::with_session(&self.cluster, async |session| {
-            session.refresh_overview().await;
-            let nodes = session.nodes(&self.node).map_err(|name| unknown_node(&name))?;
-            let answers = session.repair_status(&nodes).await;
-            print(self.cluster.output, &session.layout(), &answers)?;
-            Ok(exit(&answers))
+        client::with_connection(&self.cluster, async |connection| {
+            let nodes = repair::select_nodes(connection, &self.node).await?;
+            let report = RepairReport::query(connection, &nodes).await;
+            print(self.cluster.output, &report)?;
+            Ok(exit(&report))
         })
     }
 }
 
-pub(crate) fn unknown_node(name: &str) -> CommandError {
-    let error = CommandError::usage(format!("the ring has no node {name}")).next("quorate ring show");
-    CommandError { code: "not_found", ..error }
-}
-
-fn print(output: Output, layout: &Layout, answers: &[NodeReply<RepairStatus>]) -> Result<(), CommandError> {
+fn print(output: Output, report: &RepairReport) -> Result<(), CommandError> {
     if output == Output::Json {
-        output::print_json(&list(layout, answers))?;
+        output::print_json(&report.as_json())?;
         return Ok(());
     }
+    let RepairReport { layout, answers } = report;
     tasks(answers).print()?;
     let mut hints = Rows::new("NODE | HINTS FOR | >OBJECTS | >SIZE | >REFUSED");
     for NodeReply { name, answer, .. } in answers {
@@ -132,55 +126,15 @@ fn last(task: &RepairTask) -> String {
     task.last_milliseconds_ago.map_or_else(|| "never".to_owned(), ago)
 }
 
-fn exit(answers: &[NodeReply<RepairStatus>]) -> Exit {
-    let is_clean = |status: &RepairStatus| status.unreadable == 0 && status.hints.iter().all(|hint| hint.objects == 0);
-    if answers.iter().any(|answer| answer.answer.is_err()) {
+fn exit(report: &RepairReport) -> Exit {
+    if !report.has_all_answers() {
         Exit::Unavailable
-    } else if answers.iter().flat_map(|answer| &answer.answer).all(is_clean) {
-        Exit::Done
-    } else {
+    } else if report.has_backlog(true) {
         Exit::Different
+    } else {
+        Exit::Done
     }
 }
-
-/// The state of the repairs of some nodes, for programs.
-pub(crate) fn list(layout: &Layout, answers: &[NodeReply<RepairStatus>]) -> Value {
-    answers.iter().map(|answer| as_json(layout, answer)).collect()
-}
-
-fn as_json(layout: &Layout, answer: &NodeReply<RepairStatus>) -> Value {
-    let NodeReply { name, answer, .. } = answer;
-    match answer {
-        Err(reason) => json!({"node": name, "error": reason.to_string()}),
-        Ok(status) => json!({
-            "node": name,
-            "tasks": status.tasks.iter().map(|task| json!({
-                "name": task.name,
-                "state": task.state,
-                "done": task.done,
-                "total": task.total,
-                "repaired": task.repaired,
-                "failed": task.failed,
-                "last_ms_ago": task.last_milliseconds_ago,
-            })).collect::<Vec<_>>(),
-            "hints": status.hints.iter().map(|backlog| json!({
-                "for": layout.member(backlog.target).map(|member| &member.name),
-                "objects": backlog.objects,
-                "bytes": backlog.bytes,
-                "refused": backlog.refused,
-            })).collect::<Vec<_>>(),
-            "unreadable": status.unreadable,
-            "throttle": status.throttle,
-        }),
-    }
-}
-
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-
-/// In how many consecutive polls no repair may run, for all of them to have ended.
-const QUIET_LOOKS: u32 = 3;
-
-const LOOKS_PER_LINE: u32 = 10;
 
 /// Start repairs now instead of at their time: sync of replicas, hinted handoff, scrub.
 #[derive(Debug, Args)]
@@ -232,71 +186,25 @@ pub struct Run {
 
 impl Run {
     fn run(self) -> Result<Exit, CommandError> {
-        client::with_session(&self.cluster, async |session| {
-            session.refresh_overview().await;
-            let nodes = session.nodes(&self.node).map_err(|name| unknown_node(&name))?;
-            let start = async |node: Node| match self.accept_loss {
-                true => node.repair_accepting_loss(self.wanted()).await,
-                false => node.repair(self.wanted()).await,
-            };
-            let mut answers = session.ask(&nodes, start).await;
-            let is_over = if self.wait { self.wait(session, &nodes, &mut answers).await } else { true };
-            print(self.cluster.output, &session.layout(), &answers)?;
-            Ok(self.exit(&answers, is_over))
+        client::with_connection(&self.cluster, async |connection| {
+            let nodes = repair::select_nodes(connection, &self.node).await?;
+            let request = self.request();
+            let mut report = request.start(connection, &nodes).await;
+            let show = |running: &[String]| eprintln!("quorate: {}", running.join(", "));
+            let is_over = !self.wait || request.wait(connection, &mut report, self.wait_timeout, show).await;
+            print(self.cluster.output, &report)?;
+            Ok(self.exit(&report, is_over))
         })
     }
 
-    fn wanted(&self) -> RepairRun {
-        let all = !(self.exchange || self.hints || self.scrub || self.accept_loss);
-        RepairRun { exchange: all || self.exchange, hints: all || self.hints, scrub: all || self.scrub }
+    fn request(&self) -> RepairRequest {
+        RepairRequest { exchange: self.exchange, hints: self.hints, scrub: self.scrub, accept_loss: self.accept_loss }
     }
 
-    /// Waits until no repair runs any more, or the timeout is over.
-    async fn wait(&self, session: &Session, nodes: &[NodeIndex], answers: &mut Vec<NodeReply<RepairStatus>>) -> bool {
-        let mut quiet = 0;
-        let looks = u32::try_from(self.wait_timeout.as_millis() / LOOK_EVERY.as_millis()).unwrap_or(u32::MAX);
-        for look in 0..looks {
-            sleep(LOOK_EVERY).await;
-            *answers = session.repair_status(nodes).await;
-            let running = self.running(answers);
-            // A node may look idle between two steps, and before it has begun.
-            quiet = if running.is_empty() { quiet + 1 } else { 0 };
-            if quiet == QUIET_LOOKS {
-                return true;
-            }
-            if look % LOOKS_PER_LINE == LOOKS_PER_LINE - 1 {
-                eprintln!("quorate: {}", running.join(", "));
-            }
-        }
-        false
-    }
-
-    /// The repairs that still run, as text. A rebuild belongs to the scrub that found the unreadable records.
-    fn running(&self, answers: &[NodeReply<RepairStatus>]) -> Vec<String> {
-        let wanted = self.wanted();
-        let is_wanted = |task: &RepairTask| match &*task.name {
-            "exchange" => wanted.exchange,
-            "hints" => wanted.hints,
-            "scrub" => wanted.scrub,
-            "rebuild" => wanted.scrub || self.accept_loss,
-            _ => false,
-        };
-        let of_node = |answer: &NodeReply<RepairStatus>| {
-            let name = answer.name.clone();
-            let tasks = answer.answer.iter().flat_map(|status| &status.tasks);
-            let running = tasks.filter(|task| task.state == "running" && is_wanted(task));
-            running.map(|task| format!("{name} {} {}/{}", task.name, task.done, task.total)).collect::<Vec<_>>()
-        };
-        answers.iter().flat_map(of_node).collect()
-    }
-
-    fn exit(&self, answers: &[NodeReply<RepairStatus>], is_over: bool) -> Exit {
-        let is_left = |status: &RepairStatus| {
-            status.unreadable > 0 || (self.wanted().hints && status.hints.iter().any(|hint| hint.objects > 0))
-        };
-        if answers.iter().any(|answer| answer.answer.is_err()) || !is_over {
+    fn exit(&self, report: &RepairReport, is_over: bool) -> Exit {
+        if !report.has_all_answers() || !is_over {
             Exit::Unavailable
-        } else if self.wait && answers.iter().flat_map(|answer| &answer.answer).any(is_left) {
+        } else if self.wait && report.has_backlog(self.request().tasks().hints) {
             Exit::Different
         } else {
             Exit::Done

@@ -1,8 +1,6 @@
 //! `quorate ring`: shows which nodes own which data, and changes it: stage, plan, commit, and follow the rebalance.
 
 mod commit;
-mod members;
-mod names;
 mod plan;
 mod show;
 mod stage;
@@ -13,12 +11,10 @@ use clap::Subcommand;
 
 use super::exit::{CommandError, Exit};
 
-pub(super) use commit::{as_json as decision_as_json, commit_and_wait, decide, hash, history_as_json};
-pub(super) use names::Names;
-pub(super) use show::{as_json, current_table};
+pub(super) use commit::commit_and_wait;
+pub(super) use show::current_table;
 pub(super) use stage::PropertyArguments;
-pub(super) use staged_plan::{as_json as plan_as_json, commit_line, print as print_proposal};
-pub(super) use transfers::report as transfers_as_json;
+pub(super) use staged_plan::print as print_proposal;
 
 /// The name of a cluster that is only planned.
 const CLUSTER_IMAGINED: &str = "plan";

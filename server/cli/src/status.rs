@@ -1,34 +1,21 @@
 //! `quorate status`: whether data or operations are at risk, and the state of every node.
 
-mod clocks;
-mod health;
-mod isolation;
 mod table;
-mod warnings;
 
-use std::sync::Arc;
-
-use clap::Args;
-use dynamo::{
-    ident::NodeId,
-    layout::{Layout, MemberState},
+use admin::{
+    ring::names::Names,
+    status::{self, ClusterReport, Health, are_all_serving, is_serving, warnings},
 };
-use futures_util::future::join;
-use serde_json::{Value, json};
-use server::upgrade_state::{Stage, UpgradeState};
+use clap::Args;
+use dynamo::layout::MemberState;
+use server::upgrade_state::Stage;
 
 use super::{
     arguments::Cluster,
-    client::{self, Change, NodeStatus, Session, StagedPlan, sleep},
+    client::{self, NodeStatus},
     exit::{CommandError, Exit},
     output::{self, Output},
-    repair::unknown_node,
-    ring::Names,
-    upgrade,
 };
-use clocks::ClockOffset;
-use health::{Health, OwnerCoverage};
-use isolation::Isolation;
 
 /// Show whether data or operations are at risk, and the state of every node.
 #[derive(Debug, Args)]
@@ -63,60 +50,46 @@ pub struct Status {
     cluster: Cluster,
 }
 
-struct ClusterReport {
-    layout: Arc<Layout>,
-    nodes: Vec<NodeStatus>,
-    losses: OwnerCoverage,
-    apart: Option<Isolation>,
-    staging: Option<StagedPlan>,
-    deviations: Vec<ClockOffset>,
-    /// The nodes that have left or were replaced.
-    departed: Vec<NodeId>,
-    upgrade: UpgradeState,
-}
-
 impl Status {
     pub fn run(self) -> Result<Exit, CommandError> {
         if !self.node.is_empty() {
             return self.run_for_nodes();
         }
-        let found = match client::with_session(&self.cluster, async |session| Ok(query_cluster(session).await)) {
+        let found = match client::with_connection(&self.cluster, async |connection| Ok(status::query(connection).await))
+        {
             Err(error) if self.summary && error.exit == Exit::Unavailable => return self.report_unreachable(&error),
             found => found?,
         };
-        let staged = found.staging.as_ref().map_or(&[][..], |staging| &staging.staged);
-        let judgement = Health::new(&found.layout, &found.nodes, &found.losses, found.apart.as_ref(), staged);
-        let exit = match (judgement.is_outage(), are_all_serving(&found)) {
+        let exit = match (found.health.is_outage(), are_all_serving(&found)) {
             (true, _) if self.summary || self.cluster.output == Output::Table => Exit::Outage,
             (false, true) => Exit::Done,
             (true, _) | (false, false) => Exit::Unavailable,
         };
         match self.cluster.output {
-            Output::Json if self.summary => output::print_json(&summary(&found, &judgement))?,
-            Output::Json => output::print_json(&found.nodes.iter().map(table::as_json).collect::<Vec<_>>())?,
-            Output::Table => self.print(&found, &judgement)?,
+            Output::Json if self.summary => output::print_json(&status::summary(&found))?,
+            Output::Json => output::print_json(&status::nodes_as_json(&found.nodes))?,
+            Output::Table => self.print(&found)?,
         }
         Ok(exit)
     }
 
     /// No node answers, which is all that a monitor needs to know.
     fn report_unreachable(&self, why: &CommandError) -> Result<Exit, CommandError> {
-        let judgement = Health::of_silence(&why.message);
+        let health = Health::unreachable(&why.message);
         match self.cluster.output {
-            Output::Json => output::print_json(&judgement.as_json())?,
-            Output::Table => output::print_line(&judgement)?,
+            Output::Json => output::print_json(&health.as_json())?,
+            Output::Table => output::print_line(&health)?,
         }
         Ok(Exit::Outage)
     }
 
     /// The status of single nodes, which must not depend on any other node.
     fn run_for_nodes(&self) -> Result<Exit, CommandError> {
-        let nodes = client::with_session(&self.cluster, async |session| match session.nodes(&self.node) {
-            Ok(indexes) => Ok(session.status(&indexes).await),
-            Err(name) => Err(not_in_the_ring(session, &name).await),
+        let nodes = client::with_connection(&self.cluster, async |connection| {
+            Ok(status::query_nodes(connection, &self.node).await?)
         })?;
         match self.cluster.output {
-            Output::Json => output::print_json(&nodes.iter().map(table::as_json).collect::<Vec<_>>())?,
+            Output::Json => output::print_json(&status::nodes_as_json(&nodes))?,
             Output::Table => {
                 table::nodes(&nodes).print()?;
                 warnings::of(&nodes).iter().try_for_each(output::print_line)?;
@@ -132,8 +105,8 @@ impl Status {
         Ok(if nodes.iter().all(is_well) { Exit::Done } else { Exit::Unavailable })
     }
 
-    fn print(&self, found: &ClusterReport, judgement: &Health) -> Result<(), CommandError> {
-        output::print_line(judgement)?;
+    fn print(&self, found: &ClusterReport) -> Result<(), CommandError> {
+        output::print_line(&found.health)?;
         if found.upgrade.stage() != Stage::Complete {
             output::say!("upgrade: {}", found.upgrade.describe())?;
         }
@@ -151,57 +124,6 @@ impl Status {
         }
         Ok(())
     }
-}
-
-/// Why the status of this node can't be requested: it waits to join, or the ring has no such node.
-async fn not_in_the_ring(session: &Session, name: &str) -> CommandError {
-    let staged = session.staging_soon().await.map(|staging| staging.staged).unwrap_or_default();
-    match staged.iter().any(|change| matches!(change, Change::Join(member) if member.name == name)) {
-        true => CommandError::new(Exit::Unavailable, format!("{name} waits to join the ring, and owns nothing yet"))
-            .next("quorate ring plan"),
-        false => unknown_node(name),
-    }
-}
-
-/// Asks all nodes, and then what fails without those that are missing.
-async fn query_cluster(session: &Session) -> ClusterReport {
-    let overview = async { Some((session.overview(&[]).await?, client::wall_ms())) };
-    let (overview, staging) = join(overview, session.staging_soon()).await;
-    let mut nodes = session.status(&session.present()).await;
-    let layout = session.layout();
-    let mut apart = Isolation::of(&layout, &nodes);
-    if apart.is_some() {
-        sleep(isolation::CONFIRM_AFTER).await;
-        nodes = session.status(&session.present()).await;
-        apart = Isolation::of(&layout, &nodes);
-    }
-    let losses = OwnerCoverage::look(session, &layout, &nodes).await;
-    let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
-    let departed = departed.map(|node| node.id).collect();
-    let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
-    let upgrade = upgrade::state(session, &nodes);
-    ClusterReport {
-        layout,
-        nodes,
-        losses,
-        apart,
-        staging,
-        deviations: deviations.unwrap_or_default(),
-        departed,
-        upgrade,
-    }
-}
-
-/// Whether every node that owns data serves and reaches the others. A leaving node may have been stopped when it was
-/// done.
-fn are_all_serving(found: &ClusterReport) -> bool {
-    let is_needed =
-        |node: &&NodeStatus| found.layout.member(node.index).is_none_or(|member| member.state == MemberState::Active);
-    found.apart.is_none() && found.nodes.iter().filter(is_needed).all(is_serving)
-}
-
-fn is_serving(node: &NodeStatus) -> bool {
-    node.answer.as_ref().is_ok_and(|answer| answer.state == "serving")
 }
 
 /// Staged changes, moves, and nodes that stopped before they had left; each line with the next step.
@@ -232,34 +154,4 @@ fn moves(found: &ClusterReport) -> Vec<String> {
         ));
     }
     lines
-}
-
-/// The state of the cluster and of every node, for programs.
-pub(crate) async fn report(session: &Session) -> Value {
-    let found = query_cluster(session).await;
-    let staged = found.staging.as_ref().map_or(&[][..], |staging| &staging.staged);
-    let judgement = Health::new(&found.layout, &found.nodes, &found.losses, found.apart.as_ref(), staged);
-    json!({
-        "summary": summary(&found, &judgement),
-        "nodes": found.nodes.iter().map(table::as_json).collect::<Vec<_>>(),
-    })
-}
-
-fn summary(found: &ClusterReport, judgement: &Health) -> Value {
-    let staging = found.staging.as_ref();
-    let staged = staging.map_or(&[][..], |staging| &staging.staged);
-    let names = Names::new(&found.layout, staged);
-    let waiting = staged.iter().filter_map(|change| match change {
-        Change::Join(member) if found.layout.index_of(member.id).is_none() => Some(member.name.as_str()),
-        _ => None,
-    });
-    let mut object = judgement.as_json();
-    object["epoch"] = found.layout.epoch.into();
-    object["staged"] = staged.iter().map(|change| names.describe(change)).collect();
-    object["waiting"] = waiting.collect();
-    object["moving"] = staging.map(|staging| staging.moving).into();
-    let deviations = found.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
-    object["clocks_off"] = deviations.collect();
-    object["upgrade"] = upgrade::summary(&found.upgrade);
-    object
 }

@@ -11,7 +11,7 @@ use clap::Args;
 
 use crate::{
     arguments::Cluster,
-    client::{self, Session, UserSession},
+    client::{self, ClusterConnection, UserSession},
     exit::CommandError,
 };
 
@@ -28,9 +28,9 @@ impl SessionFile {
     pub(crate) fn run<T>(
         &self,
         cluster: &Cluster,
-        work: impl AsyncFnOnce(&Session) -> Result<T, CommandError>,
+        work: impl AsyncFnOnce(&ClusterConnection) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
-        let Some(path) = &self.path else { return client::with_session(cluster, work) };
+        let Some(path) = &self.path else { return client::with_connection(cluster, work) };
         let failed = |doing: &str, error: &io::Error| CommandError::file(doing, path, error);
         let opened = File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path);
         let mut file = opened.map_err(|error| failed("open", &error))?;

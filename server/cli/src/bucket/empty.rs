@@ -1,37 +1,24 @@
 //! `quorate bucket empty` and `drop`: delete all keys of a bucket, and what is set for it.
 
-use std::{
-    io::{self, IsTerminal},
-    pin::pin,
-};
+use std::io::{self, IsTerminal};
 
-use clap::Args;
-use dynamo::{
-    ident::StoreKey,
-    layout::{BucketProperties, ConflictRule},
-    operation::Consistency,
+use admin::{
+    bucket::{
+        count,
+        empty::{delete_keys, reset},
+    },
+    coverage,
 };
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use clap::Args;
 use serde_json::json;
 
-use super::{
-    count,
-    create::{replace_limits, set_properties},
-};
 use crate::{
     arguments::{self, Cluster},
-    client::{self, Key, Limits, Session},
-    coverage,
+    client::{self, ClusterConnection},
     exit::{CommandError, Exit},
     output::{self, Output},
     progress::{Progress, Unit},
 };
-
-/// Deletes under way at a time.
-const DELETES_AT_ONCE: usize = 256;
-
-/// How many keys are deleted before the progress is shown again.
-const SHOW_EVERY: u64 = 1_000;
 
 /// Delete all keys of a bucket. Without --yes it counts them, and asks on a terminal.
 #[derive(Debug, Args)]
@@ -84,26 +71,10 @@ impl Empty {
 
 impl Drop {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        self.deletion.delete("drop", async |session| {
-            let usual = |before: BucketProperties| {
-                // What its tombstones are can't be continued under another rule.
-                let conflict_rule = match before.conflict_rule {
-                    ConflictRule::Strong => ConflictRule::Strong,
-                    ConflictRule::Siblings | ConflictRule::LastWriterWins => ConflictRule::default(),
-                };
-                Ok(BucketProperties { conflict_rule, ..BucketProperties::default() })
-            };
+        self.deletion.delete("drop", async |connection| {
             let name = &self.deletion.name;
-            match set_properties(session, name, usual).await {
-                // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
-                Err(error) if error.exit == Exit::MaybeApplied && session.layout().is_strong(name) => {}
-                set => drop(set?),
-            }
-            match replace_limits(session, name, Limits::default()).await {
-                Err(error) if error.code == "forbidden" => {
-                    eprintln!("the limits of {name} stay: only operators remove them")
-                }
-                removed => drop(removed?),
+            if !reset(connection, name).await? {
+                eprintln!("the limits of {name} stay: only operators remove them");
             }
             Ok(())
         })
@@ -115,21 +86,26 @@ impl Deletion {
     fn delete(
         &self,
         verb: &str,
-        before: impl AsyncFnOnce(&Session) -> Result<(), CommandError>,
+        before: impl AsyncFnOnce(&ClusterConnection) -> Result<(), CommandError>,
     ) -> Result<Exit, CommandError> {
         let name = &self.name;
-        let (keys, is_deleted) = client::with_session(&self.cluster, async |session| {
+        let (keys, is_deleted) = client::with_connection(&self.cluster, async |connection| {
             // By the properties that the keys were written with, which `before` may remove.
-            let level = coverage::level(&session.layout(), Some(name));
-            let consistency = coverage::require(session, Some(name), level).await?;
+            let level = coverage::level(&connection.layout(), Some(name));
+            let consistency = coverage::require(connection, Some(name), level).await?;
             if !self.yes {
-                let keys = count(session, Some(name), consistency).await?.values().map(|content| content.keys).sum();
+                let keys = count(connection, Some(name), consistency).await?.values().map(|content| content.keys).sum();
                 if !self.is_confirmed(verb, keys)? {
                     return Ok((keys, false));
                 }
             }
-            before(session).await?;
-            Ok((self.delete_keys(session, consistency).await?, true))
+            before(connection).await?;
+            let partitions = u64::from(connection.layout().partitions());
+            let mut progress = Progress::new("deleting", Unit::Partitions, Some(partitions), 0);
+            let show = |partition: u32, deleted: u64| progress.show(u64::from(partition), deleted);
+            let deleted = delete_keys(connection, name, consistency, show).await?;
+            progress.finish();
+            Ok((deleted, true))
         })?;
         let shown = output::grouped(keys);
         match self.cluster.output {
@@ -153,39 +129,5 @@ impl Deletion {
         let mut answer = String::new();
         io::stdin().read_line(&mut answer)?;
         Ok(answer.trim() == name)
-    }
-
-    async fn delete_keys(&self, session: &Session, consistency: Consistency) -> Result<u64, CommandError> {
-        let layout = session.layout();
-        let partitions = u64::from(layout.partitions());
-        let (mut progress, mut partition) = (Progress::new("deleting", Unit::Partitions, Some(partitions), 0), 0);
-        let scan = session.scan(Some(&self.name), consistency);
-        let (mut scan, mut deletes, mut deleted) = (pin!(scan), FuturesUnordered::new(), 0);
-        let mut is_scanned = false;
-        while !is_scanned || !deletes.is_empty() {
-            if !is_scanned && deletes.len() < DELETES_AT_ONCE {
-                match scan.next().await {
-                    Some(scanned) => {
-                        let key = scanned?.key;
-                        partition = layout.partition(&StoreKey::of(self.name.as_bytes(), &key).id());
-                        deletes.push(async move {
-                            let key = Key { bucket: &self.name, key: &key };
-                            session.delete(key, None, consistency).await
-                        });
-                    }
-                    None => is_scanned = true,
-                }
-                continue;
-            }
-            if let Some(ended) = deletes.next().await {
-                ended?;
-                deleted += 1;
-                if deleted % SHOW_EVERY == 0 {
-                    progress.show(u64::from(partition), deleted);
-                }
-            }
-        }
-        progress.finish();
-        Ok(deleted)
     }
 }

@@ -6,8 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::ring::{names::Names, staged_plan::commit_line};
 use clap::Args;
 use dynamo::layout::{Member, MemberState};
+use server::config::Source;
 
 use super::{
     arguments_for,
@@ -16,12 +18,11 @@ use super::{
 };
 use crate::{
     arguments::{self, ENDPOINT_DEFAULT, Identity},
-    client::{Change, CommitRequest, Session, StagedPlan, sleep},
+    client::{self, Change, ClusterConnection, CommitRequest, StagedPlan, sleep},
     exit::{CommandError, Exit},
     output::{self, Output},
-    ring::{self, Names},
+    ring,
 };
-use server::config::Source;
 
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -102,10 +103,10 @@ async fn added(done: &Reply, replaces: Option<&str>, identity: &Identity) -> Res
     let Reply { node, address, .. } = done;
     output::say!("{node} runs at {address}, and asks to join the ring (serve --join)")?;
     let cluster = arguments_for(done.endpoints.clone(), identity.clone());
-    let session = Session::connect(&cluster).await?;
-    let staging = staged(&session, node).await?;
-    let layout = session.layout_since(staging.epoch).await;
-    session.close().await;
+    let connection = client::connect(&cluster).await?;
+    let staging = staged(&connection, node).await?;
+    let layout = connection.layout_since(staging.epoch).await;
+    connection.close().await;
     let names = Names::new(&layout, &staging.staged);
     let Some(plan) = &staging.plan else { return ring::print_proposal(Output::Table, &staging, &names) };
     output::print_line("\n# quorate ring plan")?;
@@ -117,22 +118,22 @@ async fn added(done: &Reply, replaces: Option<&str>, identity: &Identity) -> Res
     };
     let missing: Vec<&str> = done.ended.iter().map(String::as_str).filter(is_needed).collect();
     let timeout = missing.is_empty().then_some(REBALANCE_TIMEOUT);
-    output::say!("\n# {}", ring::commit_line(plan))?;
+    output::say!("\n# {}", commit_line(plan))?;
     // Loss of data is never accepted here: an operator has to type that.
     let commit = CommitRequest { epoch: plan.epoch, plan: plan.hash, accept_loss: false };
     let exit = ring::commit_and_wait(&cluster, commit, timeout).await?;
     if exit != Exit::Done {
         return Ok(exit);
     }
-    let session = Session::connect(&cluster).await?;
+    let connection = client::connect(&cluster).await?;
     // The node that answers may not have received the new layout yet.
     let until = Instant::now() + STAGING_TIMEOUT;
-    while session.layout().epoch < plan.epoch && Instant::now() < until {
+    while connection.layout().epoch < plan.epoch && Instant::now() < until {
         sleep(STAGING_LOOK).await;
     }
     output::print_line("\n# quorate ring show")?;
-    let shown = ring::current_table(&session).await.print();
-    session.close().await;
+    let shown = ring::current_table(&connection).await.print();
+    connection.close().await;
     shown?;
     if !missing.is_empty() {
         let names = missing.join(" and ");
@@ -144,10 +145,10 @@ async fn added(done: &Reply, replaces: Option<&str>, identity: &Identity) -> Res
 }
 
 /// Waits until the join of a node is staged.
-async fn staged(session: &Session, node: &str) -> Result<StagedPlan, CommandError> {
+async fn staged(connection: &ClusterConnection, node: &str) -> Result<StagedPlan, CommandError> {
     let began = Instant::now();
     loop {
-        let staging = session.staging().await?;
+        let staging = connection.staging().await?;
         let is_known = |change: &Change| matches!(change, Change::Join(member) if member.name == node);
         if staging.staged.iter().any(is_known) {
             return Ok(staging);

@@ -3,6 +3,15 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use admin::{
+    AdminError, ErrorKind, bucket,
+    client::{ClientsRequest, ClusterConnection, CommitRequest},
+    clients,
+    drain::DrainRequest,
+    repair::{self, RepairReport, RepairRequest},
+    ring::{self, names::Names, staged_plan, transfers::TransfersReport},
+    status,
+};
 use axum::{
     Extension,
     body::{Body, to_bytes},
@@ -24,16 +33,6 @@ use super::{
     problem::Problem,
     sessions::Origin,
 };
-use crate::{
-    bucket,
-    client::{ClientsRequest, CommitRequest, RepairRun, Session, StagedPlan},
-    clients,
-    exit::{CommandError, Exit},
-    node::DrainRequest,
-    repair,
-    ring::{self, Names},
-    status,
-};
 
 /// Most bytes of a request to change something.
 const BODY_BYTES: usize = 64 << 10;
@@ -50,36 +49,36 @@ type Caller = Extension<Arc<Origin>>;
 
 /// Does something that concerns several nodes, in the name of the caller. It runs to its end even if the caller goes away: a drain that
 /// takes too many nodes is undone there.
-async fn ask<F: Future<Output = Result<Value, CommandError>>>(
+async fn ask<F: Future<Output = Result<Value, AdminError>>>(
     gateway: &Gateway,
     origin: &Origin,
     (uri, headers): (&Uri, &HeaderMap),
-    work: impl FnOnce(Arc<Session>) -> F + Send + 'static,
+    work: impl FnOnce(Arc<ClusterConnection>) -> F + Send + 'static,
 ) -> Answer {
     Parameters::of(uri, &[])?;
-    let session = gateway.session(origin, headers).await?;
+    let connection = gateway.session(origin, headers).await?;
     // These requests can't change their thread, and are few.
     let runtime = Handle::current();
-    let done = spawn_blocking(move || runtime.block_on(work(session))).await;
+    let done = spawn_blocking(move || runtime.block_on(work(connection))).await;
     let done = done.map_err(|error| Problem::new("internal", error.to_string()).unknown())?;
-    done.map(|value| answer(&value)).map_err(|error| Problem::of_command(&error))
+    done.map(|value| answer(&value)).map_err(|error| Problem::of_admin(&error))
 }
 
 /// The same for what changes nothing, and ends when the caller goes away.
-async fn look<F: Future<Output = Result<Value, CommandError>>>(
+async fn query<F: Future<Output = Result<Value, AdminError>>>(
     gateway: &Gateway,
     origin: &Origin,
     head: (&Uri, &HeaderMap),
-    work: impl FnOnce(Arc<Session>) -> F + Send + 'static,
+    work: impl FnOnce(Arc<ClusterConnection>) -> F + Send + 'static,
 ) -> Answer {
     let (waits, gone) = oneshot::channel::<Infallible>();
-    let found = ask(gateway, origin, head, |session| async move {
-        let late = || CommandError {
+    let found = ask(gateway, origin, head, |connection| async move {
+        let late = || AdminError {
             code: "timeout",
-            ..CommandError::new(Exit::Unavailable, "the nodes did not answer in time")
+            ..AdminError::new(ErrorKind::Unavailable, "the nodes did not answer in time")
         };
         tokio::select! {
-            found = timeout(TIMEOUT, work(session)) => found.unwrap_or_else(|_| Err(late())),
+            found = timeout(TIMEOUT, work(connection)) => found.unwrap_or_else(|_| Err(late())),
             _ = gone => Err(late()),
         }
     });
@@ -89,8 +88,8 @@ async fn look<F: Future<Output = Result<Value, CommandError>>>(
 }
 
 /// Fails if the caller is no user of the cluster, as the nodes decide.
-async fn confirm(session: &Session) -> Result<(), CommandError> {
-    Ok(session.ask_in_turn(async |node| node.status().await).await.map(drop)?)
+async fn confirm(connection: &ClusterConnection) -> Result<(), AdminError> {
+    Ok(connection.ask_in_turn(async |node| node.status().await).await.map(drop)?)
 }
 
 /// Fails as well if the caller is nobody's user; for what only this node answers.
@@ -99,7 +98,9 @@ pub(super) async fn confirm_caller(
     origin: &Origin,
     head: (&Uri, &HeaderMap),
 ) -> Result<(), Problem> {
-    look(gateway, origin, head, |session| async move { confirm(&session).await.map(|()| Value::Null) }).await.map(drop)
+    query(gateway, origin, head, |connection| async move { confirm(&connection).await.map(|()| Value::Null) })
+        .await
+        .map(drop)
 }
 
 fn answer(value: &Value) -> Response<Body> {
@@ -127,53 +128,47 @@ async fn read<T: DeserializeOwned>(
 }
 
 pub(super) async fn status(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let report = |session: Arc<Session>| async move {
-        confirm(&session).await?;
-        Ok(status::report(&session).await)
+    let report = |connection: Arc<ClusterConnection>| async move {
+        confirm(&connection).await?;
+        Ok(status::as_json(&status::query(&connection).await))
     };
-    look(&gateway, &origin, (&uri, &headers), report).await
+    query(&gateway, &origin, (&uri, &headers), report).await
 }
 
 pub(super) async fn ring(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let layout = |session: Arc<Session>| async move {
-        confirm(&session).await?;
-        Ok(ring::as_json(&session.layout()))
+    let layout = |connection: Arc<ClusterConnection>| async move {
+        confirm(&connection).await?;
+        Ok(ring::show::as_json(&connection.layout()))
     };
-    look(&gateway, &origin, (&uri, &headers), layout).await
+    query(&gateway, &origin, (&uri, &headers), layout).await
 }
 
 pub(super) async fn transfers(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let moves = |session: Arc<Session>| async move {
+    let moves = |connection: Arc<ClusterConnection>| async move {
         // Each node refuses whoever may not know its moves, and then the list would be one of errors.
-        session.staging().await?;
-        Ok(ring::transfers_as_json(&session).await)
+        connection.staging().await?;
+        connection.refresh_overview().await;
+        Ok(TransfersReport::query(&connection).await.as_json())
     };
-    look(&gateway, &origin, (&uri, &headers), moves).await
+    query(&gateway, &origin, (&uri, &headers), moves).await
 }
 
 pub(super) async fn history(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let history = |session: Arc<Session>| async move {
-        Ok(ring::history_as_json(&session.ask_in_turn(async |node| node.history().await).await?))
+    let history = |connection: Arc<ClusterConnection>| async move {
+        Ok(ring::commit::history_as_json(&ring::commit::history(&connection).await?))
     };
-    look(&gateway, &origin, (&uri, &headers), history).await
+    query(&gateway, &origin, (&uri, &headers), history).await
 }
 
 pub(super) async fn plan(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let plan = |session: Arc<Session>| async move {
-        let staging = session.staging().await?;
-        Ok(planned(&session, &staging).await)
-    };
-    look(&gateway, &origin, (&uri, &headers), plan).await
-}
-
-async fn planned(session: &Session, staging: &StagedPlan) -> Value {
-    ring::plan_as_json(staging, &Names::of(session, staging).await)
+    let plan = |connection: Arc<ClusterConnection>| async move { Ok(staged_plan::query(&connection).await?.as_json()) };
+    query(&gateway, &origin, (&uri, &headers), plan).await
 }
 
 /// A change of the ring, as the command `ring stage` takes it.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(tag = "change", rename_all = "kebab-case", deny_unknown_fields)]
-enum Wanted {
+enum RingChange {
     Leave { node: String },
     Replace { old: String, new: String },
     Reweight { node: String, weight: u32 },
@@ -183,19 +178,19 @@ enum Wanted {
     Undo { node: String },
 }
 
-impl Wanted {
-    fn change(&self, names: &Names) -> Result<Change, CommandError> {
+impl RingChange {
+    fn resolve(&self, names: &Names) -> Result<Change, AdminError> {
         Ok(match self {
             Self::Leave { node } => Change::Leave(names.find(node)?),
             Self::Replace { old, new } => Change::Replace { old: names.find(old)?, new: names.find(new)? },
             Self::Reweight { weight: 0, .. } => {
-                return Err(CommandError::usage("weight: at least 1; nothing was done"));
+                return Err(AdminError::invalid("weight: at least 1; nothing was done"));
             }
             Self::Reweight { node, weight } => Change::Reweight { node: names.find(node)?, weight: *weight },
             Self::Zone { node, zone } => Change::Zone { node: names.find(node)?, zone: zone.clone() },
             Self::ForceRemove { node } => Change::Lost(names.find(node)?),
             Self::Replicas { count } if !(1..=REPLICAS_MAX).contains(count) => {
-                return Err(CommandError::usage(format!("count: 1 to {REPLICAS_MAX}; nothing was done")));
+                return Err(AdminError::invalid(format!("count: 1 to {REPLICAS_MAX}; nothing was done")));
             }
             Self::Replicas { count } => Change::Replicas(*count),
             Self::Undo { node } => Change::Undo(Subject::Node(names.find(node)?)),
@@ -205,23 +200,18 @@ impl Wanted {
 
 /// Stages a change. Nothing moves before it is committed.
 pub(super) async fn stage(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
-    let (head, wanted): (_, Wanted) = read(&gateway, &origin, request).await?;
-    let stage = |session: Arc<Session>| async move {
-        let before = session.staging().await?;
-        let layout = session.layout_since(before.epoch).await;
-        let change = wanted.change(&Names::new(&layout, &before.staged))?;
-        let staged = session.ask_in_turn(async |node| node.stage(vec![change.clone()]).await).await?;
-        Ok(planned(&session, &staged).await)
+    let (head, change): (_, RingChange) = read(&gateway, &origin, request).await?;
+    let stage = |connection: Arc<ClusterConnection>| async move {
+        let report = staged_plan::stage(&connection, |_, names, _| Ok(vec![change.resolve(names)?])).await?;
+        Ok(report.as_json())
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), stage).await
 }
 
 /// Discards all staged changes.
 pub(super) async fn clear(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let clear = |session: Arc<Session>| async move {
-        let staging = session.ask_in_turn(async |node| node.clear().await).await?;
-        Ok(planned(&session, &staging).await)
-    };
+    let clear =
+        |connection: Arc<ClusterConnection>| async move { Ok(staged_plan::clear(&connection).await?.as_json()) };
     ask(&gateway, &origin, (&uri, &headers), clear).await
 }
 
@@ -237,21 +227,22 @@ struct Commit {
 
 pub(super) async fn commit(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
     let (head, Commit { epoch, plan, allow_data_loss }) = read(&gateway, &origin, request).await?;
-    let plan = ring::hash(&plan).map_err(|error| Problem::invalid(format!("plan: {error}; nothing was done")))?;
+    let plan =
+        ring::commit::hash(&plan).map_err(|error| Problem::invalid(format!("plan: {error}; nothing was done")))?;
     let commit = CommitRequest { epoch, plan, accept_loss: allow_data_loss };
-    let decide =
-        move |session: Arc<Session>| async move { Ok(ring::decision_as_json(&ring::decide(&session, commit).await?)) };
+    let decide = move |connection: Arc<ClusterConnection>| async move {
+        Ok(ring::commit::as_json(&ring::commit::decide(&connection, commit).await?))
+    };
     ask(&gateway, &origin, (&head.uri, &head.headers), decide).await
 }
 
 pub(super) async fn repairs(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let repairs = |session: Arc<Session>| async move {
-        session.ask_in_turn(async |node| node.repair_status().await).await?;
-        session.refresh_overview().await;
-        let answers = session.repair_status(&session.present()).await;
-        Ok(repair::list(&session.layout(), &answers))
+    let repairs = |connection: Arc<ClusterConnection>| async move {
+        connection.ask_in_turn(async |node| node.repair_status().await).await?;
+        let nodes = repair::select_nodes(&connection, &[]).await?;
+        Ok(RepairReport::query(&connection, &nodes).await.as_json())
     };
-    look(&gateway, &origin, (&uri, &headers), repairs).await
+    query(&gateway, &origin, (&uri, &headers), repairs).await
 }
 
 /// Which repairs to start; all of them if none is named.
@@ -265,29 +256,27 @@ struct Repairs {
 
 pub(super) async fn repair(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
     let (head, Repairs { exchange, hints, scrub }) = read(&gateway, &origin, request).await?;
-    let all = !(exchange || hints || scrub);
-    let run = RepairRun { exchange: all || exchange, hints: all || hints, scrub: all || scrub };
-    let start = move |session: Arc<Session>| async move {
-        session.ask_in_turn(async |node| node.repair(run).await).await?;
-        let answers = session.ask(&session.present(), async |node| node.repair(run).await).await;
-        Ok(repair::list(&session.layout(), &answers))
+    let request = RepairRequest { exchange, hints, scrub, accept_loss: false };
+    let start = move |connection: Arc<ClusterConnection>| async move {
+        connection.ask_in_turn(async |node| node.repair(request.tasks()).await).await?;
+        Ok(request.start(&connection, &connection.present()).await.as_json())
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), start).await
 }
 
 pub(super) async fn clients(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let clients = |session: Arc<Session>| async move {
-        let nobody = ClientsRequest::default();
-        session.ask_in_turn(async |node| node.clients(nobody.clone()).await).await?;
-        let replies = session.ask(&session.present(), async |node| node.clients(nobody.clone()).await).await;
+    let clients = |connection: Arc<ClusterConnection>| async move {
+        let list_only = ClientsRequest::default();
+        connection.ask_in_turn(async |node| node.clients(list_only.clone()).await).await?;
+        let replies = clients::query(&connection, &list_only).await;
         Ok(clients::as_json(&replies))
     };
-    look(&gateway, &origin, (&uri, &headers), clients).await
+    query(&gateway, &origin, (&uri, &headers), clients).await
 }
 
 pub(super) async fn buckets(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
-    let buckets = |session: Arc<Session>| async move { bucket::report(&session, None).await };
-    look(&gateway, &origin, (&uri, &headers), buckets).await
+    let buckets = |connection: Arc<ClusterConnection>| async move { bucket_report(&connection, None).await };
+    query(&gateway, &origin, (&uri, &headers), buckets).await
 }
 
 pub(super) async fn one_bucket(
@@ -298,8 +287,13 @@ pub(super) async fn one_bucket(
     headers: HeaderMap,
 ) -> Answer {
     let name = bucket_of(&name)?;
-    let bucket = |session: Arc<Session>| async move { bucket::report(&session, Some(&name)).await };
-    look(&gateway, &origin, (&uri, &headers), bucket).await
+    let bucket = |connection: Arc<ClusterConnection>| async move { bucket_report(&connection, Some(&name)).await };
+    query(&gateway, &origin, (&uri, &headers), bucket).await
+}
+
+async fn bucket_report(connection: &ClusterConnection, name: Option<&str>) -> Result<Value, AdminError> {
+    let buckets = bucket::list(connection, name).await?;
+    Ok(bucket::list_as_json(&buckets, &connection.layout(), name))
 }
 
 /// Drains a node, or undoes that, with the checks of the command.
@@ -311,9 +305,9 @@ pub(super) async fn drain(
     uri: Uri,
     headers: HeaderMap,
 ) -> Answer {
-    let drain = move |session: Arc<Session>| async move {
+    let drain = move |connection: Arc<ClusterConnection>| async move {
         let request = DrainRequest { name: &name, undo: method == Method::DELETE, force: false, wait: None };
-        let in_flight = request.carry_out(&session).await?;
+        let (in_flight, _) = request.run(&connection).await?;
         Ok(request.as_json(in_flight))
     };
     ask(&gateway, &origin, (&uri, &headers), drain).await

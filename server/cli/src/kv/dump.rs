@@ -10,6 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::coverage;
 use bytes::Bytes;
 use clap::Args;
 use dynamo::{
@@ -22,6 +23,8 @@ use dynamo::{
 use futures_util::StreamExt;
 use records::{Record, Value};
 use serde::{Deserialize, Serialize};
+use server::signals::TerminationSignals;
+use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};
 
 use super::{
     bulk::{self, RetryPolicy},
@@ -30,15 +33,12 @@ use super::{
 };
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Error, Scanned, Session},
-    coverage,
+    client::{self, ClusterConnection, Error, Scanned},
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
     output,
     progress::{Progress, Unit},
 };
-use server::signals::TerminationSignals;
-use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};
 
 const STATE_SUFFIX: &str = ".dump-state";
 
@@ -136,10 +136,10 @@ impl Dump {
     }
 
     async fn dump(self) -> Result<Exit, CommandError> {
-        let session = Session::connect(&self.cluster).await?;
+        let connection = client::connect(&self.cluster).await?;
         let state_file = self.to.as_ref().map(|path| StateFile::next_to(path, STATE_SUFFIX));
         let start = self.start(state_file.as_ref())?;
-        let (layout, last) = (session.layout(), start.last()?);
+        let (layout, last) = (connection.layout(), start.last()?);
         let first = last.map_or(0, |key| layout.partition(&key.id()));
         let partitions = u64::from(layout.partitions());
         let mut dumper = Dumper {
@@ -154,7 +154,7 @@ impl Dump {
         };
         let mut endings = TerminationSignals::listen()?;
         let ended = tokio::select! {
-            ended = self.transfer(&session, &mut dumper) => ended,
+            ended = self.transfer(&connection, &mut dumper) => ended,
             _ = endings.next() => Err(pipeline::interrupted()),
         };
         dumper.progress.finish();
@@ -167,7 +167,7 @@ impl Dump {
         }
         dumper.out.flush()?;
         dumper.state_file.as_ref().map_or(Ok(()), StateFile::remove)?;
-        session.close().await;
+        connection.close().await;
         let seconds = dumper.progress.elapsed().as_secs_f64().max(1e-9);
         eprintln!(
             "{} keys ({}) dumped in {seconds:.1} s: {} keys/s",
@@ -179,19 +179,19 @@ impl Dump {
     }
 
     /// Writes every key after the last one; when a scan fails and a retry may help, a new one starts after that key.
-    async fn transfer(&self, session: &Session, dumper: &mut Dumper) -> Result<(), CommandError> {
+    async fn transfer(&self, connection: &ClusterConnection, dumper: &mut Dumper) -> Result<(), CommandError> {
         let mut consistency = self.replicas.consistency();
         if consistency.level.is_none() {
             consistency.level = Some(coverage::level(&dumper.layout, self.bucket.as_deref()));
             let is_strong = self.bucket.as_ref().is_some_and(|bucket| dumper.layout.is_strong(bucket));
             if consistency.r == 0 && !is_strong {
-                self.wait_for_hints(session, consistency).await?;
+                self.wait_for_hints(connection, consistency).await?;
             }
         }
         let mut retries = RetryPolicy::new(self.wait_timeout);
         loop {
             let began_after = dumper.last;
-            let Err(error) = self.scan(session, consistency, dumper).await? else { return Ok(()) };
+            let Err(error) = self.scan(connection, consistency, dumper).await? else { return Ok(()) };
             if dumper.last != began_after {
                 // The scan made progress, so the timeout starts again.
                 retries = RetryPolicy::new(self.wait_timeout);
@@ -204,9 +204,13 @@ impl Dump {
     }
 
     /// Waits until no acknowledged write is known to be out of the scan's reach.
-    async fn wait_for_hints(&self, session: &Session, consistency: Consistency) -> Result<(), CommandError> {
+    async fn wait_for_hints(
+        &self,
+        connection: &ClusterConnection,
+        consistency: Consistency,
+    ) -> Result<(), CommandError> {
         let until = Instant::now() + self.wait_timeout;
-        while let Some(owners) = coverage::owners_behind(session, consistency).await {
+        while let Some(owners) = coverage::owners_behind(connection, consistency).await {
             if Instant::now() >= until {
                 let message = format!("hints for {} have not been delivered", owners.join(", "));
                 return Err(self.incomplete(CommandError::new(Exit::Unavailable, message).next("quorate status")));
@@ -229,12 +233,12 @@ impl Dump {
     /// One scan. The outer error ends the command; after the inner one, another scan may help.
     async fn scan(
         &self,
-        session: &Session,
+        connection: &ClusterConnection,
         consistency: Consistency,
         dumper: &mut Dumper,
     ) -> Result<Result<(), Error>, CommandError> {
         let first = dumper.last.map_or(0, |key| dumper.layout.partition(&key.id()));
-        let scan = session.scan(self.bucket.as_deref(), consistency);
+        let scan = connection.scan(self.bucket.as_deref(), consistency);
         let mut keys = std::pin::pin!(scan.values().first_partition(first));
         while let Some(key) = keys.next().await {
             let key = match key {

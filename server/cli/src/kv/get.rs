@@ -2,18 +2,20 @@
 
 use std::io::{self, BufWriter, Write};
 
+use admin::{
+    coverage,
+    kv::{as_json, scanned_as_json},
+};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use dynamo::{layout::Level, operation::Sibling};
 use futures_util::StreamExt;
-use serde_json::{Value, json};
 
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Lookup, ReceiptText, Scanned, Session},
-    coverage,
-    encoding::{cell, insert_clock, insert_json},
+    client::{self, Scanned},
+    encoding::cell,
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
     user_session::SessionFile,
@@ -48,9 +50,9 @@ pub struct Get {
 impl Get {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
-        let (got, receipt) = self.session.run(&self.cluster, async |session| {
-            let got = session.get(self.key.key(&key), self.replicas.consistency()).await?;
-            let receipt = session.describe(got.receipt());
+        let (got, receipt) = self.session.run(&self.cluster, async |connection| {
+            let got = connection.get(self.key.key(&key), self.replicas.consistency()).await?;
+            let receipt = connection.describe(got.receipt());
             Ok((got, receipt))
         })?;
         let (siblings, context) = (got.siblings(), got.context().to_string());
@@ -110,32 +112,6 @@ impl Get {
     }
 }
 
-/// What a read has found, for programs.
-pub(crate) fn as_json(bucket: &str, key: &[u8], got: &Lookup, receipt: &ReceiptText) -> Value {
-    let siblings = got.siblings();
-    let mut answer = json!({
-        "bucket": bucket,
-        "found": !siblings.is_empty(),
-        "siblings": siblings.iter().map(sibling_as_json).collect::<Vec<_>>(),
-        "context": got.context().to_string(),
-        "receipt": receipt.json(),
-    });
-    insert_json(&mut answer, "key", key);
-    answer
-}
-
-fn sibling_as_json(sibling: &Sibling) -> Value {
-    let mut object = json!({
-        "bytes": sibling.value_bytes,
-        "written": output::clock(sibling.clock),
-        "expires": (sibling.expires != 0).then(|| output::clock(sibling.expires)),
-        "xxh3_128": format!("{:032x}", sibling.hash),
-    });
-    insert_json(&mut object, "value", &sibling.value);
-    insert_clock(&mut object, sibling.clock);
-    object
-}
-
 /// How many keys are printed before they are flushed, so that a reader of the output sees them as they come.
 const FLUSH_EVERY: u64 = 64;
 
@@ -178,13 +154,13 @@ impl Scan {
     }
 
     async fn scan(self) -> Result<Exit, CommandError> {
-        let session = Session::connect(&self.cluster).await?;
+        let connection = client::connect(&self.cluster).await?;
         let (bucket, mut consistency) = (self.bucket.as_deref(), self.replicas.consistency());
-        let is_sloppy = bucket.is_none_or(|name| session.layout().bucket(name).level == Level::Available);
+        let is_sloppy = bucket.is_none_or(|name| connection.layout().bucket(name).level == Level::Available);
         if is_sloppy && consistency.level.is_none() && consistency.r == 0 {
-            consistency = coverage::require(&session, bucket, Level::Quorum).await?;
+            consistency = coverage::require(&connection, bucket, Level::Quorum).await?;
         }
-        let mut keys = std::pin::pin!(session.scan(bucket, consistency));
+        let mut keys = std::pin::pin!(connection.scan(bucket, consistency));
         let mut out = BufWriter::new(io::stdout().lock());
         if self.cluster.output == Output::Table && output::is_terminal() {
             writeln!(out, "{}", row("BUCKET", "VALUES", "BYTES", "KEY"))?;
@@ -217,13 +193,6 @@ impl Scan {
             }
         }
     }
-}
-
-/// A key of a list, for programs.
-pub(crate) fn scanned_as_json(key: &Scanned) -> Value {
-    let mut object = json!({"bucket": key.bucket, "siblings": key.siblings, "value_bytes": key.value_bytes});
-    insert_json(&mut object, "key", &key.key);
-    object
 }
 
 /// Columns of a fixed width: a list that is printed as it comes can't be measured first.

@@ -1,16 +1,18 @@
 //! `quorate kv inspect`: everything that the nodes hold under one key, and whether the owners agree.
 
+use admin::key_inspection::{
+    self, Agreement, KeyInspection, NodeInspection,
+    report::{as_json, kind, name_of},
+};
 use clap::Args;
 use dynamo::layout::Layout;
-use serde_json::{Value, json};
 
 use super::KeyArguments;
 use crate::{
     arguments::Cluster,
-    client::{self, Content, Held, Version, clock_now},
-    encoding::{cell, insert_clock, insert_json},
+    client::{self, Held, Version, clock_now},
+    encoding::cell,
     exit::{CommandError, Exit},
-    key_inspection::{self, Agreement, KeyInspection, NodeInspection},
     output::{self, Output, Rows},
 };
 
@@ -36,15 +38,15 @@ pub struct Inspect {
 impl Inspect {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
-        let (layout, partition, holdings) = client::with_session(&self.cluster, async |session| {
-            session.refresh_overview().await;
-            let holdings = session.inspect(self.key.key(&key)).await;
-            Ok((session.layout(), session.partition(self.key.key(&key)), holdings))
+        let (layout, partition, holdings) = client::with_connection(&self.cluster, async |connection| {
+            connection.refresh_overview().await;
+            let holdings = KeyInspection::query(connection, self.key.key(&key)).await;
+            Ok((connection.layout(), connection.partition(self.key.key(&key)), holdings))
         })?;
         let now = clock_now();
         match self.cluster.output {
             Output::Table => self.print(&layout, partition, &holdings, now)?,
-            Output::Json => output::print_json(&self.json(&key, &layout, partition, &holdings, now))?,
+            Output::Json => output::print_json(&as_json(&self.key.bucket, &key, &layout, partition, &holdings, now))?,
         }
         Ok(exit(&holdings))
     }
@@ -101,21 +103,6 @@ impl Inspect {
         }
         Ok(())
     }
-
-    fn json(&self, key: &[u8], layout: &Layout, partition: u32, holdings: &KeyInspection, now: u64) -> Value {
-        let silent = holdings.owners().filter(|holder| holder.node.answer.is_err());
-        let mut answer = json!({
-            "bucket": self.key.bucket,
-            "partition": partition,
-            "owners": holdings.owners().map(|holder| &*holder.node.name).collect::<Vec<_>>(),
-            "agree": !matches!(holdings.agreement(), Agreement::Different(_)),
-            "silent_owners": silent.map(|holder| &*holder.node.name).collect::<Vec<_>>(),
-            "not_reaped_because": holdings.reap_blockers(now),
-            "nodes": holdings.nodes.iter().map(|holder| holder_json(layout, holder, now)).collect::<Vec<_>>(),
-        });
-        insert_json(&mut answer, "key", key);
-        answer
-    }
 }
 
 fn exit(holdings: &KeyInspection) -> Exit {
@@ -143,11 +130,6 @@ fn copies<'a>(layout: &Layout, holdings: &'a KeyInspection) -> Vec<(String, &'a 
         }
     }
     places
-}
-
-fn name_of(layout: &Layout, target: dynamo::ident::NodeId) -> String {
-    let member = layout.members.iter().find(|member| member.id == target);
-    member.map_or_else(|| format!("former node {target}"), |member| member.name.clone())
 }
 
 fn table(layout: &Layout, holdings: &KeyInspection, now: u64) -> Rows {
@@ -186,58 +168,4 @@ fn table(layout: &Layout, holdings: &KeyInspection, now: u64) -> Rows {
 
 fn dot(version: &Version) -> String {
     format!("{:08x}:{}", version.dot.actor.0 >> 32, version.dot.seq)
-}
-
-fn kind(version: &Version, now: u64) -> &'static str {
-    match version.content {
-        Content::Tombstone => "tombstone",
-        Content::Value { .. } if version.is_expired(now) => "expired",
-        Content::Value { .. } => "value",
-    }
-}
-
-fn holder_json(layout: &Layout, holder: &NodeInspection, now: u64) -> Value {
-    let NodeInspection { is_owner, node } = holder;
-    match &node.answer {
-        Err(reason) => json!({"node": node.name, "owner": is_owner, "error": reason.to_string()}),
-        Ok(inspection) => json!({
-            "node": node.name,
-            "owner": is_owner,
-            "held": held_json(&inspection.held, now),
-            "hints": inspection.hints.iter().map(|hint| json!({
-                "for": name_of(layout, hint.target),
-                "held": held_json(&hint.held, now),
-            })).collect::<Vec<_>>(),
-            "running": inspection.running,
-        }),
-    }
-}
-
-fn held_json(held: &Held, now: u64) -> Value {
-    match held {
-        Held::Absent => Value::Null,
-        Held::Corrupt => json!({"unreadable": true}),
-        Held::Object { object, digest } => json!({
-            "digest": format!("{digest:032x}"),
-            "context": object.context.iter()
-                .map(|(actor, seq)| json!({"actor": format!("{:016x}", actor.0), "seq": seq})).collect::<Vec<_>>(),
-            "versions": object.versions.iter().map(|version| version_json(version, now)).collect::<Vec<_>>(),
-        }),
-    }
-}
-
-fn version_json(version: &Version, now: u64) -> Value {
-    let mut object = json!({
-        "actor": format!("{:016x}", version.dot.actor.0),
-        "seq": version.dot.seq,
-        "written": output::clock(version.clock),
-        "expires": (version.expires != 0).then(|| output::clock(version.expires)),
-        "kind": kind(version, now),
-    });
-    insert_clock(&mut object, version.clock);
-    if let Content::Value { bytes, hash } = &version.content {
-        insert_json(&mut object, "value", bytes);
-        object["xxh3_128"] = format!("{hash:032x}").into();
-    }
-    object
 }

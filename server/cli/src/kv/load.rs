@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     arguments::{Cluster, Replicas},
-    client::{self, Context, Error, Key, Session},
+    client::{self, ClusterConnection, Context, Error, Key},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -122,7 +122,7 @@ impl Load {
             );
         }
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), self.resume)?;
-        let mut session = None;
+        let mut connection = None;
         let (mut counts, mut end, mut next) = (Counts::default(), Ok(()), None);
         // From here on a signal does not end the process, so everything that may take long is awaited together with the
         // signals.
@@ -138,16 +138,16 @@ impl Load {
             let start = earlier.as_ref().map_or(Ok(Position::default()), |state| state.position(path))?;
             let begun = endings.unless(async {
                 let source = self.files.source(path, start, &sorter).await?;
-                if session.is_none() {
-                    session = Some(Session::connect(&self.cluster).await?);
+                if connection.is_none() {
+                    connection = Some(client::connect(&self.cluster).await?);
                 }
                 Ok::<_, CommandError>(source)
             });
             let begun = begun.await.transpose()?;
-            let (ended, more) = match (begun, &session) {
-                (Some(source), Some(session)) => {
+            let (ended, more) = match (begun, &connection) {
+                (Some(source), Some(connection)) => {
                     let work = Writer {
-                        session,
+                        connection,
                         consistency: self.replicas.consistency(),
                         wait_timeout: self.bulk.wait_timeout,
                         blind: self.blind,
@@ -175,8 +175,8 @@ impl Load {
             }
         }
         rejects.conclude();
-        if let Some(session) = session {
-            session.close().await;
+        if let Some(connection) = connection {
+            connection.close().await;
         }
         self.conclude(end, counts, next)
     }
@@ -276,7 +276,7 @@ impl Load {
 }
 
 struct Writer<'a> {
-    session: &'a Session,
+    connection: &'a ClusterConnection,
     consistency: Consistency,
     wait_timeout: Duration,
     blind: bool,
@@ -307,11 +307,11 @@ impl RecordHandler for Writer<'_> {
 impl Writer<'_> {
     /// Adds the missing values. What an attempt added before its reply was lost is found by the next one.
     async fn add(&self, key: Key<'_>, record: &Record) -> Result<(), Error> {
-        let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.session.layout());
-        let present = self.session.get(key, consistency).await?;
+        let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.connection.layout());
+        let present = self.connection.get(key, consistency).await?;
         let is_missing = |value: &[u8]| !present.siblings().iter().any(|sibling| sibling.value == value);
         for (value, ttl) in unexpired_values(record).into_iter().filter(|(value, _)| is_missing(&value.bytes)) {
-            self.session.put(key, value.bytes.clone(), Some(Context::EMPTY), consistency, ttl).await?;
+            self.connection.put(key, value.bytes.clone(), Some(Context::EMPTY), consistency, ttl).await?;
         }
         Ok(())
     }
@@ -319,10 +319,10 @@ impl Writer<'_> {
     /// Writes the first value over the present ones, and the others as its siblings, each with its remaining time to
     /// live.
     async fn write(&self, key: Key<'_>, record: &Record, blind: bool) -> Result<(), Error> {
-        let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.session.layout());
-        let mut context = if blind { None } else { self.session.present_versions(key, consistency).await? };
+        let consistency = self.consistency.in_bucket(key.bucket.as_bytes(), &self.connection.layout());
+        let mut context = if blind { None } else { self.connection.present_versions(key, consistency).await? };
         for (value, ttl) in unexpired_values(record) {
-            self.session.put(key, value.bytes.clone(), context, consistency, ttl).await?;
+            self.connection.put(key, value.bytes.clone(), context, consistency, ttl).await?;
             context = Some(Context::EMPTY);
         }
         Ok(())

@@ -82,10 +82,10 @@ pub struct Lock {
 impl Lock {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
-        let code = client::with_session(&self.cluster, async |session| {
+        let code = client::with_connection(&self.cluster, async |connection| {
             // From here on a signal is for the command, and does not leave the lock behind.
             let mut signals = TerminationSignals::listen()?;
-            let request = session.whole_bucket(&self.key.bucket).lock(key, self.ttl);
+            let request = connection.whole_bucket(&self.key.bucket).lock(key, self.ttl);
             let request = self
                 .holder
                 .iter()

@@ -6,14 +6,15 @@ use std::{
     time::Duration,
 };
 
+use admin::kv::stored_as_json;
 use bytes::Bytes;
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Bucket, Context, ReceiptText, Session, Stored, parse_context},
+    client::{self, Bucket, ClusterConnection, Context, Stored, parse_context},
     encoding::{self, Encoding},
     exit::{CommandError, Exit},
     output::{self, Output},
@@ -96,16 +97,18 @@ impl Put {
             (None, is_sibling) => is_sibling.then_some(Context::EMPTY),
         };
         let expected = self.if_value.as_deref().map(|text| self.parse(text)).transpose()?;
-        self.session.run(&self.cluster, async |session| {
+        self.session.run(&self.cluster, async |connection| {
             let written = match expected {
                 Some(expected) => {
-                    let bucket = session.bucket(self.key.key(&key), self.replicas.consistency());
+                    let bucket = connection.bucket(self.key.key(&key), self.replicas.consistency());
                     let bucket = self.ttl.into_iter().fold(bucket, Bucket::ttl);
                     bucket.compare_and_set(key.clone(), expected, value).await?
                 }
-                None => session.put(self.key.key(&key), value, context, self.replicas.consistency(), self.ttl).await?,
+                None => {
+                    connection.put(self.key.key(&key), value, context, self.replicas.consistency(), self.ttl).await?
+                }
             };
-            report(&self.key, session, self.cluster.output, "stored", &written)
+            report(&self.key, connection, self.cluster.output, "stored", &written)
         })
     }
 
@@ -126,12 +129,12 @@ impl Put {
 /// Prints the result of a write, and whether the key has more values than it should have afterwards.
 fn report(
     key: &KeyArguments,
-    session: &Session,
+    connection: &ClusterConnection,
     output: Output,
     did: &str,
     written: &Stored,
 ) -> Result<Exit, CommandError> {
-    let receipt = session.describe(&written.receipt);
+    let receipt = connection.describe(&written.receipt);
     if output == Output::Json {
         output::print_json(&stored_as_json(did, written, &receipt))?;
         return Ok(Exit::Done);
@@ -144,18 +147,6 @@ fn report(
     };
     eprintln!("quorate: the key {has}\n  next: quorate kv get {}", key.repeated());
     Ok(Exit::Done)
-}
-
-/// What a write has done, for programs.
-pub(crate) fn stored_as_json(did: &str, written: &Stored, receipt: &ReceiptText) -> Value {
-    let mut answer = json!({
-        did: true,
-        "siblings": written.siblings,
-        "context": written.context.as_ref().map(ToString::to_string),
-        "receipt": receipt.json(),
-    });
-    encoding::insert_clock(&mut answer, written.clock);
-    answer
 }
 
 /// Add to a number in a strong bucket, and print the result.
@@ -185,8 +176,8 @@ pub struct Increment {
 impl Increment {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
-        client::with_session(&self.cluster, async |session| {
-            let bucket = session.whole_bucket(&self.key.bucket);
+        client::with_connection(&self.cluster, async |connection| {
+            let bucket = connection.whole_bucket(&self.key.bucket);
             let total = match self.ttl {
                 Some(ttl) => bucket.increment_with_ttl(key, self.by, ttl).await?,
                 None => bucket.increment(key, self.by).await?,
@@ -232,9 +223,9 @@ impl Delete {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let key = self.key.key_bytes()?;
         let context = self.context.as_deref().map(parse_context).transpose()?;
-        self.session.run(&self.cluster, async |session| {
-            let written = session.delete(self.key.key(&key), context, self.replicas.consistency()).await?;
-            report(&self.key, session, self.cluster.output, "deleted", &written)
+        self.session.run(&self.cluster, async |connection| {
+            let written = connection.delete(self.key.key(&key), context, self.replicas.consistency()).await?;
+            report(&self.key, connection, self.cluster.output, "deleted", &written)
         })
     }
 }

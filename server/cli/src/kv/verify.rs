@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     arguments::{Cluster, Replicas},
-    client::{self, Key, Lookup, Session},
+    client::{self, ClusterConnection, Key, Lookup},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -57,9 +57,9 @@ impl Verify {
     async fn verify(self) -> Result<Exit, CommandError> {
         self.files.check()?;
         let mut rejects = Rejects::open(self.bulk.rejects.as_deref(), false)?;
-        let session = Session::connect(&self.cluster).await?;
+        let connection = client::connect(&self.cluster).await?;
         let work = Reader {
-            session: &session,
+            connection: &connection,
             consistency: self.replicas.consistency(),
             wait_timeout: self.bulk.wait_timeout,
             differences: Cell::default(),
@@ -82,7 +82,7 @@ impl Verify {
             }
         }
         rejects.conclude();
-        session.close().await;
+        connection.close().await;
         self.conclude(end, counts, work.differences.get())
     }
 
@@ -137,7 +137,7 @@ struct Differences {
 }
 
 struct Reader<'a> {
-    session: &'a Session,
+    connection: &'a ClusterConnection,
     consistency: Consistency,
     wait_timeout: Duration,
     differences: Cell<Differences>,
@@ -149,8 +149,8 @@ impl RecordHandler for Reader<'_> {
         let key = Key { bucket, key: &record.key };
         let mut retries = RetryPolicy::new(self.wait_timeout);
         loop {
-            let consistency = self.consistency.in_bucket(bucket.as_bytes(), &self.session.layout());
-            match self.session.get(key, consistency).await {
+            let consistency = self.consistency.in_bucket(bucket.as_bytes(), &self.connection.layout());
+            match self.connection.get(key, consistency).await {
                 Ok(read) => return self.compare(&record, &read),
                 Err(error) => retries.retry_after(error, stop).await?,
             }

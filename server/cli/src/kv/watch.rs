@@ -2,14 +2,14 @@
 
 use std::io::{self, BufWriter, Write};
 
+use admin::kv::change_as_json;
 use clap::Args;
 use futures_util::StreamExt;
-use serde_json::{Value, json};
 
 use crate::{
     arguments::{self, Cluster},
-    client::{self, ChangeOfKey, Marker, Session},
-    encoding::{cell, insert_clock, insert_json},
+    client::{self, ChangeOfKey, Marker},
+    encoding::cell,
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -58,8 +58,9 @@ impl Watch {
     }
 
     async fn watch(self) -> Result<Exit, CommandError> {
-        let session = Session::connect(&self.cluster).await?;
-        let mut watch = session.watch(self.bucket.as_deref(), self.prefix.as_bytes(), &self.since).resync(self.resync);
+        let connection = client::connect(&self.cluster).await?;
+        let mut watch =
+            connection.watch(self.bucket.as_deref(), self.prefix.as_bytes(), &self.since).resync(self.resync);
         watch.start().await?;
         eprintln!("watching");
         let mut out = BufWriter::new(io::stdout().lock());
@@ -87,25 +88,4 @@ fn line(change: &ChangeOfKey) -> String {
     }
     let what = change.value.as_ref().map_or_else(|| "deleted".to_owned(), |value| cell(value));
     format!("{}  {:<12} {}  {what}", output::clock(change.clock), change.bucket, cell(&change.key))
-}
-
-/// A change, for programs.
-pub(crate) fn change_as_json(change: &ChangeOfKey, token: &str) -> Value {
-    if let Some(marker) = change.marker {
-        return json!({ "marker": marker.word(), "token": token });
-    }
-    let expires = (change.expires > 0).then(|| output::clock(change.expires));
-    let mut object = json!({
-        "bucket": change.bucket,
-        "deleted": change.value.is_none(),
-        "written": output::clock(change.clock),
-        "expires": expires,
-        "token": token,
-    });
-    insert_json(&mut object, "key", &change.key);
-    if let Some(value) = &change.value {
-        insert_json(&mut object, "value", value);
-    }
-    insert_clock(&mut object, change.clock);
-    object
 }

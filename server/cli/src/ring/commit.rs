@@ -4,18 +4,17 @@
 
 use std::time::Duration;
 
+use admin::ring::{
+    commit::{as_json, conflict, hash, history, history_as_json, propose},
+    staged_plan::{StagingReport, abort, clear, hash_text},
+};
 use clap::Args;
 use dynamo::hlc::clock_of;
-use serde_json::{Value, json};
 
-use super::{
-    names::Names,
-    staged_plan::{self, hash_text},
-    transfers,
-};
+use super::{staged_plan, transfers};
 use crate::{
     arguments::{self, Cluster},
-    client::{self, CommitRequest, CommitResult, HistoryEntry, RingRequestError, Session},
+    client::{self, CommitRequest, CommitResult, HistoryEntry},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -80,30 +79,24 @@ pub(crate) async fn commit_and_wait(
     commit: CommitRequest,
     timeout: Option<Duration>,
 ) -> Result<Exit, CommandError> {
-    let session = Session::connect(cluster).await?;
-    let decision = session.ask_in_turn(async |node| node.commit(commit).await).await;
-    session.close().await;
-    let decision = decision.map_err(undecided)?;
+    let connection = client::connect(cluster).await?;
+    let decision = propose(&connection, commit).await;
+    connection.close().await;
+    let decision = decision?;
     if decision.is_conflict {
         // Programs get what was decided instead on standard output, too.
         if cluster.output == Output::Json {
             output::print_json(&as_json(&decision))?;
         }
-        return Err(conflict(&decision));
+        return Err(conflict(&decision).into());
     }
     print(cluster.output, &decision, timeout.is_some())?;
     let Some(timeout) = timeout else { return Ok(Exit::Done) };
-    // A new session, for the nodes of the new layout.
-    let session = Session::connect(cluster).await?;
-    let exit = transfers::wait(&session, decision.epoch, timeout).await;
-    session.close().await;
+    // A new connection, for the nodes of the new layout.
+    let connection = client::connect(cluster).await?;
+    let exit = transfers::wait(&connection, decision.epoch, timeout).await;
+    connection.close().await;
     exit
-}
-
-/// Has a plan decided, or returns what was decided instead as an error.
-pub(crate) async fn decide(session: &Session, commit: CommitRequest) -> Result<CommitResult, CommandError> {
-    let decision = session.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)?;
-    if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
 }
 
 fn print(form: Output, decision: &CommitResult, waits: bool) -> Result<(), CommandError> {
@@ -120,53 +113,13 @@ fn print(form: Output, decision: &CommitResult, waits: bool) -> Result<(), Comma
     Ok(())
 }
 
-/// What was decided, for programs.
-pub(crate) fn as_json(decision: &CommitResult) -> Value {
-    json!({
-        "epoch": decision.epoch,
-        "hash": hash_text(&decision.hash),
-        "conflict": decision.is_conflict,
-        "changes": decision.changes,
-    })
-}
-
 impl Clear {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        client::with_session(&self.cluster, async |session| {
-            let staging = session.ask_in_turn(async |node| node.clear().await).await?;
-            staged_plan::print(self.cluster.output, &staging, &Names::of(session, &staging).await)
+        client::with_connection(&self.cluster, async |connection| {
+            let StagingReport { staging, names } = clear(connection).await?;
+            staged_plan::print(self.cluster.output, &staging, &names)
         })
     }
-}
-
-/// Another change was decided first.
-fn conflict(decision: &CommitResult) -> CommandError {
-    let mut message = format!(
-        "conflict: another change was decided for epoch {}, with hash {}; nothing of this plan was done",
-        decision.epoch,
-        hash_text(&decision.hash)
-    );
-    for change in &decision.changes {
-        message.push_str(&format!("\n  {change}"));
-    }
-    CommandError::new(Exit::Refused, message).next("quorate ring plan, and commit what it shows")
-}
-
-/// The commit failed, or its outcome is unknown.
-fn undecided(failure: RingRequestError) -> CommandError {
-    let is_unclear = failure.maybe_applied;
-    let error = CommandError::from(failure);
-    if is_unclear {
-        return CommandError { exit: Exit::MaybeApplied, ..error }
-            .next("the same command again, which is harmless, or quorate ring history");
-    }
-    error.next("quorate ring plan; quorate status shows which nodes answer")
-}
-
-pub(crate) fn hash(text: &str) -> Result<[u8; 16], String> {
-    let hash = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    let hash = hash.ok_or("a plan's hash has 32 digits of 0-9 and a-f; quorate ring plan prints it")?;
-    Ok(hash.to_be_bytes())
 }
 
 /// Stage the reversal of the newest change, and show its plan. With --yes it is committed at once.
@@ -207,11 +160,8 @@ pub struct Abort {
 
 impl Abort {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let (staging, names) = client::with_session(&self.cluster, async |session| {
-            let staging = session.ask_in_turn(async |node| node.abort(self.epoch).await).await?;
-            let names = Names::of(session, &staging).await;
-            Ok((staging, names))
-        })?;
+        let StagingReport { staging, names } =
+            client::with_connection(&self.cluster, async |connection| Ok(abort(connection, self.epoch).await?))?;
         let form = self.cluster.output;
         let Some(plan) = staging.plan.as_ref().filter(|_| self.yes) else {
             return staged_plan::print(form, &staging, &names);
@@ -241,9 +191,7 @@ pub struct History {
 
 impl History {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let entries = client::with_session(&self.cluster, async |session| {
-            Ok(session.ask_in_turn(async |node| node.history().await).await?)
-        })?;
+        let entries = client::with_connection(&self.cluster, async |connection| Ok(history(connection).await?))?;
         match self.cluster.output {
             Output::Json => output::print_json(&history_as_json(&entries))?,
             Output::Table => entries.iter().try_for_each(print_entry)?,
@@ -273,23 +221,4 @@ fn print_entry(entry: &HistoryEntry) -> Result<(), CommandError> {
         output::say!("  {changed} partitions got other owners")?;
     }
     Ok(())
-}
-
-/// The history, for programs.
-pub(crate) fn history_as_json(entries: &[HistoryEntry]) -> Value {
-    entries.iter().map(entry_json).collect()
-}
-
-fn entry_json(entry: &HistoryEntry) -> Value {
-    json!({
-        "epoch": entry.epoch,
-        "hash": hash_text(&entry.hash),
-        "learned_ms": entry.learned_ms,
-        "nodes": entry.nodes,
-        "partition_bits": entry.partition_bits,
-        "replicas": entry.replicas,
-        "changes": entry.changes,
-        "changed_partitions": entry.changed_partitions,
-        "author": Some(&entry.author).filter(|author| !author.is_empty()),
-    })
 }

@@ -3,19 +3,21 @@
 
 use std::{collections::BTreeSet, path::PathBuf};
 
+use admin::ring::{
+    members::{self, Changes, NodeList, NodeSpec, new_weight},
+    percent,
+    plan::{as_json, simulate},
+    staged_plan::{StagingReport, query},
+};
 use clap::Args;
 use dynamo::{
-    ident::Id,
-    layout::{Layout, Member, MemberState, PARTITION_BITS_MAX, REPLICAS_MAX},
-    planner::{self, Balance, Desired, Plan},
-    rebalance_progress::RebalanceProgress,
+    layout::{Layout, PARTITION_BITS_MAX, REPLICAS_MAX},
+    planner::{Balance, Plan},
 };
-use serde_json::{Value, json};
+use server::tolerance;
 
 use super::{
     CLUSTER_IMAGINED,
-    members::{self, Changes, Configured, NodeArgument},
-    names::Names,
     show::{active, name},
     staged_plan::{self, balance, zone_cost},
 };
@@ -25,7 +27,6 @@ use crate::{
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
-use server::tolerance;
 
 const REPLICAS_DEFAULT: u8 = 3;
 
@@ -48,7 +49,7 @@ pub struct PlanCommand {
     /// A node: name=n1,zone=a,weight=200, or count=10,zone=a for several. Default weight: 100; default zone: one of its
     /// own.
     #[arg(long = "node", value_name = "NODE")]
-    nodes: Vec<NodeArgument>,
+    nodes: Vec<NodeSpec>,
 
     /// Take the nodes from the [cluster] table of a node's configuration file.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["nodes", "live"])]
@@ -59,7 +60,7 @@ pub struct PlanCommand {
     live: bool,
 
     #[command(flatten)]
-    changes: Changes,
+    changes: ChangeArguments,
 
     /// Owners of a key; default: as in the file or the cluster, or 3.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
@@ -73,35 +74,44 @@ pub struct PlanCommand {
     cluster: Cluster,
 }
 
+/// Changes to a list of nodes.
+#[derive(Debug, Default, Args)]
+struct ChangeArguments {
+    /// A node that joins; written as for --node.
+    #[arg(long, value_name = "NODE")]
+    add: Vec<NodeSpec>,
+
+    /// A node that hands over its data and then leaves.
+    #[arg(long, value_name = "NAME")]
+    leave: Vec<String>,
+
+    /// A node that is gone, and hands over nothing.
+    #[arg(long, value_name = "NAME")]
+    remove: Vec<String>,
+
+    /// A node that gets another weight.
+    #[arg(long, value_name = "NAME=WEIGHT", value_parser = new_weight)]
+    reweight: Vec<(String, u32)>,
+}
+
+impl ChangeArguments {
+    fn to_changes(&self) -> Changes {
+        Changes {
+            add: self.add.clone(),
+            leave: self.leave.clone(),
+            remove: self.remove.clone(),
+            reweight: self.reweight.clone(),
+        }
+    }
+}
+
 impl PlanCommand {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         if !self.live && self.config.is_none() && self.nodes.is_empty() {
             return self.staged();
         }
         let (base, layout) = self.base()?;
-        let replicas = self.replicas.unwrap_or(base.replicas);
-        let made_up = || u128::from_be_bytes(Id::of(base.cluster.as_bytes(), b"").0);
-        let cluster = layout.as_ref().map_or_else(made_up, |layout| layout.cluster);
-        let members = self.changes.apply(&base.cluster, &base.members)?;
-        let plan = |old: Option<&Layout>, members: Vec<Member>| {
-            let desired = Desired {
-                cluster,
-                members,
-                replicas,
-                partition_bits: self.partition_bits,
-                buckets: old.map(|layout| layout.buckets.clone()).unwrap_or_default(),
-                replacements: Default::default(),
-                progress: RebalanceProgress::Complete,
-            };
-            planner::plan(old, &desired)
-                .map_err(|error| CommandError::usage(error.to_string()).next("quorate ring plan --help"))
-        };
-        let old = match layout {
-            // The changes are compared with the layout that the list would have without them.
-            None if !self.changes.is_empty() => Some(plan(None, base.members)?.layout),
-            layout => layout,
-        };
-        let plan = plan(old.as_ref(), members)?;
+        let (plan, old) = simulate(base, layout, &self.changes.to_changes(), self.replicas, self.partition_bits)?;
         match self.cluster.output {
             Output::Table => print(&plan, old.as_ref())?,
             Output::Json => output::print_json(&as_json(&plan, old.as_ref()))?,
@@ -110,31 +120,31 @@ impl PlanCommand {
     }
 
     fn staged(self) -> Result<Exit, CommandError> {
-        if !self.changes.is_empty() || self.replicas.is_some() || self.partition_bits.is_some() {
+        if !self.changes.to_changes().is_empty() || self.replicas.is_some() || self.partition_bits.is_some() {
             return Err(CommandError::usage("these options change a list of nodes: --live takes that of the cluster")
                 .next("the same with --live, or quorate ring stage, whose changes can be committed"));
         }
-        client::with_session(&self.cluster, async |session| {
-            let staging = session.staging().await?;
-            staged_plan::print(self.cluster.output, &staging, &Names::of(session, &staging).await)
+        client::with_connection(&self.cluster, async |connection| {
+            let StagingReport { staging, names } = query(connection).await?;
+            staged_plan::print(self.cluster.output, &staging, &names)
         })
     }
 
     /// The nodes from which a plan starts, with their layout if they have one.
-    fn base(&self) -> Result<(Configured, Option<Layout>), CommandError> {
+    fn base(&self) -> Result<(NodeList, Option<Layout>), CommandError> {
         let cluster = CLUSTER_IMAGINED.to_owned();
         if self.live {
             let layout = client::layout(&self.cluster)?;
             let layout = Layout::clone(&layout);
             let members = layout.members.clone();
-            return Ok((Configured { cluster, replicas: layout.replicas, members }, Some(layout)));
+            return Ok((NodeList { cluster, replicas: layout.replicas, members }, Some(layout)));
         }
         if let Some(path) = &self.config {
-            return Ok((Configured::read(path)?, None));
+            return Ok((NodeList::read(path)?, None));
         }
         let mut nodes = Vec::new();
         members::append(CLUSTER_IMAGINED, &mut nodes, &self.nodes)?;
-        Ok((Configured { cluster, replicas: REPLICAS_DEFAULT, members: nodes }, None))
+        Ok((NodeList { cluster, replicas: REPLICAS_DEFAULT, members: nodes }, None))
     }
 }
 
@@ -211,49 +221,4 @@ fn moves(plan: &Plan) -> String {
         percent(summary.moved, summary.slots),
         output::grouped(summary.moved_lower_bound),
     )
-}
-
-pub(super) fn percent(part: u64, whole: u64) -> f64 {
-    if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 }
-}
-
-fn as_json(plan: &Plan, old: Option<&Layout>) -> Value {
-    let (layout, summary) = (&plan.layout, &plan.summary);
-    let balance = |balance: Balance| json!({"max": balance.max, "min": balance.min});
-    let nodes: Vec<Value> = layout
-        .members
-        .iter()
-        .zip(&summary.nodes)
-        .map(|(member, node)| {
-            json!({
-                "name": member.name,
-                "zone": member.zone,
-                "weight": member.weight,
-                "leaving": member.state == MemberState::Leaving,
-                "lost": member.state == MemberState::Lost,
-                "partitions_before": node.before,
-                "partitions": node.partitions,
-                "coordinated": node.coordinated,
-                "received": node.gained,
-                "ideal": node.ideal,
-                "ideal_by_weight": node.by_weight,
-            })
-        })
-        .collect();
-    json!({
-        "epoch": layout.epoch,
-        "partition_bits": layout.partition_bits,
-        "partitions": layout.partitions(),
-        "replicas": layout.replicas,
-        "slots": summary.slots,
-        "moved": summary.moved,
-        "moved_lower_bound": summary.moved_lower_bound,
-        "balance": balance(summary.balance),
-        "balance_before": summary.balance_before.map(balance),
-        "balance_by_weight": balance(summary.balance_by_weight),
-        "partitions_below_quorum": summary.below_quorum,
-        "partitions_orphaned": summary.orphaned,
-        "warnings": tolerance::warnings(old, layout),
-        "nodes": nodes,
-    })
 }

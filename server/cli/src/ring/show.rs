@@ -1,17 +1,20 @@
 //! `quorate ring show`: the nodes of the layout, and the share of the ring that each of them has. `quorate ring owners`:
 //! the nodes that own a key.
 
+use admin::ring::{
+    percent,
+    show::{as_json, loads, unstable_partitions},
+};
 use clap::Args;
 use dynamo::{
     ident::{Id, NodeId},
-    layout::{Layout, Member, MemberState, NodeIndex},
+    layout::{Layout, Member, MemberState},
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::plan::percent;
 use crate::{
     arguments::Cluster,
-    client::{self, Session},
+    client::{self, ClusterConnection},
     exit::{CommandError, Exit},
     kv::KeyArguments,
     output::{self, Output, Rows},
@@ -27,12 +30,12 @@ pub struct Show {
 
 impl Show {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let (layout, rows) = client::with_session(&self.cluster, async |session| {
+        let (layout, rows) = client::with_connection(&self.cluster, async |connection| {
             let rows = match self.cluster.output {
-                Output::Table => Some(current_table(session).await),
+                Output::Table => Some(current_table(connection).await),
                 Output::Json => None,
             };
-            Ok((session.layout(), rows))
+            Ok((connection.layout(), rows))
         })?;
         match rows {
             Some(rows) => {
@@ -90,28 +93,10 @@ fn acceptors(layout: &Layout) -> String {
     names.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// Partitions that were not known to be stable when the layout was decided.
-fn unstable_partitions(layout: &Layout) -> u64 {
-    (0..layout.partitions()).filter(|partition| !layout.spans.of(*partition).is_stable()).count() as u64
-}
-
-/// How many partitions each node owns, and how many of them it coordinates by default.
-fn loads(layout: &Layout) -> Vec<(u64, u64)> {
-    let mut loads = vec![(0, 0); layout.members.len()];
-    for partition in 0..layout.partitions() {
-        for (position, NodeIndex(node)) in layout.owners(partition).enumerate() {
-            let (owned, coordinated) = &mut loads[usize::from(node)];
-            *owned += 1;
-            *coordinated += u64::from(position == 0);
-        }
-    }
-    loads
-}
-
 /// The newest layout as a table, with what the nodes know of those that leave.
-pub(crate) async fn current_table(session: &Session) -> Rows {
-    session.refresh_overview().await;
-    table(&session.layout(), &session.with_successors())
+pub(crate) async fn current_table(connection: &ClusterConnection) -> Rows {
+    connection.refresh_overview().await;
+    table(&connection.layout(), &connection.with_successors())
 }
 
 /// The layout as a table, without the nodes that are gone.
@@ -132,42 +117,6 @@ fn table(layout: &Layout, replaced: &[NodeId]) -> Rows {
         ]);
     }
     rows
-}
-
-/// The layout, for programs.
-pub(crate) fn as_json(layout: &Layout) -> Value {
-    let loads = loads(layout);
-    let slots: u64 = loads.iter().map(|(owned, _)| owned).sum();
-    let nodes: Vec<Value> = layout
-        .members
-        .iter()
-        .zip(loads)
-        .map(|(member, (owned, coordinated))| {
-            json!({
-                "id": member.id.to_string(),
-                "name": member.name,
-                "zone": member.zone,
-                "weight": member.weight,
-                "addresses": member.addresses,
-                "state": member.state.word(),
-                "leaving": member.state == MemberState::Leaving,
-                "elector": layout.electors.iter().any(|acceptor| layout.member(*acceptor) == Some(member)),
-                "partitions": owned,
-                "coordinated": coordinated,
-                "share": percent(owned, slots) / 100.0,
-            })
-        })
-        .collect();
-    json!({
-        "cluster": format!("{:032x}", layout.cluster),
-        "generation": layout.generation,
-        "epoch": layout.epoch,
-        "partition_bits": layout.partition_bits,
-        "partitions": layout.partitions(),
-        "replicas": layout.replicas,
-        "unsettled_at_decision": unstable_partitions(layout),
-        "nodes": nodes,
-    })
 }
 
 /// Show the nodes that own a key, in order of preference.

@@ -1,15 +1,22 @@
 //! `quorate ring stage`: stages changes of the ring. Nothing changes before `quorate ring commit`.
 
+use admin::{
+    AdminError,
+    ring::{
+        names::Names,
+        staged_plan::{StagingReport, stage},
+    },
+};
 use clap::{Args, Subcommand, ValueEnum};
 use dynamo::{
     ident::NodeId,
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, PARTITION_BITS_MAX, REPLICAS_MAX},
 };
 
-use super::{names::Names, staged_plan};
+use super::staged_plan;
 use crate::{
     arguments::{self, Cluster},
-    client::{self, Change, Session, Subject},
+    client::{self, Change, ClusterConnection, Subject},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -212,7 +219,7 @@ struct Undo {
 impl Stage {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let cluster = self.change.cluster();
-        client::with_session(cluster, async |session| self.change.stage(session, cluster.output).await)
+        client::with_connection(cluster, async |connection| self.change.stage(connection, cluster.output).await)
     }
 }
 
@@ -228,12 +235,9 @@ impl StageCommand {
         }
     }
 
-    async fn stage(&self, session: &Session, output: Output) -> Result<Exit, CommandError> {
-        let before = session.staging().await?;
-        let layout = session.layout_since(before.epoch).await;
-        let changes = self.changes(&layout, &Names::new(&layout, &before.staged), &before.staged)?;
-        let staging = session.ask_for_feature(async |node| node.stage(changes.clone()).await).await?;
-        let names = Names::new(&layout, &staging.staged);
+    async fn stage(&self, connection: &ClusterConnection, output: Output) -> Result<Exit, CommandError> {
+        let StagingReport { staging, names } =
+            stage(connection, |layout, names, staged| self.changes(layout, names, staged)).await?;
         if output == Output::Json {
             return staged_plan::print(output, &staging, &names);
         }
@@ -245,7 +249,7 @@ impl StageCommand {
         Ok(if staging.problem.is_empty() { Exit::Done } else { Exit::Refused })
     }
 
-    fn changes(&self, layout: &Layout, names: &Names, staged: &[Change]) -> Result<Vec<Change>, CommandError> {
+    fn changes(&self, layout: &Layout, names: &Names, staged: &[Change]) -> Result<Vec<Change>, AdminError> {
         Ok(match self {
             Self::Join { name, id, address, zone, weight, .. } => vec![Change::Join(Member {
                 id: NodeId(*id),
@@ -275,7 +279,7 @@ impl StageCommand {
             Self::Bucket(bucket) => vec![bucket.change(layout, staged)],
             Self::Replicas { count, .. } => vec![Change::Replicas(*count)],
             Self::Partitions { bits, .. } if *bits < layout.partition_bits => {
-                return Err(CommandError::usage(format!(
+                return Err(AdminError::invalid(format!(
                     "there are {} partitions, and their number can't be reduced",
                     layout.partitions()
                 )));
@@ -315,7 +319,7 @@ impl PropertyArguments {
 }
 
 impl Undo {
-    fn subject(&self, names: &Names) -> Result<Subject, CommandError> {
+    fn subject(&self, names: &Names) -> Result<Subject, AdminError> {
         Ok(match (&self.name, &self.bucket) {
             (Some(name), _) => Subject::Node(names.find(name)?),
             (None, Some(bucket)) => Subject::Bucket(bucket.clone()),

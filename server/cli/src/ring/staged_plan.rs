@@ -3,15 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use admin::ring::{
+    names::Names,
+    percent,
+    staged_plan::{as_json, commit_line, free_bytes},
+};
 
-use super::{names::Names, plan::percent, show::BEING_REPLACED};
+use super::show::BEING_REPLACED;
 use crate::{
     client::{Change, LoadRange, PlanNode, PlanReport, StagedPlan},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
-use store::HARD_PERCENT;
 
 /// Most nodes that a table lists; if there are more, only those that change.
 const ROWS_MAX: usize = 100;
@@ -33,15 +36,6 @@ pub(crate) fn print(output: Output, staging: &StagedPlan, names: &Names) -> Resu
     }
     // The changes are staged, but there is no plan for them.
     Ok(if staging.problem.is_empty() { Exit::Done } else { Exit::Refused })
-}
-
-pub(crate) fn commit_line(plan: &PlanReport) -> String {
-    let loss = if plan.below_quorum > 0 { " --allow-data-loss" } else { "" };
-    format!("quorate ring commit --epoch {} --plan {}{loss} --wait", plan.epoch, hash_text(&plan.hash))
-}
-
-pub(super) fn hash_text(hash: &[u8; 16]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*hash))
 }
 
 pub(super) fn print_staged(staging: &StagedPlan, names: &Names) -> Result<(), CommandError> {
@@ -183,12 +177,6 @@ fn rows(nodes: &[&PlanNode], replaced: &[String]) -> Rows {
     rows
 }
 
-/// How many more bytes a node's store accepts before it accepts only deletes; `None` if the node did not report it.
-fn free_bytes(node: &PlanNode) -> Option<u64> {
-    let most = node.capacity_bytes / 100 * HARD_PERCENT;
-    (node.capacity_bytes > 0).then(|| most.saturating_sub(node.used_bytes))
-}
-
 pub(super) fn balance(balance: LoadRange) -> String {
     format!("fullest node {:+.1} %, emptiest {:+.1} % of its share", above(balance.max), above(balance.min))
 }
@@ -209,55 +197,4 @@ pub(super) fn zone_cost(zones: usize, now: LoadRange, by_weight: LoadRange) -> S
         above(by_weight.max),
         above(by_weight.min)
     )
-}
-
-/// The staged changes with their plan, for programs.
-pub(crate) fn as_json(staging: &StagedPlan, names: &Names) -> Value {
-    json!({
-        "epoch": staging.epoch,
-        "staged": staging.staged.iter().map(|change| names.describe(change)).collect::<Vec<_>>(),
-        "moving": staging.moving,
-        "away": staging.away,
-        "plan": staging.plan.as_ref().map(plan_as_json),
-        "problem": Some(&staging.problem).filter(|problem| !problem.is_empty()),
-    })
-}
-
-fn plan_as_json(plan: &PlanReport) -> Value {
-    let balance = |balance: LoadRange| json!({"max": balance.max, "min": balance.min});
-    let node = |node: &PlanNode| {
-        json!({
-            "name": node.name,
-            "zone": node.zone,
-            "weight": node.weight,
-            "state": node.state,
-            "partitions_before": node.before,
-            "partitions": node.after,
-            "received": node.gained,
-            "ideal": node.ideal,
-            "received_bytes": node.incoming_bytes,
-            "room_bytes": free_bytes(node),
-        })
-    };
-    json!({
-        "epoch": plan.epoch,
-        "hash": hash_text(&plan.hash),
-        "commit": commit_line(plan),
-        "partition_bits": plan.partition_bits,
-        "partitions": 1u64.checked_shl(u32::from(plan.partition_bits)),
-        "replicas": plan.replicas,
-        "slots": plan.slots,
-        "moved": plan.moved,
-        "moved_lower_bound": plan.moved_bound,
-        "moved_bytes": plan.moved_bytes,
-        "balance": balance(plan.balance),
-        "balance_before": balance(plan.balance_before),
-        "balance_by_weight": balance(plan.balance_by_weight),
-        "partitions_below_quorum": plan.below_quorum,
-        "partitions_orphaned": plan.orphaned,
-        "partitions_unavailable_now": plan.unavailable_now,
-        "partitions_unavailable_on_the_way": plan.unavailable_on_the_way,
-        "warnings": plan.warnings,
-        "nodes": plan.nodes.iter().map(node).collect::<Vec<_>>(),
-    })
 }

@@ -1,8 +1,6 @@
-//! The status of each node, as tables and as JSON.
+//! The status of each node, as tables.
 
 use dynamo::layout::Layout;
-use serde_json::{Value, json};
-use server::release;
 
 use crate::{
     client::NodeStatus,
@@ -77,40 +75,4 @@ pub(super) fn counters(nodes: &[NodeStatus]) -> Rows {
         }
     }
     rows
-}
-
-pub(super) fn as_json(node: &NodeStatus) -> Value {
-    match &node.answer {
-        Err(reason) => {
-            json!({"name": node.name, "address": node.address, "state": "unreachable", "error": reason.to_string()})
-        }
-        Ok(answer) => json!({
-            "name": node.name,
-            "address": node.address,
-            "state": answer.state,
-            "version": release::split(&answer.version).0,
-            "commit": release::split(&answer.version).1,
-            "uptime_seconds": answer.uptime_seconds,
-            "epoch": answer.epoch,
-            "partitions": answer.partitions,
-            "keys": answer.keys,
-            "disk_bytes": answer.disk_bytes,
-            "disk_bytes_max": answer.disk_bytes_max,
-            "resident_bytes": answer.resident_bytes,
-            "connections": answer.connections,
-            "warnings": answer.warnings,
-            "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),
-            "throttle": node.repair.as_ref().map(|repair| repair.throttle),
-            "peers": answer.peers.iter().map(|peer| json!({
-                "node": peer.node.0,
-                "state": peer.state,
-                "gossip": peer.gossip,
-                "round_trip_us": peer.round_trip_micros,
-                "hints": peer.hints,
-                "hint_bytes": peer.hint_bytes,
-            })).collect::<Vec<_>>(),
-            "counters": answer.counters.iter().map(|counter| (counter.name.clone(), counter.value.into()))
-                .collect::<serde_json::Map<String, Value>>(),
-        }),
-    }
 }

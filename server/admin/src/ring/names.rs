@@ -6,18 +6,18 @@ use dynamo::{
 };
 
 use crate::{
-    client::{Change, Session, StagedPlan, Subject},
-    exit::CommandError,
+    AdminError,
+    client::{Change, ClusterConnection, StagedPlan, Subject},
 };
 
 /// The names of all members, and of the nodes that are staged to join.
 #[derive(Debug)]
-pub(crate) struct Names {
+pub struct Names {
     known: Vec<(NodeId, String, MemberState)>,
 }
 
 impl Names {
-    pub(crate) fn new(layout: &Layout, staged: &[Change]) -> Self {
+    pub fn new(layout: &Layout, staged: &[Change]) -> Self {
         let entry = |member: &Member| (member.id, member.name.clone(), member.state);
         let mut known: Vec<_> = layout.members.iter().map(entry).collect();
         for change in staged {
@@ -30,14 +30,14 @@ impl Names {
     }
 
     /// The names in the layout that a node had when it reported these staged changes.
-    pub(crate) async fn of(session: &Session, staging: &StagedPlan) -> Self {
-        let layout = session.layout_since(staging.epoch).await;
+    pub async fn of(connection: &ClusterConnection, staging: &StagedPlan) -> Self {
+        let layout = connection.layout_since(staging.epoch).await;
         Self::new(&layout, &staging.staged)
     }
 
     /// The node with this name, or with an identity that begins with this text. Of two nodes with one name, the one
     /// that is not leaving.
-    pub(crate) fn find(&self, text: &str) -> Result<NodeId, CommandError> {
+    pub fn find(&self, text: &str) -> Result<NodeId, AdminError> {
         let named = self.known.iter().filter(|(_, name, _)| name == text);
         let mut named: Vec<_> = named.map(|(id, _, state)| (*state != MemberState::Active, *id)).collect();
         named.sort_unstable_by_key(|(is_leaving, _)| *is_leaving);
@@ -50,23 +50,23 @@ impl Names {
         match (alike.next(), alike.next()) {
             (Some((id, ..)), None) => Ok(*id),
             (Some(_), Some(_)) => {
-                Err(CommandError::usage(format!("several nodes have identities that begin with {text}")))
+                Err(AdminError::invalid(format!("several nodes have identities that begin with {text}")))
             }
             (None, _) => {
-                let error = CommandError::usage(format!("neither the ring nor the staged changes have a node {text}"));
+                let error = AdminError::invalid(format!("neither the ring nor the staged changes have a node {text}"));
                 let error = error.next("quorate ring show, or quorate ring plan for nodes that wait to join");
-                Err(CommandError { code: "not_found", ..error })
+                Err(AdminError { code: "not_found", ..error })
             }
         }
     }
 
     /// The name of a node, or its identity if it has none.
-    pub(super) fn name(&self, node: NodeId) -> String {
+    pub fn name(&self, node: NodeId) -> String {
         let known = self.known.iter().find(|(id, ..)| *id == node);
         known.map_or_else(|| node.to_string(), |(_, name, _)| name.clone())
     }
 
-    pub(crate) fn describe(&self, change: &Change) -> String {
+    pub fn describe(&self, change: &Change) -> String {
         match change {
             Change::Join(member) => join(member),
             Change::Leave(node) => format!("{} leaves", self.name(*node)),

@@ -11,16 +11,13 @@ use dynamo::{
     layout::{MemberState, NodeIndex},
 };
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use server::{is_later_name, upgrade_state::COUNTER_CLUSTER};
 
 use super::{
-    ClusterOverview, Departure, Duration, Error, Key, NodeOverview, RepairStatus, Session, StagedPlan, StatusAnswer,
-    Transfers, command_error, sleep,
+    ClusterConnection, ClusterOverview, Departure, Duration, Error, NodeOverview, RepairStatus, StagedPlan,
+    StatusAnswer, Transfers, classify, sleep,
 };
-use crate::{
-    exit::{CommandError, Exit},
-    key_inspection::KeyInspection,
-};
-use server::{is_later_name, upgrade_state::COUNTER_CLUSTER};
+use crate::{AdminError, ErrorKind};
 
 /// A node with its reply, or the reason why it did not answer.
 #[derive(Debug)]
@@ -30,7 +27,12 @@ pub struct NodeReply<T> {
     pub answer: Result<T, Error>,
 }
 
-impl Session {
+impl ClusterConnection {
+    /// Like [`Self::nodes`], with an error for an unknown name.
+    pub fn find_nodes(&self, names: &[String]) -> Result<Vec<NodeIndex>, AdminError> {
+        self.nodes(names).map_err(|name| AdminError::unknown_node(&name))
+    }
+
     /// The nodes with these names, or without names all nodes of the ring that are neither gone nor force-removed; an
     /// unknown name is returned as the error. A node that lost its data and returned has a later name in the ring, and
     /// is also found by its configured one.
@@ -57,12 +59,6 @@ impl Session {
 
     pub async fn repair_status(&self, nodes: &[NodeIndex]) -> Vec<NodeReply<RepairStatus>> {
         self.ask(nodes, async |node| node.repair_status().await).await
-    }
-
-    /// What every node of the ring holds under a key, owner or not.
-    pub async fn inspect(&self, key: Key<'_>) -> KeyInspection {
-        let answers = self.ask(&self.present(), async |node| node.inspect(key.bucket, key.key.clone()).await).await;
-        KeyInspection::new(&self.layout(), self.partition(key), answers)
     }
 
     /// One node, for requests to it alone.
@@ -112,12 +108,12 @@ const HEDGE_AFTER: Duration = Duration::from_secs(1);
 /// Why no node answered a request that any node can answer.
 #[derive(Debug)]
 pub struct RingRequestError {
-    error: CommandError,
+    error: AdminError,
     /// Whether one of the nodes that were asked may have carried it out.
     pub maybe_applied: bool,
 }
 
-impl Session {
+impl ClusterConnection {
     pub async fn staging(&self) -> Result<StagedPlan, RingRequestError> {
         self.ask_in_turn(async |node| node.plan().await).await
     }
@@ -128,7 +124,7 @@ impl Session {
     }
 
     /// The nodes that can still be asked: neither gone nor force-removed, and not known by the last overview to have
-    /// finished leaving ([`Session::refresh_overview`]).
+    /// finished leaving ([`ClusterConnection::refresh_overview`]).
     pub fn present(&self) -> Vec<NodeIndex> {
         let layout = self.layout();
         let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -281,17 +277,16 @@ impl Session {
                 break;
             }
         }
-        let nobody = || CommandError::failed("the ring has no node that can be asked; nothing was sent");
-        let error =
-            last.map_or_else(|| nobody().next("quorate ring show"), |error| command_error(&error, maybe_applied));
+        let no_node = || AdminError::failed("the ring has no node that can be asked; nothing was sent");
+        let error = last.map_or_else(|| no_node().next("quorate ring show"), |error| classify(&error, maybe_applied));
         Err(RingRequestError { error, maybe_applied })
     }
 }
 
-impl From<RingRequestError> for CommandError {
+impl From<RingRequestError> for AdminError {
     fn from(failed: RingRequestError) -> Self {
-        match failed.error.exit {
-            Exit::MaybeApplied => failed.error.next("quorate ring plan shows what is staged now"),
+        match failed.error.kind {
+            ErrorKind::MaybeApplied => failed.error.next("quorate ring plan shows what is staged now"),
             _ if failed.error.code == "unsupported" => failed.error.next("quorate upgrade status"),
             _ => failed.error,
         }

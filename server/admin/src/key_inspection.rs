@@ -1,11 +1,13 @@
 //! What all nodes hold under one key: whether the owners agree, and every reason not to remove its record for good.
-//! Pure functions: `kv inspect` shows the result, and `reap` acts on it.
+//! `kv inspect` shows the result, and `reap` acts on it.
+
+pub mod report;
 
 use std::fmt::Write as _;
 
 use dynamo::layout::Layout;
 
-use super::client::{Content, Held, Inspection, NodeReply, Object, Version};
+use crate::client::{ClusterConnection, Content, Held, Inspection, Key, NodeReply, Object, Version};
 
 /// What every node of the ring holds under one key.
 #[derive(Debug)]
@@ -34,6 +36,13 @@ pub enum Agreement {
 }
 
 impl KeyInspection {
+    /// Asks every node of the ring, owner or not, what it holds under a key.
+    pub async fn query(connection: &ClusterConnection, key: Key<'_>) -> Self {
+        let answers =
+            connection.ask(&connection.present(), async |node| node.inspect(key.bucket, key.key.clone()).await).await;
+        Self::new(&connection.layout(), connection.partition(key), answers)
+    }
+
     pub fn new(layout: &Layout, partition: u32, answers: Vec<NodeReply<Inspection>>) -> Self {
         let owners: Vec<_> = layout.owners(partition).collect();
         let nodes =

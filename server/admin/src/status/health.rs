@@ -15,8 +15,8 @@ use server::name_list::list;
 
 use super::isolation::Isolation;
 use crate::{
-    client::{NodeStatus, QuorumCoverage, Session},
-    output,
+    client::{ClusterConnection, NodeStatus, QuorumCoverage},
+    format,
 };
 
 /// How many partitions lack owners without the nodes that are missing, for each purpose.
@@ -42,7 +42,7 @@ enum Risk {
 
 /// The state of the cluster, as the first line shows it.
 #[derive(Clone, Debug)]
-pub(super) struct Health {
+pub struct Health {
     risk: Risk,
     text: String,
     partitions: u32,
@@ -72,7 +72,7 @@ const SLOW_DISK: &str = "disk is slow";
 
 impl OwnerCoverage {
     /// Determines what fails without the missing nodes; sends no request if none is missing.
-    pub(super) async fn look(session: &Session, layout: &Layout, nodes: &[NodeStatus]) -> Self {
+    pub(super) async fn query(connection: &ClusterConnection, layout: &Layout, nodes: &[NodeStatus]) -> Self {
         let id = |node: &NodeStatus| layout.member(node.index).map(|member| member.id);
         let away: Vec<NodeId> = silent(nodes).filter_map(id).collect();
         let with = |states: &[&str]| -> Vec<NodeId> {
@@ -82,7 +82,7 @@ impl OwnerCoverage {
         if sets.iter().all(Vec::is_empty) {
             return Self::default();
         }
-        let coverage = session.overview(&sets).await.map(|overview| overview.coverage).unwrap_or_default();
+        let coverage = connection.overview(&sets).await.map(|overview| overview.coverage).unwrap_or_default();
         // If no node answers that supports the request, the newest layout alone shows nearly as much.
         let counted = |set: &Vec<NodeId>| {
             planner::coverage(layout, &RebalanceProgress::Complete, |member| set.contains(&member.id))
@@ -118,7 +118,7 @@ impl Missing<'_> {
     }
 
     fn of_all(&self, count: u32) -> String {
-        format!("{} of {} partitions", output::grouped(count), output::grouped(self.layout.partitions()))
+        format!("{} of {} partitions", format::grouped(count), format::grouped(self.layout.partitions()))
     }
 
     /// Which operations fail now, and what to do about it.
@@ -134,7 +134,7 @@ impl Missing<'_> {
         if away.unavailable > 0 {
             let deserted = match away.deserted {
                 0 => String::new(),
-                deserted => format!(", and of {} no owner answers at all", output::grouped(deserted)),
+                deserted => format!(", and of {} no owner answers at all", format::grouped(deserted)),
             };
             return Some(format!(
                 "{} have no majority of their owners: operations at `quorum` fail there{deserted}. {}: quorate serve --join HOST:PORT \
@@ -263,17 +263,17 @@ impl Health {
     }
 
     /// The state of a cluster of which no node answers.
-    pub(super) fn of_silence(why: &str) -> Self {
+    pub fn unreachable(why: &str) -> Self {
         let text = format!("no node answers, and no operation is served. {why}");
         Self { risk: Risk::Outage, text, partitions: 0, losses: OwnerCoverage::default(), away: Vec::new(), apart: 0 }
     }
 
     /// Whether operations fail.
-    pub(super) fn is_outage(&self) -> bool {
+    pub fn is_outage(&self) -> bool {
         self.risk == Risk::Outage
     }
 
-    pub(super) fn as_json(&self) -> Value {
+    pub fn as_json(&self) -> Value {
         let OwnerCoverage { away, writes, clients, .. } = &self.losses;
         json!({
             "state": self.risk.word(),
@@ -310,9 +310,9 @@ impl fmt::Display for Health {
 fn describe_healthy(layout: &Layout) -> String {
     let nodes = layout.members.iter().filter(|member| member.state == MemberState::Active).count();
     let copies = nodes.min(usize::from(layout.replicas));
-    let (nodes_word, partitions) = (if nodes == 1 { "node" } else { "nodes" }, output::grouped(layout.partitions()));
+    let (nodes_word, partitions) = (if nodes == 1 { "node" } else { "nodes" }, format::grouped(layout.partitions()));
     let mut text =
-        format!("{} {nodes_word}, {partitions} partitions, all of their owners answer", output::grouped(nodes as u64));
+        format!("{} {nodes_word}, {partitions} partitions, all of their owners answer", format::grouped(nodes as u64));
     if copies < usize::from(layout.replicas) {
         text.push_str(&format!("; each key has {copies} of {} copies until more nodes join", layout.replicas));
     }
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_moved_is_not_to_be_started_again() {
+    fn a_node_whose_new_address_is_staged_need_not_be_started() {
         let layout = first_layout(&Config::default(), NodeId(1)).unwrap();
         let silent = [NodeStatus {
             answer: Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer"))),

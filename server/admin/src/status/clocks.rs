@@ -9,13 +9,13 @@ use std::fmt;
 
 use dynamo::{hlc::AHEAD_MS_MAX, layout::Layout};
 
-use crate::{client::ClusterOverview, output};
+use crate::{client::ClusterOverview, format};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ClockOffset {
-    pub(super) name: String,
+pub struct ClockOffset {
+    pub name: String,
     /// How far it is ahead of most other clocks; negative if it is behind.
-    pub(super) ahead_ms: i64,
+    pub ahead_ms: i64,
 }
 
 /// The nodes whose clocks differ from what most clocks show, that of this machine among them. `here_ms` is the time of
@@ -46,7 +46,7 @@ impl fmt::Display for ClockOffset {
             true => ("ahead of", "hides values with a time to live too early"),
             false => ("behind", "shows values with a time to live for too long"),
         };
-        let off = output::duration(self.ahead_ms.unsigned_abs().div_ceil(1_000));
+        let off = format::duration(self.ahead_ms.unsigned_abs().div_ceil(1_000));
         write!(formatter, "{}: its clock is {off} {way} the others': it {effect}. Correct it (NTP)", self.name)
     }
 }

@@ -1,9 +1,10 @@
-//! The warnings of nodes. One that several nodes report is printed once, with their names.
+//! The warnings of nodes. One that several nodes report is listed once, with their names.
 
-use crate::{client::NodeStatus, output};
 use server::{name_list::list, peer_warnings};
 
-pub(super) fn of(nodes: &[NodeStatus]) -> Vec<String> {
+use crate::{client::NodeStatus, format};
+
+pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
     let mut texts: Vec<(String, Vec<String>)> = Vec::new();
     let mut tell = |text: String, name: &str| match texts.iter_mut().find(|(known, _)| *known == text) {
         Some((_, names)) => names.push(name.to_owned()),
@@ -13,7 +14,7 @@ pub(super) fn of(nodes: &[NodeStatus]) -> Vec<String> {
         if let Some(repair) = node.repair.as_ref().filter(|repair| repair.unreadable > 0) {
             let text = format!(
                 "{} unreadable record(s) are not served; `quorate repair status` shows the progress of their rebuild",
-                output::grouped(repair.unreadable)
+                format::grouped(repair.unreadable)
             );
             tell(text, &node.name);
         }

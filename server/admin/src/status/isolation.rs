@@ -7,7 +7,6 @@ use dynamo::{
     layout::{Layout, MemberState, NodeIndex},
     quorum::majority,
 };
-
 use server::name_list::list;
 
 use crate::client::NodeStatus;

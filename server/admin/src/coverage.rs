@@ -8,13 +8,10 @@ use dynamo::{
     operation::Consistency,
 };
 
-use crate::{
-    client::Session,
-    exit::{CommandError, Exit},
-};
+use crate::{AdminError, ErrorKind, client::ClusterConnection};
 
 /// The lowest level whose reads overlap the writes of a bucket, or of all buckets. Never `available`.
-pub(crate) fn level(layout: &Layout, bucket: Option<&str>) -> Level {
+pub fn level(layout: &Layout, bucket: Option<&str>) -> Level {
     if bucket.is_some_and(|name| layout.is_strong(name)) {
         return Level::Quorum;
     }
@@ -29,34 +26,32 @@ pub(crate) fn level(layout: &Layout, bucket: Option<&str>) -> Level {
 }
 
 /// The consistency of a scan at `level`. Fails if pending hints could hide writes from it.
-pub(crate) async fn require(
-    session: &Session,
+pub async fn require(
+    connection: &ClusterConnection,
     bucket: Option<&str>,
     level: Level,
-) -> Result<Consistency, CommandError> {
+) -> Result<Consistency, AdminError> {
     let consistency = Consistency { level: Some(level), ..Consistency::default() };
     // Strong buckets have no hints.
-    if bucket.is_some_and(|name| session.layout().is_strong(name)) {
+    if bucket.is_some_and(|name| connection.layout().is_strong(name)) {
         return Ok(consistency);
     }
-    let Some(owners) = owners_behind(session, consistency).await else { return Ok(consistency) };
+    let Some(owners) = owners_behind(connection, consistency).await else { return Ok(consistency) };
     let message = format!("keys could be missed: hints for {} have not been delivered", owners.join(", "));
-    Err(CommandError::new(Exit::Unavailable, message).next("quorate status"))
+    Err(AdminError::new(ErrorKind::Unavailable, message).next("quorate status"))
 }
 
 /// The names of the owners of a partition that may all lack a write, if there are as many as the scan reads. A write at
 /// `available` may be on fallbacks, which a scan does not ask. Only the hints of nodes that answer are known.
-pub(crate) async fn owners_behind(session: &Session, consistency: Consistency) -> Option<Vec<String>> {
-    let Survey { awaiting_hints, .. } = Survey::of(session).await;
-    read_quorum_among(&session.layout(), &awaiting_hints, consistency.level == Some(Level::All))
+pub async fn owners_behind(connection: &ClusterConnection, consistency: Consistency) -> Option<Vec<String>> {
+    let Survey { awaiting_hints, .. } = Survey::of(connection).await;
+    read_quorum_among(&connection.layout(), &awaiting_hints, consistency.level == Some(Level::All))
 }
 
-/// For commands that count what can be reached: warns if that need not include a majority of the owners that are in sync.
-pub(crate) async fn warn_if_partial(session: &Session) {
-    let Survey { awaiting_hints, silent } = Survey::of(session).await;
-    if let Some(owners) = read_quorum_among(&session.layout(), &(&awaiting_hints | &silent), false) {
-        eprintln!("warning: keys may be missing here; these owners are down or wait for hints: {}", owners.join(", "));
-    }
+/// The owners, down or awaiting hints, that may hide keys from a scan of whatever can be reached.
+pub async fn unreliable_owners(connection: &ClusterConnection) -> Option<Vec<String>> {
+    let Survey { awaiting_hints, silent } = Survey::of(connection).await;
+    read_quorum_among(&connection.layout(), &(&awaiting_hints | &silent), false)
 }
 
 /// The nodes that a scan can't rely on.
@@ -66,8 +61,8 @@ struct Survey {
 }
 
 impl Survey {
-    async fn of(session: &Session) -> Self {
-        let replies = session.ask(&session.present(), async |node| node.status().await).await;
+    async fn of(connection: &ClusterConnection) -> Self {
+        let replies = connection.ask(&connection.present(), async |node| node.status().await).await;
         let peers = replies.iter().flat_map(|reply| &reply.answer).flat_map(|status| &status.peers);
         Self {
             awaiting_hints: peers.filter(|peer| peer.hints > 0).map(|peer| peer.node).collect(),

@@ -1,28 +1,27 @@
-//! Lists of nodes, from the command line or a configuration file, and changes to them.
+//! Lists of nodes, from specifications or a configuration file, and changes to them.
 
 use std::{collections::BTreeSet, path::Path, str::FromStr};
 
-use clap::Args;
 use dynamo::{
     ident::{Id, NodeId},
     layout::{Member, MemberState, NODES_MAX},
 };
-
-use crate::exit::CommandError;
 use server::config::Source;
+
+use crate::AdminError;
 
 const WEIGHT_DEFAULT: u32 = 100;
 
 /// `name=n1,zone=a,weight=200`, or `count=10,zone=a` for ten nodes with made-up names.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NodeArgument {
+pub struct NodeSpec {
     name: Option<String>,
     count: u32,
     zone: Option<String>,
     weight: u32,
 }
 
-impl FromStr for NodeArgument {
+impl FromStr for NodeSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -67,38 +66,29 @@ fn positive(field: &str, value: &str) -> Result<u32, String> {
 }
 
 /// Parses `NAME=WEIGHT`.
-fn new_weight(text: &str) -> Result<(String, u32), String> {
+pub fn new_weight(text: &str) -> Result<(String, u32), String> {
     let (name, weight) = text.rsplit_once('=').ok_or("a new weight is written NAME=WEIGHT")?;
     Ok((name.to_owned(), positive("the weight", weight)?))
 }
 
 /// Changes to a list of nodes.
-#[derive(Debug, Default, Args)]
-pub(super) struct Changes {
-    /// A node that joins; written as for --node.
-    #[arg(long, value_name = "NODE")]
-    add: Vec<NodeArgument>,
-
-    /// A node that hands over its data and then leaves.
-    #[arg(long, value_name = "NAME")]
-    leave: Vec<String>,
-
-    /// A node that is gone, and hands over nothing.
-    #[arg(long, value_name = "NAME")]
-    remove: Vec<String>,
-
-    /// A node that gets another weight.
-    #[arg(long, value_name = "NAME=WEIGHT", value_parser = new_weight)]
-    reweight: Vec<(String, u32)>,
+#[derive(Debug, Default)]
+pub struct Changes {
+    pub add: Vec<NodeSpec>,
+    /// Nodes that hand over their data and then leave.
+    pub leave: Vec<String>,
+    /// Nodes that are gone, and hand over nothing.
+    pub remove: Vec<String>,
+    pub reweight: Vec<(String, u32)>,
 }
 
 impl Changes {
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.add.is_empty() && self.leave.is_empty() && self.remove.is_empty() && self.reweight.is_empty()
     }
 
     /// The list after the changes.
-    pub(super) fn apply(&self, cluster: &str, members: &[Member]) -> Result<Vec<Member>, CommandError> {
+    pub fn apply(&self, cluster: &str, members: &[Member]) -> Result<Vec<Member>, AdminError> {
         let mut members = members.to_vec();
         for name in &self.leave {
             find(&mut members, name)?.state = MemberState::Leaving;
@@ -114,16 +104,16 @@ impl Changes {
     }
 }
 
-fn find<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, CommandError> {
+fn find<'a>(members: &'a mut [Member], name: &str) -> Result<&'a mut Member, AdminError> {
     let names = members.iter().map(|member| member.name.as_str()).take(20).collect::<Vec<_>>().join(", ");
     members
         .iter_mut()
         .find(|member| member.name == name)
-        .ok_or_else(|| CommandError::usage(format!("there is no node {name}; there are {names}")))
+        .ok_or_else(|| AdminError::invalid(format!("there is no node {name}; there are {names}")))
 }
 
-/// Adds the nodes of arguments to a list. Nodes without a zone get one of their own: nothing is known that they share.
-pub(super) fn append(cluster: &str, members: &mut Vec<Member>, arguments: &[NodeArgument]) -> Result<(), CommandError> {
+/// Adds the specified nodes to a list. Nodes without a zone get one of their own: nothing is known that they share.
+pub fn append(cluster: &str, members: &mut Vec<Member>, arguments: &[NodeSpec]) -> Result<(), AdminError> {
     let mut taken: BTreeSet<String> = members.iter().map(|member| member.name.clone()).collect();
     let mut made_up = (1_u32..).map(|number| format!("n{number}"));
     for argument in arguments {
@@ -133,7 +123,7 @@ pub(super) fn append(cluster: &str, members: &mut Vec<Member>, arguments: &[Node
                 None => made_up.find(|name| !taken.contains(name)).unwrap_or_default(),
             };
             if !taken.insert(name.clone()) {
-                return Err(CommandError::usage(format!("two nodes have the name {name}")));
+                return Err(AdminError::invalid(format!("two nodes have the name {name}")));
             }
             let zone = argument.zone.clone().unwrap_or_else(|| name.clone());
             members.push(member(cluster, name, zone, argument.weight, Vec::new()));
@@ -149,17 +139,17 @@ fn member(cluster: &str, name: String, zone: String, weight: u32, addresses: Vec
 }
 
 #[derive(Debug)]
-pub(super) struct Configured {
-    pub(super) cluster: String,
+pub struct NodeList {
+    pub cluster: String,
     /// N.
-    pub(super) replicas: u8,
-    pub(super) members: Vec<Member>,
+    pub replicas: u8,
+    pub members: Vec<Member>,
 }
 
-impl Configured {
-    pub(super) fn read(path: &Path) -> Result<Self, CommandError> {
+impl NodeList {
+    pub fn read(path: &Path) -> Result<Self, AdminError> {
         let config = Source::defaults().file(path).load().map_err(|error| {
-            CommandError::usage(error.to_string()).next(format!("quorate config check {}", path.display()))
+            AdminError::invalid(error.to_string()).next(format!("quorate config check {}", path.display()))
         })?;
         let members = config
             .members()
@@ -174,9 +164,9 @@ impl Configured {
 mod tests {
     use dynamo::layout::MemberState;
 
-    use super::{Changes, Configured, NodeArgument, append, new_weight};
+    use super::{Changes, NodeList, NodeSpec, append, new_weight};
 
-    fn parse(text: &str) -> Result<NodeArgument, String> {
+    fn parse(text: &str) -> Result<NodeSpec, String> {
         text.parse()
     }
 
@@ -238,13 +228,13 @@ mod tests {
             ]
         "#;
         std::fs::write(file.path(), text).unwrap();
-        let configured = Configured::read(file.path()).unwrap();
+        let configured = NodeList::read(file.path()).unwrap();
         assert_eq!((configured.cluster.as_str(), configured.replicas), ("shop", 2));
         let nodes: Vec<_> = configured.members.iter().map(|node| (node.name.as_str(), node.zone.as_str())).collect();
         assert_eq!(nodes, [("n1", "a"), ("n2", "b")]);
         assert_eq!(configured.members[0].weight, 4);
         std::fs::write(file.path(), "nonsense = 1").unwrap();
-        let error = Configured::read(file.path()).unwrap_err();
+        let error = NodeList::read(file.path()).unwrap_err();
         assert!(error.message.contains("nonsense") && error.next.is_some(), "{error}");
     }
 }

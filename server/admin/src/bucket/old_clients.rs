@@ -1,0 +1,29 @@
+//! Clients of the first release, which refuse a ring that has a strong bucket.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    client::{ClientsRequest, ClusterConnection, ConnectedClient},
+    clients,
+};
+
+/// The connected clients that may be of that release. Empty unless the caller is an operator.
+pub async fn connected(connection: &ClusterConnection) -> BTreeSet<String> {
+    let replies = clients::query(connection, &ClientsRequest::default()).await;
+    let clients = replies.iter().flat_map(|reply| reply.answer.iter().flatten()).filter(|client| may_be_old(client));
+    let describe = |client: &ConnectedClient| {
+        let host = client.address.rsplit_once(':').map_or(&*client.address, |(host, _)| host);
+        format!("{} at {host}", client.client.escape_debug())
+    };
+    clients.map(describe).collect()
+}
+
+/// That release has no users, TLS or HTTP. An application may give its client any name.
+fn may_be_old(client: &ConnectedClient) -> bool {
+    let is_later = match client.client.split_once('/') {
+        Some(("quorate" | "quorate-http", _)) => true,
+        Some((program, version)) => program.starts_with("quorate-") && version != "0.1.0",
+        None => client.client == "HTTP",
+    };
+    !is_later && !client.is_encrypted && client.user.is_empty()
+}

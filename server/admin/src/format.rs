@@ -1,0 +1,132 @@
+//! Numbers, durations and clocks as text, as reports and messages show them.
+
+use std::time::Duration;
+
+use server::units::TIMES;
+
+pub use server::units::bytes;
+
+/// A number with its thousands separated: 1,234,567.
+pub fn grouped(number: impl Into<u64>) -> String {
+    let digits = number.into().to_string();
+    let mut text = String::new();
+    for (at, digit) in digits.char_indices() {
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// A duration in its two largest units: 45s, 12m 3s, 4d 2h.
+pub fn duration(seconds: u64) -> String {
+    let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];
+    let first = units.iter().position(|(size, _)| seconds >= *size).unwrap_or(units.len() - 1);
+    let (size, name) = units[first];
+    let mut text = format!("{}{name}", seconds / size);
+    if let Some((smaller, name)) = units.get(first + 1)
+        && seconds % size / smaller > 0
+    {
+        text.push_str(&format!(" {}{name}", seconds % size / smaller));
+    }
+    text
+}
+
+/// The wall time of a hybrid logical clock in UTC: 2007-10-14 09:30:00.123.
+pub fn clock(clock: u64) -> String {
+    let milliseconds = clock >> 16;
+    let (seconds, rest) = (milliseconds / 1_000, milliseconds % 1_000);
+    let (days, second) = (seconds / 86_400, seconds % 86_400);
+    let (year, month, day) = civil(days);
+    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
+    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{rest:03}")
+}
+
+/// Year, month and day of a number of days since 1970, in the Gregorian calendar. Years are counted from March, so that
+/// the leap day comes last and a month's beginning is a straight line.
+fn civil(days: u64) -> (u64, u64, u64) {
+    let since_0000_03_01 = days + 719_468;
+    let (era, day_of_era) = (since_0000_03_01 / 146_097, since_0000_03_01 % 146_097);
+    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
+    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let month_from_march = (5 * day_of_year + 2) / 153;
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+}
+
+/// Parses a duration: numbers with their units, such as 500ms, 7d and 1h30m. A number alone is in seconds.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    const FORM: &str = "a duration is a number with ms, s, m, h or d behind it, such as 90s, 7d or 1h30m";
+    let is_digit = |character: char| character.is_ascii_digit() || character == '.';
+    let number = |digits: &str| digits.parse::<f64>().map_err(|_| FORM.to_owned());
+    let (mut rest, mut seconds) = (text.trim(), 0.0);
+    if rest.chars().all(is_digit) {
+        seconds = number(rest)?;
+        rest = "";
+    }
+    while !rest.is_empty() {
+        let unit_at = rest.find(|character| !is_digit(character)).unwrap_or(rest.len());
+        let next_at = rest[unit_at..].find(is_digit).map_or(rest.len(), |at| unit_at + at);
+        let unit = rest[unit_at..next_at].trim();
+        let (_, milliseconds) = TIMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or(FORM)?;
+        seconds += number(&rest[..unit_at])? * milliseconds / 1e3;
+        rest = &rest[next_at..];
+    }
+    // A year is more than any command needs; beyond it, arithmetic on instants might overflow.
+    if seconds <= 0.0 || seconds > 365.0 * 86_400.0 {
+        return Err("a duration is between a millisecond and a year".to_owned());
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::{bytes, clock, duration, grouped, parse_duration};
+
+    #[test]
+    fn numbers_are_grouped_by_thousands() {
+        assert_eq!([0_u64, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
+    }
+
+    #[test]
+    fn bytes_have_a_fitting_unit() {
+        assert_eq!([0, 1023, 1024, 3_565_158].map(bytes), ["0 B", "1023 B", "1.0 KiB", "3.4 MiB"]);
+    }
+
+    #[test]
+    fn durations_show_two_units() {
+        assert_eq!([0, 45, 723, 3_600, 352_800].map(duration), ["0s", "45s", "12m 3s", "1h", "4d 2h"]);
+    }
+
+    #[test]
+    fn clocks_are_shown_as_dates() {
+        // date -u -d @1192354200
+        assert_eq!(clock(1_192_354_200_123 << 16 | 7), "2007-10-14 09:30:00.123");
+        assert_eq!(clock(951_782_400_000 << 16), "2000-02-29 00:00:00.000");
+        assert_eq!(clock(0), "1970-01-01 00:00:00.000");
+    }
+
+    #[test]
+    fn times_have_units() {
+        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
+        assert_eq!(parse_duration("1.5"), Ok(Duration::from_millis(1500)));
+        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
+        for (long, seconds) in [
+            ("7d", 604_800),
+            ("1h30m", 5_400),
+            ("2 Days", 172_800),
+            ("1 h 5 min", 3_900),
+            ("90 seconds", 90),
+            ("1W", 604_800),
+        ] {
+            assert_eq!(parse_duration(long), Ok(Duration::from_secs(seconds)), "{long}");
+        }
+        for wrong in ["", "s", "0s", "1y", "-1s", "1e9h", "99999999h", "1.2.3s", "1h30", "1,5h", "."] {
+            assert!(parse_duration(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The state of repairs on each node (sync, hinted handoff, scrub, rebuild), and starting them on demand.
+
+use std::{sync::Arc, time::Duration};
+
+use dynamo::layout::{Layout, NodeIndex};
+use serde_json::{Value, json};
+
+use crate::{
+    AdminError,
+    client::{ClusterConnection, Node, NodeReply, RepairRun, RepairStatus, RepairTask, sleep},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// In how many consecutive polls no repair may run, for all of them to have ended.
+const QUIET_POLLS: u32 = 3;
+
+/// Progress is reported after this many polls.
+const POLLS_PER_REPORT: u32 = 10;
+
+/// The state of the repairs of some nodes.
+#[derive(Debug)]
+pub struct RepairReport {
+    pub layout: Arc<Layout>,
+    pub answers: Vec<NodeReply<RepairStatus>>,
+}
+
+/// Which repairs to start. If nothing is set, sync, hinted handoff and scrub all start.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairRequest {
+    pub exchange: bool,
+    pub hints: bool,
+    pub scrub: bool,
+    /// Give up what only unreadable records have.
+    pub accept_loss: bool,
+}
+
+/// The nodes with these names; without names, all that have not left.
+pub async fn select_nodes(connection: &ClusterConnection, names: &[String]) -> Result<Vec<NodeIndex>, AdminError> {
+    connection.refresh_overview().await;
+    connection.find_nodes(names)
+}
+
+impl RepairReport {
+    pub async fn query(connection: &ClusterConnection, nodes: &[NodeIndex]) -> Self {
+        let answers = connection.repair_status(nodes).await;
+        Self { layout: connection.layout(), answers }
+    }
+
+    pub fn has_all_answers(&self) -> bool {
+        self.answers.iter().all(|reply| reply.answer.is_ok())
+    }
+
+    /// Whether a node has unreadable records or, `with_hints`, hints to deliver.
+    pub fn has_backlog(&self, with_hints: bool) -> bool {
+        let mut statuses = self.answers.iter().flat_map(|reply| &reply.answer);
+        statuses.any(|status| status.unreadable > 0 || (with_hints && status.hints.iter().any(|hint| hint.objects > 0)))
+    }
+
+    pub fn as_json(&self) -> Value {
+        self.answers.iter().map(|answer| node_as_json(&self.layout, answer)).collect()
+    }
+}
+
+impl RepairRequest {
+    /// The repairs that it starts.
+    pub fn tasks(&self) -> RepairRun {
+        let all = !(self.exchange || self.hints || self.scrub || self.accept_loss);
+        RepairRun { exchange: all || self.exchange, hints: all || self.hints, scrub: all || self.scrub }
+    }
+
+    pub async fn start(&self, connection: &ClusterConnection, nodes: &[NodeIndex]) -> RepairReport {
+        let start = async |node: Node| match self.accept_loss {
+            true => node.repair_accepting_loss(self.tasks()).await,
+            false => node.repair(self.tasks()).await,
+        };
+        let answers = connection.ask(nodes, start).await;
+        RepairReport { layout: connection.layout(), answers }
+    }
+
+    /// Updates `report` until no repair runs any more; false if the timeout is over first. `on_progress` is called from
+    /// time to time with the repairs that still run.
+    pub async fn wait(
+        &self,
+        connection: &ClusterConnection,
+        report: &mut RepairReport,
+        timeout: Duration,
+        on_progress: impl Fn(&[String]),
+    ) -> bool {
+        let nodes: Vec<NodeIndex> = report.answers.iter().map(|reply| reply.index).collect();
+        let mut quiet = 0;
+        let polls = u32::try_from(timeout.as_millis() / POLL_INTERVAL.as_millis()).unwrap_or(u32::MAX);
+        for poll in 0..polls {
+            sleep(POLL_INTERVAL).await;
+            *report = RepairReport::query(connection, &nodes).await;
+            let running = self.running(&report.answers);
+            // A node may look idle between two steps, and before it has begun.
+            quiet = if running.is_empty() { quiet + 1 } else { 0 };
+            if quiet == QUIET_POLLS {
+                return true;
+            }
+            if poll % POLLS_PER_REPORT == POLLS_PER_REPORT - 1 {
+                on_progress(&running);
+            }
+        }
+        false
+    }
+
+    /// The repairs that still run, as text. A rebuild belongs to the scrub that found the unreadable records.
+    fn running(&self, answers: &[NodeReply<RepairStatus>]) -> Vec<String> {
+        let wanted = self.tasks();
+        let is_wanted = |task: &RepairTask| match &*task.name {
+            "exchange" => wanted.exchange,
+            "hints" => wanted.hints,
+            "scrub" => wanted.scrub,
+            "rebuild" => wanted.scrub || self.accept_loss,
+            _ => false,
+        };
+        let of_node = |answer: &NodeReply<RepairStatus>| {
+            let name = answer.name.clone();
+            let tasks = answer.answer.iter().flat_map(|status| &status.tasks);
+            let running = tasks.filter(|task| task.state == "running" && is_wanted(task));
+            running.map(|task| format!("{name} {} {}/{}", task.name, task.done, task.total)).collect::<Vec<_>>()
+        };
+        answers.iter().flat_map(of_node).collect()
+    }
+}
+
+fn node_as_json(layout: &Layout, answer: &NodeReply<RepairStatus>) -> Value {
+    let NodeReply { name, answer, .. } = answer;
+    match answer {
+        Err(reason) => json!({"node": name, "error": reason.to_string()}),
+        Ok(status) => json!({
+            "node": name,
+            "tasks": status.tasks.iter().map(|task| json!({
+                "name": task.name,
+                "state": task.state,
+                "done": task.done,
+                "total": task.total,
+                "repaired": task.repaired,
+                "failed": task.failed,
+                "last_ms_ago": task.last_milliseconds_ago,
+            })).collect::<Vec<_>>(),
+            "hints": status.hints.iter().map(|backlog| json!({
+                "for": layout.member(backlog.target).map(|member| &member.name),
+                "objects": backlog.objects,
+                "bytes": backlog.bytes,
+                "refused": backlog.refused,
+            })).collect::<Vec<_>>(),
+            "unreadable": status.unreadable,
+            "throttle": status.throttle,
+        }),
+    }
+}

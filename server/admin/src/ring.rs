@@ -1,0 +1,13 @@
+//! The ring: its layout, staged changes and their plan, commits, and the rebalance that follows.
+
+pub mod commit;
+pub mod members;
+pub mod names;
+pub mod plan;
+pub mod show;
+pub mod staged_plan;
+pub mod transfers;
+
+pub fn percent(part: u64, whole: u64) -> f64 {
+    if whole == 0 { 0.0 } else { part as f64 * 100.0 / whole as f64 }
+}

@@ -1,0 +1,84 @@
+//! Commits the plan of the staged changes, and lists the commits so far.
+
+use serde_json::{Value, json};
+
+use super::staged_plan::hash_text;
+use crate::{
+    AdminError, ErrorKind,
+    client::{ClusterConnection, CommitRequest, CommitResult, HistoryEntry, RingRequestError},
+};
+
+/// Proposes a plan, and returns what was decided for its epoch. That may be another plan: see [`conflict`].
+pub async fn propose(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
+    connection.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)
+}
+
+/// The same, but it is an error if another plan was decided.
+pub async fn decide(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
+    let decision = propose(connection, commit).await?;
+    if decision.is_conflict { Err(conflict(&decision)) } else { Ok(decision) }
+}
+
+/// The committed changes, the oldest first.
+pub async fn history(connection: &ClusterConnection) -> Result<Vec<HistoryEntry>, AdminError> {
+    Ok(connection.ask_in_turn(async |node| node.history().await).await?)
+}
+
+/// Another change was decided first.
+pub fn conflict(decision: &CommitResult) -> AdminError {
+    let mut message = format!(
+        "conflict: another change was decided for epoch {}, with hash {}; nothing of this plan was done",
+        decision.epoch,
+        hash_text(&decision.hash)
+    );
+    for change in &decision.changes {
+        message.push_str(&format!("\n  {change}"));
+    }
+    AdminError::new(ErrorKind::Refused, message).next("quorate ring plan, and commit what it shows")
+}
+
+/// The commit failed, or its outcome is unknown.
+fn undecided(failure: RingRequestError) -> AdminError {
+    let is_unclear = failure.maybe_applied;
+    let error = AdminError::from(failure);
+    if is_unclear {
+        return AdminError { kind: ErrorKind::MaybeApplied, ..error }
+            .next("the same command again, which is harmless, or quorate ring history");
+    }
+    error.next("quorate ring plan; quorate status shows which nodes answer")
+}
+
+pub fn hash(text: &str) -> Result<[u8; 16], String> {
+    let hash = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
+    let hash = hash.ok_or("a plan's hash has 32 digits of 0-9 and a-f; quorate ring plan prints it")?;
+    Ok(hash.to_be_bytes())
+}
+
+/// What was decided, as JSON.
+pub fn as_json(decision: &CommitResult) -> Value {
+    json!({
+        "epoch": decision.epoch,
+        "hash": hash_text(&decision.hash),
+        "conflict": decision.is_conflict,
+        "changes": decision.changes,
+    })
+}
+
+/// The history, as JSON.
+pub fn history_as_json(entries: &[HistoryEntry]) -> Value {
+    entries.iter().map(entry_json).collect()
+}
+
+fn entry_json(entry: &HistoryEntry) -> Value {
+    json!({
+        "epoch": entry.epoch,
+        "hash": hash_text(&entry.hash),
+        "learned_ms": entry.learned_ms,
+        "nodes": entry.nodes,
+        "partition_bits": entry.partition_bits,
+        "replicas": entry.replicas,
+        "changes": entry.changes,
+        "changed_partitions": entry.changed_partitions,
+        "author": Some(&entry.author).filter(|author| !author.is_empty()),
+    })
+}

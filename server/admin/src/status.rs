@@ -1,0 +1,168 @@
+//! Whether data or operations are at risk, and the state of every node.
+
+mod clocks;
+mod health;
+mod isolation;
+pub mod warnings;
+
+use std::sync::Arc;
+
+use dynamo::{
+    ident::NodeId,
+    layout::{Layout, MemberState},
+};
+use futures_util::future::join;
+use serde_json::{Value, json};
+use server::{release, upgrade_state::UpgradeState};
+
+use crate::{
+    AdminError, ErrorKind,
+    client::{Change, ClusterConnection, NodeStatus, StagedPlan, sleep, wall_ms},
+    ring::names::Names,
+    upgrade,
+};
+use health::OwnerCoverage;
+use isolation::Isolation;
+
+pub use clocks::ClockOffset;
+pub use health::Health;
+
+/// The state of a cluster and of each of its nodes.
+#[derive(Debug)]
+pub struct ClusterReport {
+    pub layout: Arc<Layout>,
+    pub nodes: Vec<NodeStatus>,
+    pub health: Health,
+    isolation: Option<Isolation>,
+    pub staging: Option<StagedPlan>,
+    pub deviations: Vec<ClockOffset>,
+    /// The nodes that have left or were replaced.
+    pub departed: Vec<NodeId>,
+    pub upgrade: UpgradeState,
+}
+
+/// Asks all nodes, and then what fails without those that are missing.
+pub async fn query(connection: &ClusterConnection) -> ClusterReport {
+    let overview = async { Some((connection.overview(&[]).await?, wall_ms())) };
+    let (overview, staging) = join(overview, connection.staging_soon()).await;
+    let mut nodes = connection.status(&connection.present()).await;
+    let layout = connection.layout();
+    let mut apart = Isolation::of(&layout, &nodes);
+    if apart.is_some() {
+        sleep(isolation::CONFIRM_AFTER).await;
+        nodes = connection.status(&connection.present()).await;
+        apart = Isolation::of(&layout, &nodes);
+    }
+    let losses = OwnerCoverage::query(connection, &layout, &nodes).await;
+    let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
+    let departed = departed.map(|node| node.id).collect();
+    let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
+    let upgrade = upgrade::state(connection, &nodes);
+    let staged = staging.as_ref().map_or(&[][..], |staging| &staging.staged);
+    let health = Health::new(&layout, &nodes, &losses, apart.as_ref(), staged);
+    ClusterReport {
+        layout,
+        nodes,
+        health,
+        isolation: apart,
+        staging,
+        deviations: deviations.unwrap_or_default(),
+        departed,
+        upgrade,
+    }
+}
+
+/// The status of the nodes with these names. It does not depend on any other node.
+pub async fn query_nodes(connection: &ClusterConnection, names: &[String]) -> Result<Vec<NodeStatus>, AdminError> {
+    match connection.nodes(names) {
+        Ok(indexes) => Ok(connection.status(&indexes).await),
+        Err(name) => Err(not_in_the_ring(connection, &name).await),
+    }
+}
+
+/// Why the status of this node can't be requested: it waits to join, or the ring has no such node.
+async fn not_in_the_ring(connection: &ClusterConnection, name: &str) -> AdminError {
+    let staged = connection.staging_soon().await.map(|staging| staging.staged).unwrap_or_default();
+    match staged.iter().any(|change| matches!(change, Change::Join(member) if member.name == name)) {
+        true => AdminError::new(ErrorKind::Unavailable, format!("{name} waits to join the ring, and owns nothing yet"))
+            .next("quorate ring plan"),
+        false => AdminError::unknown_node(name),
+    }
+}
+
+/// Whether every node that owns data serves and reaches the others. A leaving node may have been stopped when it was
+/// done.
+pub fn are_all_serving(report: &ClusterReport) -> bool {
+    let is_needed =
+        |node: &&NodeStatus| report.layout.member(node.index).is_none_or(|member| member.state == MemberState::Active);
+    report.isolation.is_none() && report.nodes.iter().filter(is_needed).all(is_serving)
+}
+
+pub fn is_serving(node: &NodeStatus) -> bool {
+    node.answer.as_ref().is_ok_and(|answer| answer.state == "serving")
+}
+
+/// The summary and every node, as JSON.
+pub fn as_json(report: &ClusterReport) -> Value {
+    json!({"summary": summary(report), "nodes": nodes_as_json(&report.nodes)})
+}
+
+pub fn nodes_as_json(nodes: &[NodeStatus]) -> Value {
+    nodes.iter().map(node_as_json).collect()
+}
+
+/// The state of the cluster without its nodes, as JSON.
+pub fn summary(report: &ClusterReport) -> Value {
+    let staging = report.staging.as_ref();
+    let staged = staging.map_or(&[][..], |staging| &staging.staged);
+    let names = Names::new(&report.layout, staged);
+    let waiting = staged.iter().filter_map(|change| match change {
+        Change::Join(member) if report.layout.index_of(member.id).is_none() => Some(member.name.as_str()),
+        _ => None,
+    });
+    let mut object = report.health.as_json();
+    object["epoch"] = report.layout.epoch.into();
+    object["staged"] = staged.iter().map(|change| names.describe(change)).collect();
+    object["waiting"] = waiting.collect();
+    object["moving"] = staging.map(|staging| staging.moving).into();
+    let deviations = report.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
+    object["clocks_off"] = deviations.collect();
+    object["upgrade"] = upgrade::summary(&report.upgrade);
+    object
+}
+
+fn node_as_json(node: &NodeStatus) -> Value {
+    match &node.answer {
+        Err(reason) => {
+            json!({"name": node.name, "address": node.address, "state": "unreachable", "error": reason.to_string()})
+        }
+        Ok(answer) => json!({
+            "name": node.name,
+            "address": node.address,
+            "state": answer.state,
+            "version": release::split(&answer.version).0,
+            "commit": release::split(&answer.version).1,
+            "uptime_seconds": answer.uptime_seconds,
+            "epoch": answer.epoch,
+            "partitions": answer.partitions,
+            "keys": answer.keys,
+            "disk_bytes": answer.disk_bytes,
+            "disk_bytes_max": answer.disk_bytes_max,
+            "resident_bytes": answer.resident_bytes,
+            "connections": answer.connections,
+            "warnings": answer.warnings,
+            "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),
+            "throttle": node.repair.as_ref().map(|repair| repair.throttle),
+            "peers": answer.peers.iter().map(|peer| json!({
+                "node": peer.node.0,
+                "state": peer.state,
+                "gossip": peer.gossip,
+                "round_trip_us": peer.round_trip_micros,
+                "hints": peer.hints,
+                "hint_bytes": peer.hint_bytes,
+            })).collect::<Vec<_>>(),
+            "counters": answer.counters.iter().map(|counter| (counter.name.clone(), counter.value.into()))
+                .collect::<serde_json::Map<String, Value>>(),
+        }),
+    }
+}

@@ -1,0 +1,101 @@
+//! The state of a rolling upgrade, and its last step.
+
+use dynamo::upgrade::{ClusterVersion, NodeVersions};
+use serde_json::{Value, json};
+use server::{
+    release,
+    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED, Program, UpgradeState},
+};
+
+use crate::{
+    AdminError, ErrorKind,
+    client::{ClusterConnection, NodeStatus, StatusAnswer},
+};
+
+/// Of the two releases that report no versions, only c68df649 has this counter.
+const COUNTER_SINCE_USERS: &str = "cache_hits";
+
+/// Asks all nodes which release they run.
+pub async fn query(connection: &ClusterConnection) -> UpgradeState {
+    state(connection, &ask_nodes(connection).await)
+}
+
+/// The state of the upgrade by the status of the nodes. Those that have left or were replaced don't count.
+pub(crate) fn state(connection: &ClusterConnection, nodes: &[NodeStatus]) -> UpgradeState {
+    let members = nodes.iter().filter(|node| !connection.has_departed(node.index));
+    UpgradeState(members.map(|node| (node.name.clone(), node.answer.as_ref().ok().map(program))).collect())
+}
+
+/// The state of the upgrade without its nodes, as JSON.
+pub(crate) fn summary(state: &UpgradeState) -> Value {
+    json!({
+        "state": state.stage().word(),
+        "says": state.describe(),
+        "cluster_version": state.version().0,
+        "newest_version": state.target().0,
+    })
+}
+
+/// The state of the upgrade with its nodes, as JSON.
+pub fn as_json(state: &UpgradeState) -> Value {
+    let node = |(name, program): &(String, Option<Program>)| match program {
+        None => json!({"name": name, "answers": false}),
+        Some(program @ Program { release, versions }) => {
+            let (version, commit) = release::split(release);
+            json!({
+                "name": name, "answers": true, "version": version, "commit": commit,
+                "supported": versions.supported.0, "prepared": versions.prepared.0, "can_go_back": program.way_back().is_some(),
+            })
+        }
+    };
+    let mut object = summary(state);
+    object["nodes"] = state.0.iter().map(node).collect();
+    object
+}
+
+async fn ask_nodes(connection: &ClusterConnection) -> Vec<NodeStatus> {
+    connection.refresh_overview().await;
+    connection.status(&connection.present()).await
+}
+
+/// Returns the cluster version, and whether this has raised it.
+pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, bool), AdminError> {
+    let nodes = ask_nodes(connection).await;
+    let before = state(connection, &nodes);
+    let supported = |node: &NodeStatus| node.answer.as_ref().ok().map(|answer| program(answer).versions.supported);
+    let able = nodes.iter().filter(|node| supported(node) >= Some(ClusterVersion::SETTINGS));
+    let Some(coordinator) = able.rev().max_by_key(|node| supported(node)) else {
+        let message = format!(
+            "finalizing needs the new release on every member, but {}; nothing was changed",
+            before.who_runs_what(|_| true)
+        );
+        return match nodes.into_iter().map(|node| node.answer).reduce(Result::or) {
+            Some(Err(error)) => Err(error.into()),
+            Some(Ok(_)) | None => Err(AdminError::new(ErrorKind::Refused, message).next("upgrade every node first")),
+        };
+    };
+    match connection.patient_node(coordinator.index).finalize_upgrade().await {
+        Ok(version) => Ok((version, version > before.version())),
+        Err(error) if matches!(error.code(), "timeout" | "connection_lost") => {
+            let message = format!(
+                "finalization was interrupted (node {}: {error}). No data is lost, but some nodes may not be able to go back to the release \
+                 before; finalize again when every node runs",
+                coordinator.name
+            );
+            Err(AdminError { code: error.code(), ..AdminError::new(ErrorKind::MaybeApplied, message) }
+                .next("quorate upgrade status"))
+        }
+        Err(error) => Err(AdminError::from(error).next("quorate upgrade status")),
+    }
+}
+
+fn program(status: &StatusAnswer) -> Program {
+    let counter = |name| status.counters.iter().find(|counter| counter.name == name).map(|counter| counter.value);
+    let version = |name| counter(name).and_then(|value| value.try_into().ok()).map(ClusterVersion);
+    let versions = match [COUNTER_SUPPORTED, COUNTER_PREPARED, COUNTER_CLUSTER].map(version) {
+        [Some(supported), Some(prepared), Some(cluster)] => NodeVersions { supported, prepared, cluster },
+        _ if counter(COUNTER_SINCE_USERS).is_some() => NodeVersions::unreported(ClusterVersion::USERS),
+        _ => NodeVersions::unreported(ClusterVersion::FIRST),
+    };
+    Program { release: status.version.clone(), versions }
+}

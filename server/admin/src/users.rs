@@ -1,0 +1,78 @@
+//! The users of a cluster, their rights, tokens and limits.
+
+use std::time::Duration;
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde_json::{Value, json};
+
+use crate::{
+    AdminError, ErrorKind,
+    client::{
+        ClusterConnection, Limits, Right, Role, Token, TokenEntry, UserChange, UserEntry, Users, UsersRequest, wall_ms,
+    },
+};
+
+/// As many random bytes as the hash of a token has.
+const TOKEN_BYTES: usize = 32;
+
+/// Changes or lists users at any node.
+pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Result<Users, AdminError> {
+    Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
+}
+
+/// A name that was mistyped must neither make a user nor seem to remove a token.
+pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_new: bool) -> Result<(), AdminError> {
+    let (name, users) = (&change.name, ask(connection, UsersRequest::List).await?.users);
+    let known = users.iter().find(|user| user.name == *name);
+    let has_token = |wanted: &String| known.is_some_and(|user| user.tokens.iter().any(|token| token.name == *wanted));
+    let problem = match (known, change.remove_tokens.iter().find(|token| !has_token(token))) {
+        (Some(_), _) if is_new => format!("there is a user {name} already"),
+        (None, _) if !is_new => format!("there is no user {name}"),
+        (Some(_), Some(token)) => format!("user {name} has no token {token}"),
+        _ => return Ok(()),
+    };
+    Err(AdminError::new(ErrorKind::Refused, format!("{problem}; nothing was changed")).next("quorate auth list"))
+}
+
+/// A token, and what the cluster keeps of it.
+pub fn new_token(user: &str, expires: Option<Duration>) -> Result<(String, Token), AdminError> {
+    let mut secret = [0; TOKEN_BYTES];
+    getrandom::fill(&mut secret)
+        .map_err(|error| AdminError::failed(format!("the system gives no random numbers: {error}")))?;
+    let token = format!("{user}.{}", URL_SAFE_NO_PAD.encode(secret));
+    let expires_ms = expires.map_or(0, |expires| wall_ms() + expires.as_millis() as u64);
+    let hash = *blake3::hash(token.as_bytes()).as_bytes();
+    Ok((token, Token { hash, expires_ms }))
+}
+
+/// All users and the limits of buckets, as JSON.
+pub fn as_json(users: &Users) -> Value {
+    let limits = |(bucket, limits): &(String, Limits)| json!({"bucket": bucket, "limits": limits_as_json(limits)});
+    let buckets: Vec<Value> = users.buckets.iter().map(limits).collect();
+    let users: Vec<Value> = users.users.iter().map(user_as_json).collect();
+    json!({"users": users, "buckets": buckets})
+}
+
+pub fn limits_as_json(limits: &Limits) -> Value {
+    json!({"operations_per_second": limits.operations, "bytes_per_second": limits.bytes, "stored_bytes": limits.stored_bytes})
+}
+
+pub fn user_as_json(user: &UserEntry) -> Value {
+    let right = |right: &Right| json!({"role": word(right.role), "buckets": right.buckets});
+    let token = |token: &TokenEntry| json!({"name": token.name, "expires_ms": token.expires_ms});
+    json!({
+        "name": user.name,
+        "rights": user.rights.iter().map(right).collect::<Vec<_>>(),
+        "tokens": user.tokens.iter().map(token).collect::<Vec<_>>(),
+        "limits": limits_as_json(&user.limits),
+    })
+}
+
+pub fn word(role: Role) -> &'static str {
+    match role {
+        Role::Read => "read",
+        Role::Write => "write",
+        Role::Owner => "owner",
+        Role::Operator => "operator",
+    }
+}
