@@ -12,7 +12,7 @@ from . import tools
 from .job import REPORT, ROOT, Format, Job, Lane
 
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
-PURE = ("dynamo", "schema", "server/records", "tests/sim", "tests/support/history")
+PURE = ("dynamo", "schema", "server/admin", "server/records", "tests/sim", "tests/support/history")
 
 # The Rust packages whose tests are about the disk.
 STORAGE = ("server/journal", "server/store")

@@ -23,9 +23,9 @@ use super::{
     problem::Problem,
     sessions::Origin,
 };
-use crate::{
-    arguments,
-    client::{Context, Session, parse_context},
+use admin::{
+    client::{ClusterConnection, Context, parse_context},
+    format,
     kv::{as_json, stored_as_json},
 };
 
@@ -132,7 +132,7 @@ pub(super) async fn carry_out(
 }
 
 async fn operate(
-    session: &Session,
+    session: &ClusterConnection,
     parameters: &Parameters,
     line: Result<Line, serde_json::Error>,
 ) -> Result<String, Problem> {
@@ -143,7 +143,7 @@ async fn operate(
     let value = bytes("value", line.value, line.value_base64)?;
     let context = line.context.as_deref().map(parse_context).transpose().map_err(|error| wrong(&error.message))?;
     let ttl =
-        line.ttl.as_deref().map(arguments::duration).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
+        line.ttl.as_deref().map(format::parse_duration).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
     let (bucket, n) = (bucket(session, &name, parameters), parameters.consistency.n);
     let is_put = line.op == Kind::Put;
     if value.is_some() != is_put
@@ -155,7 +155,7 @@ async fn operate(
     if line.as_sibling && context.as_ref().is_some_and(|context| !context.is_empty()) {
         return Err(wrong(&"a value replaces what its context names, or nothing (as_sibling), not both"));
     }
-    let failed = |error: crate::client::Error| Problem::of(&error);
+    let failed = |error: admin::client::Error| Problem::of(&error);
     let result = match line.op {
         Kind::Get => {
             let found = bucket.get(key.clone()).n(n).lookup().await.map_err(failed)?;

@@ -24,7 +24,7 @@ use super::{
     problem::Problem,
     sessions::Origin,
 };
-use crate::{
+use admin::{
     client::{Marker, Watch},
     kv::change_as_json,
 };

@@ -24,8 +24,8 @@ use super::{
     router::Connection,
     sessions::{Origin, token_of},
 };
-use crate::{
-    client::{Bucket, Context, Error, HTTP_TIMEOUT, Lookup, Session, Stored, UserSession},
+use admin::{
+    client::{Bucket, ClusterConnection, Context, Error, HTTP_TIMEOUT, Lookup, Stored, UserSession},
     kv::as_json,
 };
 use server::{KeyRead, LocalCaller};
@@ -206,7 +206,7 @@ async fn delete(
 }
 
 /// A bucket with the parameters of a request as its defaults.
-pub(super) fn bucket(session: &Session, name: &str, parameters: &Parameters) -> Bucket {
+pub(super) fn bucket(session: &ClusterConnection, name: &str, parameters: &Parameters) -> Bucket {
     let consistency = parameters.consistency;
     let bucket = session.whole_bucket(name).replicas(consistency.r, consistency.w);
     let bucket = consistency.level.into_iter().fold(bucket, Bucket::level);
@@ -248,7 +248,7 @@ fn is_length_error(error: &axum::Error) -> bool {
 }
 
 /// Either layout may be the newer one, and a bucket that is strong stays so.
-fn is_strong(gateway: &Gateway, session: &Session, bucket: &str) -> bool {
+fn is_strong(gateway: &Gateway, session: &ClusterConnection, bucket: &str) -> bool {
     session.layout().is_strong(bucket) || gateway.node.layout().is_strong(bucket)
 }
 
@@ -313,7 +313,7 @@ fn value(only: &Sibling, method: &Method) -> Response<Body> {
     response
 }
 
-fn written(origin: &Origin, stored: &Stored, session: &Session) -> Response<Body> {
+fn written(origin: &Origin, stored: &Stored, session: &ClusterConnection) -> Response<Body> {
     let mut response = with_status(StatusCode::NO_CONTENT, Body::empty());
     let headers = response.headers_mut();
     if let Some(context) = &stored.context {
@@ -358,7 +358,7 @@ fn date(clock: u64) -> HeaderValue {
     HeaderValue::try_from(httpdate::fmt_http_date(time)).unwrap_or(HeaderValue::from_static(""))
 }
 
-fn receipt(origin: &Origin, receipt: &Receipt, session: &Session) -> HeaderValue {
+fn receipt(origin: &Origin, receipt: &Receipt, session: &ClusterConnection) -> HeaderValue {
     origin.receipt_text(receipt, || {
         let layout = session.layout();
         // Until the client has the coordinator's layout, names are missing.

@@ -20,8 +20,8 @@ use super::{
     problem::Problem,
     sessions::Origin,
 };
-use crate::{
-    client::{Scan, Session},
+use admin::{
+    client::{ClusterConnection, Scan},
     kv::scanned_as_json,
 };
 
@@ -63,7 +63,7 @@ pub(super) fn error_line(problem: &Problem) -> String {
 }
 
 fn keys(
-    session: Arc<Session>,
+    session: Arc<ClusterConnection>,
     name: String,
     parameters: Parameters,
     after: Option<StoreKey>,
@@ -75,7 +75,7 @@ fn keys(
         last: Option<StoreKey>,
     }
     let Parameters { consistency, prefix, limit, timeout, .. } = parameters;
-    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), crate::client::Bucket::timeout);
+    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), admin::client::Bucket::timeout);
     let scan = bucket.scan().r(consistency.r);
     let scan = consistency.level.into_iter().fold(scan, |scan: Scan, level: Level| scan.level(level));
     let scan =

@@ -13,9 +13,9 @@ use dynamo::{
 use percent_encoding::percent_decode_str;
 
 use super::problem::Problem;
-use crate::{
-    arguments,
+use admin::{
     client::{Context, UserSession, parse_context},
+    format,
 };
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("quorate-context");
@@ -84,7 +84,7 @@ impl Parameters {
         // Forms write a space as a plus sign.
         let bytes = decode(&value.replace('+', " "));
         let text = std::str::from_utf8(&bytes).map_err(|_| "the value is no text")?;
-        let time = |text: &str| arguments::duration(text).map(Some);
+        let time = |text: &str| format::parse_duration(text).map(Some);
         match name {
             "level" if text.trim().eq_ignore_ascii_case("atomic") => self.consistency.set_atomic(),
             "level" => self.consistency.level = Some(level(text)?),

@@ -7,10 +7,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use crate::{
-    client::Error,
-    exit::{CommandError, Exit},
-};
+use admin::{AdminError, ErrorKind, client::Error};
 use dynamo::operation::Failure;
 
 /// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
@@ -59,19 +56,18 @@ impl Problem {
         Self::of(&Error::from_failure(failure.clone()))
     }
 
-    /// Of what the command would print.
-    pub(super) fn of_command(error: &CommandError) -> Self {
-        let code = match (error.code, error.exit) {
-            ("", Exit::Usage) => "invalid_request",
-            ("", Exit::NotFound) => "not_found",
-            ("", Exit::Refused | Exit::Siblings | Exit::Different) => "conflict",
-            ("", Exit::Unavailable | Exit::Outage | Exit::MaybeApplied) => "unavailable",
-            ("", Exit::Done | Exit::Failed | Exit::Interrupted) => "internal",
+    /// Of an administrative operation.
+    pub(super) fn of_admin(error: &AdminError) -> Self {
+        let code = match (error.code, error.kind) {
+            ("", ErrorKind::Invalid) => "invalid_request",
+            ("", ErrorKind::Refused) => "conflict",
+            ("", ErrorKind::Unavailable | ErrorKind::MaybeApplied) => "unavailable",
+            ("", ErrorKind::Failed) => "internal",
             (code, _) => code,
         };
         Self {
-            is_retryable: matches!(error.exit, Exit::Unavailable | Exit::Outage),
-            maybe_applied: error.exit == Exit::MaybeApplied,
+            is_retryable: error.kind == ErrorKind::Unavailable,
+            maybe_applied: error.kind == ErrorKind::MaybeApplied,
             // The command prints the code, too.
             ..Self::new(code, error.message.strip_prefix(&format!("{code}: ")).unwrap_or(&error.message))
         }

@@ -14,9 +14,9 @@ use dynamo::operation::Receipt;
 use tokio::sync::OnceCell;
 
 use super::{Gateway, problem::Problem};
-use crate::{
-    arguments::Identity,
-    client::{self, Session},
+use admin::{
+    client::TlsOptions,
+    client::{self, ClusterConnection},
 };
 use server::NodeView;
 
@@ -50,7 +50,7 @@ struct Last {
     was_open: bool,
     /// When it was looked up. After a while it is again, so that a client in use does not count as idle.
     at: Instant,
-    session: Weak<Session>,
+    session: Weak<ClusterConnection>,
 }
 
 impl Origin {
@@ -85,7 +85,7 @@ impl Origin {
 
 pub(super) struct Sessions {
     endpoints: Vec<String>,
-    identity: Identity,
+    identity: TlsOptions,
     known: Mutex<Known>,
 }
 
@@ -96,17 +96,17 @@ struct Known {
 }
 
 struct Entry {
-    session: Arc<OnceCell<Arc<Session>>>,
+    session: Arc<OnceCell<Arc<ClusterConnection>>>,
     used: Instant,
 }
 
 impl Sessions {
     pub(super) fn new(node: &NodeView) -> Self {
         let tls = &node.config().tls;
-        let identity = Identity {
+        let identity = TlsOptions {
             tls_ca: tls.is_on().then(|| tls.ca.clone()),
             tls_server_name: Some(tls.server_name.clone()),
-            ..Identity::default()
+            ..TlsOptions::default()
         };
         let others = node.config().join.through.iter().cloned();
         let known = Mutex::new(Known { clients: HashMap::new(), looked: Instant::now() });
@@ -114,7 +114,7 @@ impl Sessions {
     }
 
     /// The client for a token; the empty one is nobody's.
-    async fn of(&self, token: String) -> Result<Arc<Session>, Problem> {
+    async fn of(&self, token: String) -> Result<Arc<ClusterConnection>, Problem> {
         let cell = {
             let Known { clients, looked } = &mut *lock(&self.known);
             if looked.elapsed() > LOOK_EVERY {
@@ -140,7 +140,11 @@ impl Sessions {
 
 impl Gateway {
     /// The client that acts for whoever sent a request with these headers.
-    pub(super) async fn session(&self, origin: &Origin, headers: &HeaderMap) -> Result<Arc<Session>, Problem> {
+    pub(super) async fn session(
+        &self,
+        origin: &Origin,
+        headers: &HeaderMap,
+    ) -> Result<Arc<ClusterConnection>, Problem> {
         let (shown, is_open) = (headers.get(AUTHORIZATION), self.node.is_open());
         if let Some(Last { shown: last, was_open, at, session }) = &*lock(&origin.last)
             && at.elapsed() < LOOK_EVERY
