@@ -51,4 +51,4 @@ pub use connection::{ConnectionHandle, connect, connect_over, serve, serve_over}
 pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
 pub use socket::{listen_reuseport, tune};
-pub use tls::{Certificate, Socket, Tls, TlsError, TlsFiles, open};
+pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open};

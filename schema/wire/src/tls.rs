@@ -1,9 +1,13 @@
 //! TLS 1.3 for connections, with certificates from PEM files. The files are read again when they change, so a running
-//! program takes new certificates; connections that are open keep theirs.
+//! program takes new certificates; connections that are open keep theirs. Sessions are never resumed, so
+//! every connection verifies the certificates again.
 
 mod certificate;
+mod defects;
 mod explain;
 mod files;
+#[cfg(test)]
+mod tests;
 
 use std::{
     fmt, io,
@@ -19,10 +23,14 @@ use tokio::{
 };
 use tokio_rustls::{
     TlsAcceptor, TlsConnector, TlsStream,
-    rustls::{ClientConfig, ServerConfig, pki_types::ServerName},
+    rustls::{
+        ClientConfig, ServerConfig,
+        pki_types::{ServerName, UnixTime},
+    },
 };
 
-pub use certificate::Certificate;
+pub use certificate::{Certificate, CertificateKind};
+pub use defects::{Defect, DefectKind};
 use files::{Loaded, Stamps};
 pub use files::{TlsError, TlsFiles};
 
@@ -36,11 +44,15 @@ const HANDSHAKE: u8 = 0x16;
 /// What a program needs to make and take encrypted connections.
 pub struct Tls {
     files: TlsFiles,
+    /// A node verifies its own certificate. A client can't: `ca` need not contain the issuer of its certificate.
+    is_node: bool,
     state: Mutex<State>,
 }
 
 struct State {
-    loaded: Loaded,
+    loaded: Arc<Loaded>,
+    /// The address at which other nodes call this one; `None` while there are no others.
+    peer_address: Option<String>,
     stamps: Stamps,
     checked: Instant,
     /// Why the files as they are now can't be used. The certificates before them still are.
@@ -54,17 +66,47 @@ pub enum Socket {
 }
 
 impl Tls {
-    /// Reads the files. They must be there and fit together.
+    /// Reads the files of a client. They must be there and fit together.
     pub fn load(files: TlsFiles) -> Result<Arc<Self>, TlsError> {
-        let stamps = files.stamps();
-        let loaded = files.load()?;
-        let state = State { loaded, stamps, checked: Instant::now(), problem: None };
-        Ok(Arc::new(Self { files, state: Mutex::new(state) }))
+        Self::new(files, false, None)
     }
 
-    /// This program's own certificate, if it has one.
-    pub fn certificate(&self) -> Option<Certificate> {
-        self.current().loaded.own.clone()
+    /// Reads the files of a node, and refuses a certificate that can never work. `peer_address` is the address at which
+    /// other nodes call this one, if there are any.
+    pub fn load_node(files: TlsFiles, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
+        let has_peers = peer_address.is_some();
+        let tls = Self::new(files, true, peer_address)?;
+        match tls.defects().into_iter().find(|defect| defect.kind.prevents_start(has_peers)) {
+            Some(defect) => Err(tls.files.certificate_error(&defect)),
+            None => Ok(tls),
+        }
+    }
+
+    fn new(files: TlsFiles, is_node: bool, peer_address: Option<String>) -> Result<Arc<Self>, TlsError> {
+        let stamps = files.stamps();
+        let loaded = Arc::new(files.load()?);
+        let state = State { loaded, peer_address, stamps, checked: Instant::now(), problem: None };
+        Ok(Arc::new(Self { files, is_node, state: Mutex::new(state) }))
+    }
+
+    /// Updates the `peer_address` of [`Tls::load_node`], when the ring gains its second node or loses it.
+    pub fn set_peer_address(&self, address: Option<String>) {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner).peer_address = address;
+    }
+
+    /// This program's certificate, then its issuer, and so on up to the root CA. Empty if it has no certificate.
+    pub fn chain(&self) -> Vec<Certificate> {
+        let loaded = Arc::clone(&self.current().loaded);
+        loaded.chain().to_vec()
+    }
+
+    /// Why clients or other nodes refuse this node's certificate now.
+    pub fn defects(&self) -> Vec<Defect> {
+        let (loaded, peer_address) = {
+            let state = self.current();
+            (Arc::clone(&state.loaded), state.peer_address.clone())
+        };
+        defects::find(&loaded, &self.files, peer_address.as_deref(), UnixTime::now())
     }
 
     /// Why changed files can't be used.
@@ -85,7 +127,7 @@ impl Tls {
         })?;
         let stream = TlsAcceptor::from(config).accept(stream).await.map_err(|error| explain::incoming(&error))?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let certificate = shown.and_then(|shown| Certificate::parse(shown).ok());
+        let certificate = shown.and_then(|shown| Certificate::parse(shown));
         Ok((Socket::Encrypted(Box::new(stream.into())), certificate))
     }
 
@@ -107,16 +149,42 @@ impl Tls {
         if state.checked.elapsed() >= CHECK_EVERY {
             state.checked = Instant::now();
             let stamps = self.files.stamps();
-            // With a problem they are read again: certificate and key are replaced one after the other.
+            // A problem can end without a change of the stamps: permissions are fixed, or a certificate becomes valid.
             if stamps != state.stamps || state.problem.is_some() {
-                match self.files.load() {
-                    Ok(loaded) => (state.loaded, state.problem) = (loaded, None),
-                    Err(error) => state.problem = Some(error),
-                }
-                state.stamps = stamps;
+                self.reload(&mut state, stamps);
             }
         }
         state
+    }
+
+    fn reload(&self, state: &mut State, stamps: Stamps) {
+        match self.files.load().and_then(|loaded| self.check_replacement(state, loaded)) {
+            Ok(loaded) => (state.loaded, state.problem) = (Arc::new(loaded), None),
+            Err(error) => {
+                // The trusted CAs change even so: a bad certificate must not keep a removed CA trusted.
+                if stamps != state.stamps
+                    && let Ok(loaded) = self.files.load_with(state.loaded.identity.clone())
+                {
+                    state.loaded = Arc::new(loaded);
+                }
+                state.problem = Some(error);
+            }
+        }
+        state.stamps = stamps;
+    }
+
+    /// Refuses a node's new certificate if it has a defect that the one in use does not have.
+    fn check_replacement(&self, state: &State, new: Loaded) -> Result<Loaded, TlsError> {
+        if !self.is_node {
+            return Ok(new);
+        }
+        let now = UnixTime::now();
+        let find = |loaded: &Loaded| defects::find(loaded, &self.files, state.peer_address.as_deref(), now);
+        let known = find(&state.loaded);
+        match find(&new).into_iter().find(|defect| known.iter().all(|old| old.kind != defect.kind)) {
+            Some(defect) => Err(self.files.certificate_error(&defect)),
+            None => Ok(new),
+        }
     }
 }
 
@@ -210,20 +278,6 @@ impl AsyncWrite for Socket {
         match self.get_mut() {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(context),
             Self::Encrypted(stream) => Pin::new(stream).poll_shutdown(context),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::host_of;
-
-    #[test]
-    fn a_host_is_named_as_in_its_certificate() {
-        for (address, host) in
-            [("n1:7601", "n1"), ("10.0.0.1:1", "10.0.0.1"), ("[::1]:7601", "::1"), ("[fe80::1%2]:7601", "fe80::1")]
-        {
-            assert_eq!(host_of(address), host);
         }
     }
 }

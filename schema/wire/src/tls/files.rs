@@ -3,26 +3,30 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::SystemTime,
 };
 
 use tokio_rustls::rustls::{
     self, ClientConfig, RootCertStore, ServerConfig,
+    client::Resumption,
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
+    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     version::TLS13,
 };
 
-use super::certificate::Certificate;
+use super::{
+    certificate::{self, Certificate},
+    explain,
+};
 
 /// Which certificates to show and to trust.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TlsFiles {
     /// The certificates of the authorities that the other side's certificate must come from.
     pub ca: PathBuf,
-    /// This program's certificate, with those between it and the authority behind it. A client may have none.
+    /// This program's certificate, and those of intermediate CAs, in any order. A client may have none.
     pub certificate: Option<PathBuf>,
     /// The private key of the certificate.
     pub key: Option<PathBuf>,
@@ -35,19 +39,34 @@ pub struct TlsFiles {
 #[error("{0}")]
 pub struct TlsError(String);
 
-#[derive(Clone)]
 pub(super) struct Loaded {
     pub(super) client: Arc<ClientConfig>,
     /// Only a program with a certificate can take connections.
     pub(super) server: Option<Arc<ServerConfig>>,
-    pub(super) own: Option<Certificate>,
+    pub(super) identity: Option<Arc<Identity>>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) client_verifier: Arc<dyn ClientCertVerifier>,
+    trusted: Vec<CertificateDer<'static>>,
+    /// Computed on first use, because it parses the whole bundle of CAs.
+    chain: OnceLock<Vec<Certificate>>,
+}
+
+impl Loaded {
+    pub(super) fn chain(&self) -> &[Certificate] {
+        let Some(identity) = &self.identity else { return &[] };
+        self.chain.get_or_init(|| certificate::chain(&identity.certificates, &self.trusted))
+    }
 }
 
 /// By which a changed file is noticed: when it was written last, and its length.
 pub(super) type Stamps = Vec<Option<(SystemTime, u64)>>;
 
 /// What a program shows of itself.
-type Identity = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
+pub(super) struct Identity {
+    /// Never empty. The certificate of the key comes first.
+    pub(super) certificates: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
 
 impl TlsFiles {
     pub(super) fn stamps(&self) -> Stamps {
@@ -57,43 +76,48 @@ impl TlsFiles {
     }
 
     pub(super) fn load(&self) -> Result<Loaded, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(&self.ca)? {
-            roots.add(certificate).map_err(|error| unusable(&self.ca, &error))?;
-        }
-        let roots = Arc::new(roots);
         let identity = match (&self.certificate, &self.key) {
-            (Some(certificate), Some(key)) => Some((certificates(certificate)?, private_key(key)?)),
+            (Some(certificate), Some(key)) => Some(Arc::new(identity(certificate, key)?)),
             (None, None) => None,
             (Some(_), None) => return Err(TlsError("a certificate is given without its private key".to_owned())),
             (None, Some(_)) => return Err(TlsError("a private key is given without its certificate".to_owned())),
         };
-        let own = identity.as_ref().map(|(chain, _)| Certificate::parse(&chain[0]));
-        let own = own.transpose().map_err(|error| unusable(self.certificate.as_deref().unwrap_or(&self.ca), &error))?;
-        #[expect(
-            deprecated,
-            reason = "`ring` lacks only key exchange for the age of quantum computers, and builds everywhere"
-        )]
-        let provider = Arc::new(ring::default_provider());
-        let server = identity.as_ref().map(|identity| self.server(&provider, &roots, identity)).transpose()?;
-        Ok(Loaded { client: self.client(provider, roots, identity)?, server, own })
+        self.load_with(identity)
+    }
+
+    /// Reads only the trusted CAs.
+    pub(super) fn load_with(&self, identity: Option<Arc<Identity>>) -> Result<Loaded, TlsError> {
+        let trusted = certificates(&self.ca)?;
+        let mut roots = RootCertStore::empty();
+        for certificate in &trusted {
+            roots.add(certificate.clone()).map_err(|error| unusable(&self.ca, &describe(&error)))?;
+        }
+        let (roots, provider) = (Arc::new(roots), Arc::new(provider()));
+        // A caller without a certificate may show a token instead.
+        let client_verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
+            .allow_unauthenticated()
+            .build()
+            .map_err(|error| unusable(&self.ca, &error))?;
+        let server =
+            identity.as_deref().map(|identity| self.server(&provider, &client_verifier, identity)).transpose()?;
+        let client = self.client(provider, Arc::clone(&roots), identity.as_deref())?;
+        Ok(Loaded { client, server, identity, roots, client_verifier, trusted, chain: OnceLock::new() })
     }
 
     fn server(
         &self,
         provider: &Arc<CryptoProvider>,
-        roots: &Arc<RootCertStore>,
-        (chain, key): &Identity,
+        verifier: &Arc<dyn ClientCertVerifier>,
+        identity: &Identity,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        // A caller without a certificate may show a token instead.
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
-            .allow_unauthenticated()
-            .build()
-            .map_err(|error| unusable(&self.ca, &error))?;
         let builder = ServerConfig::builder_with_provider(Arc::clone(provider));
         let builder = builder.with_protocol_versions(&[&TLS13]).map_err(|error| TlsError(error.to_string()))?;
-        let config = builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key.clone_key());
+        let builder = builder.with_client_cert_verifier(Arc::clone(verifier));
+        let config = builder.with_single_cert(identity.certificates.clone(), identity.key.clone_key());
         let mut config = config.map_err(|error| self.mismatch(&error))?;
+        // A resumed session skips verification and yields new tickets, so an expired certificate would work for ever.
+        config.send_tls13_tickets = 0;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
         // For callers that ask: those of Cap'n Proto do not.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(Arc::new(config))
@@ -103,15 +127,19 @@ impl TlsFiles {
         &self,
         provider: Arc<CryptoProvider>,
         roots: Arc<RootCertStore>,
-        identity: Option<Identity>,
+        identity: Option<&Identity>,
     ) -> Result<Arc<ClientConfig>, TlsError> {
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&[&TLS13]).map_err(|error| TlsError(error.to_string()))?;
         let builder = builder.with_root_certificates(roots);
-        let config = match identity {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(|error| self.mismatch(&error))?,
+        let mut config = match identity {
+            Some(identity) => builder
+                .with_client_auth_cert(identity.certificates.clone(), identity.key.clone_key())
+                .map_err(|error| self.mismatch(&error))?,
             None => builder.with_no_client_auth(),
         };
+        // Nodes of earlier releases still send tickets.
+        config.resumption = Resumption::disabled();
         Ok(Arc::new(config))
     }
 
@@ -122,8 +150,40 @@ impl TlsFiles {
             rustls::Error::InconsistentKeys(_) => {
                 TlsError(format!("{key} is the private key of another certificate than {certificate}"))
             }
-            error => TlsError(format!("{certificate} and {key} can't be used: {error}")),
+            error => self.certificate_error(&describe(error)),
         }
+    }
+
+    /// An error that names the file of this program's certificate.
+    pub(super) fn certificate_error(&self, error: &dyn std::fmt::Display) -> TlsError {
+        unusable(self.certificate.as_deref().unwrap_or(&self.ca), error)
+    }
+}
+
+#[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
+pub(super) fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
+
+fn identity(certificate_path: &Path, key_path: &Path) -> Result<Identity, TlsError> {
+    const UNSUPPORTED: &str = "this kind of private key is not supported; use RSA with 2048, 3072 or 4096 bits, ECDSA P-256 \
+                               or P-384, or Ed25519";
+    let (mut certificates, key) = (certificates(certificate_path)?, private_key(key_path)?);
+    let signer = provider().key_provider.load_private_key(key.clone_key());
+    let signer = signer.map_err(|_| unusable(key_path, &UNSUPPORTED))?;
+    // TLS needs the certificate of the key first, and the others in no particular order.
+    if let Some(public) = signer.public_key()
+        && let Some(own) = certificates.iter().position(|der| certificate::has_public_key(der, &public))
+    {
+        certificates[..=own].rotate_right(1);
+    }
+    Ok(Identity { certificates, key })
+}
+
+fn describe(error: &rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(error) => format!("the certificate {}", explain::certificate(error)),
+        error => error.to_string(),
     }
 }
 
@@ -142,8 +202,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let content = read(path)?;
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(&content).collect::<Result<_, _>>().map_err(|error| unusable(path, &error))?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&content).collect();
+    let found = found.map_err(|_| unusable(path, &"its PEM is damaged or cut off; copy the file again"))?;
     if found.is_empty() { Err(unusable(path, &explain_absence(&content, "certificate"))) } else { Ok(found) }
 }
 
@@ -163,6 +223,11 @@ fn explain_absence(content: &[u8], wanted: &str) -> String {
         None => "the file is empty".to_owned(),
         // Of every structure in DER.
         Some(0x30) => format!("it has no {wanted} as PEM, but looks like DER; convert it with openssl"),
+        Some(_) if has("CERTIFICATE REQUEST") => format!("it has a signing request (CSR) and no {wanted}"),
+        Some(_) if has("TRUSTED CERTIFICATE") => {
+            "it has OpenSSL's TRUSTED CERTIFICATE format; convert it: openssl x509 -in FILE -out PLAIN".to_owned()
+        }
+        Some(_) if has(&wanted.to_uppercase()) => format!("its {wanted} is damaged, or in an unsupported format"),
         Some(_) if has("PRIVATE KEY") => format!("it has a private key and no {wanted}: are two files swapped?"),
         Some(_) if has("CERTIFICATE") => format!("it has a certificate and no {wanted}: are two files swapped?"),
         Some(_) => format!("it has no {wanted} as PEM, which begins with -----BEGIN"),
