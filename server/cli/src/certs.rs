@@ -12,6 +12,7 @@ use clap::{Args, Subcommand};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
+use wire::CertificateKind;
 
 use super::{
     arguments,
@@ -21,6 +22,11 @@ use super::{
 
 /// Clocks differ, and a certificate is used as soon as it is made.
 const BACKDATED: Duration = Duration::from_secs(3600);
+
+const YEAR_SECONDS: f64 = 365.0 * 86_400.0;
+
+/// Longer than any cluster lives, and far from the year 9999, where the dates of X.509 end.
+const VALID_YEARS_MAX: f64 = 100.0;
 
 /// The authority's certificate and key in the folder.
 const CA_CERTIFICATE: &str = "ca.crt";
@@ -55,8 +61,8 @@ Examples:
   quorate certs create-ca --dir /etc/quorate/certs"
 )]
 pub struct CreateCa {
-    /// How long it is valid.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = arguments::duration)]
+    /// How long it is valid, such as 730d or 20y.
+    #[arg(long, value_name = "TIME", default_value = "10y", value_parser = validity)]
     valid: Duration,
 
     #[command(flatten)]
@@ -78,7 +84,7 @@ pub struct CreateNode {
     hosts: Vec<String>,
 
     /// How long it is valid.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = validity)]
     valid: Duration,
 
     #[command(flatten)]
@@ -96,7 +102,7 @@ pub struct CreateClient {
     name: String,
 
     /// How long it is valid.
-    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", default_value = "365d", value_parser = validity)]
     valid: Duration,
 
     #[command(flatten)]
@@ -133,7 +139,7 @@ impl Place {
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = parameters.self_signed(&key).map_err(failed)?;
-        self.write("ca", &certificate.pem(), &key.serialize_pem())
+        self.write("ca", CertificateKind::Ca, &certificate.pem(), &key.serialize_pem())
     }
 
     fn create(
@@ -143,6 +149,11 @@ impl Place {
         usages: &[ExtendedKeyUsagePurpose],
         valid: Duration,
     ) -> Result<(), CommandError> {
+        if format!("{name}.key") == CA_KEY {
+            let message = format!("{CA_CERTIFICATE} and {CA_KEY} are the files of the CA; nothing was written");
+            return Err(CommandError::usage(message).next("choose another name"));
+        }
+        let kind = if hosts.is_empty() { CertificateKind::Client } else { CertificateKind::Node };
         let read = |file: &str| {
             let path = self.dir.join(file);
             fs::read_to_string(&path).map_err(|error| match error.kind() {
@@ -157,11 +168,22 @@ impl Place {
         parameters.extended_key_usages = usages.to_vec();
         parameters.use_authority_key_identifier_extension = true;
         let certificate = parameters.signed_by(&key, &issuer).map_err(failed)?;
-        self.write(name, &certificate.pem(), &key.serialize_pem())
+        self.write(name, kind, &certificate.pem(), &key.serialize_pem())
     }
 
-    /// Writes both files, or neither if one exists.
-    fn write(&self, name: &str, certificate: &str, key: &str) -> Result<(), CommandError> {
+    /// Writes both files, or neither if one exists. `--renew` replaces only a certificate of the same kind.
+    fn write(&self, name: &str, kind: CertificateKind, certificate: &str, key: &str) -> Result<(), CommandError> {
+        let path = self.dir.join(format!("{name}.crt"));
+        let existing = fs::read(&path).ok().and_then(|pem| CertificateKind::of_pem(&pem));
+        if let Some(existing) = existing.filter(|existing| *existing != kind) {
+            let owner = match existing {
+                CertificateKind::Ca => "a CA",
+                CertificateKind::Node => "a node",
+                CertificateKind::Client => "a client",
+            };
+            let message = format!("{} is the certificate of {owner}; nothing was written", path.display());
+            return Err(CommandError::usage(message).next("choose another name, or another folder with --dir"));
+        }
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.dir);
         made.map_err(|error| CommandError::file("make the folder", &self.dir, &error))?;
         let files = [(format!("{name}.key"), key, 0o600), (format!("{name}.crt"), certificate, 0o644)];
@@ -182,10 +204,23 @@ impl Place {
 pub fn create_local(folder: &Path, client: &str) -> Result<(), CommandError> {
     const VALID: Duration = Duration::from_secs(365 * 86_400);
     let place = Place { dir: folder.to_owned(), renew: false };
-    place.create_ca(VALID)?;
+    place.create_ca(10 * VALID)?;
     let usages = [ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     place.create("node", ["127.0.0.1", "::1", "localhost"].map(str::to_owned).to_vec(), &usages, VALID)?;
     place.create(client, Vec::new(), &[ExtendedKeyUsagePurpose::ClientAuth], VALID)
+}
+
+/// Parses how long a certificate is valid: a duration, or years such as `10y`.
+fn validity(text: &str) -> Result<Duration, String> {
+    let seconds = match text.trim().strip_suffix('y').and_then(|years| years.parse::<f64>().ok()) {
+        Some(years) => years * YEAR_SECONDS,
+        None => arguments::seconds(text)?,
+    };
+    if seconds > 0.0 && seconds <= VALID_YEARS_MAX * YEAR_SECONDS {
+        Ok(Duration::from_secs_f64(seconds))
+    } else {
+        Err(format!("a certificate is valid for some time, and for at most {VALID_YEARS_MAX} years"))
+    }
 }
 
 /// A key, and what all certificates have in common.
@@ -201,7 +236,9 @@ fn new(name: &str, hosts: Vec<String>, valid: Duration) -> Result<(KeyPair, Cert
 
 /// Writes a file so that whoever reads it meanwhile finds the old or the new one.
 fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
-    let unfinished = path.with_extension("new");
+    // Key and certificate must not share it: a file that an interrupted run has left keeps its permissions.
+    let mut unfinished = path.as_os_str().to_owned();
+    unfinished.push(".new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
     file.write_all(content.as_bytes())?;
     file.sync_all()?;
@@ -210,4 +247,37 @@ fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
 
 fn failed(error: rcgen::Error) -> CommandError {
     CommandError::failed(format!("no certificate could be made: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, time::Duration};
+
+    use super::{Place, validity};
+
+    #[test]
+    fn a_certificate_is_valid_for_up_to_a_hundred_years() {
+        for text in ["10y", "3650d", "87600h"] {
+            assert_eq!(validity(text), Ok(Duration::from_secs(3650 * 86_400)), "{text}");
+        }
+        assert!(validity("100y").is_ok());
+        for text in ["36501d", "0y", "-1y", "NaNy", "y"] {
+            assert!(validity(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn renewing_never_replaces_a_key_of_another_kind() {
+        let folder = tempfile::tempdir().unwrap();
+        let (place, valid) = (Place { dir: folder.path().to_owned(), renew: true }, Duration::from_secs(60));
+        let node = |name: &str| place.create(name, vec!["127.0.0.1".to_owned()], &[], valid).is_ok();
+        let client = |name: &str| place.create(name, Vec::new(), &[], valid).is_ok();
+        assert!(place.create_ca(valid).is_ok() && node("n1") && client("ann"));
+        fs::copy(folder.path().join("ca.crt"), folder.path().join("root.crt")).unwrap();
+        let keys = || ["ca.key", "n1.key", "ann.key"].map(|file| fs::read(folder.path().join(file)).unwrap());
+        let before = keys();
+        assert_eq!([client("ca"), node("ca"), client("root"), client("n1"), node("ann")], [false; 5]);
+        assert_eq!(keys(), before);
+        assert!(node("n1") && client("ann"));
+    }
 }
