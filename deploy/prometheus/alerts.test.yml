@@ -322,6 +322,19 @@ tests:
           - { labels: '{alertname="QuorateCertificateExpires", instance="n2"}', value: 1 }
           - { labels: '{alertname="QuorateCertificateExpiresSoon", instance="n3"}', value: 1 }
 
+  - name: a CA that expires
+    interval: 1m
+    input_series:
+      - { series: 'quorate_ca_left_seconds{job="quorate", instance="n1"}', values: '5184000x120' }
+      - { series: 'quorate_ca_left_seconds{job="quorate", instance="n2"}', values: '5183999x120' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 59m
+      - expr: *firing
+        eval_time: 61m
+        exp_samples:
+          - { labels: '{alertname="QuorateCaExpires", instance="n2"}', value: 1 }
+
   # A node is drained and restarted, and receives its hints; partitions move; once operations time out, and once they are refused.
   - name: nothing fires in a healthy cluster
     interval: 1m

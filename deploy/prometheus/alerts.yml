@@ -240,9 +240,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the certificate, or that of a CA above it, expires in {{ $value | humanizeDuration }}"
           description: Nobody has renewed it. After that, clients and nodes refuse this one.
-          action: "`quorate certs create-node NAME HOST --renew`, and copy the two files to the node: it uses them without a restart"
+          action: "`quorate status` says which one. For the node's own: `quorate certs create-node NAME HOST --renew`, and copy the two files to the node"
 
       - alert: QuorateCertificateExpiresSoon
         expr: quorate_certificate_left_seconds < 7 * 86400
@@ -250,6 +250,17 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the certificate, or that of a CA above it, expires in {{ $value | humanizeDuration }}"
           description: Nobody has renewed it. After that, clients and nodes refuse this one.
-          action: "`quorate certs create-node NAME HOST --renew`, and copy the two files to the node: it uses them without a restart"
+          action: "`quorate status` says which one. For the node's own: `quorate certs create-node NAME HOST --renew`, and copy the two files to the node"
+
+      # A new CA must reach every client before the nodes use it, so this warns earlier.
+      - alert: QuorateCaExpires
+        expr: quorate_ca_left_seconds < 60 * 86400
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }}: a CA of the certificate expires in {{ $value | humanizeDuration }}"
+          description: After the root CA or an intermediate CA has expired, clients refuse the certificates that it issued.
+          action: "`quorate status` names the CA. Replace it as docs/security.md describes"

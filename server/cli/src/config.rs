@@ -4,7 +4,10 @@ use std::{path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
 
-use server::config::{Source, default_file};
+use server::{
+    certificates,
+    config::{Source, default_file},
+};
 
 /// The exit code of a wrong configuration or command line; nothing was attempted.
 pub(super) const EXIT_CONFIGURATION: u8 = 2;
@@ -13,7 +16,7 @@ pub(super) const EXIT_CONFIGURATION: u8 = 2;
 pub enum Config {
     /// Print a configuration file with every key, its default and its meaning.
     Default,
-    /// Check a configuration file: print every error, and what to do about it.
+    /// Check a configuration file and its certificates: print every error, and what to do about it.
     Check {
         /// The file.
         file: PathBuf,
@@ -34,6 +37,12 @@ impl Config {
                 notes.iter().for_each(|note| eprintln!("quorate: warning: {note}"));
                 match loaded {
                     Ok(config) => {
+                        let findings = certificates::check(&config);
+                        findings.warnings.iter().for_each(|warning| eprintln!("quorate: warning: tls: {warning}"));
+                        findings.errors.iter().for_each(|error| eprintln!("quorate: tls: {error}"));
+                        if !findings.errors.is_empty() {
+                            return ExitCode::from(EXIT_CONFIGURATION);
+                        }
                         println!("{}: valid; node {} of {}", file.display(), config.name, config.members().len());
                         ExitCode::SUCCESS
                     }

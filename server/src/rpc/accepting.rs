@@ -11,7 +11,7 @@ use tokio::{
 use wire::{Certificate, CloseReason, Limits, Socket, Tls};
 
 use super::hello::HelloService;
-use crate::{access::Origin, peer::fit_records, worker::Driver};
+use crate::{access::Origin, certificates, peer::fit_records, worker::Driver};
 
 /// Bytes waiting to be sent at which a connection's next call has to wait: enough for several sends, so that the socket never runs dry, and
 /// little enough to be held for thousands of connections that do not read.
@@ -23,9 +23,19 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to pause after an error of the system, most likely because no file descriptors are left; trying at once would only take time.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// Starts the task that accepts a worker's connections, for ever.
+/// Starts the task that accepts a worker's connections, for ever. That of the first worker also monitors the node's certificate.
 pub(crate) fn start(driver: Rc<Driver>, listener: TcpListener) -> JoinHandle<()> {
-    tokio::task::spawn_local(accept(driver, listener))
+    tokio::task::spawn_local(async move {
+        tokio::join!(monitor_certificate(&driver), accept(Rc::clone(&driver), listener));
+    })
+}
+
+async fn monitor_certificate(driver: &Driver) {
+    let node = &driver.node;
+    if let Some(tls) = node.connector.tls.as_ref().filter(|_| driver.number == 0) {
+        let has_peers = || node.membership.ring_snapshot().others().next().is_some();
+        certificates::monitor(tls, || has_peers().then(|| node.config.own_address())).await;
+    }
 }
 
 async fn accept(driver: Rc<Driver>, listener: TcpListener) {

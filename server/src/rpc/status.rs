@@ -1,6 +1,6 @@
 //! `Kv.status`: the state of this node, with warnings for an operator in sentences.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use dynamo::{
     coordinator::is_disk_slower,
@@ -12,6 +12,7 @@ use dynamo::{
 use schema::convert::{Counter, PeerStatus, ReplyHeader, Status};
 
 use crate::{
+    certificates,
     counters::Counters,
     gossip::Liveness,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
@@ -20,9 +21,6 @@ use crate::{
     worker::NodeParts,
 };
 use store::{self, Health, HintStatus, Pressure};
-
-/// Time enough to get another certificate.
-const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(30 * 86_400);
 
 pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());
@@ -131,16 +129,8 @@ fn security_warnings(node: &NodeParts) -> Vec<String> {
         warnings
             .push("the cluster has no users: everybody who reaches it may do everything; quorate auth add".to_owned());
     }
-    if let Some(certificate) = tls.and_then(|tls| tls.certificate()).filter(|one| one.left() < CERTIFICATE_LEFT_MIN) {
-        warnings.push(match certificate.left().as_secs() / 86_400 {
-            0 if certificate.left().is_zero() => {
-                "the node's certificate has expired: clients and nodes refuse it".to_owned()
-            }
-            days => format!("the node's certificate expires in {days} day(s): replace its files"),
-        });
-    }
-    if let Some(problem) = tls.and_then(|tls| tls.problem()) {
-        warnings.push(format!("changed files for TLS can't be used, those before still are: {problem}"));
+    if let Some(tls) = tls {
+        warnings.extend(certificates::warnings(tls));
     }
     warnings
 }

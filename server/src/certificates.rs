@@ -1,0 +1,131 @@
+//! What operators are told about a node's certificate and the CAs above it: by `config check`, by `status` and in the
+//! log. Loading and verifying them is the job of `wire`.
+
+use std::time::Duration;
+
+use wire::{Certificate, Tls};
+
+use crate::config::Config;
+
+const DAY_SECONDS: u64 = 86_400;
+
+/// Time enough to get another certificate.
+const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(30 * DAY_SECONDS);
+
+/// Time enough to give a new CA to every client before the nodes use it.
+const CA_LEFT_MIN: Duration = Duration::from_secs(60 * DAY_SECONDS);
+
+/// As often as `wire` looks for changed files.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of checking the TLS files of a configuration.
+#[derive(Debug, Default)]
+pub struct Findings {
+    /// Why clients or other nodes would refuse the node.
+    pub errors: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// Checks the TLS files that a configuration names, if any.
+pub fn check(config: &Config) -> Findings {
+    let tls = match config.load_tls() {
+        Ok(Some(tls)) => tls,
+        Ok(None) => return Findings::default(),
+        Err(error) => return Findings { errors: vec![error.to_string()], warnings: Vec::new() },
+    };
+    let (defects, chain) = (tls.defects(), tls.chain());
+    let file = config.tls.certificate.display();
+    let mut errors: Vec<String> = defects.iter().map(|defect| format!("{file}: {defect}")).collect();
+    errors.extend(expired_cas(&chain));
+    let mut warnings = expiring(&chain);
+    // The configuration of a founder does not show the nodes that join it.
+    tls.set_peer_address(Some(config.own_address()));
+    let with_peers = tls.defects().into_iter().filter(|defect| !defects.contains(defect));
+    warnings.extend(with_peers.map(|defect| format!("other nodes can't work with this one: {defect}")));
+    Findings { errors, warnings }
+}
+
+/// The warnings of a running node.
+pub(crate) fn warnings(tls: &Tls) -> Vec<String> {
+    let chain = tls.chain();
+    let mut warnings: Vec<String> = tls.defects().iter().map(ToString::to_string).collect();
+    warnings.extend(expired_cas(&chain));
+    warnings.extend(expiring(&chain));
+    if let Some(problem) = tls.problem() {
+        warnings.push(format!("changed files for TLS can't be used, the previous certificate still is: {problem}"));
+    }
+    warnings
+}
+
+/// Logs each warning when it appears, for ever: `status` can't reach a node whose certificate is refused.
+/// `peer_address` returns the address at which other nodes call this one, while there are any.
+pub(crate) async fn monitor(tls: &Tls, peer_address: impl Fn() -> Option<String>) {
+    let mut logged: Vec<String> = Vec::new();
+    loop {
+        tls.set_peer_address(peer_address());
+        let current = warnings(tls);
+        for warning in current.iter().filter(|warning| !logged.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        logged = current;
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// This project's clients ignore the expiry of a trusted CA, but curl, browsers and most proxies do not.
+fn expired_cas(chain: &[Certificate]) -> Vec<String> {
+    let expired = chain.iter().skip(1).filter(|ca| ca.left().is_zero());
+    expired.map(|ca| format!("the certificate of the CA {:?} has expired: replace it", ca.name)).collect()
+}
+
+fn expiring(chain: &[Certificate]) -> Vec<String> {
+    let Some((own, cas)) = chain.split_first() else { return Vec::new() };
+    let days = |certificate: &Certificate, left_min: Duration| {
+        let left = certificate.left();
+        (!left.is_zero() && left < left_min).then_some(left.as_secs() / DAY_SECONDS)
+    };
+    let own = days(own, CERTIFICATE_LEFT_MIN)
+        .map(|days| format!("the node's certificate expires in {days} day(s): replace its files"));
+    let cas = cas.iter().filter_map(|ca| {
+        let days = days(ca, CA_LEFT_MIN)?;
+        Some(format!("the certificate of the CA {:?} expires in {days} day(s): replace it", ca.name))
+    });
+    own.into_iter().chain(cas).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, SystemTime};
+
+    use wire::Certificate;
+
+    use super::{expired_cas, expiring};
+
+    /// A certificate, an intermediate CA and a root CA that expire in these numbers of hours.
+    fn chain(hours: [u64; 3]) -> Vec<Certificate> {
+        let certificate = |(name, hours): (&str, u64)| Certificate {
+            name: name.to_owned(),
+            hosts: Vec::new(),
+            expires: SystemTime::now() + Duration::from_secs(hours * 3600),
+        };
+        ["n1", "intermediate", "root"].into_iter().zip(hours).map(certificate).collect()
+    }
+
+    #[test]
+    fn a_certificate_is_reported_thirty_days_before_it_expires_and_a_ca_sixty() {
+        assert!(expiring(&chain([721, 1441, 1441])).is_empty());
+        let expected = [
+            "the node's certificate expires in 29 day(s): replace its files",
+            "the certificate of the CA \"intermediate\" expires in 59 day(s): replace it",
+            "the certificate of the CA \"root\" expires in 0 day(s): replace it",
+        ];
+        assert_eq!(expiring(&chain([719, 1439, 1])), expected);
+    }
+
+    #[test]
+    fn an_expired_ca_is_named() {
+        let chain = chain([9000, 9000, 0]);
+        assert_eq!(expired_cas(&chain), ["the certificate of the CA \"root\" has expired: replace it"]);
+        assert!(expiring(&chain).is_empty());
+    }
+}
