@@ -124,14 +124,14 @@ impl TlsSettings {
     }
 
     /// What this node loads, if TLS is on.
-    pub(crate) fn load(&self) -> Result<Option<Arc<Tls>>, TlsError> {
+    fn load(&self, peer_address: Option<String>) -> Result<Option<Arc<Tls>>, TlsError> {
         let files = || TlsFiles {
             ca: self.ca.clone(),
             certificate: Some(self.certificate.clone()),
             key: Some(self.key.clone()),
             server_name: (!self.server_name.is_empty()).then(|| self.server_name.clone()),
         };
-        self.is_on().then(|| Tls::load(files())).transpose()
+        self.is_on().then(|| Tls::load_node(files(), peer_address)).transpose()
     }
 }
 
@@ -351,6 +351,12 @@ impl Config {
             return self.cluster.members.clone();
         }
         vec![self.newcomer()]
+    }
+
+    /// Loads and verifies the files for TLS, if it is on.
+    pub(crate) fn load_tls(&self) -> Result<Option<Arc<Tls>>, TlsError> {
+        let has_peers = self.cluster.members.len() > 1 || !self.join.through.is_empty();
+        self.tls.load(has_peers.then(|| self.own_address()))
     }
 
     /// The address at which other nodes reach this one.

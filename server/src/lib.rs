@@ -10,6 +10,7 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
+pub mod certificates;
 mod clock;
 pub mod config;
 mod counters;

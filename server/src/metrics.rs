@@ -168,12 +168,14 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             f64::from(unavailable),
         ),
     ];
-    if let Some(certificate) = node.connector.tls.as_ref().and_then(|tls| tls.certificate()) {
-        metrics.push(Metric::gauge(
-            "quorate_certificate_left_seconds",
-            "Time until this node's certificate expires",
-            certificate.left().as_secs_f64(),
-        ));
+    let chain = node.connector.tls.as_ref().map(|tls| tls.chain()).unwrap_or_default();
+    if let Some(left) = chain.iter().map(wire::Certificate::left).min() {
+        let help = "Time until this node's certificate expires, or that of a CA above it";
+        metrics.push(Metric::gauge("quorate_certificate_left_seconds", help, left.as_secs_f64()));
+    }
+    if let Some(left) = chain.iter().skip(1).map(wire::Certificate::left).min() {
+        let help = "Time until the first CA above this node's certificate expires";
+        metrics.push(Metric::gauge("quorate_ca_left_seconds", help, left.as_secs_f64()));
     }
     metrics
 }

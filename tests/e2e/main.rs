@@ -3,6 +3,7 @@
 mod cli {
     mod arguments;
     mod bucket;
+    mod certificates;
     mod dev;
     mod dump;
     mod files;

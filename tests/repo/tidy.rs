@@ -236,6 +236,7 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("units", 0),
     ("config", 1),
     ("upgrade_state", 1),
+    ("certificates", 2),
     ("log", 2),
     ("traces", 2),
     ("membership", 3),

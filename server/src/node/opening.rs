@@ -28,7 +28,7 @@ use crate::{
 
 impl Node {
     pub(super) fn open(mut config: Config, stop: &StartCancellation) -> Result<Self, ServeError> {
-        let tls = config.tls.load()?;
+        let tls = config.load_tls()?;
         let (id, founding) = match Store::read_identity(&config.data)? {
             Some(identity) => (identity.node, None),
             None => {

@@ -12,7 +12,7 @@ use std::{
 
 use dynamo::{layout::Layout, operation::Failure};
 use schema::convert::TraceContext;
-use wire::Tls;
+use wire::{DefectKind, Tls};
 
 use crate::{
     access::delegated_token,
@@ -75,6 +75,10 @@ impl NodeView {
         self.asked_ms.store(now_ms.saturating_add(1), Ordering::Relaxed);
         if self.is_leaving.load(Ordering::Relaxed) {
             return Err("this node is stopping");
+        }
+        let defects = self.tls().map(|tls| tls.defects()).unwrap_or_default();
+        if defects.iter().any(|defect| defect.kind == DefectKind::OutsideValidity) {
+            return Err("this node's certificate has expired, or is not valid yet");
         }
         if self.parts.membership.ring_snapshot().me.is_none() {
             return Err("this node is no member of the ring");
