@@ -7,6 +7,7 @@
 mod check;
 mod fields;
 mod file;
+mod memory;
 mod nearest;
 mod paths;
 mod source;
@@ -23,6 +24,7 @@ use wire::{Tls, TlsError, TlsFiles};
 pub(crate) use self::file::{read_secret, read_secrets};
 pub use self::{
     fields::{default_file, parse_bytes},
+    memory::{MemoryError, MemoryLimit},
     source::{ConfigError, Source},
 };
 
@@ -50,6 +52,8 @@ pub struct Config {
     pub cache_bytes: u64,
     /// Memory for the latest changes, to which a watch can go back after an interruption; 0 means that nobody can watch.
     pub watch_bytes: u64,
+    /// Not a setting: the node finds it when it starts, and derives the default sizes of its buffers from it.
+    pub memory: MemoryLimit,
     /// Whether a busy worker polls for a moment before it sleeps.
     pub busy_poll: bool,
     /// Whether bulk writes wait while single writes of other clients are late.
@@ -301,6 +305,7 @@ impl Default for Config {
             max_bytes: 0,
             cache_bytes: 0,
             watch_bytes: 32 << 20,
+            memory: MemoryLimit::NONE,
             busy_poll: true,
             pace_bulk_writes: true,
             value_bytes_max: 1 << 20,
@@ -337,7 +342,7 @@ impl Default for Config {
 
 impl Config {
     pub fn worker_count(&self) -> usize {
-        if self.workers > 0 { self.workers } else { cores() }
+        if self.workers > 0 { self.workers } else { cores().min(self.memory.workers_max()) }
     }
 
     /// Whether busy threads stay awake. With a single processor, what one waits for can't happen while it polls.

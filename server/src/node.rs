@@ -6,7 +6,6 @@
 
 mod error;
 mod joining;
-mod memory;
 mod opening;
 mod running;
 mod stop;

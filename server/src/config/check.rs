@@ -213,9 +213,14 @@ fn check_buckets(config: &Config) -> Vec<String> {
     errors
 }
 
+/// The bytes of the largest batch: a full one, or one with the longest value.
+pub(super) fn batch_bytes(config: &Config) -> usize {
+    BATCH_BYTES.max(config.value_bytes_max as usize + (64 << 10))
+}
+
 fn check_bounds(config: &Config) -> Vec<String> {
     let (deadlines, admission, gossip) = (&config.deadlines, &config.admission, &config.gossip);
-    let batch_bytes = BATCH_BYTES.max(config.value_bytes_max as usize + (64 << 10));
+    let batch_bytes = batch_bytes(config);
     let rules = [
         (
             (1..=deadlines.maximum_ms).contains(&deadlines.default_ms),

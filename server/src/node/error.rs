@@ -7,6 +7,8 @@ use dynamo::{operation::Failure, planner::PlanError};
 use store::OpenError;
 use wire::TlsError;
 
+use crate::config::MemoryError;
+
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// No layout can be planned for the cluster in the configuration.
@@ -15,6 +17,9 @@ pub enum ServeError {
     /// The files for TLS can't be used.
     #[error("tls: {0}")]
     Tls(#[from] TlsError),
+    /// The process may use too little memory.
+    #[error(transparent)]
+    Memory(#[from] MemoryError),
     /// The node can't join the ring.
     #[error("can't join the ring: {0}")]
     Join(String),

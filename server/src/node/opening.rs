@@ -7,11 +7,11 @@ use dynamo::{ident::NodeId, layout::Layout};
 use store::{Store, StoreConfig};
 use wire::Tls;
 
-use super::{Node, ServeError, StartCancellation, joining, memory::cache_bytes_default};
+use super::{Node, ServeError, StartCancellation, joining};
 use crate::{
     access::Access,
     clock::Clock,
-    config::Config,
+    config::{Config, MemoryLimit},
     gossip::{self, MembershipView},
     lifecycle::Lifecycle,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
@@ -28,6 +28,7 @@ use crate::{
 
 impl Node {
     pub(super) fn open(mut config: Config, stop: &StartCancellation) -> Result<Self, ServeError> {
+        fit_memory(&mut config)?;
         let tls = config.tls.load()?;
         let (id, founding) = match Store::read_identity(&config.data)? {
             Some(identity) => (identity.node, None),
@@ -44,7 +45,9 @@ impl Node {
             initial_layout: founding,
             shards: (config.shards > 0).then_some(config.shards),
             max_bytes: (config.max_bytes > 0).then_some(config.max_bytes),
-            cache_bytes: if config.cache_bytes > 0 { config.cache_bytes } else { cache_bytes_default() },
+            cache_bytes: config.cache_bytes,
+            overlay_bytes_max: config.memory.overlay_bytes(),
+            queue_bytes_max: config.memory.queue_bytes(),
             recent_bytes: config.watch_bytes,
             busy_poll: config.polls(),
             value_bytes_max: u64::from(config.value_bytes_max),
@@ -109,6 +112,28 @@ impl Node {
         let workers = Arc::new(worker::NodeParts::new(&maintenance, view));
         Self { gossip: Arc::new(gossip), maintenance: Arc::new(maintenance), workers }
     }
+}
+
+/// Sizes the buffers for the memory that this process may use.
+fn fit_memory(config: &mut Config) -> Result<(), ServeError> {
+    let limit = MemoryLimit::of_process();
+    config.fit_memory(limit)?;
+    if limit.is_tight() {
+        tracing::info!(limit_mib = limit.bytes() >> 20, "buffers are scaled down to the memory limit");
+        // The allocator asks for huge pages, which are resident as a whole: under load they double a small node's memory.
+        if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+            tracing::warn!(%error, "transparent huge pages can't be disabled; the node may exceed its memory limit");
+        }
+    }
+    let chosen =
+        config.cache_bytes.saturating_add(config.watch_bytes).saturating_add(config.admission.bytes_max as u64);
+    if chosen > limit.bytes() / 2 {
+        tracing::warn!(
+            limit_mib = limit.bytes() >> 20,
+            "cache_bytes, watch_bytes and admission.bytes_max add up to more than half of the memory limit; lower them"
+        );
+    }
+    Ok(())
 }
 
 /// A random number.
