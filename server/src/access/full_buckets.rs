@@ -9,7 +9,10 @@ use std::{
 
 use dynamo::{
     access::{AccessTable, ENTRIES_MAX, User},
+    ident::StoreKey,
+    layout::View,
     operation::{Action, ErrorCode, Failure, Operation},
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 
 use super::Access;
@@ -42,24 +45,36 @@ pub(crate) struct Stored {
 }
 
 impl Access {
-    /// Refuses values for buckets that store as much here as they may, if this node is an owner of their keys. Deletes go on,
-    /// because they free space.
+    /// Refuses writes that would grow a bucket that stores as much here as it may, if this node is an owner of their keys. Deletes
+    /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone.
     pub(crate) fn refuse_for_full_buckets(&self, operations: &mut [Result<Operation, Failure>], known: &RingSnapshot) {
         let snapshot = self.snapshot();
         if !snapshot.limits_storage {
             return;
         }
+        let layout = known.layout();
         for operation in operations {
-            if let Ok(Operation { address, action: Action::Put { .. }, .. }) = operation {
+            if let Ok(Operation { address, action: action @ (Action::Put { .. } | Action::Delete { .. }), .. }) =
+                operation
+            {
                 let name = String::from_utf8_lossy(&address.bucket);
-                let mut owners = known.layout().owners(known.layout().partition(&address.store_key.id()));
-                if owners.any(|owner| Some(owner) == known.me)
+                let partition = layout.partition(&address.store_key.id());
+                if layout.owners(partition).any(|owner| Some(owner) == known.me)
                     && let Some(full) = self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name))
+                    && (matches!(action, Action::Put { .. })
+                        || self.is_absent(address.store_key, layout.view(partition)))
                 {
                     *operation = Err(full);
                 }
             }
         }
+    }
+
+    /// Whether this node certainly has no record of a key. A damaged record can still be deleted.
+    fn is_absent(&self, store_key: StoreKey, assumed: View) -> bool {
+        let view = self.store.partition_status(assumed.bits, assumed.prefix).map_or(assumed, |status| status.view);
+        let request = ReplicaRequest { view, store_key, action: ReplicaAction::Digest };
+        matches!(self.store.snapshot().read(&request), ReplicaReply::Absent)
     }
 
     fn refusal(&self, table: &AccessTable, bucket: &str) -> Option<Failure> {
@@ -130,7 +145,7 @@ impl<T: Clone> Recent<T> {
 
 fn full(whose: &str, command: &str) -> Failure {
     let message = format!(
-        "{whose} limit; nothing was done. Delete keys, or have an operator remove tombstones (`quorate reap`) or raise the limit \
+        "{whose} limit; nothing was done. Delete keys that exist, or have an operator remove tombstones (`quorate reap`) or raise the limit \
          (`quorate {command} limit`)"
     );
     // Another owner of the key may have less.

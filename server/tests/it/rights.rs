@@ -19,7 +19,7 @@ use schema::{
     kv_capnp::kv,
 };
 
-use crate::cluster::{Client, Cluster, Options, code, delete, get, is_stored, local, put, until, values};
+use crate::cluster::{Client, Cluster, Options, code, context, delete, get, is_stored, local, put, until, values};
 
 const TOKENS: [&str; 2] = ["root.operator", "ann.reads-and-writes"];
 
@@ -294,7 +294,14 @@ fn a_bucket_that_stores_as_much_as_it_may_takes_deletes_only() {
         assert!(next.get() >= 18, "{} values fit", next.get());
         let Outcome::Failed(failure) = more().await.outcome else { panic!("it is full") };
         assert!(failure.message.contains("bucket carts stores 20000 bytes"), "{failure:?}");
-        assert!(is_stored(&root.one(within("carts", delete("k1", Basis::Local))).await));
+        // A tombstone for a key that never existed would grow the bucket, with or without a context.
+        let absent = Basis::Context(context(&root.one(within("carts", get("never"))).await));
+        for basis in [Basis::Local, absent] {
+            assert_eq!(code(&root.one(within("carts", delete("never", basis))).await), Some(ErrorCode::StorageFull));
+        }
+        for _ in 0..2 {
+            assert!(is_stored(&root.one(within("carts", delete("k1", Basis::Local))).await));
+        }
         assert_eq!(values(&root.one(within("carts", get("k2"))).await), [[7; 1_000]]);
         assert!(is_stored(&root.one(within("logs", put("k", &[7; 1_000], Basis::Local))).await));
         limit(1 << 20).await;
