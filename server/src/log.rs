@@ -1,7 +1,9 @@
 //! Structured logs on standard error, as text or JSON. Keys appear only as store keys (hashes); values and secrets are never logged.
 //!
-//! A node never waits for the reader of its log ([`lines`]), and does not repeat equal lines ([`repeats`]).
+//! A node never waits for the reader of its log ([`lines`]), and does not repeat equal lines ([`repeats`]). An event is
+//! always one line ([`escaping`]).
 
+mod escaping;
 mod lines;
 mod repeats;
 
@@ -15,7 +17,7 @@ use tracing_subscriber::{
     EnvFilter, fmt, fmt::writer::BoxMakeWriter, layer::SubscriberExt, registry, util::SubscriberInitExt,
 };
 
-use self::{lines::Lines, repeats::Repeats};
+use self::{escaping::EscapingWriter, lines::Lines, repeats::Repeats};
 use crate::config::{Log, LogFormat};
 
 /// The modules that the server had at its first release and where their messages come from today, besides the module of the same name.
@@ -43,12 +45,15 @@ pub fn start(log: &Log) -> Logging {
         let repeats = repeats.clone();
         move || repeats.tell()
     });
+    let has_colours = stderr().is_terminal();
     // Without a thread of its own, each thread writes its lines itself.
     let (lines, writer) = match lines {
-        Ok(lines) => (Some(lines.clone()), BoxMakeWriter::new(move || lines.clone())),
-        Err(_) => (None, BoxMakeWriter::new(stderr)),
+        Ok(lines) => {
+            (Some(lines.clone()), BoxMakeWriter::new(move || EscapingWriter { out: lines.clone(), has_colours }))
+        }
+        Err(_) => (None, BoxMakeWriter::new(move || EscapingWriter { out: stderr(), has_colours })),
     };
-    let layer = fmt::layer().with_writer(writer).with_ansi(stderr().is_terminal());
+    let layer = fmt::layer().with_writer(writer).with_ansi(has_colours);
     let started = match log.format {
         LogFormat::Text => registry().with(filter).with(repeats).with(layer.with_target(false)).try_init(),
         LogFormat::Json => registry().with(filter).with(repeats).with(layer.json().flatten_event(true)).try_init(),

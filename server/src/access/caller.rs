@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
+    ident::is_bucket_name,
     layout::Layout,
     operation::{Action, ErrorCode, Failure, Operation},
 };
@@ -230,6 +231,7 @@ impl Caller {
         if let (Some(token), false) = (&self.token, snapshot.is_open)
             && !snapshot.table.user(&self.user).is_some_and(|user| user.accepts(token, wall_ms()))
         {
+            self.note_refusal("the token has expired or was removed");
             return Err(Failure::new(
                 ErrorCode::Unauthenticated,
                 "the token of this connection has expired or was removed; nothing was done, connect with another",
@@ -264,6 +266,9 @@ impl Caller {
     fn forbidden(&self, role: Role, bucket: &str) -> Failure {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let user = self.table_name(&snapshot);
+        // Rights are checked before names, and arbitrary text could imitate the fields of an audit line.
+        let is_valid = bucket == "*" || is_bucket_name(bucket.strip_suffix('*').unwrap_or(bucket).as_bytes());
+        let bucket = if is_valid { bucket } else { "(invalid name)" };
         // As a shell needs it.
         let named = if bucket.ends_with('*') { format!("'{bucket}'") } else { bucket.to_owned() };
         let (what, option) = match role {

@@ -501,7 +501,8 @@ impl admin::Server for Admin {
         let clients = request.map(|request| {
             let ClientsRequest { end_user, end_address } = &request;
             let is_ending = !end_user.is_empty() || !end_address.is_empty();
-            self.note(is_ending.then(|| format!("end connections of {end_user}{end_address}")));
+            let whose = format!("{end_user}{end_address}");
+            self.note(is_ending.then(|| format!("end connections of {whose:?}")));
             self.driver.node.access.clients.list(&request)
         });
         let header = arrival.reply_header(&self.driver.node.client_limit);

@@ -89,7 +89,13 @@ impl HelloService {
             Role::Client if node.is_full_of_clients() => return Err(full()),
             Role::Client => Caller::Client,
             Role::Peer | Role::PeerBulk => {
-                let peer = self.recognise(request)?;
+                let peer = self.recognise(request).inspect_err(|failure| {
+                    if failure.code == ErrorCode::Unauthenticated {
+                        // Without the port, so that the log counts a node's attempts as repetitions of one line.
+                        let from = self.origin.address.ip();
+                        tracing::warn!(target: "audit", %from, "audit: refused: {}", failure.message);
+                    }
+                })?;
                 let known = self.driver.ring_snapshot();
                 if let Some(index) = known.index_of(peer) {
                     node.membership.note_peer_alive(&known, index);

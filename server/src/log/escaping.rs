@@ -1,0 +1,52 @@
+//! Keeps each event on one line, whatever text of clients or peers it contains. This sits below the formatters, so that no call
+//! site can forget it. The escapes are also valid inside JSON strings.
+
+use std::io::{self, Write};
+
+/// A writer for which each `write` is one event.
+pub(super) struct EscapingWriter<W> {
+    pub(super) out: W,
+    /// Lets the formatter's colours pass. It escapes such sequences in messages itself.
+    pub(super) has_colours: bool,
+}
+
+impl<W: Write> Write for EscapingWriter<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event.strip_suffix(b"\n").unwrap_or(event));
+        let mut line = String::with_capacity(event.len());
+        for character in text.chars() {
+            match character {
+                '\n' => line.push_str("\\n"),
+                '\u{1b}' if self.has_colours => line.push(character),
+                _ if is_disruptive(character) => line.push_str(&format!("\\u{:04x}", u32::from(character))),
+                _ => line.push(character),
+            }
+        }
+        line.push('\n');
+        self.out.write_all(line.as_bytes()).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Control characters, Unicode's line and paragraph separators, and the marks that reorder text.
+fn is_disruptive(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::EscapingWriter;
+
+    #[test]
+    fn an_event_is_one_line_without_control_characters() {
+        let mut writer = EscapingWriter { out: Vec::new(), has_colours: false };
+        writer.write_all("ä\nb\r\0\u{1b}[2K\u{85}\u{2028}\u{202e}\n\n".as_bytes()).unwrap();
+        let expected = "ä\\nb\\u000d\\u0000\\u001b[2K\\u0085\\u2028\\u202e\\n\n";
+        assert_eq!(String::from_utf8(writer.out).unwrap(), expected);
+    }
+}
