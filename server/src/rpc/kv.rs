@@ -5,6 +5,7 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use capnp::Error;
 use dynamo::{
+    access::Role,
     hlc,
     ident::StoreKey,
     operation::{ErrorCode, Failure, Operation, Reply},
@@ -14,9 +15,9 @@ use dynamo::{
 use schema::{
     common_capnp::request_header,
     convert::{
-        ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanKey, ScanPage, StoredChange, TraceContext, decode_delete,
-        decode_get, decode_operations, decode_put, decode_scan, encode_changes_page, encode_delta, encode_failure,
-        encode_replies, encode_reply, encode_ring, encode_scan_page, encode_status,
+        ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanKey, ScanPage, StoredChange, TraceContext,
+        decode_delete, decode_get, decode_operations, decode_put, decode_scan, encode_changes_page, encode_delta,
+        encode_failure, encode_replies, encode_reply, encode_ring, encode_scan_page, encode_status,
     },
     kv_capnp::kv,
 };
@@ -102,6 +103,15 @@ impl Kv {
             caller.admit_page(asked.bucket.as_deref())?;
         }
         Ok(asked)
+    }
+
+    /// Waits for changes. The caller may lose its right meanwhile, so that is checked again after they were read.
+    async fn next_changes(&self, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
+        let page = changes::next_page(&self.intake.driver.node, asked).await?;
+        if let Some(caller) = &self.intake.caller {
+            caller.check(Role::Read, asked.bucket.as_deref().unwrap_or("*"))?;
+        }
+        Ok(page)
     }
 
     fn scan_page(&self, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
@@ -290,7 +300,7 @@ impl kv::Server for Kv {
         // A drained node still takes part as a replica, so its changes count.
         let page =
             match arrival.lifecycle().check_serving().and(header).and(asked).and_then(|asked| self.checked(asked)) {
-                Ok(asked) => changes::next_page(&self.intake.driver.node, &asked).await,
+                Ok(asked) => self.next_changes(&asked).await,
                 Err(failure) => Err(failure),
             };
         if let (Some(caller), Ok(page)) = (&self.intake.caller, &page) {
