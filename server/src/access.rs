@@ -6,6 +6,7 @@ mod caller;
 mod clients;
 mod delegation;
 mod full_buckets;
+mod pending;
 mod rates;
 
 use std::sync::{
@@ -28,8 +29,8 @@ pub(crate) use self::{
     delegation::delegated_token,
     full_buckets::Stored,
 };
-use self::{clients::Clients, full_buckets::FullBuckets, rates::Rates};
-use crate::{clock::wall_ms, membership::Membership};
+use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
+use crate::{clock::wall_ms, config::Config, membership::Membership};
 use store::{OpenError, Store};
 
 pub(crate) struct Access {
@@ -40,6 +41,7 @@ pub(crate) struct Access {
     /// Those of `current`, readable without its lock.
     version: AtomicU64,
     is_open: AtomicBool,
+    pending: Pending,
     /// Held while the table is changed and made durable.
     changing: Mutex<()>,
     /// Notified when the other nodes should get a change at once.
@@ -73,11 +75,12 @@ impl Snapshot {
 
 impl Access {
     /// Reads the table that this node has stored.
-    pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>) -> Result<Self, OpenError> {
+    pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
         let snapshot = Snapshot::new(store.access()?, 1);
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
+            pending: Pending::open(&store, &membership, config, snapshot.is_open)?,
             current: RwLock::new(snapshot),
             store,
             me: membership.id,
@@ -98,9 +101,9 @@ impl Access {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whether there are no users, so that nobody is restricted.
+    /// Whether the cluster is known to have no users, so that nobody is restricted.
     pub(crate) fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+        !self.is_pending() && self.is_open.load(Ordering::Acquire)
     }
 
     /// Whether there are users or limits.
@@ -111,6 +114,7 @@ impl Access {
 
     /// Refuses a token that is nobody's.
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Failure> {
+        self.check_not_pending()?;
         self.user_of(token).map(drop)
     }
 
@@ -192,8 +196,9 @@ impl Access {
         self.edit(|table| {
             table.join(&theirs);
             Ok(())
-        })
-        .map(drop)
+        })?;
+        // A table with users needs no confirmation: a pending node makes none.
+        if self.snapshot().is_open { Ok(()) } else { self.end_pending() }
     }
 
     /// Changes the table here, and then on all nodes.

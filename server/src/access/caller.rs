@@ -60,6 +60,7 @@ impl Caller {
         credentials: &[u8],
         client: &str,
     ) -> Result<Rc<Self>, Failure> {
+        access.check_not_pending()?;
         let (user, token) = match credentials {
             [] => {
                 let name = origin.certificate.as_ref().map(|certificate| certificate.name.clone());

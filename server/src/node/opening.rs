@@ -76,7 +76,7 @@ impl Node {
         }
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
-        let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership))?);
+        let access = Arc::new(Access::open(Arc::clone(&store), Arc::clone(&membership), &config)?);
         Ok(Self::compose(config, tls, access, store, clock, membership))
     }
 

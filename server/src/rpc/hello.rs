@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     rc::Rc,
     sync::Arc,
+    time::Duration,
 };
 
 use capnp::Error;
@@ -257,6 +258,10 @@ impl node::Server for HelloService {
         let arrival = Arrival::now(&self.driver);
         let node = &self.driver.node;
         let request = HelloRequest::decode(params.get()?.get_request()?);
+        if request.as_ref().is_ok_and(|request| request.role == Role::Client) {
+            // Founders that start together need only a moment. Half a timeout leaves the client time to hear the refusal.
+            node.access.wait_while_pending(Duration::from_millis((node.config.deadlines.default_ms / 2).into())).await;
+        }
         let met = request.and_then(|request| {
             let met = arrival.lifecycle().check_serving().and_then(|()| self.admit_peer(&request)).and_then(
                 |(protocol, caller)| {

@@ -310,9 +310,12 @@ impl peer::Server for Peer {
         let hash = request.get_hash()?.try_into().map_or(0, u128::from_be_bytes);
         let (theirs, access) = (request.get_table()?.to_vec(), Arc::clone(&self.driver.node.access));
         drop(params);
+        // Before the table is read, which may be an empty one until then.
+        let is_pending = access.is_pending();
         let joined = unblocked(move || access.join(hash, &theirs)).await;
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.share.limit()).encode(reply.reborrow().init_header());
+        reply.set_pending(is_pending);
         match joined {
             Ok(table) => reply.set_table(&table),
             Err(failure) => encode_failure(reply.init_error(), &failure),

@@ -1,0 +1,82 @@
+//! Whether this node knows if its cluster has users. The empty table of a new data directory says nothing: the cluster may be
+//! new, or the disk. Until the node knows, its table is *pending*, and it serves no client (decision 47).
+
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use dynamo::operation::{ErrorCode, Failure};
+use store::{OpenError, Store};
+use tokio::{sync::Notify, time::timeout};
+
+use super::Access;
+use crate::{config::Config, membership::Membership};
+
+/// How long a refused client should wait: about as long as the node takes to ask its peers again.
+const RETRY_AFTER_MS: u32 = 250;
+
+pub(super) struct Pending {
+    is_pending: AtomicBool,
+    ended: Notify,
+}
+
+impl Pending {
+    /// The state at startup, made durable: a restart must not turn an empty table into knowledge.
+    pub(super) fn open(
+        store: &Store,
+        membership: &Membership,
+        config: &Config,
+        is_open: bool,
+    ) -> Result<Self, OpenError> {
+        let stored = store.is_access_pending()?;
+        // A directory without the mark is new, unless an older release has used it with its peers.
+        let was_pending = is_open && stored.unwrap_or_else(|| membership.known_peers.is_empty());
+        let is_alone = membership.ring_snapshot().others().next().is_none();
+        let is_declared_new = config.join.found && !config.cluster.members.is_empty();
+        // No users can be added while the secret is the public default.
+        let is_pending = was_pending && !is_alone && !is_declared_new && !config.cluster.secret.is_default();
+        if stored != Some(is_pending) {
+            store.put_access_pending(is_pending)?;
+        }
+        Ok(Self { is_pending: AtomicBool::new(is_pending), ended: Notify::new() })
+    }
+}
+
+impl Access {
+    /// Whether this node does not know yet if the cluster has users.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.pending.is_pending.load(Ordering::Acquire)
+    }
+
+    /// Refuses every client while the table is pending.
+    pub(super) fn check_not_pending(&self) -> Result<(), Failure> {
+        if !self.is_pending() {
+            return Ok(());
+        }
+        let message = "this node started on an empty disk and does not know yet whether its cluster has users; nothing was \
+                       done. Start the other nodes, or ask one of them";
+        Err(Failure { retry_after_ms: RETRY_AFTER_MS, ..Failure::new(ErrorCode::Unavailable, message) })
+    }
+
+    /// Waits until the table is no longer pending, for `limit` at most.
+    pub(crate) async fn wait_while_pending(&self, limit: Duration) {
+        let ended = self.pending.ended.notified();
+        if self.is_pending() {
+            let _ = timeout(limit, ended).await;
+        }
+    }
+
+    /// Takes the table as the cluster's from now on. Blocks until that is durable.
+    pub(crate) fn end_pending(&self) -> Result<(), Failure> {
+        if self.is_pending() {
+            self.store.put_access_pending(false).map_err(|error| {
+                let message = format!("this node can't record that it knows the cluster's users: {error}");
+                Failure::with_message(ErrorCode::Internal, message)
+            })?;
+            self.pending.is_pending.store(false, Ordering::Release);
+            self.pending.ended.notify_waiters();
+        }
+        Ok(())
+    }
+}
