@@ -516,6 +516,10 @@ struct UsersRequest @0xcd074da2f1e9ec4e {
     user @2 :UserChange;
     bucket @3 :BucketLimits;
     # Replaces the limits of a bucket.
+    requireToken @4 :Text;
+    # From now on this user must show a token. From cluster version 3 on, that is so for a user who is created with one.
+    allowCertificate @5 :Text;
+    # From now on a certificate with this user's name is enough, too.
   }
 }
 
@@ -555,6 +559,8 @@ struct UsersReply @0xc646216cc9fcb23f {
   users @2 :List(UserEntry);
   buckets @3 :List(BucketLimits);
   # Those that have limits.
+  tokenOnly @4 :List(Text);
+  # The users who must show a token. Only operators get them.
 }
 
 struct ClientsRequest @0x9cbb18b6473e1adb {

@@ -84,6 +84,8 @@ pub struct User {
     /// Ascending by their hashes, each once.
     pub tokens: Vec<Token>,
     pub limits: Limits,
+    /// A certificate with the user's name is not enough to act as the user.
+    pub is_token_only: bool,
 }
 
 /// A change of one user, of which nothing else is touched.
@@ -117,6 +119,8 @@ pub enum AccessError {
     OwnsNothing(String),
     /// An owner has given or taken too many rights of this user.
     SharedTooMuch(String),
+    /// A token-only user without a token could not connect.
+    NoToken(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,6 +136,8 @@ enum Grant {
     Right(Right),
     /// By its hash.
     Token([u8; 32]),
+    /// See [`User::is_token_only`].
+    TokenOnly,
 }
 
 /// The entries of a user, who may have been deleted.
@@ -230,6 +236,7 @@ impl User {
             match grant {
                 Grant::Right(right) => user.rights.push(right.clone()),
                 Grant::Token(hash) => user.tokens.push(Token { hash: *hash, expires_ms }),
+                Grant::TokenOnly => user.is_token_only = true,
             }
         }
         user
@@ -393,6 +400,28 @@ impl AccessTable {
         Ok(())
     }
 
+    /// Says whether a user must show a token. Once this was called, only nodes with
+    /// [`Feature::TokenOnlyUsers`](crate::upgrade::Feature::TokenOnlyUsers) can read the table.
+    pub fn set_token_only(
+        &mut self,
+        name: &str,
+        is_token_only: bool,
+        wall_ms: u64,
+        node: NodeId,
+    ) -> Result<(), AccessError> {
+        let user = self.user(name).ok_or_else(|| AccessError::Unknown(String::from(name)))?;
+        if is_token_only && user.tokens.is_empty() {
+            return Err(AccessError::NoToken(String::from(name)));
+        }
+        let stamp = self.next_stamp(wall_ms, node);
+        self.keep_rescued(stamp);
+        if let Some(account) = self.accounts.get_mut(name) {
+            account.grants.insert(Grant::TokenOnly, Entry { stamp, value: is_token_only.then_some(0) });
+        }
+        self.list_users();
+        Ok(())
+    }
+
     /// Checks that a change by an owner makes no user, and leaves space in the table for other owners and for operators.
     pub fn check_sharing(&self, owner: &User, change: &UserChange) -> Result<(), AccessError> {
         let name = &change.name;
@@ -479,6 +508,7 @@ impl AccessTable {
             account.limits = Entry { stamp, value: Some(user.limits) };
             let rights = user.rights.iter().map(|right| (Grant::Right(right.clone()), 0));
             let all = rights.chain(user.tokens.iter().map(|token| (Grant::Token(token.hash), token.expires_ms)));
+            let all = all.chain(user.is_token_only.then_some((Grant::TokenOnly, 0)));
             account.grants.extend(all.map(|(grant, expires)| (grant, Entry { stamp, value: Some(expires) })));
         }
     }
@@ -536,6 +566,9 @@ impl core::fmt::Display for AccessError {
                 "an owner gives or takes at most {SHARED_MAX} different rights of {name}, and gives none beyond its {SHARED_PER_USER_MAX}th: \
                  name buckets by their beginning and *, or ask an operator"
             ),
+            Self::NoToken(name) => {
+                write!(formatter, "{name} has no token, and could not connect: first `quorate auth token {name}`")
+            }
             Self::LastOperator => formatter.write_str(
                 "the cluster would have users and no operator, so that nobody could change them; make an operator first",
             ),

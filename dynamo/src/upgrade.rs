@@ -27,6 +27,8 @@ pub enum Feature {
     Users,
     /// Stamped writes and increments in strong buckets: registers get lanes, which older nodes can't read.
     Stamps,
+    /// Users who must show a token: older nodes can't read a table that has one.
+    TokenOnlyUsers,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -79,7 +81,7 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps => ClusterVersion::SETTINGS,
+            Self::Stamps | Self::TokenOnlyUsers => ClusterVersion::SETTINGS,
         }
     }
 }
@@ -140,6 +142,7 @@ impl fmt::Display for Feature {
             Self::StrongBuckets => "strong buckets",
             Self::Users => "users and limits",
             Self::Stamps => "stamped writes",
+            Self::TokenOnlyUsers => "token-only users",
         })
     }
 }

@@ -34,10 +34,10 @@ pub use admin::{
     ABSENT_SETS_MAX, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HOT_KEYS_MAX,
     HintBacklog, HistoryEntry, HotKey, HotKeys, INSPECT_BYTES_MAX, InspectedRecord, Inspection, LoadRange,
     NodeOverview, PlanNode, PlanReport, REAP_KEYS_MAX, Reap, ReapCheck, ReapManyRequest, RepairRun, RepairStatus,
-    RepairTask, SetBucket, StagedPlan, TRANSFERS_MAX, TokenEntry, Transfer, Transfers, UserEntry, Users, UsersRequest,
-    decode_absent, decode_changes, decode_drained, decode_forget, decode_forgotten, decode_history, decode_inspect,
-    decode_reap, decode_reapable, decode_reaped, encode_absent, encode_changes, encode_drained, encode_forgotten,
-    encode_history, encode_inspect, encode_reap, encode_reapable, encode_reaped,
+    RepairTask, SetBucket, StagedPlan, TRANSFERS_MAX, TokenEntry, TokenOnly, Transfer, Transfers, UserEntry, Users,
+    UsersRequest, decode_absent, decode_changes, decode_drained, decode_forget, decode_forgotten, decode_history,
+    decode_inspect, decode_reap, decode_reapable, decode_reaped, encode_absent, encode_changes, encode_drained,
+    encode_forgotten, encode_history, encode_inspect, encode_reap, encode_reapable, encode_reaped,
 };
 pub use ballot::{BALLOT_LAYOUT_BYTES_MAX, BallotRequest, decode_ballot_answer, encode_ballot_answer};
 pub use changes::{

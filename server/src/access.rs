@@ -18,8 +18,9 @@ use dynamo::{
     access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
+    upgrade::Feature,
 };
-use schema::convert::{TokenEntry, UserEntry, Users, UsersRequest};
+use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -142,7 +143,16 @@ impl Access {
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
-                self.change(|table| table.change_user(change, wall_ms(), self.me).map_err(refused))?;
+                let can_restrict = self.membership.own_versions().cluster >= Feature::TokenOnlyUsers.since();
+                self.change(|table| {
+                    let name = change.name.clone();
+                    let is_new_with_token = change.add_token.is_some() && table.user(&name).is_none();
+                    table.change_user(change, wall_ms(), self.me).map_err(refused)?;
+                    if is_new_with_token && can_restrict {
+                        table.set_token_only(&name, true, wall_ms(), self.me).map_err(refused)?;
+                    }
+                    Ok(())
+                })?;
             }
             UsersRequest::Bucket { bucket, limits } => {
                 self.change(|table| table.limit_bucket(bucket, limits, wall_ms(), self.me).map_err(refused))?;
@@ -161,6 +171,22 @@ impl Access {
                 .collect(),
             buckets: snapshot.table.limited_buckets().map(|(name, limits)| (name.to_owned(), limits)).collect(),
         })
+    }
+
+    /// Says whether a user must show a token. Blocks until that is durable.
+    pub(crate) fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
+        self.change(|table| {
+            table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
+        })
+    }
+
+    /// The users who must show a token, if the caller is an operator or another node.
+    pub(crate) fn token_only_users(&self, caller: Option<&Caller>) -> Vec<String> {
+        if caller.is_some_and(|caller| !caller.may(Role::Operator, "*")) {
+            return Vec::new();
+        }
+        let snapshot = self.snapshot();
+        snapshot.table.users().filter(|(_, user)| user.is_token_only).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Remembers who committed a layout. If it can't be stored, only the name in the history is lost.

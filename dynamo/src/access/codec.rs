@@ -3,7 +3,7 @@
 //! ```text
 //! version u8 = 3
 //! users     count u32, { name text, since stamp, stamp, present u8, then limits; grants }, ascending by name
-//! grants    count u32, { kind u8, then a right or the hash of a token, 32 bytes; stamp, present u8, then expires u64 }, ascending
+//! grants    count u32, { kind u8, then a right, the hash of a token (32 bytes) or nothing; stamp, present u8, then expires u64 }, ascending
 //! right     role u8, buckets text
 //! buckets   count u32, { name text, stamp, present u8, then limits }, ascending by name
 //! commits   count u32, { epoch text, stamp, present u8, then user text }, ascending by epoch
@@ -13,6 +13,7 @@
 //!
 //! In version 2 the limits of users end before `stored`. It is written as long as no user has such a limit, so that nodes which know
 //! no later version go on exchanging tables during an upgrade. In version 1 a user had one stamp for everything ([`first`]).
+//! The grant without content marks a token-only user. It is written only from cluster version 3 on.
 
 mod first;
 
@@ -29,10 +30,11 @@ const FORMAT_OF_RATES: u8 = 2;
 
 const KIND_RIGHT: u8 = 0;
 const KIND_TOKEN: u8 = 1;
+const KIND_TOKEN_ONLY: u8 = 2;
 
 /// The fewest bytes of an entry and of a grant: a table that announces more than follow is refused.
 const ENTRY_BYTES_MIN: usize = 4 + STAMP_BYTES + 1;
-const GRANT_BYTES_MIN: usize = 1 + 1 + 4 + STAMP_BYTES + 1;
+const GRANT_BYTES_MIN: usize = 1 + STAMP_BYTES + 1;
 const STAMP_BYTES: usize = 8 + 16;
 
 impl AccessTable {
@@ -105,6 +107,7 @@ fn write_grant(writer: &mut Writer, grant: &Grant) {
             writer.u8(KIND_TOKEN);
             writer.bytes(hash);
         }
+        Grant::TokenOnly => writer.u8(KIND_TOKEN_ONLY),
     }
 }
 
@@ -154,6 +157,7 @@ fn read_grant(reader: &mut Reader<'_>) -> Result<Grant, DecodeError> {
     match reader.u8()? {
         KIND_RIGHT => read_right(reader).map(Grant::Right),
         KIND_TOKEN => reader.array().map(Grant::Token),
+        KIND_TOKEN_ONLY => Ok(Grant::TokenOnly),
         value => Err(DecodeError::Choice { field: "grant", value }),
     }
 }

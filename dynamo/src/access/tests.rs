@@ -226,8 +226,11 @@ fn tables_of_the_first_version_are_read() {
     let token = |byte| Token { hash: [byte; 32], expires_ms: 0 };
     let rates = Limits { operations: 7, bytes: 1 << 40, stored_bytes: 0 };
     let root = vec![right(Role::Read, "l*"), right(Role::Operator, "*")];
-    let ann = User { rights: vec![right(Role::Write, "carts")], tokens: vec![token(3)], limits: Limits::default() };
-    assert_eq!(table.user("root"), Some(&User { rights: root, tokens: vec![token(1)], limits: rates }));
+    let ann = User { rights: vec![right(Role::Write, "carts")], tokens: vec![token(3)], ..User::default() };
+    assert_eq!(
+        table.user("root"),
+        Some(&User { rights: root, tokens: vec![token(1)], limits: rates, is_token_only: false })
+    );
     assert_eq!((table.user("ann"), table.user("bob")), (Some(&ann), None));
     let logs = Limits { operations: 5, bytes: 6, stored_bytes: 0 };
     assert_eq!((table.bucket_limits("logs"), table.author(4)), (logs, Some("root")));
@@ -372,4 +375,28 @@ proptest! {
             assert!(AccessTable::decode(&bytes[..cut]).is_err());
         }
     }
+}
+
+#[test]
+fn token_only_survives_joins_and_encoding_and_ends_with_the_user() {
+    let is_token_only = |table: &AccessTable| table.user("ann").unwrap().is_token_only;
+    let mut here = AccessTable::default();
+    change(&mut here, grant("root", &[(Role::Operator, "*")])).unwrap();
+    assert_eq!(here.set_token_only("root", true, 1, NodeId(1)), Err(AccessError::NoToken("root".to_string())));
+    assert_eq!(here.set_token_only("ann", true, 1, NodeId(1)), Err(AccessError::Unknown("ann".to_string())));
+    let add_token = Some(Token { hash: [1; 32], expires_ms: 0 });
+    change(&mut here, UserChange { add_token, ..grant("ann", &[]) }).unwrap();
+
+    let mut there = here.clone();
+    here.set_token_only("ann", true, 1, NodeId(1)).unwrap();
+    there.change_user(grant("ann", &[(Role::Read, "carts")]), 1 << 40, NodeId(2)).unwrap();
+    there.join(&AccessTable::decode(&here.encode()).unwrap());
+    assert!(is_token_only(&there));
+    there.set_token_only("ann", false, 1, NodeId(2)).unwrap();
+    there.join(&here);
+    assert!(!is_token_only(&there));
+
+    change(&mut here, UserChange { is_removal: true, ..grant("ann", &[]) }).unwrap();
+    change(&mut here, grant("ann", &[])).unwrap();
+    assert!(!is_token_only(&here));
 }

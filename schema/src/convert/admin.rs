@@ -29,7 +29,7 @@ use super::{
 };
 use crate::admin_capnp as wire;
 
-pub use access::{ClientsRequest, ConnectedClient, TokenEntry, UserEntry, Users, UsersRequest};
+pub use access::{ClientsRequest, ConnectedClient, TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 pub use change::{SetBucket, decode_changes, encode_changes};
 pub use commit::{CommitRequest, CommitResult, HistoryEntry, decode_history, encode_history};
 pub use hot_keys::{HOT_KEYS_MAX, HotKey, HotKeys};

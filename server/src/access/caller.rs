@@ -75,7 +75,7 @@ impl Caller {
             }
         };
         let entry = Client::new(user.clone(), origin, client);
-        Ok(Rc::new(Self {
+        let caller = Rc::new(Self {
             access: Arc::clone(access),
             origin: origin.clone(),
             token,
@@ -84,7 +84,9 @@ impl Caller {
             refusals: Cell::new(0),
             registration: access.clients.register(entry),
             user,
-        }))
+        });
+        caller.current()?;
+        Ok(caller)
     }
 
     /// Waits until an operator ends the connection.
@@ -222,7 +224,7 @@ impl Caller {
         if may { Ok(()) } else { Err(self.forbidden(role, &String::from_utf8_lossy(bucket))) }
     }
 
-    /// The table as it is now. Fails if the token that the caller showed no longer counts.
+    /// The table as it is now. Fails if the token or certificate that the caller showed does not count.
     fn current(&self) -> Result<Arc<Snapshot>, Failure> {
         if self.snapshot.borrow().version != self.access.version() {
             self.snapshot.replace(self.access.snapshot());
@@ -237,6 +239,15 @@ impl Caller {
                 ErrorCode::Unauthenticated,
                 "the token of this connection has expired or was removed; nothing was done, connect with another",
             ));
+        }
+        if self.token.is_none() && snapshot.table.user(&self.user).is_some_and(|user| user.is_token_only) {
+            self.note_refusal("a certificate for a token-only user");
+            let user = &self.user;
+            let message = format!(
+                "user {user} must show a token, and a certificate is not enough; nothing was done. An operator can allow it: \
+                 quorate auth method {user} any"
+            );
+            return Err(Failure::with_message(ErrorCode::Unauthenticated, message));
         }
         Ok(snapshot)
     }

@@ -8,7 +8,7 @@ use std::{rc::Rc, sync::Arc};
 
 use capnp::Error;
 use dynamo::{
-    access::Limits,
+    access::{Limits, Role},
     ident::NodeId,
     layout::{ConflictRule, View},
     operation::{Address, ErrorCode, Failure},
@@ -20,8 +20,8 @@ use schema::{
     admin_capnp::{admin, plan_reply},
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
-        InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Users,
-        UsersRequest, decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, encode_drained,
+        InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, TokenOnly,
+        Users, UsersRequest, decode_absent, decode_changes, decode_forget, decode_inspect, decode_reap, encode_drained,
         encode_finalized, encode_forgotten, encode_history, encode_reapable, encode_reaped,
     },
 };
@@ -113,6 +113,16 @@ impl Admin {
         let (access, act) = (Arc::clone(&node.access), describe(&request));
         // Afterwards: only then are the names in it known to be names.
         unblocked(move || access.users(request)).await.inspect(|_| self.note(act))
+    }
+
+    async fn change_token_only(&self, change: TokenOnly) -> Result<Users, Failure> {
+        self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
+        let node = &self.driver.node;
+        upgrading::require(&node.membership, &node.ring_client(), Feature::TokenOnlyUsers, false).await?;
+        let method = if change.is_token_only { "token" } else { "any" };
+        let (access, act) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
+        let changed = unblocked(move || access.set_token_only(&change).and_then(|()| access.users(UsersRequest::List)));
+        changed.await.inspect(|_| self.note(Some(act)))
     }
 
     /// Checks the caller's rights. And users are of use only in a ring whose nodes know each other by a secret.
@@ -478,16 +488,20 @@ impl admin::Server for Admin {
 
     async fn users(self: Rc<Self>, params: admin::UsersParams, mut wire: admin::UsersResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
-        let request = UsersRequest::decode(params.get()?.get_request()?);
+        let request = params.get()?.get_request()?;
+        let (token_only, request) = (TokenOnly::decode(request), UsersRequest::decode(request));
         drop(params);
-        let mut users = match request {
-            Ok(request) => self.change_users(request).await,
-            Err(failure) => Err(failure),
+        let mut users = match (token_only, request) {
+            (Some(Ok(change)), _) => self.change_token_only(change).await,
+            (None, Ok(request)) => self.change_users(request).await,
+            (Some(Err(failure)), _) | (None, Err(failure)) => Err(failure),
         };
         if let (Some(caller), Ok(users)) = (&self.caller, &mut users) {
             hide_from(caller, users);
         }
-        Users::encode(&users, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        let (node, mut reply) = (&self.driver.node, wire.get().init_reply());
+        Users::encode(&users, &arrival.reply_header(&node.client_limit), reply.reborrow());
+        TokenOnly::encode_names(&node.access.token_only_users(self.caller.as_deref()), reply);
         Ok(())
     }
 

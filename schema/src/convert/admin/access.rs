@@ -55,6 +55,13 @@ pub struct TokenEntry {
     pub expires_ms: u64,
 }
 
+/// Whether a user must show a token. It travels in the messages of [`UsersRequest`] and [`Users`], whose types are frozen.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TokenOnly {
+    pub user: String,
+    pub is_token_only: bool,
+}
+
 /// Which connections of clients to end, if any.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientsRequest {
@@ -106,7 +113,39 @@ impl UsersRequest {
                     limits: decode_bucket_limits(bucket),
                 })
             }
+            wire::users_request::RequireToken(_) | wire::users_request::AllowCertificate(_) => {
+                Err(invalid("request", "not a change of rights, tokens or limits"))
+            }
         }
+    }
+}
+
+impl TokenOnly {
+    pub fn encode(&self, mut wire: wire::users_request::Builder<'_>) {
+        if self.is_token_only { wire.set_require_token(&self.user) } else { wire.set_allow_certificate(&self.user) }
+    }
+
+    /// `None` for the requests that are a [`UsersRequest`].
+    pub fn decode(wire: wire::users_request::Reader<'_>) -> Option<Result<Self, Failure>> {
+        let (user, is_token_only) = match wire.which().ok()? {
+            wire::users_request::RequireToken(user) => (user, true),
+            wire::users_request::AllowCertificate(user) => (user, false),
+            wire::users_request::List(()) | wire::users_request::User(_) | wire::users_request::Bucket(_) => {
+                return None;
+            }
+        };
+        Some(strict_text("user", user).map(|user| Self { user, is_token_only }))
+    }
+
+    /// Adds the names of the token-only users to a reply.
+    pub fn encode_names(names: &[String], wire: wire::users_reply::Builder<'_>) {
+        set_texts(wire.init_token_only(list_length(names.len())), names);
+    }
+
+    pub fn decode_names(wire: wire::users_reply::Reader<'_>) -> Result<Vec<String>, Failure> {
+        decode_optional_failure(wire.has_error(), wire.get_error())?;
+        let names = wire.get_token_only().map_err(|error| malformed("tokenOnly", error))?;
+        Ok(names.iter().take(2 * ENTRIES_MAX).map(lenient_text).collect())
     }
 }
 
