@@ -29,6 +29,7 @@ pub(crate) use self::{
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
     full_buckets::Stored,
+    pending::ends_pending,
 };
 use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
 use crate::{clock::wall_ms, config::Config, membership::Membership};

@@ -80,3 +80,25 @@ impl Access {
         Ok(())
     }
 }
+
+/// Whether one round of comparisons with all other members settles a pending table. Each answer says whether that member's table
+/// is pending too; `None` stands for no answer. It is settled by a member that knows, or by a majority of new members.
+pub(crate) fn ends_pending(answers: &[Option<bool>], is_member: bool) -> bool {
+    let (members, new) = (answers.len() + 1, answers.iter().flatten().count() + 1);
+    answers.contains(&Some(false)) || is_member && new > members / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ends_pending;
+
+    #[test]
+    fn one_member_that_knows_or_a_majority_of_new_ones_is_enough() {
+        let (knows, new, away) = (Some(false), Some(true), None);
+        assert!(ends_pending(&[knows, away, away, away], false));
+        assert!(ends_pending(&[new, away], true) && ends_pending(&[new, new, away, away], true));
+        assert!(!ends_pending(&[away], true) && !ends_pending(&[away, away], true));
+        assert!(!ends_pending(&[new, away, away], true) && !ends_pending(&[new, away, away, away], true));
+        assert!(!ends_pending(&[new, new], false), "a node that joins founds nothing");
+    }
+}

@@ -13,8 +13,8 @@ use dynamo::{
 use schema::{
     admin_capnp::{admin, refused_call},
     convert::{
-        ClientsRequest, CommitResult, ConnectedClient, HelloRequest, SetBucket, Users, UsersRequest,
-        decode_optional_failure, decode_scan_page,
+        ChangesRequest, ClientsRequest, CommitResult, ConnectedClient, HelloRequest, SetBucket, Users, UsersRequest,
+        decode_changes_page, decode_optional_failure, decode_scan_page,
     },
     kv_capnp::kv,
 };
@@ -414,5 +414,73 @@ fn the_buckets_of_an_owner_share_its_limit_whoever_writes_them() {
         assert!(is_stored(&ann.one(large("logs")).await));
         assert!(is_stored(&shop.one(within("log-us", delete("k", Basis::Local))).await));
         until(async || is_stored(&shop.one(small()).await)).await;
+    });
+}
+
+#[test]
+fn a_waiting_watch_delivers_nothing_after_its_right_was_revoked() {
+    let cluster = guarded(1);
+    local(async {
+        let (root, ann) =
+            (connect(cluster.addresses[0], TOKENS[0]).await, connect(cluster.addresses[0], TOKENS[1]).await);
+        let ask = |log, after| {
+            let mut call = ann.kv.changes_request();
+            let bucket = Some("carts".to_owned());
+            ChangesRequest { bucket, log, after, wait_ms: 30_000, ..Default::default() }
+                .encode(call.get().init_request());
+            let sent = call.send().promise;
+            async move { decode_changes_page(sent.await.unwrap().get().unwrap().get_reply().unwrap()) }
+        };
+        let first = ask(0, 0).await.unwrap();
+        let waiting = ask(first.log, first.next);
+        // The calls of a connection begin in order.
+        ann.status().await;
+        let revoke = vec![Right { role: Role::Read, buckets: "carts".to_owned() }];
+        change(&root, UserChange { name: "ann".to_owned(), revoke, ..UserChange::default() }).await;
+        assert!(is_stored(&root.one(within("carts", put("k", b"v", Basis::Local))).await));
+        assert_eq!(waiting.await.unwrap_err().code, ErrorCode::Forbidden);
+    });
+}
+
+#[test]
+fn a_node_on_an_empty_disk_serves_no_client_while_its_peers_are_away() {
+    let mut cluster = guarded(3);
+    (0..3).for_each(|node| cluster.end_node(node));
+    std::fs::remove_dir_all(cluster.directory.path().join("n0")).unwrap();
+    // The second start finds a data directory, and still knows nothing.
+    for _ in 0..2 {
+        let config = cluster.source(0).set("deadlines.default_ms", "20").load().unwrap();
+        let node = server::RunningNode::start(config).unwrap();
+        local(async {
+            for token in ["", TOKENS[0]] {
+                let refused = Client::introduce(node.address(), &hello(token)).await.map(drop).unwrap_err();
+                assert_eq!(refused.code, ErrorCode::Unavailable, "{}", refused.message);
+            }
+        });
+        node.end().unwrap();
+    }
+}
+
+#[test]
+fn a_majority_of_founders_serves_and_each_of_them_remembers_that() {
+    let mut cluster = Cluster::plan(Options { nodes: 3, replicas: 3, settings: Vec::new() });
+    (0..2).for_each(|node| cluster.start_node(node));
+    local(async {
+        cluster.client(0).await.status().await;
+    });
+    (0..2).for_each(|node| cluster.end_node(node));
+    cluster.start_node(0);
+    local(async {
+        cluster.client(0).await.status().await;
+    });
+}
+
+#[test]
+fn a_single_founder_serves_if_it_is_told_that_the_cluster_is_new() {
+    let settings = vec![("join.found", "true".to_owned())];
+    let mut cluster = Cluster::plan(Options { nodes: 3, replicas: 3, settings });
+    cluster.start_node(0);
+    local(async {
+        cluster.client(0).await.status().await;
     });
 }

@@ -9,7 +9,7 @@ use std::{
     process::{self, Command, Stdio},
 };
 
-use quorate_tests::{Node, binary, quorate_at, skip, wait_until};
+use quorate_tests::{command::{binary, quorate_at}, node::Node, skip, wait_until};
 
 const LIMIT_BYTES: u64 = 128 << 20;
 
@@ -84,7 +84,7 @@ fn a_node_does_not_start_below_the_minimum_in_either_cgroup_version() {
 }
 
 #[test]
-#[ignore = "loads 120 MB"]
+#[ignore = "long"]
 fn a_bulk_load_stays_within_the_minimum_memory_limit() {
     let group = Cgroup::create();
     let shell = group.as_ref().map(Cgroup::shell).or_else(|| shell_with_limit_file(LIMIT_FILES[0], LIMIT_BYTES));
