@@ -429,7 +429,7 @@ fn a_waiting_watch_delivers_nothing_after_its_right_was_revoked() {
             ChangesRequest { bucket, log, after, wait_ms: 30_000, ..Default::default() }
                 .encode(call.get().init_request());
             let sent = call.send().promise;
-            async move { decode_changes_page(sent.await.unwrap().get().unwrap().get_reply().unwrap()) }
+            async move { decode_changes_page(sent.await.unwrap().get().unwrap().get_reply().unwrap(), 1 << 20) }
         };
         let first = ask(0, 0).await.unwrap();
         let waiting = ask(first.log, first.next);

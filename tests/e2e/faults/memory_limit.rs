@@ -9,7 +9,11 @@ use std::{
     process::{self, Command, Stdio},
 };
 
-use quorate_tests::{command::{binary, quorate_at}, node::Node, skip, wait_until};
+use quorate_tests::{
+    command::{binary, quorate_at},
+    node::Node,
+    skip, wait_until,
+};
 
 const LIMIT_BYTES: u64 = 128 << 20;
 
