@@ -6,6 +6,7 @@ mod caller;
 mod clients;
 mod delegation;
 mod full_buckets;
+mod pending;
 mod rates;
 
 use std::sync::{
@@ -17,8 +18,9 @@ use dynamo::{
     access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
+    upgrade::Feature,
 };
-use schema::convert::{TokenEntry, UserEntry, Users, UsersRequest};
+use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -27,9 +29,10 @@ pub(crate) use self::{
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
     full_buckets::Stored,
+    pending::ends_pending,
 };
-use self::{clients::Clients, full_buckets::FullBuckets, rates::Rates};
-use crate::{clock::wall_ms, membership::Membership};
+use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
+use crate::{clock::wall_ms, config::Config, membership::Membership};
 use store::{OpenError, Store};
 
 pub(crate) struct Access {
@@ -40,6 +43,7 @@ pub(crate) struct Access {
     /// Those of `current`, readable without its lock.
     version: AtomicU64,
     is_open: AtomicBool,
+    pending: Pending,
     /// Held while the table is changed and made durable.
     changing: Mutex<()>,
     /// Notified when the other nodes should get a change at once.
@@ -73,11 +77,12 @@ impl Snapshot {
 
 impl Access {
     /// Reads the table that this node has stored.
-    pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>) -> Result<Self, OpenError> {
+    pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
         let snapshot = Snapshot::new(store.access()?, 1);
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
+            pending: Pending::open(&store, &membership, config, snapshot.is_open)?,
             current: RwLock::new(snapshot),
             store,
             me: membership.id,
@@ -98,9 +103,9 @@ impl Access {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whether there are no users, so that nobody is restricted.
+    /// Whether the cluster is known to have no users, so that nobody is restricted.
     pub(crate) fn is_open(&self) -> bool {
-        self.is_open.load(Ordering::Acquire)
+        !self.is_pending() && self.is_open.load(Ordering::Acquire)
     }
 
     /// Whether there are users or limits.
@@ -111,6 +116,7 @@ impl Access {
 
     /// Refuses a token that is nobody's.
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Failure> {
+        self.check_not_pending()?;
         self.user_of(token).map(drop)
     }
 
@@ -138,7 +144,16 @@ impl Access {
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
-                self.change(|table| table.change_user(change, wall_ms(), self.me).map_err(refused))?;
+                let can_restrict = self.membership.own_versions().cluster >= Feature::TokenOnlyUsers.since();
+                self.change(|table| {
+                    let name = change.name.clone();
+                    let is_new_with_token = change.add_token.is_some() && table.user(&name).is_none();
+                    table.change_user(change, wall_ms(), self.me).map_err(refused)?;
+                    if is_new_with_token && can_restrict {
+                        table.set_token_only(&name, true, wall_ms(), self.me).map_err(refused)?;
+                    }
+                    Ok(())
+                })?;
             }
             UsersRequest::Bucket { bucket, limits } => {
                 self.change(|table| table.limit_bucket(bucket, limits, wall_ms(), self.me).map_err(refused))?;
@@ -157,6 +172,22 @@ impl Access {
                 .collect(),
             buckets: snapshot.table.limited_buckets().map(|(name, limits)| (name.to_owned(), limits)).collect(),
         })
+    }
+
+    /// Says whether a user must show a token. Blocks until that is durable.
+    pub(crate) fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
+        self.change(|table| {
+            table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
+        })
+    }
+
+    /// The users who must show a token, if the caller is an operator or another node.
+    pub(crate) fn token_only_users(&self, caller: Option<&Caller>) -> Vec<String> {
+        if caller.is_some_and(|caller| !caller.may(Role::Operator, "*")) {
+            return Vec::new();
+        }
+        let snapshot = self.snapshot();
+        snapshot.table.users().filter(|(_, user)| user.is_token_only).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Remembers who committed a layout. If it can't be stored, only the name in the history is lost.
@@ -192,8 +223,9 @@ impl Access {
         self.edit(|table| {
             table.join(&theirs);
             Ok(())
-        })
-        .map(drop)
+        })?;
+        // A table with users needs no confirmation: a pending node makes none.
+        if self.snapshot().is_open { Ok(()) } else { self.end_pending() }
     }
 
     /// Changes the table here, and then on all nodes.

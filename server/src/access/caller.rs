@@ -12,6 +12,7 @@ use bytes::Bytes;
 use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
     condition::Condition,
+    ident::is_bucket_name,
     layout::Layout,
     operation::{Action, ErrorCode, Failure, Operation},
 };
@@ -60,6 +61,7 @@ impl Caller {
         credentials: &[u8],
         client: &str,
     ) -> Result<Rc<Self>, Failure> {
+        access.check_not_pending()?;
         let (user, token) = match credentials {
             [] => {
                 let name = origin.certificate.as_ref().map(|certificate| certificate.name.clone());
@@ -74,7 +76,7 @@ impl Caller {
             }
         };
         let entry = Client::new(user.clone(), origin, client);
-        Ok(Rc::new(Self {
+        let caller = Rc::new(Self {
             access: Arc::clone(access),
             origin: origin.clone(),
             token,
@@ -83,7 +85,9 @@ impl Caller {
             refusals: Cell::new(0),
             registration: access.clients.register(entry),
             user,
-        }))
+        });
+        caller.current()?;
+        Ok(caller)
     }
 
     /// Waits until an operator ends the connection.
@@ -228,7 +232,7 @@ impl Caller {
         if may { Ok(()) } else { Err(self.forbidden(role, &String::from_utf8_lossy(bucket))) }
     }
 
-    /// The table as it is now. Fails if the token that the caller showed no longer counts.
+    /// The table as it is now. Fails if the token or certificate that the caller showed does not count.
     fn current(&self) -> Result<Arc<Snapshot>, Failure> {
         if self.snapshot.borrow().version != self.access.version() {
             self.snapshot.replace(self.access.snapshot());
@@ -238,10 +242,20 @@ impl Caller {
         if let (Some(token), false) = (&self.token, snapshot.is_open)
             && !snapshot.table.user(&self.user).is_some_and(|user| user.accepts(token, wall_ms()))
         {
+            self.note_refusal("the token has expired or was removed");
             return Err(Failure::new(
                 ErrorCode::Unauthenticated,
                 "the token of this connection has expired or was removed; nothing was done, connect with another",
             ));
+        }
+        if self.token.is_none() && snapshot.table.user(&self.user).is_some_and(|user| user.is_token_only) {
+            self.note_refusal("a certificate for a token-only user");
+            let user = &self.user;
+            let message = format!(
+                "user {user} must show a token, and a certificate is not enough; nothing was done. An operator can allow it: \
+                 quorate auth method {user} any"
+            );
+            return Err(Failure::with_message(ErrorCode::Unauthenticated, message));
         }
         Ok(snapshot)
     }
@@ -272,6 +286,9 @@ impl Caller {
     fn forbidden(&self, role: Role, bucket: &str) -> Failure {
         let snapshot = Arc::clone(&self.snapshot.borrow());
         let user = self.table_name(&snapshot);
+        // Rights are checked before names, and arbitrary text could imitate the fields of an audit line.
+        let is_valid = bucket == "*" || is_bucket_name(bucket.strip_suffix('*').unwrap_or(bucket).as_bytes());
+        let bucket = if is_valid { bucket } else { "(invalid name)" };
         // As a shell needs it.
         let named = if bucket.ends_with('*') { format!("'{bucket}'") } else { bucket.to_owned() };
         let (what, option) = match role {
