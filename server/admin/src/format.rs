@@ -58,6 +58,16 @@ fn civil(days: u64) -> (u64, u64, u64) {
 
 /// Parses a duration: numbers with their units, such as 500ms, 7d and 1h30m. A number alone is in seconds.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let seconds = parse_seconds(text)?;
+    // A year is more than any command needs; beyond it, arithmetic on instants might overflow.
+    if seconds <= 0.0 || seconds > 365.0 * 86_400.0 {
+        return Err("a duration is between a millisecond and a year".to_owned());
+    }
+    Ok(Duration::from_secs_f64(seconds))
+}
+
+/// Parses the same as [`parse_duration`], without its bounds.
+pub fn parse_seconds(text: &str) -> Result<f64, String> {
     const FORM: &str = "a duration is a number with ms, s, m, h or d behind it, such as 90s, 7d or 1h30m";
     let is_digit = |character: char| character.is_ascii_digit() || character == '.';
     let number = |digits: &str| digits.parse::<f64>().map_err(|_| FORM.to_owned());
@@ -74,11 +84,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         seconds += number(&rest[..unit_at])? * milliseconds / 1e3;
         rest = &rest[next_at..];
     }
-    // A year is more than any command needs; beyond it, arithmetic on instants might overflow.
-    if seconds <= 0.0 || seconds > 365.0 * 86_400.0 {
-        return Err("a duration is between a millisecond and a year".to_owned());
-    }
-    Ok(Duration::from_secs_f64(seconds))
+    Ok(seconds)
 }
 
 #[cfg(test)]

@@ -214,7 +214,7 @@ pub fn create_local(folder: &Path, client: &str) -> Result<(), CommandError> {
 fn validity(text: &str) -> Result<Duration, String> {
     let seconds = match text.trim().strip_suffix('y').and_then(|years| years.parse::<f64>().ok()) {
         Some(years) => years * YEAR_SECONDS,
-        None => arguments::seconds(text)?,
+        None => admin::format::parse_seconds(text)?,
     };
     if seconds > 0.0 && seconds <= VALID_YEARS_MAX * YEAR_SECONDS {
         Ok(Duration::from_secs_f64(seconds))

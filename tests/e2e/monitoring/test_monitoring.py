@@ -365,6 +365,16 @@ def certificates_expire(cluster: MonitoredCluster) -> None:
         quorate("certs", "create-node", name, "127.0.0.1", "--dir", str(cluster.folder), "--renew", "--valid", valid)
 
 
+@causes(QuorateCaExpires=set(NODES))
+def the_ca_expires(cluster: MonitoredCluster) -> None:
+    # The same CA with an earlier end, so that all its certificates stay valid.
+    ca, key, shortened = (cluster.folder / name for name in ("ca.crt", "ca.key", "shortened.crt"))
+    options = ["-in", str(ca), "-signkey", str(key), "-days", "40", "-out", str(shortened)]
+    done = run(program("openssl", "openssl"), "x509", *options)
+    assert done.returncode == 0, done.stderr
+    shortened.replace(ca)
+
+
 @causes(QuorateOverloaded={"n1"})
 def clients_open_too_many_connections(cluster: MonitoredCluster) -> None:
     with ExitStack() as connections:
