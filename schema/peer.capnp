@@ -56,6 +56,8 @@ struct AccessReply @0xd8f7ae27a7d0ded1 {
   error @1 :Common.Error;
   table @2 :Data;
   # The node's table after merging; empty if it is the caller's.
+  pending @3 :Bool;
+  # The node started on an empty disk and has not learned the cluster's users: its empty table proves nothing.
 }
 
 struct MoveRequest @0x8fe0b6c27d195a43 {

@@ -240,6 +240,18 @@ impl Node {
         admin_call!(self, users_request => Users::decode, |wire| request.encode(wire))
     }
 
+    /// Says whether a user must show a token, or may also connect with a certificate of its name. Returns all token-only users.
+    /// Needs cluster version 3.
+    pub async fn set_token_only(&self, user: &str, is_token_only: bool) -> Result<Vec<String>, Error> {
+        let change = convert::TokenOnly { user: user.to_owned(), is_token_only };
+        admin_call!(self, users_request => convert::TokenOnly::decode_names, |wire| change.encode(wire))
+    }
+
+    /// The users who must show a token. Only operators get any.
+    pub async fn token_only_users(&self) -> Result<Vec<String>, Error> {
+        admin_call!(self, users_request => convert::TokenOnly::decode_names, |wire| wire.set_list(()))
+    }
+
     /// The clients that are connected to it, after ending connections if some are named.
     pub async fn clients(&self, request: ClientsRequest) -> Result<Vec<ConnectedClient>, Error> {
         admin_call!(self, clients_request => ConnectedClient::decode_all, |wire| request.encode(wire))

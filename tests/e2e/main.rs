@@ -2,6 +2,7 @@
 
 mod cli {
     mod arguments;
+    mod auth;
     mod bucket;
     mod certificates;
     mod dev;
@@ -33,6 +34,7 @@ mod faults {
     mod failures;
     mod hostile;
     mod losses;
+    mod memory_limit;
     mod networks;
     mod packet_loss;
     mod pages;

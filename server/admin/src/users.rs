@@ -20,6 +20,16 @@ pub async fn ask(connection: &ClusterConnection, request: UsersRequest) -> Resul
     Ok(connection.ask_for_feature(async |node| node.users(request.clone()).await).await?)
 }
 
+/// Whether a user must show a token, after setting that if `wanted` says how. For operators.
+pub async fn token_only(connection: &ClusterConnection, user: &str, wanted: Option<bool>) -> Result<bool, AdminError> {
+    check_name(connection, &UserChange { name: user.to_owned(), ..UserChange::default() }, false).await?;
+    let names = match wanted {
+        Some(wanted) => connection.ask_for_feature(async |node| node.set_token_only(user, wanted).await).await?,
+        None => connection.ask_for_feature(async |node| node.token_only_users().await).await?,
+    };
+    Ok(names.iter().any(|name| name == user))
+}
+
 /// A name that was mistyped must neither make a user nor seem to remove a token.
 pub async fn check_name(connection: &ClusterConnection, change: &UserChange, is_new: bool) -> Result<(), AdminError> {
     let (name, users) = (&change.name, ask(connection, UsersRequest::List).await?.users);

@@ -24,6 +24,7 @@ pub enum Auth {
     Revoke(Change),
     Token(NewToken),
     RemoveToken(RemoveToken),
+    Method(Method),
     Limit(Limit),
     Remove(Remove),
 }
@@ -58,8 +59,8 @@ struct Rights {
 #[derive(Debug, Args)]
 #[command(
     after_help = "As long as a cluster has no users, everybody who can connect may do everything. The first user must be an operator, and from then on
-only users are served. A client shows its token (--token-file, QUORATE_TOKEN), or a certificate with the user's name (quorate certs
-create-client). The user `anonymous` stands for clients that show neither.
+only users are served. A client shows its token (--token-file, QUORATE_TOKEN), or, if it was added with --no-token, a certificate with
+the user's name (quorate certs create-client; see quorate auth method). The user `anonymous` stands for clients that show neither.
 
 Examples:
   quorate auth add root --operator
@@ -126,6 +127,28 @@ pub struct RemoveToken {
 
     /// The token's name, as `quorate auth list` shows it.
     token: String,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+/// Show or set how a user may authenticate.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A user that was added with a token must show one. A user that was added with --no-token may show a certificate with its name.
+
+Examples:
+  quorate auth method ann
+  quorate auth method ann any"
+)]
+pub struct Method {
+    /// The name of the user.
+    #[arg(value_parser = arguments::bucket)]
+    name: String,
+
+    /// `token`: only with a token. `any`: also with a certificate.
+    #[arg(value_parser = ["token", "any"])]
+    method: Option<String>,
 
     #[command(flatten)]
     cluster: Cluster,
@@ -200,6 +223,7 @@ impl Auth {
         let is_new = matches!(self, Self::Add(_));
         let (cluster, change, token) = match self {
             Self::List(List { cluster }) => return list(&cluster),
+            Self::Method(arguments) => return method(arguments),
             Self::Add(Add { name, rights, no_token, cluster }) => {
                 let (token, hash) = new_token(&name, None)?;
                 let add_token = (!no_token).then_some(hash);
@@ -242,6 +266,18 @@ impl Auth {
 /// Changes or lists users at any node.
 pub fn ask(cluster: &Cluster, request: UsersRequest) -> Result<Users, CommandError> {
     client::with_connection(cluster, async |connection| Ok(users::ask(connection, request).await?))
+}
+
+fn method(Method { name, method, cluster }: Method) -> Result<Exit, CommandError> {
+    let wanted = method.map(|method| method == "token");
+    let is_token_only =
+        client::with_connection(&cluster, async |connection| Ok(users::token_only(connection, &name, wanted).await?))?;
+    let method = if is_token_only { "token" } else { "any" };
+    match cluster.output {
+        Output::Json => output::print_json(&json!({"user": name, "method": method}))?,
+        Output::Table => output::print_line(method)?,
+    }
+    Ok(Exit::Done)
 }
 
 fn list(cluster: &Cluster) -> Result<Exit, CommandError> {

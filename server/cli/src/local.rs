@@ -60,11 +60,17 @@ impl LocalCluster {
         // cut, its connection waits instead.
         links.iter().for_each(|links| links.partition(&[]));
         let has_http = setup.has_http;
+        // The nodes of a new cluster need not ask each other for users, so a test may cut their links at once. Later nodes must.
+        let lasting_arguments = serve_arguments.len();
+        if directory.nodes.iter().all(|files| !files.data.exists()) {
+            serve_arguments.push("--found".to_owned());
+        }
         let mut cluster = Self { nodes: Vec::new(), links, serve_arguments, has_http, directory };
         for (at, files) in cluster.directory.nodes.clone().into_iter().enumerate() {
             let process = cluster.spawn(at, &files)?;
             cluster.nodes.push(Node::new(files, process));
         }
+        cluster.serve_arguments.truncate(lasting_arguments);
         for node in &mut cluster.nodes {
             node.wait_until_serving(began).await?;
             started(&node.files.name, &node.files.address.to_string(), began.elapsed());

@@ -57,7 +57,7 @@ pub struct Serve {
     #[arg(long, value_name = "HOST:PORT,…")]
     pub join: Option<String>,
     /// Found a new ring if there is no data and none of the nodes of --join has a ring. For the first start of the
-    /// first node.
+    /// first node. With cluster.members: the cluster is new, so serve without waiting for a majority of them.
     #[arg(long)]
     pub found: bool,
     /// With --join: replace this node, which does not come back.
@@ -153,7 +153,9 @@ impl Serve {
 
 fn exit_code(error: &ServeError) -> u8 {
     match error {
-        ServeError::Plan(_) | ServeError::Tls(_) | ServeError::Contradiction { .. } => EXIT_CONFIGURATION,
+        ServeError::Plan(_) | ServeError::Memory(_) | ServeError::Tls(_) | ServeError::Contradiction { .. } => {
+            EXIT_CONFIGURATION
+        }
         ServeError::Store(_) | ServeError::Layout { .. } | ServeError::Adopt(_) | ServeError::Version(_) => EXIT_DATA,
         ServeError::Listen(_) => EXIT_ADDRESS,
         ServeError::OldCopy(_) | ServeError::OtherRing(_) => EXIT_OLD_COPY,

@@ -1,7 +1,10 @@
 //! Spreads the two tables that all nodes share, the users and the cluster settings: to all nodes at the start and after a change, and later
-//! to one after the other, so that those that were away get them, too.
+//! to one after the other, so that those that were away get them, too. A node that does not know the users yet asks all nodes until it does.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
     layout::Member,
@@ -12,7 +15,7 @@ use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    access::Access,
+    access::{self, Access},
     clock::jitter,
     membership::{Membership, unblocked, upgrading::exchange_settings},
     peer::{Connector, RingClient},
@@ -21,19 +24,30 @@ use crate::{
 /// How often this node compares its table with another one's. With a change that reached nobody, others are behind for about this time.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
 
+/// The pause of a node whose table is pending is this fraction of the time it has waited, within the limits below. Founders that
+/// start together serve at once, and a long wait costs little.
+const PENDING_PAUSE_DIVISOR: u32 = 20;
+const PENDING_PAUSE_MIN: Duration = Duration::from_millis(10);
+const PENDING_PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// How often the log says that the table is still pending.
+const PENDING_WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
 /// How many nodes are told of a change at the same time.
 const AT_ONCE: usize = 32;
 
 /// Keeps the tables of all nodes the same, for ever.
 pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, connector: Arc<Connector>) {
-    let mut is_first = true;
+    let (mut is_first, started) = (true, Instant::now());
+    let mut warned = started;
     loop {
         let known = membership.ring_snapshot();
         let others: Vec<&Member> = known.others().map(|(_, member)| member).collect();
         let client = RingClient::new(Arc::clone(&connector));
-        if is_first {
+        let mut answers: Vec<Option<bool>> = Vec::new();
+        if is_first || access.is_pending() {
             let compared = stream::iter(&others).map(|member| compare(&access, &membership, &client, member));
-            compared.buffer_unordered(AT_ONCE).collect::<()>().await;
+            answers = compared.buffer_unordered(AT_ONCE).collect().await;
         } else if !others.is_empty() {
             compare(&access, &membership, &client, others[jitter() as usize % others.len()]).await;
         }
@@ -42,32 +56,54 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
         if let Err(failure) = unblocked(move || advancing.advance_version()).await {
             tracing::warn!("{}", failure.message);
         }
+        if access.is_pending() && access::ends_pending(&answers, known.me.is_some()) {
+            let ending = Arc::clone(&access);
+            if let Err(failure) = unblocked(move || ending.end_pending()).await {
+                tracing::warn!("{}", failure.message);
+            }
+        }
+        let mut pause = COMPARE_EVERY;
+        if access.is_pending() {
+            pause = (started.elapsed() / PENDING_PAUSE_DIVISOR).clamp(PENDING_PAUSE_MIN, PENDING_PAUSE_MAX);
+            if warned.elapsed() >= PENDING_WARNING_INTERVAL {
+                warned = Instant::now();
+                tracing::warn!(
+                    "this node started on an empty disk and serves no client until it knows whether its cluster has users: start \
+                     the other nodes. If the cluster is new and most of its founders are absent, restart this node with --found, once"
+                );
+            }
+        }
         tokio::select! {
             () = access.changed.notified() => is_first = true,
-            () = sleep(COMPARE_EVERY) => is_first = false,
+            () = sleep(pause) => is_first = false,
         }
     }
 }
 
-/// A node that is away or older is asked again later.
-async fn compare(access: &Access, membership: &Arc<Membership>, client: &RingClient, member: &Member) {
-    let compared = match compare_users(access, client, member).await {
+/// Returns whether the node's table is pending; `None` if the tables could not be compared. The node is asked again later.
+async fn compare(access: &Access, membership: &Arc<Membership>, client: &RingClient, member: &Member) -> Option<bool> {
+    let users = compare_users(access, client, member).await;
+    let is_pending = users.as_ref().ok().copied();
+    let compared = match users {
         Err(failure) if failure.code == ErrorCode::Unavailable => Err(failure),
         compared => compared.and(exchange_settings(membership, client, member, None).await),
     };
     if let Err(failure) = compared {
         tracing::debug!(peer = member.name, why = %failure.message, "users and settings could not be compared");
     }
+    is_pending
 }
 
-/// Sends the table to a node that has another one, and merges that.
-async fn compare_users(access: &Access, client: &RingClient, member: &Member) -> Result<(), Failure> {
+/// Sends the table to a node that has another one, and merges that. Returns whether the node's table is pending.
+async fn compare_users(access: &Access, client: &RingClient, member: &Member) -> Result<bool, Failure> {
     let table = access.snapshot().table.encode();
     let hash = xxh3_128(&table);
-    let merged = match client.access(member, hash, &[]).await {
-        Ok(theirs) if theirs.is_empty() => return Ok(()),
-        Ok(_) => client.access(member, hash, &table).await,
-        Err(failure) => Err(failure),
-    };
-    merged.and_then(|theirs| if theirs.is_empty() { Ok(()) } else { access.merge(&theirs) })
+    let (mut theirs, mut is_pending) = client.access(member, hash, &[]).await?;
+    if !theirs.is_empty() {
+        (theirs, is_pending) = client.access(member, hash, &table).await?;
+    }
+    if !theirs.is_empty() {
+        access.merge(&theirs)?;
+    }
+    Ok(is_pending)
 }

@@ -76,6 +76,9 @@ impl NodeView {
         if self.is_leaving.load(Ordering::Relaxed) {
             return Err("this node is stopping");
         }
+        if self.parts.access.is_pending() {
+            return Err("this node does not know yet whether its cluster has users");
+        }
         let defects = self.tls().map(|tls| tls.defects()).unwrap_or_default();
         if defects.iter().any(|defect| defect.kind == DefectKind::OutsideValidity) {
             return Err("this node's certificate has expired, or is not valid yet");

@@ -26,10 +26,10 @@ impl Budgets {
         // An admitted request is decoded into another copy of the same size, and several calls wait while one is admitted.
         let clients = config.admission.bytes_max;
         Self {
-            unidentified: wire::Budget::new(Self::UNIDENTIFIED_BYTES),
+            unidentified: wire::Budget::new(config.memory.scale(Self::UNIDENTIFIED_BYTES)),
             clients: wire::Budget::new(clients),
-            peers: wire::Budget::new(PEER_BYTES_MAX),
-            replies: wire::Budget::new(PEER_BYTES_MAX),
+            peers: wire::Budget::new(config.memory.scale(PEER_BYTES_MAX)),
+            replies: wire::Budget::new(config.memory.scale(PEER_BYTES_MAX)),
         }
     }
 }

@@ -44,8 +44,9 @@ pub(crate) struct Capabilities {
 }
 
 /// The links of one worker to all nodes, by node index. The link of an unused index is closed.
-#[derive(Default)]
 pub(crate) struct Links {
+    /// What the memory limit leaves for each queue.
+    outbox_bytes: usize,
     links: Vec<Link>,
     /// Peers that became reachable or unreachable, to be reported to the coordinator.
     changes: Vec<(NodeIndex, bool)>,
@@ -128,16 +129,21 @@ pub(super) enum CallProgress {
 }
 
 impl Links {
+    pub(crate) fn new(outbox_bytes: usize) -> Self {
+        let (links, changes, unsent, ready) = Default::default();
+        Self { outbox_bytes, links, changes, unsent, dropped_repairs: 0, expired: 0, ready }
+    }
+
     /// Follows a change of the ring: opens links to new members, and closes those to removed ones.
     pub(crate) fn follow(&mut self, known: &RingSnapshot) {
         for (at, member) in (0..).map(NodeIndex).zip(&known.layout().members) {
             let node = (member.state != MemberState::Gone).then_some(member.id);
             match self.links.get(usize::from(at.0)) {
-                None => self.links.push(Link::new(node)),
+                None => self.links.push(Link::new(node, self.outbox_bytes)),
                 Some(link) if link.node != node => {
                     self.down(at);
                     let is_reachable = self.link(at).is_reachable;
-                    *self.link(at) = Link { is_reachable, ..Link::new(node) };
+                    *self.link(at) = Link { is_reachable, ..Link::new(node, self.outbox_bytes) };
                     self.settle(at);
                 }
                 Some(_) => {}
@@ -404,13 +410,13 @@ impl CallKind {
 }
 
 impl Link {
-    fn new(node: Option<NodeId>) -> Self {
+    fn new(node: Option<NodeId>, outbox_bytes: usize) -> Self {
         Self {
             node,
-            reads: Outbox::new(),
-            writes: Outbox::new(),
-            single_writes: Outbox::new(),
-            forwards: Outbox::new(),
+            reads: Outbox::new(outbox_bytes),
+            writes: Outbox::new(outbox_bytes),
+            single_writes: Outbox::new(outbox_bytes),
+            forwards: Outbox::new(outbox_bytes),
             state: if node.is_some() { PeerLinkState::Opening } else { PeerLinkState::Down },
             breaker: Breaker::new(&Settings::NODE),
             round_trips: RttEstimator::default(),

@@ -35,6 +35,7 @@ pub(crate) enum Urgency {
 pub(crate) struct Outbox<T> {
     waiting: VecDeque<Waiting<T>>,
     bytes: usize,
+    bytes_max: usize,
     in_flight: usize,
 }
 
@@ -62,8 +63,9 @@ pub(crate) struct OutgoingBatch<T> {
 }
 
 impl<T> Outbox<T> {
-    pub(crate) fn new() -> Self {
-        Self { waiting: VecDeque::new(), bytes: 0, in_flight: 0 }
+    /// A queue of at most `bytes_max`, or [`WAITING_BYTES_MAX`] if that is less.
+    pub(crate) fn new(bytes_max: usize) -> Self {
+        Self { waiting: VecDeque::new(), bytes: 0, bytes_max: bytes_max.min(WAITING_BYTES_MAX), in_flight: 0 }
     }
 
     /// Adds an operation, or returns it if the queue is full.
@@ -73,7 +75,7 @@ impl<T> Outbox<T> {
             Urgency::Repair => REPAIRS_SHARE,
         };
         let is_full = self.waiting.len() >= WAITING_MAX / share
-            || (self.bytes + waiting.bytes > WAITING_BYTES_MAX / share && !self.waiting.is_empty());
+            || (self.bytes + waiting.bytes > self.bytes_max / share && !self.waiting.is_empty());
         if is_full {
             return Err(waiting.item);
         }
@@ -143,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_first_leaves_at_once_and_the_rest_gathers_behind_four_calls() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Outbox::new(usize::MAX);
         let mut expired = Vec::new();
         for item in 0..4 {
             outbox.push(waiting(item, 10, 100), Urgency::Awaited).unwrap();
@@ -161,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_call_is_bounded_in_bytes_but_one_large_operation_travels_alone() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Outbox::new(usize::MAX);
         let mut expired = Vec::new();
         for (item, bytes) in [(1, 9 << 20), (2, 3 << 20), (3, 1 << 20), (4, 1)] {
             outbox.push(waiting(item, bytes, 100), Urgency::Awaited).unwrap();
@@ -172,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_call_has_operations_of_one_trace() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Outbox::new(usize::MAX);
         let mut expired = Vec::new();
         let trace = |trace| Some(TraceContext { trace, span: 1, is_sampled: true });
         for (item, trace) in [(1, None), (2, None), (3, trace(7)), (4, trace(7)), (5, trace(8))] {
@@ -192,8 +194,15 @@ mod tests {
     }
 
     #[test]
+    fn a_memory_limit_lowers_the_bytes_that_may_wait() {
+        let mut outbox = Outbox::new(100);
+        let pushed = [60, 41, 40].map(|bytes| outbox.push(waiting(1, bytes, 100), Urgency::Awaited).is_ok());
+        assert_eq!(pushed, [true, false, true]);
+    }
+
+    #[test]
     fn what_expired_is_not_sent() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Outbox::new(usize::MAX);
         let mut expired = Vec::new();
         outbox.push(waiting(1, 1, 5), Urgency::Awaited).unwrap();
         outbox.push(waiting(2, 1, 50), Urgency::Awaited).unwrap();
@@ -203,7 +212,7 @@ mod tests {
 
     #[test]
     fn repairs_give_way_when_it_fills_up() {
-        let mut outbox = Outbox::new();
+        let mut outbox = Outbox::new(usize::MAX);
         for item in 0..WAITING_MAX as u32 / 4 {
             outbox.push(waiting(item, 1, 5), Urgency::Repair).unwrap();
         }

@@ -81,18 +81,27 @@ impl RingClient {
 }
 
 impl RingClient {
-    /// Compares users and rights with a node: returns its table, merged with this one if that is sent, or nothing if both are the same.
-    pub(crate) async fn access(&self, to: &Member, hash: u128, table: &[u8]) -> Result<Vec<u8>, Failure> {
+    /// Compares users and rights with a node: returns its table, merged with this one if that is sent, or nothing if both are the same;
+    /// and whether the node has yet to learn the cluster's users itself.
+    pub(crate) async fn access(&self, to: &Member, hash: u128, table: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
         let connection = self.connection(to).await?;
         let mut request = connection.capabilities.peer.access_request();
         let mut question = request.get().init_request();
         self.header().encode(question.reborrow().init_header());
         question.set_hash(&hash.to_be_bytes());
         question.set_table(table);
-        let reply = self.reply(to, request.send().promise).await?;
+        let sent = request.send().promise;
+        let answered = capnp::capability::Promise::from_future(async move {
+            match sent.await {
+                // Release 42c0db0, which has no users.
+                Err(error) if error.kind == capnp::ErrorKind::Unimplemented => Ok(None),
+                reply => reply.map(Some),
+            }
+        });
+        let Some(reply) = self.reply(to, answered).await? else { return Ok((Vec::new(), false)) };
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
         decode_optional_failure(reply.has_error(), reply.get_error())?;
-        Ok(reply.get_table().map_err(|error| self.lost(to, &error))?.to_vec())
+        Ok((reply.get_table().map_err(|error| self.lost(to, &error))?.to_vec(), reply.get_pending()))
     }
 }
 

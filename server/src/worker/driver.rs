@@ -164,7 +164,7 @@ impl Driver {
             coordinator: Coordinator::new(config),
             has_stamps: false,
             clients: PendingCalls::new(),
-            links: Links::default(),
+            links: Links::new(node.config.memory.queue_bytes()),
             reads: (Vec::new(), Vec::new()),
             hint_reads: Vec::new(),
             results: Vec::new(),

@@ -90,8 +90,14 @@ impl NodeParts {
             operation_metrics: (0..workers).map(|_| OperationMetrics::default()).collect(),
             hot_keys: HotKeyCounts::new(workers),
             client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
-            peer_limit: Arc::new(AdmissionLimit::new(PEER_OPERATIONS_MAX, PEER_BYTES_MAX)),
-            backlog: Backlog::new(BACKLOG_BYTES_MAX),
+            peer_limit: Arc::new(AdmissionLimit::new(
+                config.memory.scale(PEER_OPERATIONS_MAX),
+                config.memory.scale(PEER_BYTES_MAX),
+            )),
+            backlog: Backlog::new(
+                BACKLOG_BYTES_MAX
+                    .min(config.admission.bytes_per_connection_max.max(config.memory.scale(BACKLOG_BYTES_MAX))),
+            ),
             writes_in_flight: Arc::default(),
             pacing: Pacing::default(),
             last_calls: LastCalls::new(workers),

@@ -43,6 +43,10 @@ pub struct StoreConfig {
     pub cache_bytes: u64,
     /// Memory for the latest writes, which watchers read; 0 for none.
     pub recent_bytes: u64,
+    /// Starts checkpoints early, so that the active overlays of all shards stay within this. Hints get half as much.
+    pub overlay_bytes_max: u64,
+    /// Lowers the limits of the shards' write queues, so that together they stay within this. Hints get half as much.
+    pub queue_bytes_max: usize,
     /// Whether a writer stays awake between groups that follow each other closely.
     pub busy_poll: bool,
     /// The longest value that is accepted.
@@ -73,6 +77,8 @@ impl StoreConfig {
             max_bytes: None,
             cache_bytes: CACHE_BYTES,
             recent_bytes: RECENT_BYTES,
+            overlay_bytes_max: u64::MAX,
+            queue_bytes_max: usize::MAX,
             busy_poll: false,
             value_bytes_max: 1 << 20,
             is_filesystem_forced: false,

@@ -16,6 +16,7 @@ const STAMP_ACCEPTOR: &str = "acceptor";
 const STAMP_STAGED: &str = "staged";
 const STAMP_DEPARTURES: &str = "departures";
 const STAMP_ACCESS: &str = "access";
+const STAMP_ACCESS_PENDING: &str = "access-pending";
 const STAMP_SETTINGS: &str = "settings";
 
 impl Store {
@@ -116,6 +117,16 @@ impl Store {
     /// Stores them durably.
     pub fn put_access(&self, table: &[u8]) -> Result<(), OpenError> {
         self.directory.put_stamp(STAMP_ACCESS, table)
+    }
+
+    /// Whether the node has yet to learn the cluster's users; `None` if that was never stored.
+    pub fn is_access_pending(&self) -> Result<Option<bool>, OpenError> {
+        Ok(self.directory.stamp_if_any(STAMP_ACCESS_PENDING)?.map(|stored| stored != [0]))
+    }
+
+    /// Stores that durably. Releases before 0.2.0 ignore and keep it.
+    pub fn put_access_pending(&self, is_pending: bool) -> Result<(), OpenError> {
+        self.directory.put_stamp(STAMP_ACCESS_PENDING, &[u8::from(is_pending)])
     }
 
     /// The cluster settings; the default if they were never stored. Releases before 0.2.0 ignore and keep them.

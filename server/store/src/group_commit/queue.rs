@@ -143,6 +143,7 @@ struct State<O> {
     long_is_due: bool,
     writes: usize,
     bytes: usize,
+    bytes_max: usize,
     is_closed: bool,
 }
 
@@ -244,6 +245,7 @@ impl<O> Default for Queue<O> {
             long_is_due: false,
             writes: 0,
             bytes: 0,
+            bytes_max: QUEUE_BYTES_MAX,
             is_closed: false,
         };
         Self { state: Mutex::new(state), changed: Condvar::new() }
@@ -251,6 +253,11 @@ impl<O> Default for Queue<O> {
 }
 
 impl<O: Payload> Queue<O> {
+    /// Lowers the limit of queued bytes.
+    pub(crate) fn limit_bytes(&self, bytes_max: usize) {
+        self.lock().bytes_max = bytes_max.min(QUEUE_BYTES_MAX);
+    }
+
     /// Adds a batch of a caller that has `in_flight` writes (0 if it is no client), or returns it if the queue is full.
     /// An empty queue takes a single batch of any size: otherwise that batch could never be written.
     pub(crate) fn submit(
@@ -265,7 +272,7 @@ impl<O: Payload> Queue<O> {
         if state.is_closed {
             return refuse(error::closing(), submissions);
         }
-        let is_over = state.writes + submissions.len() > QUEUE_WRITES_MAX || state.bytes + bytes > QUEUE_BYTES_MAX;
+        let is_over = state.writes + submissions.len() > QUEUE_WRITES_MAX || state.bytes + bytes > state.bytes_max;
         if is_over && state.writes > 0 {
             return refuse(error::overloaded(), submissions);
         }
@@ -479,6 +486,14 @@ mod tests {
         let few = GroupLimits { bytes: 500_000, ..LIMITS };
         assert_eq!(take(&queue, few), [200_000, 200_001]);
         assert_eq!(take(&queue, few), [100_000, 100_001, 100_002], "up to SHARED_BYTES, and the write beyond");
+    }
+
+    #[test]
+    fn a_memory_limit_lowers_the_bytes_that_may_wait() {
+        let (queue, completions) = (Queue::<usize>::default(), alone());
+        queue.limit_bytes(100 + 2 * super::OPERATION_OVERHEAD_BYTES);
+        let submit = |operation| queue.submit(&completions, vec![Submission { token: None, operation }], 0).is_ok();
+        assert_eq!([60, 41, 40].map(submit), [true, false, true]);
     }
 
     #[test]

@@ -85,6 +85,8 @@ impl Hints {
         let space = Space::new(Arc::clone(&opened.tables.file), Some(file_bytes), 1);
         let shared = Arc::new(SharedHints::new(opened, bounds, recent));
         let log = CommitLog::new(NAME.to_owned(), Arc::clone(&shared.tables), journal);
+        let log = log.map(|log| log.with_memory(config.overlay_bytes_max / 2));
+        shared.queue.limit_bytes(config.queue_bytes_max / 2);
         let log = log.map_err(OpenError::io(&path, "could not start the thread that makes checkpoints"))?;
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(|error| OpenError::Configuration(format!("no randomness: {error}")))?;

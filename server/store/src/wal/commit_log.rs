@@ -119,6 +119,8 @@ pub(crate) struct CommitLog<T, D: Disk = Folder> {
     checkpointer: Checkpointer,
     /// A checkpoint begins when the active overlay reaches this size.
     overlay_max: OverlayMax,
+    /// What the memory limit leaves for the active overlay.
+    memory_bytes: u64,
     /// The last checkpoint found no space.
     retry: Option<Retry>,
     /// Whether the next commit goes to the tables at once.
@@ -337,10 +339,17 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
             running: None,
             checkpointer,
             overlay_max: OverlayMax::of(u64::MAX, 0),
+            memory_bytes: u64::MAX,
             retry: None,
             is_direct: false,
             heavy_at: Instant::now(),
         })
+    }
+
+    /// Keeps the active overlay within this much memory.
+    pub(crate) fn with_memory(mut self, bytes: u64) -> Self {
+        self.memory_bytes = bytes;
+        self
     }
 
     /// Measures how full the tables are, with what they do not have yet.
@@ -357,7 +366,8 @@ impl<T: Journalled + Send + 'static, D: Disk> CommitLog<T, D> {
         need: &SpaceNeeded,
     ) -> Result<(), AbortReason> {
         self.is_direct = false;
-        self.overlay_max = OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max());
+        self.overlay_max =
+            OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max()).within(self.memory_bytes);
         let group = SpaceNeeded { bytes: need.bytes + need.writes * WRITE_OVERHEAD_BYTES, ..*need };
         let pending = SpaceNeeded {
             writes: group.writes + self.active.entries + self.frozen.entries,
@@ -544,6 +554,12 @@ impl OverlayMax {
             bytes: (cache_bytes / OVERLAYS_IN_CACHE).clamp(OVERLAY_BYTES_MIN, OVERLAY_BYTES_MAX).min(on_disk),
             journal_bytes: JOURNAL_BYTES_MAX.min(on_disk),
         }
+    }
+
+    fn within(self, memory_bytes: u64) -> Self {
+        /// What a short entry takes with its index and allocations.
+        const ENTRY_BYTES: u64 = 256;
+        Self { entries: self.entries.min(memory_bytes / ENTRY_BYTES), bytes: self.bytes.min(memory_bytes), ..self }
     }
 
     /// How full an overlay is; a checkpoint is due at 1.
