@@ -52,7 +52,6 @@ fn one_command_sets_the_version_in_all_files() {
         "Cargo.lock",
         "tests/fuzz/libfuzzer/Cargo.lock",
         "bench/peers/Cargo.lock",
-        "bench/libraries/Cargo.lock",
         "package.json",
         "sdk-node/package.json",
         "sdk-node/package-lock.json",
