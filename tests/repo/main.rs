@@ -2,6 +2,5 @@
 
 mod documents;
 mod markdown;
-mod skins;
 mod tidy;
 mod version;
