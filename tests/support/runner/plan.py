@@ -156,6 +156,8 @@ class Plan:
         """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
         clippy = ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
         yield Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
+        # Without micromamba it compiles cargo-deny first.
+        yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
         # For the whole workspace, although two packages have failpoints: for those alone, their dependencies would be
         # compiled again with fewer features.
