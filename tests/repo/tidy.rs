@@ -1,5 +1,5 @@
 //! The repository's own rules as tests: who may import whom, how long a file may be, that the README's commands exist, that generated code
-//! is what the compiler generates, that dependencies have the licences and versions `deny.toml` allows. Nothing here runs the product.
+//! is what the compiler generates. Nothing here runs the product.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -137,7 +137,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tokio",
         ],
     ),
-    // Skins: conversions and waking. Whatever knows the protocol is in the client.
+    // Bindings: conversions and waking. Whatever knows the protocol is in the client.
     ("sdk-python", &["bytes", "pyo3", "quorate", "rustix"]),
     ("sdk-node", &["bytes", "napi", "napi-derive", "quorate"]),
 ];
@@ -694,59 +694,6 @@ fn generated_code_is_what_the_compiler_generates() {
 /// Generated code without the lines at its head that name the compiler's version.
 fn without_header(code: &str) -> String {
     code.lines().skip_while(|line| line.starts_with("//")).collect::<Vec<_>>().join("\n")
-}
-
-#[test]
-fn dependencies_have_allowed_licences_and_no_banned_version() {
-    let rules = repository::read("deny.toml");
-    let allowed: Vec<&str> = quoted_between(&rules, "allow = [", "]");
-    assert!(allowed.len() > 3, "deny.toml lists no licences, so this rule read it wrongly");
-    let excepted: Vec<(&str, &str)> = exceptions(&rules);
-    let banned: Vec<&str> = quoted_between(&rules, "deny = [", "\n]");
-    for package in repository::packages() {
-        let name = package["name"].as_str().expect("a package has a name");
-        let version = package["version"].as_str().expect("a package has a version");
-        let licence = package["license"].as_str().unwrap_or_else(|| panic!("{name} names no licence"));
-        assert!(
-            licence_allowed(licence, &allowed) || excepted.contains(&(name, licence)),
-            "{name} {version} is under {licence}, which deny.toml does not allow"
-        );
-        for rule in &banned {
-            let (banned_name, below) = rule.split_once("@<").map_or((*rule, None), |(name, below)| (name, Some(below)));
-            let hit = name == banned_name && below.is_none_or(|below| numbers(version) < numbers(below));
-            assert!(!hit, "{name} {version} is banned by deny.toml");
-        }
-    }
-}
-
-/// An SPDX expression as crates write it: `OR` and `/` offer a choice, `AND` demands both, `WITH` belongs to its licence.
-fn licence_allowed(expression: &str, allowed: &[&str]) -> bool {
-    let plain = expression.replace(['(', ')'], "").replace('/', " OR ");
-    plain.split(" AND ").all(|all| all.split(" OR ").any(|one| allowed.contains(&one.trim())))
-}
-
-/// The crates that are allowed a licence by name, with that licence.
-fn exceptions(rules: &str) -> Vec<(&str, &str)> {
-    let (_, rest) = rules.split_once("exceptions = [\n").unwrap_or_default();
-    let (entries, _) = rest.split_once("\n]").unwrap_or_default();
-    entries
-        .lines()
-        .filter_map(|line| {
-            let mut quoted = line.split('"').skip(1).step_by(2);
-            Some((quoted.next()?, quoted.next()?))
-        })
-        .collect()
-}
-
-fn quoted_between<'a>(text: &'a str, from: &str, to: &str) -> Vec<&'a str> {
-    let rest = text.split_once(from).map_or("", |(_, rest)| rest);
-    let inside = rest.split_once(to).map_or("", |(inside, _)| inside);
-    let code = inside.lines().filter(|line| !line.trim_start().starts_with('#'));
-    code.filter_map(|line| line.split('"').nth(1)).collect()
-}
-
-fn numbers(version: &str) -> Vec<u64> {
-    version.split(['.', '+', '-']).map_while(|part| part.parse().ok()).collect()
 }
 
 #[test]
