@@ -256,14 +256,14 @@ fn values_beyond_a_frame_stay_behind_and_can_be_asked_for_alone() {
             receipt: Receipt::default(),
         }
     };
-    let replies = [found(5 << 20), found(1), found(0)];
+    let replies = [found(5 << 20), found(21), found(20)];
     let mut message = message();
     let mut list = message.init_root::<kv_capnp::execute_reply::Builder<'_>>().init_results(3);
     convert::encode_replies(list.reborrow(), &replies);
     let decoded = convert::decode_replies(list.into_reader(), 3).unwrap();
     assert!(matches!(&decoded[0].outcome, Outcome::Found { siblings, .. } if siblings[0].value.len() == 5 << 20));
     assert!(matches!(&decoded[1].outcome, Outcome::Failed(it) if it.code == ErrorCode::TooLarge && it.retryable));
-    assert!(matches!(decoded[2].outcome, Outcome::Found { .. }));
+    assert!(matches!(decoded[2].outcome, Outcome::Found { .. }), "it may be the sum of an increment");
 }
 
 #[test]

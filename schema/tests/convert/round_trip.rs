@@ -406,20 +406,3 @@ proptest! {
         prop_assert_eq!(convert::decode_changes_page(wire, VALUE_BYTES_MAX), Ok(page));
     }
 }
-
-#[test]
-fn the_sum_of_an_increment_is_sent_even_if_the_reply_is_full() {
-    let found = |value: Vec<u8>| {
-        let sibling = Sibling { value_bytes: value.len() as u32, value: value.into(), clock: 1, hash: 1, expires: 0 };
-        Reply {
-            outcome: Outcome::Found { siblings: vec![sibling], context: Bytes::new() },
-            receipt: Receipt::default(),
-        }
-    };
-    let replies = [found(vec![0; convert::BATCH_BYTES_MAX]), found(i64::MIN.to_string().into()), found(vec![0; 21])];
-    let mut message = message();
-    let mut wire: kv_capnp::execute_reply::Builder<'_> = message.init_root();
-    convert::encode_replies(wire.reborrow().init_results(3), &replies);
-    let decoded = convert::decode_replies(wire.into_reader().get_results().unwrap(), 3).unwrap();
-    assert!(decoded[1] == replies[1] && matches!(decoded[2].outcome, Outcome::Failed(_)));
-}

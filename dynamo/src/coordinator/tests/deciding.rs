@@ -47,10 +47,11 @@ impl Voting {
         })
     }
 
-    /// Lets a write fail whose value only this node has accepted, and drops the requests that are left of it.
+    /// Lets a write fail whose value only this node has accepted, and cuts the third owner off: the next majority finds it.
     fn leave_at_first_owner(&mut self) {
         self.decide(&[0]);
         self.desk.effects.clear();
+        self.desk.step(Input::PeerState { node: NodeIndex(2), reachable: false });
     }
 
     /// Has the owners vote until there is a reply. Values reach only some of them.

@@ -1,3 +1,5 @@
+//! What enters a log, what is evicted, and what a reader sees of both.
+
 use alloc::{format, string::String, vec::Vec};
 
 use bytes::Bytes;
