@@ -9,10 +9,12 @@ mod driver;
 mod hot_keys;
 mod intake;
 mod local_caller;
+mod local_writes;
 mod node_parts;
 mod operation_metrics;
 mod pacing;
 mod pending_calls;
+mod refusal_log;
 mod replica_requests;
 mod sharing;
 mod worker_tasks;
@@ -27,7 +29,7 @@ use crate::{
     peer::{PeerConnections, connecting},
 };
 
-pub use self::local_caller::{KeyRead, LocalCaller, WorkerHandle};
+pub use self::local_caller::{LocalCall, LocalCaller, WorkerHandle};
 pub(crate) use self::{
     admission::{AdmissionLimit, Admitted, ConnectionQuota},
     driver::{Driver, Terms, refusal},

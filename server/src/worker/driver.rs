@@ -91,6 +91,8 @@ pub(crate) struct Terms {
     pub(crate) deadline: Tick,
     /// The trace that the request belongs to.
     pub(crate) trace: Option<TraceContext>,
+    /// The caller chose this node without knowing the ring, so writes go on to their usual coordinator.
+    pub(crate) is_unrouted: bool,
 }
 
 pub(crate) struct Driver {
@@ -299,7 +301,7 @@ impl Driver {
         call: PendingCallId,
         first: usize,
         operations: impl IntoIterator<Item = Result<Operation, Failure>>,
-        terms @ Terms { hops, deadline, .. }: Terms,
+        terms @ Terms { hops, deadline, is_unrouted, .. }: Terms,
     ) {
         let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
         let mut for_others = proposers::ForOthers::new();
@@ -320,7 +322,10 @@ impl Driver {
                     }
                     Ok(operation) => {
                         let request = RequestId(ticket.0);
-                        let input = Input::Client { request, operation, hops, deadline, now_wall_ms };
+                        let input = match is_unrouted {
+                            true => Input::Unrouted { request, operation, deadline, now_wall_ms },
+                            false => Input::Client { request, operation, hops, deadline, now_wall_ms },
+                        };
                         state.coordinator.step(now, input, effects);
                     }
                     Err(failure) => self.reply(state, ticket, refusal(failure)),

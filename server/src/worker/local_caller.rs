@@ -1,24 +1,42 @@
-//! Callers whose connections another interface than RPC serves on the workers. Their reads begin here at once, without a client and its
-//! connection in between.
+//! Callers of another interface than RPC, whose connections the workers serve. Their operations enter the node directly, with the caller's
+//! identity and address, and pass the same admission control, rights and metrics as those of RPC.
 
 use std::{
     cell::{Cell, RefCell},
     net::SocketAddr,
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
-use dynamo::operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, Reply};
+use dynamo::{
+    access::Role,
+    hlc,
+    operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
+};
 use schema::convert::TraceContext;
 use tokio::{
     sync::Notify,
     task::{AbortHandle, spawn_local},
+    time::sleep,
 };
 use wire::Certificate;
 
-use super::{Begun, ConnectionQuota, Driver, Intake, Results, Terms};
-use crate::access::{Caller, Origin};
+use super::{Begun, ConnectionQuota, Driver, Intake, Results, Terms, local_writes::Tracked, refusal};
+use crate::{
+    access::{Caller, Origin, audit},
+    clock::wall_ms,
+};
+
+/// The timeout of the first attempts, as in clients: it leaves time to go around a frozen node.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The first and the longest pause before a retry.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// Attempts in doubt after which an owner stops forwarding a write to the usual coordinator, which may be cut off from the others.
+const FORWARDED_ATTEMPTS_MAX: u32 = 2;
 
 /// A worker, for what it serves besides RPC.
 pub struct WorkerHandle(Rc<Driver>);
@@ -46,20 +64,25 @@ struct Known {
     watch: AbortHandle,
 }
 
-/// A read of one key.
-pub struct KeyRead<'a> {
-    pub address: Address,
-    pub consistency: Consistency,
-    pub without_values: bool,
-    /// `None` for the node's usual time.
-    pub timeout: Option<Duration>,
-    /// The trace that the request belongs to, as its header says.
+/// The parameters of a call besides its operations.
+#[derive(Clone, Copy)]
+pub struct LocalCall<'a> {
+    /// Empty for the user of the connection's certificate, or for an anonymous caller.
+    pub token: &'a [u8],
+    /// For all attempts together.
+    pub timeout: Duration,
+    /// The trace that the call belongs to (W3C Trace Context).
     pub traceparent: Option<&'a str>,
 }
 
 impl WorkerHandle {
     pub(crate) fn new(driver: &Rc<Driver>) -> Self {
         Self(Rc::clone(driver))
+    }
+
+    /// Counts a connection that was closed because too many were open.
+    pub fn count_refused_connection(&self) {
+        self.0.counters.connections_refused.one();
     }
 
     /// The caller of a connection that was accepted. A certificate comes from an authority that this node trusts.
@@ -91,28 +114,53 @@ impl WorkerHandle {
 }
 
 impl LocalCaller {
-    /// Reads a key for whoever has this token, with this node as the coordinator. The empty token is that of the certificate, or nobody's.
-    pub async fn read(&self, token: &[u8], read: KeyRead<'_>) -> Result<Reply, Failure> {
-        let (began, driver) = (Instant::now(), &self.driver);
-        if self.refused_until.get().is_some_and(|until| began < until) {
-            return Err(Failure::new(
-                ErrorCode::Overloaded,
-                "this node has refused the last request, too; nothing was done",
-            ));
+    /// Executes operations, and returns a reply for each. Writes get their ids here, and are retried while they are in doubt. An operation
+    /// that fails without `maybe_applied` can be taken to another node.
+    pub async fn execute(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
+        if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
+            let call = LocalCall { timeout: call.timeout.min(ATTEMPT_TIMEOUT), ..call };
+            return self.attempt(call, operations.to_vec(), 0).await;
         }
-        let begun = self.begin(token, read).inspect_err(|failure| {
-            driver.refuse(failure.code, 1);
-            let pause = Duration::from_millis(failure.retry_after_ms.into());
-            self.refused_until.set((failure.code == ErrorCode::Overloaded).then(|| began + pause));
-        });
-        let (intake, Begun { results, buckets }) = begun?;
-        let mut replies = match results {
-            Results::Now(replies) => replies,
-            Results::Later(replies) => replies.await.unwrap_or_default(),
-        };
-        driver.node.client_latencies[driver.number].note(began.elapsed());
-        intake.note_read(&buckets, &replies);
-        replies.pop().ok_or_else(|| Failure::new(ErrorCode::ShuttingDown, "the node stopped before the read had ended"))
+        // Boxed to keep the future of a read small.
+        Box::pin(self.execute_with_retries(call, operations)).await
+    }
+
+    /// Fails unless the cluster serves the holder of this token.
+    pub fn authenticate(&self, token: &[u8]) -> Result<(), Failure> {
+        self.with_caller(token, Caller::check_known)
+    }
+
+    /// Fails unless the holder of this token has a role in a bucket, or in all if that is `*`.
+    pub fn check(&self, token: &[u8], role: Role, bucket: &str) -> Result<(), Failure> {
+        self.with_caller(token, |caller| caller.check(role, bucket))
+    }
+
+    /// As [`LocalCaller::check`], but a missing right is not logged.
+    pub fn may(&self, token: &[u8], role: Role, bucket: &str) -> bool {
+        self.with_caller(token, |caller| Ok(caller.may(role, bucket))).unwrap_or(false)
+    }
+
+    /// The name of the user with this token; empty for an anonymous caller.
+    pub fn user(&self, token: &[u8]) -> String {
+        self.with_caller(token, |caller| Ok(caller.user().to_owned())).unwrap_or_default()
+    }
+
+    /// Writes an administrative request to the audit log.
+    pub fn audit(&self, token: &[u8], request: &str) -> Result<(), Failure> {
+        self.with_caller(token, |caller| {
+            audit(caller, request);
+            Ok(())
+        })
+    }
+
+    /// Writes a refusal to the audit log, subject to a rate limit. `user` is `None` for invalid credentials.
+    pub fn audit_refusal(&self, user: Option<&str>, what: &str) {
+        let (from, log) = (self.origin.address, &self.driver.node.refusal_log);
+        let admitted = log.lock().unwrap_or_else(PoisonError::into_inner).admit(from.ip(), Instant::now());
+        if let Some(suppressed) = admitted {
+            let (client, what) = (self.interface, what.escape_debug());
+            tracing::warn!(target: "audit", user, %from, client, suppressed, "audit: refused: {what}");
+        }
     }
 
     /// Waits until an operator ends the connection.
@@ -120,17 +168,101 @@ impl LocalCaller {
         self.end.notified().await;
     }
 
-    fn begin(&self, token: &[u8], read: KeyRead<'_>) -> Result<(Rc<Intake>, Begun), Failure> {
-        let driver = &self.driver;
-        driver.node.lifecycle.check_welcome()?;
-        let KeyRead { address, consistency, without_values, timeout, traceparent } = read;
-        let budget_ms = timeout.map_or(0, |timeout| u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX).max(1));
-        let trace = traceparent.and_then(TraceContext::parse);
-        let terms = Terms { hops: 0, deadline: driver.deadline(budget_ms), trace };
-        let operation = Operation { address, consistency, action: Action::Get { without_values } };
-        let intake = self.intake(token)?;
-        let begun = intake.begin(terms, 1, |_| Ok(vec![Ok(operation)]))?;
+    async fn execute_with_retries(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
+        let (began, ids) = (Instant::now(), &self.driver.node.write_ids);
+        let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
+        let track = |operation: &Operation| {
+            let is_strong = str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name));
+            ids.begin(operation.clone(), is_strong, now)
+        };
+        let mut pending: Vec<(usize, Tracked)> = operations.iter().map(track).enumerate().collect();
+        let mut finished = Vec::with_capacity(pending.len());
+        let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
+        loop {
+            // Later attempts get more time, for a cluster that is slow rather than broken.
+            let timeout =
+                call.timeout.saturating_sub(began.elapsed()).min(ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
+            let sent = pending.iter().map(|(_, tracked)| tracked.operation.clone()).collect();
+            let replies = self.attempt(LocalCall { timeout, ..call }, sent, attempts_in_doubt).await;
+            let has_time = began.elapsed() + pause + PAUSE_MIN < call.timeout;
+            let mut retried = Vec::new();
+            for ((index, mut tracked), reply) in pending.into_iter().zip(replies) {
+                if matches!(&reply.outcome, Outcome::Failed(failure) if tracked.should_retry(failure)) && has_time {
+                    retried.push((index, tracked));
+                } else {
+                    finished.push((index, ids.finish(&tracked, reply)));
+                }
+            }
+            if retried.is_empty() {
+                break;
+            }
+            attempts_in_doubt += u32::from(retried.iter().any(|(_, tracked)| tracked.is_in_doubt));
+            pending = retried;
+            if !pause.is_zero() {
+                sleep(pause).await;
+            }
+            pause = pause.saturating_mul(2).clamp(PAUSE_MIN, PAUSE_MAX);
+        }
+        finished.sort_unstable_by_key(|(index, _)| *index);
+        finished.into_iter().map(|(_, reply)| reply).collect()
+    }
+
+    async fn attempt(&self, call: LocalCall<'_>, operations: Vec<Operation>, attempts_in_doubt: u32) -> Vec<Reply> {
+        let (began, driver, count) = (Instant::now(), &self.driver, operations.len());
+        if self.refused_until.get().is_some_and(|until| began < until) {
+            let message = "this node has refused the last request, too; nothing was done";
+            return vec![refusal(Failure::new(ErrorCode::Overloaded, message)); count];
+        }
+        let has_writes = operations.iter().any(|operation| !matches!(operation.action, Action::Get { .. }));
+        let (intake, Begun { results, buckets }) = match self.begin(call, operations, attempts_in_doubt) {
+            Ok(begun) => begun,
+            Err(failure) => {
+                driver.refuse(failure.code, count);
+                let pause = Duration::from_millis(failure.retry_after_ms.into());
+                self.refused_until.set((failure.code == ErrorCode::Overloaded).then(|| began + pause));
+                return vec![refusal(failure); count];
+            }
+        };
+        let mut replies = match results {
+            Results::Now(replies) => replies,
+            Results::Later(replies) => replies.await.unwrap_or_default(),
+        };
+        driver.node.client_latencies[driver.number].note(began.elapsed());
+        intake.note_read(&buckets, &replies);
+        replies.resize_with(count, || {
+            let stopped = Failure::new(ErrorCode::ShuttingDown, "the node stopped before the operation had ended");
+            refusal(Failure { maybe_applied: has_writes, ..stopped })
+        });
+        replies
+    }
+
+    fn begin(
+        &self,
+        call: LocalCall<'_>,
+        operations: Vec<Operation>,
+        attempts_in_doubt: u32,
+    ) -> Result<(Rc<Intake>, Begun), Failure> {
+        let (driver, lifecycle) = (&self.driver, &self.driver.node.lifecycle);
+        // A drained node finishes its writes in doubt: no other node has their ids.
+        if attempts_in_doubt == 0 {
+            lifecycle.check_welcome()?
+        } else {
+            lifecycle.check_serving()?
+        }
+        let terms = Terms {
+            hops: 0,
+            deadline: driver.deadline(u32::try_from(call.timeout.as_millis()).unwrap_or(u32::MAX).max(1)),
+            trace: call.traceparent.and_then(TraceContext::parse),
+            is_unrouted: attempts_in_doubt < FORWARDED_ATTEMPTS_MAX,
+        };
+        let intake = self.intake(call.token)?;
+        let begun = intake.begin(terms, operations.len(), |_| Ok(operations.into_iter().map(Ok).collect()))?;
         Ok((intake, begun))
+    }
+
+    fn with_caller<T>(&self, token: &[u8], ask: impl FnOnce(&Caller) -> Result<T, Failure>) -> Result<T, Failure> {
+        let intake = self.intake(token)?;
+        ask(intake.caller.as_deref().expect("a local intake has a caller"))
     }
 
     /// For whoever has this token.
@@ -142,6 +274,16 @@ impl LocalCaller {
             && (&known.token[..], known.was_open) == (token, is_open)
         {
             return Ok(Rc::clone(&known.intake));
+        }
+        // This also refuses the tokens with which nodes vouch for users: those never come from outside.
+        if !token.is_empty()
+            && let Err(failure) = access.check_token(token)
+        {
+            if failure.code == ErrorCode::Unauthenticated {
+                self.driver.counters.hellos_refused.one();
+                self.audit_refusal(None, &failure.message);
+            }
+            return Err(failure);
         }
         let caller = Caller::recognise(access, &self.origin, token, self.interface)?;
         let (ended, end) = (caller.ended(), Rc::clone(&self.end));

@@ -1,7 +1,7 @@
 //! The parts of the node that its workers use, and the limits that all workers share: of operations and bytes in flight, and of connections.
 
 use std::sync::{
-    Arc,
+    Arc, Mutex,
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
@@ -9,8 +9,9 @@ use schema::convert::RepairStatus;
 use store::Store;
 
 use super::{
-    admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, operation_metrics::OperationMetrics,
-    pacing::Pacing, sharing::LastCalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
+    admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
+    operation_metrics::OperationMetrics, pacing::Pacing, refusal_log::RefusalLog, sharing::LastCalls,
+    worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
@@ -61,6 +62,8 @@ pub(crate) struct NodeParts {
     /// The writes that the workers coordinate, for watches.
     pub(crate) writes_in_flight: Arc<WritesInFlight>,
     pub(super) pacing: Pacing,
+    pub(super) write_ids: WriteIds,
+    pub(super) refusal_log: Mutex<RefusalLog>,
     pub(super) last_calls: LastCalls,
     /// Whether a worker polls instead of sleeping.
     pub(super) is_polling: AtomicBool,
@@ -94,6 +97,8 @@ impl NodeParts {
             backlog: Backlog::new(BACKLOG_BYTES_MAX),
             writes_in_flight: Arc::default(),
             pacing: Pacing::default(),
+            write_ids: WriteIds::new(),
+            refusal_log: Mutex::default(),
             last_calls: LastCalls::new(workers),
             is_polling: AtomicBool::new(false),
             connections: AtomicUsize::new(0),

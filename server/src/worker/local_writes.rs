@@ -1,0 +1,192 @@
+//! Operation ids and retry rules for writes that begin on this node, where no client library provides them (`docs/protocol.md`, "Retries
+//! in strong buckets"). A write that may have been applied keeps its id, so that a retry can't apply it twice.
+
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicU64, Ordering},
+};
+
+use dynamo::{
+    condition::Condition,
+    ident::{OpId, STAMP_MIN},
+    operation::{Action, Basis, ErrorCode, Failure, Operation, Outcome, Reply},
+    token,
+};
+
+/// Attempts of a write in doubt whose error is unlikely to pass before its deadline.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// The source of ids for all local callers of a node.
+pub(crate) struct WriteIds {
+    client: u64,
+    sequence: AtomicU64,
+    /// The highest clock of an acknowledged write. Later writes get a higher one, whichever node coordinates them.
+    seen_clock: AtomicU64,
+    /// The last id of each lane without a write in flight. There are at most as many lanes as there were concurrent writes.
+    free_lanes: Mutex<Vec<OpId>>,
+}
+
+/// An operation from its first attempt to its last. Reads pass through unchanged.
+pub(super) struct Tracked {
+    pub(super) operation: Operation,
+    /// Whether an attempt may have been applied.
+    pub(super) is_in_doubt: bool,
+    /// The lane that is freed at the end. `None` after a refused stamp: the new one may be too far ahead for other keys.
+    lane: Option<OpId>,
+    attempts: u32,
+}
+
+impl WriteIds {
+    pub(crate) fn new() -> Self {
+        let (sequence, seen_clock, free_lanes) = (AtomicU64::new(1), AtomicU64::new(0), Mutex::default());
+        Self { client: random(), sequence, seen_clock, free_lanes }
+    }
+
+    /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
+    pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> Tracked {
+        let mut lane = None;
+        if let Action::Put { op_id, seen_clock, .. } | Action::Delete { op_id, seen_clock, .. } = &mut operation.action
+        {
+            *seen_clock = self.seen_clock.load(Ordering::Relaxed);
+            lane = is_strong.then(|| self.take_lane(now));
+            let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
+            *op_id = lane.unwrap_or_else(plain);
+        }
+        Tracked { operation, is_in_doubt: false, lane, attempts: 0 }
+    }
+
+    /// Returns the reply for the caller, which says whether any attempt may have been applied.
+    pub(super) fn finish(&self, tracked: &Tracked, reply: Reply) -> Reply {
+        if let Some(lane) = tracked.lane {
+            self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
+        }
+        if let Outcome::Stored { clock, .. } = &reply.outcome {
+            self.seen_clock.fetch_max(*clock, Ordering::Relaxed);
+        }
+        let outcome = match reply.outcome {
+            Outcome::Failed(failure) if tracked.is_in_doubt => Outcome::Failed(failure.after_another()),
+            outcome => outcome,
+        };
+        Reply { outcome, receipt: reply.receipt }
+    }
+
+    fn take_lane(&self, now: u64) -> OpId {
+        let free = self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let last = free.unwrap_or_else(|| OpId::stamped(random(), STAMP_MIN));
+        OpId::stamped(last.client, now.max(last.sequence.saturating_add(1)))
+    }
+}
+
+impl Tracked {
+    /// Records the failure of an attempt, and returns whether this node should make another one. A write that was certainly not applied is
+    /// not retried here, except with a new stamp: its caller can take it to another node.
+    pub(super) fn should_retry(&mut self, failure: &Failure) -> bool {
+        let (Action::Put { op_id, basis, .. } | Action::Delete { op_id, basis, .. }) = &mut self.operation.action
+        else {
+            return false;
+        };
+        self.attempts += 1;
+        if failure.code == ErrorCode::Conflict {
+            // A strong bucket recognises a write that it has applied. A late attempt can only succeed where no value is expected.
+            self.is_in_doubt = failure.maybe_applied || self.is_in_doubt && expects_no_value(basis);
+            return false;
+        }
+        self.is_in_doubt |= failure.maybe_applied;
+        if let Some(stale) = &failure.stale_stamp {
+            self.lane = None;
+            if !self.is_in_doubt {
+                *op_id = OpId::stamped(random(), stale.now.max(stale.least));
+            }
+            return !self.is_in_doubt;
+        }
+        let is_lasting = matches!(failure.code, ErrorCode::StorageFull | ErrorCode::Corrupt | ErrorCode::ShuttingDown);
+        self.is_in_doubt && failure.retryable && (!is_lasting || self.attempts < ATTEMPTS_MAX)
+    }
+}
+
+fn expects_no_value(basis: &Basis) -> bool {
+    let Basis::Context(context) = basis else { return false };
+    Condition::parse(context).is_some() || token::covered(context).is_ok_and(|covered| covered.is_empty())
+}
+
+fn random() -> u64 {
+    getrandom::u64().expect("the store has drawn random numbers when it was opened")
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use dynamo::{
+        coordinator::stale_stamp,
+        operation::{Address, Consistency, Receipt, StaleStamp},
+    };
+
+    use super::{
+        ATTEMPTS_MAX, Action, Basis, ErrorCode, Failure, OpId, Operation, Outcome, Reply, STAMP_MIN, Tracked, WriteIds,
+        token,
+    };
+
+    const NOW: u64 = STAMP_MIN + 1_000;
+
+    fn begin(ids: &WriteIds, basis: Basis) -> Tracked {
+        let address = Address::new(Bytes::from_static(b"b"), Bytes::from_static(b"k"));
+        let action = Action::Delete { basis, op_id: OpId::NONE, seen_clock: 0 };
+        ids.begin(Operation { address, consistency: Consistency::default(), action }, true, NOW)
+    }
+
+    fn id(tracked: &Tracked) -> OpId {
+        let Action::Delete { op_id, .. } = &tracked.operation.action else { panic!("no delete") };
+        *op_id
+    }
+
+    fn failed(failure: Failure) -> Reply {
+        Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
+    }
+
+    fn in_doubt(code: ErrorCode) -> Failure {
+        Failure { maybe_applied: true, ..Failure::new(code, "") }
+    }
+
+    #[test]
+    fn concurrent_writes_have_different_lanes_and_stamps_rise_within_a_lane() {
+        let ids = WriteIds::new();
+        let (first, second) = (begin(&ids, Basis::Local), begin(&ids, Basis::Local));
+        assert!(id(&first).is_stamped() && id(&first).client != id(&second).client);
+        ids.finish(&first, failed(Failure::new(ErrorCode::Unavailable, "")));
+        assert_eq!(id(&begin(&ids, Basis::Local)), OpId { client: id(&first).client, sequence: NOW + 1 });
+    }
+
+    #[test]
+    fn a_write_gets_a_new_stamp_only_while_no_attempt_is_in_doubt() {
+        let (ids, stale) = (WriteIds::new(), stale_stamp(StaleStamp { now: NOW, least: NOW + 7 }));
+        let mut write = begin(&ids, Basis::Local);
+        assert!(write.should_retry(&stale));
+        let restamped = id(&write);
+        assert_eq!(restamped.sequence, NOW + 7);
+        assert!(write.should_retry(&in_doubt(ErrorCode::QuorumTimeout)));
+        assert!(!write.should_retry(&stale));
+        assert_eq!(id(&write), restamped);
+        let reply = ids.finish(&write, failed(stale));
+        assert!(matches!(reply.outcome, Outcome::Failed(failure) if failure.maybe_applied));
+        assert_eq!(id(&begin(&ids, Basis::Local)).sequence, NOW, "other keys do not inherit the stamp");
+    }
+
+    #[test]
+    fn only_writes_in_doubt_are_retried_and_lasting_errors_end_them() {
+        let mut write = begin(&WriteIds::new(), Basis::Local);
+        assert!(!write.should_retry(&Failure::new(ErrorCode::Unavailable, "")));
+        let mut write = begin(&WriteIds::new(), Basis::Local);
+        let retries = (0..10).take_while(|_| write.should_retry(&in_doubt(ErrorCode::StorageFull))).count();
+        assert_eq!(retries + 1, ATTEMPTS_MAX as usize);
+    }
+
+    #[test]
+    fn a_conflict_ends_the_doubt_unless_no_value_was_expected() {
+        for (basis, stays) in [(Basis::Local, false), (Basis::Context(Bytes::from_static(&token::ABSENT)), true)] {
+            let mut write = begin(&WriteIds::new(), basis);
+            write.should_retry(&in_doubt(ErrorCode::QuorumTimeout));
+            assert!(!write.should_retry(&Failure::new(ErrorCode::Conflict, "")));
+            assert_eq!(write.is_in_doubt, stays);
+        }
+    }
+}
