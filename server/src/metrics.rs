@@ -88,6 +88,14 @@ const COUNTED: &[(&str, &str, &str)] = &[
 ];
 
 impl Metric {
+    /// Keeps the series whose labels pass a test.
+    pub fn retain(&mut self, keep: impl Fn(&Labels) -> bool) {
+        match &mut self.values {
+            Values::Counter(series) | Values::Gauge(series) => series.retain(|(labels, _)| keep(labels)),
+            Values::Histogram(series) => series.retain(|(labels, _)| keep(labels)),
+        }
+    }
+
     fn counter(name: &'static str, help: &'static str, value: f64) -> Self {
         Self { name, help, values: Values::Counter(vec![(Vec::new(), value)]) }
     }

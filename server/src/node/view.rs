@@ -10,13 +10,17 @@ use std::{
     time::Duration,
 };
 
-use dynamo::{layout::Layout, operation::Failure};
+use dynamo::{
+    layout::{Layout, MemberState, NodeIndex},
+    operation::Failure,
+};
 use schema::convert::TraceContext;
 use wire::Tls;
 
 use crate::{
     access::delegated_token,
     config::Config,
+    membership::{PeerGauge, PeerHealth, RingSnapshot},
     metrics::{self, Metric},
     rpc,
     traces::TraceSpan,
@@ -25,6 +29,9 @@ use crate::{
 
 /// A node whose readiness was asked for within this time is behind a load balancer.
 const ASKED_LATELY: Duration = Duration::from_secs(60);
+
+/// Other nodes that a client is told of: any one that answers is enough.
+const OTHER_ENDPOINTS_MAX: usize = 3;
 
 #[derive(Clone)]
 pub struct NodeView {
@@ -47,7 +54,7 @@ impl NodeView {
         &self.parts.config
     }
 
-    /// The addresses at which a client in this process reaches the node: the one that others use, and that of this machine.
+    /// The addresses at which a client in this process reaches the cluster: this node's, and some of others while it drains or stops.
     pub fn endpoints(&self) -> Vec<String> {
         let ip = match self.address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -57,7 +64,11 @@ impl NodeView {
         let (own, here) = (self.parts.config.own_address(), SocketAddr::new(ip, self.address.port()).to_string());
         // A port that the system chose is in no configuration.
         let own = Some(own).filter(|own| *own != here && !own.ends_with(":0"));
-        own.into_iter().chain([here]).collect()
+        let known = self.parts.membership.ring_snapshot();
+        let count = if self.parts.lifecycle.check_welcome().is_ok() { 0 } else { OTHER_ENDPOINTS_MAX };
+        let others = known.others().filter(|(index, _)| is_reachable(&known, *index));
+        let others = others.filter_map(|(_, member)| member.addresses.first().cloned()).take(count);
+        own.into_iter().chain([here]).chain(others).collect()
     }
 
     pub fn layout(&self) -> Arc<Layout> {
@@ -84,6 +95,13 @@ impl NodeView {
             "failed" => Err("this node's store has failed"),
             _ => Ok(()),
         }
+    }
+
+    /// Whether the ring has other active members, and this node reaches none of them.
+    pub fn is_isolated(&self) -> bool {
+        let known = self.parts.membership.ring_snapshot();
+        known.others().any(|(_, member)| member.state == MemberState::Active)
+            && !known.others().any(|(index, _)| is_reachable(&known, index))
     }
 
     /// From now on load balancers should use other nodes. This one serves on.
@@ -136,4 +154,8 @@ impl NodeView {
         let secrets = self.parts.membership.secrets.known();
         (!secrets.current.is_default()).then(|| delegated_token(&secrets.current, user))
     }
+}
+
+fn is_reachable(known: &RingSnapshot, peer: NodeIndex) -> bool {
+    known.gauges(peer).map(PeerGauge::health).any(|health| matches!(health, PeerHealth::Up | PeerHealth::Suspect))
 }
