@@ -1,12 +1,15 @@
-//! A node's HTTP interface: keys for programs in any language, metrics, health checks, and the console. It uses the cluster as every other
-//! client does, with the identity of whoever asks: nodes check the rights, and a request goes on when other nodes fail.
+//! A node's HTTP interface: keys for programs in any language, metrics, health checks, and the console.
 //!
-//! The node's workers serve the connections, so that a read begins where its connection is. What may take long has threads of its own.
+//! The node's workers serve the connections, and reads, writes and batches enter the node there with the caller's identity. Lists, watches,
+//! sessions, operators' requests and failover to other nodes use a client. Requests that may take long have threads of their own.
 
 mod accepting;
 mod batch;
 mod changes;
+mod conditions;
 mod console;
+mod execution;
+mod health;
 mod keys;
 mod listing;
 mod memory;
@@ -17,6 +20,8 @@ mod problem;
 mod received;
 mod router;
 mod sessions;
+mod socket;
+mod streaming;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -36,10 +41,7 @@ const SHUTDOWN: Duration = Duration::from_secs(5);
 struct Gateway {
     node: NodeView,
     sessions: Sessions,
-    /// For what is being received.
-    memory: Memory,
-    /// For what batches have read and not sent yet.
-    answers: Memory,
+    memory: Arc<Memory>,
     /// For requests that may take long: a worker has other connections to serve.
     runtime: Handle,
     /// Whether the interface ends, which watches would hold up.
@@ -68,11 +70,11 @@ impl HttpServer {
         let listener = runtime.block_on(tokio::net::TcpListener::bind(address)).map_err(named)?;
         let address = listener.local_addr().map_err(named)?;
         let (stop, stopped) = watch::channel(false);
-        let [memory, answers] = [(); 2].map(|()| Memory::new(node.config().admission.bytes_max));
+        let admission = &node.config().admission;
+        let memory = Arc::new(Memory::new(admission.bytes_max, admission.bytes_per_connection_max));
         let gateway = Arc::new(Gateway {
             sessions: Sessions::new(&node),
             memory,
-            answers,
             node,
             runtime: runtime.handle().clone(),
             stopped: stopped.clone(),

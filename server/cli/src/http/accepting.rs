@@ -21,8 +21,10 @@ use tokio::{
 
 use super::{
     Gateway,
+    memory::ConnectionMemory,
     router::{self, Connection},
     sessions::Origin,
+    socket::LingeringSocket,
 };
 use server::WorkerHandle;
 use wire::{Certificate, Socket, Tls};
@@ -40,6 +42,9 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 /// Requests at the same time on one connection of HTTP/2: what browsers and proxies use at most.
 const STREAMS_MAX: u32 = 256;
 
+/// The read and write buffers of an HTTP/1.1 connection, and so the longest request head: more than the longest URL, which gets a 414.
+const BUFFER_BYTES: usize = 80 << 10;
+
 /// The name of these callers in the list of clients.
 const SOFTWARE: &str = "HTTP";
 
@@ -55,7 +60,14 @@ pub(super) async fn accept(gateway: Arc<Gateway>, listener: TcpListener, mut sto
         match accepted {
             Ok((stream, address)) => {
                 // Closed at once if there are too many: cheaper for both sides than an answer.
-                let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
+                let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+                    drop(stream);
+                    gateway
+                        .node
+                        .serve_on_worker(|worker: WorkerHandle| async move { worker.count_refused_connection() })
+                        .await;
+                    continue;
+                };
                 let (served, router, watcher) = (Arc::clone(&gateway), router.clone(), graceful.watcher());
                 let serve = async move |worker: WorkerHandle| {
                     let _slot = slot;
@@ -92,19 +104,28 @@ async fn serve(
     let user = certificate.as_ref().map(|certificate| certificate.name.clone());
     let origin = Arc::new(Origin::new(address, user, lacks_tls));
     let caller = worker.caller(SOFTWARE, address, is_encrypted, certificate);
-    let connection = Rc::new(Connection { gateway, router, origin, caller });
+    let ((socket, state), memory) = (LingeringSocket::new(socket), ConnectionMemory::new(&gateway.memory));
+    let connection = Rc::new(Connection { gateway, router, origin, caller, memory, socket: state });
     let served = Rc::clone(&connection);
     let service = service_fn(move |request: Request<Incoming>| {
         let served = Rc::clone(&served);
         async move { Ok::<_, Infallible>(router::serve(&served, request).await) }
     });
     let mut builder = Builder::new(LocalExecutor);
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).pipeline_flush(true);
+    // No `pipeline_flush`: it removes back pressure, and withholds a response while any input is buffered. With `half_close` a caller that
+    // shuts down its sending side still gets its response.
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES)
+        .half_close(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(BEGIN_TIMEOUT);
     let serving = builder.serve_connection(TokioIo::new(socket), service).into_owned();
     tokio::select! {
         served = watcher.watch(serving) => served.map_err(|error| error.to_string()),
         () = connection.caller.ended() => Err("an operator has ended it".to_owned()),
+        () = connection.memory.stalled() => Err("it does not read its responses, and memory is scarce".to_owned()),
     }
 }
 

@@ -1,45 +1,51 @@
 //! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
 //! one does not affect the others.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{mem, rc::Rc, sync::Arc};
 
 use axum::{
-    Extension,
-    body::{Body, to_bytes},
-    extract::State,
-    http::{HeaderValue, Request, Response, header},
+    body::Body,
+    http::{Response, request::Parts},
 };
 use bytes::Bytes;
-use dynamo::ident::BUCKET_DEFAULT;
-use futures_util::{StreamExt, stream};
+use dynamo::{
+    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
+    layout::Layout,
+    operation::{Action, Operation},
+};
 use serde::Deserialize;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::task::yield_now;
 
 use super::{
-    Gateway,
-    keys::{BODY_TIMEOUT, bucket, content_length},
-    listing::{LINES, LINES_AT_ONCE, error_line},
+    conditions::context_text,
+    execution::{self, Executed, Execution},
+    memory::{exact_bytes, responses_exhausted},
     parameters::{Parameters, bucket_of, user_session},
     problem::Problem,
-    sessions::Origin,
+    received::read_body,
+    router::Connection,
+    streaming::{Chunks, error_line, lines_response, produce},
 };
 use crate::{
     arguments,
-    client::{Context, Session, parse_context},
+    client::{Context, ReceiptText, parse_context},
     kv::{as_json, stored_as_json},
 };
 
 /// Most operations of one request.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// Most bytes of one request, if the longest value is no longer: the client library splits it into batches of this size.
+/// Most bytes of one request, if the longest value is no longer, as for a batch over RPC.
 const BODY_BYTES: usize = 4 << 20;
 
-/// How many operations are under way at the same time, if their answers are small.
-const AT_ONCE: usize = 1_024;
+/// Most lines of a round: what admission control lets every connection have in flight.
+const ROUND_LINES_MAX: usize = 1_024;
 
-/// Bytes of values that may be under way or wait for a caller that reads slowly.
-const ANSWER_BYTES: usize = 64 << 20;
+/// About the size of a result without its values.
+const RESULT_BYTES: usize = 512;
+
+/// Results are sent when they add up to this size.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// An operation as it is written on a line.
 #[derive(Clone, Debug, Deserialize)]
@@ -57,9 +63,6 @@ struct Line {
     as_sibling: bool,
 }
 
-/// What a line with a get has somewhere.
-const GET: &[u8] = b"\"get\"";
-
 #[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
 #[serde(rename_all = "lowercase")]
 enum Kind {
@@ -68,83 +71,119 @@ enum Kind {
     Delete,
 }
 
-pub(super) async fn carry_out(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    request: Request<Body>,
-) -> Result<Response<Body>, Problem> {
-    let (head, body) = request.into_parts();
+/// Lines that are executed together.
+#[derive(Default)]
+struct Round {
+    operations: Vec<Operation>,
+    /// For each line: why it is invalid, or `None` if it is the next of the operations.
+    errors: Vec<Option<Problem>>,
+    gets: usize,
+}
+
+pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
     let parameters = Parameters::of(&head.uri, &["level", "r", "w", "n", "timeout"])?.traced(&head.headers);
     if user_session(&head.headers)?.is_some() {
         return Err(Problem::invalid(
             "Quorate-Session: a batch belongs to no session; nothing was done, send single requests",
         ));
     }
-    let session = gateway.session(&origin, &head.headers).await?;
-    let most = BODY_BYTES.max(2 * gateway.node.config().value_bytes_max as usize);
-    let memory = gateway.memory.take(content_length(&head.headers).unwrap_or(most).min(most))?;
-    let body = timeout(BODY_TIMEOUT, to_bytes(body, most)).await;
-    let body =
-        body.map_err(|_| Problem::new("request_timeout", "the batch did not arrive in time; nothing was done"))?;
-    let too_large =
-        || format!("a batch has at most {most} bytes and {OPERATIONS_MAX} lines; nothing was done, send several");
-    let body = body.map_err(|_| Problem::new("too_large", too_large()))?;
-    let is_blank = |line: &[u8]| line.iter().all(u8::is_ascii_whitespace);
-    let body = body.strip_prefix(b"\xef\xbb\xbf").map_or_else(|| body.clone(), |rest| body.slice_ref(rest));
-    let lines: Vec<Bytes> =
-        body.split(|byte| *byte == b'\n').filter(|line| !is_blank(line)).map(|line| body.slice_ref(line)).collect();
-    if lines.len() > OPERATIONS_MAX {
-        return Err(Problem::new("too_large", too_large()));
+    let token = connection.authenticate(&head.headers)?;
+    let bytes_max = BODY_BYTES.max(2 * connection.gateway.node.config().value_bytes_max as usize);
+    let too_large = || {
+        let limits = format!("a batch has at most {bytes_max} bytes and {OPERATIONS_MAX} lines");
+        Problem::new("too_large", format!("{limits}; nothing was done, send several"))
+    };
+    let (body, upload) = read_body(&connection.gateway.memory, &head.headers, body, bytes_max, too_large).await?;
+    if lines(&body).count() > OPERATIONS_MAX {
+        return Err(too_large());
     }
-    // Their answers may be long, and the caller slow.
-    let has_gets = lines.iter().any(|line| line.windows(GET.len()).any(|part| part == GET));
-    let turn = if has_gets { Some(gateway.answers.wait(most).await?) } else { None };
-    // A get takes the share of the longest value, whatever it finds.
-    let gets_max = (ANSWER_BYTES / gateway.node.config().value_bytes_max as usize).clamp(1, AT_ONCE);
-    let (space, share) = (Arc::new(Semaphore::new(AT_ONCE)), (AT_ONCE / gets_max) as u32);
-    let results = stream::iter(lines)
-        .then(move |line| {
-            let (line, space) = (serde_json::from_slice::<Line>(&line), Arc::clone(&space));
-            async move {
-                let is_get = line.as_ref().is_ok_and(|line| line.op == Kind::Get);
-                (line, space.acquire_many_owned(if is_get { share } else { 1 }).await)
-            }
-        })
-        .map(move |(line, taken)| {
-            let (session, parameters) = (Arc::clone(&session), parameters.clone());
-            async move {
-                let answer = operate(&session, &parameters, line).await;
-                (answer.unwrap_or_else(|problem| error_line(&problem)), taken)
-            }
-        })
-        .buffered(AT_ONCE)
-        .ready_chunks(LINES_AT_ONCE)
-        .map(move |answers| {
-            // The lines that are not carried out yet are parts of the body.
-            let _kept = (&memory, &turn);
-            let text: String = answers.iter().map(|(answer, _)| &**answer).collect();
-            Ok::<_, Infallible>(Bytes::from(text))
-        });
-    let mut response = Response::new(Body::from_stream(results));
-    response.headers_mut().insert(header::CONTENT_TYPE, LINES);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let (connection, headers) = (Rc::clone(connection), head.headers.clone());
+    Ok(lines_response(produce(move |chunks| async move {
+        let execution =
+            Execution { connection: &connection, headers: &headers, token: &token, parameters: &parameters };
+        let mut lines = lines(&body).peekable();
+        while lines.peek().is_some() {
+            execute_round(&execution, &mut lines, &chunks).await;
+            // The worker has other connections to serve.
+            yield_now().await;
+        }
+        drop(upload);
+    })))
 }
 
-async fn operate(
-    session: &Session,
-    parameters: &Parameters,
-    line: Result<Line, serde_json::Error>,
-) -> Result<String, Problem> {
+fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    body.split(|byte| *byte == b'\n').filter(|line| !line.iter().all(u8::is_ascii_whitespace))
+}
+
+/// Executes the next lines and sends their results. Memory is reserved before, as if each get found the longest value.
+async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<Item = &'a [u8]>, chunks: &Chunks) {
+    let Connection { gateway, memory, .. } = execution.connection;
+    let value_bytes_max = gateway.node.config().value_bytes_max as usize;
+    let gets_max = (gateway.memory.window_bytes() / value_bytes_max).max(1);
+    let mut round = Round::default();
+    while round.errors.len() < ROUND_LINES_MAX
+        && round.gets < gets_max
+        && let Some(line) = lines.next()
+    {
+        match parse(execution, line, value_bytes_max) {
+            Ok(operation) => {
+                round.gets += usize::from(matches!(operation.action, Action::Get { .. }));
+                round.operations.push(operation);
+                round.errors.push(None);
+            }
+            Err(problem) => round.errors.push(Some(problem)),
+        }
+    }
+    let Round { operations, errors, gets } = round;
+    let base_bytes = errors.len() * RESULT_BYTES;
+    let (results, reservation) = match memory.reserve(base_bytes + gets * value_bytes_max).await {
+        Ok(mut reservation) => {
+            let results = execution.many(&operations).await;
+            // In base64 a value is a third longer.
+            reservation.shrink(base_bytes + 2 * results.iter().flatten().map(value_bytes).sum::<usize>());
+            (results, Some(reservation))
+        }
+        Err(problem) => (operations.iter().map(|_| Err(problem.clone())).collect(), None),
+    };
+    let (reservation, layout) = (Arc::new(reservation), gateway.node.layout());
+    let (count, mut results) = (errors.len(), operations.iter().zip(results));
+    let mut chunk = String::new();
+    for (index, error) in errors.into_iter().enumerate() {
+        let (mut line, found_bytes) = match error {
+            Some(problem) => (error_line(&problem), 0),
+            None => match results.next().expect("each operation has a result") {
+                (operation, Ok(executed)) => (result_line(operation, &executed, &layout), value_bytes(&executed)),
+                (_, Err(problem)) => (error_line(&problem), 0),
+            },
+        };
+        // Siblings and JSON escapes can make a line much longer than what was reserved for it.
+        let mut excess = None;
+        if found_bytes > 0 && line.len() > CHUNK_BYTES + 2 * found_bytes.min(value_bytes_max) {
+            excess = gateway.memory.try_exceed(line.len());
+            if excess.is_none() {
+                line = error_line(&responses_exhausted());
+            }
+        }
+        chunk.push_str(&line);
+        drop(line);
+        if chunk.len() >= CHUNK_BYTES || index + 1 == count {
+            let bytes = exact_bytes(mem::take(&mut chunk));
+            chunks.send(memory.attach(bytes, (Arc::clone(&reservation), excess))).await;
+        }
+    }
+}
+
+fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Result<Operation, Problem> {
     let wrong = |error: &dyn std::fmt::Display| Problem::invalid(format!("{error}; nothing was done for this line"));
-    let line = line.map_err(|error| wrong(&error))?;
-    let name = bucket_of(line.bucket.as_deref().unwrap_or(BUCKET_DEFAULT))?;
+    let line: Line = serde_json::from_slice(line).map_err(|error| wrong(&error))?;
+    let bucket = bucket_of(line.bucket.as_deref().unwrap_or(BUCKET_DEFAULT))?;
     let key = bytes("key", line.key, line.key_base64)?.ok_or_else(|| wrong(&"key: missing"))?;
     let value = bytes("value", line.value, line.value_base64)?;
-    let context = line.context.as_deref().map(parse_context).transpose().map_err(|error| wrong(&error.message))?;
+    let context = line.context.as_deref().map(context_text).map(parse_context);
+    let context = context.transpose().map_err(|error| wrong(&error.message))?;
     let ttl =
         line.ttl.as_deref().map(arguments::duration).transpose().map_err(|error| wrong(&format!("ttl: {error}")))?;
-    let (bucket, n) = (bucket(session, &name, parameters), parameters.consistency.n);
     let is_put = line.op == Kind::Put;
     if value.is_some() != is_put
         || !is_put && (ttl.is_some() || line.as_sibling)
@@ -155,27 +194,40 @@ async fn operate(
     if line.as_sibling && context.as_ref().is_some_and(|context| !context.is_empty()) {
         return Err(wrong(&"a value replaces what its context names, or nothing (as_sibling), not both"));
     }
-    let failed = |error: crate::client::Error| Problem::of(&error);
-    let result = match line.op {
-        Kind::Get => {
-            let found = bucket.get(key.clone()).n(n).lookup().await.map_err(failed)?;
-            as_json(&name, &key, &found, &session.describe(found.receipt()))
+    let value = value.unwrap_or_default();
+    for (field, bytes, bytes_max) in [("key", key.len(), KEY_BYTES_MAX), ("value", value.len(), value_bytes_max)] {
+        if bytes > bytes_max {
+            let message = format!("{field}: {bytes} bytes, but at most {bytes_max} are allowed; nothing was done");
+            return Err(Problem::new("too_large", message));
         }
-        Kind::Put => {
-            let put = bucket.put(key, value.unwrap_or_default()).n(n);
-            let context = context.or(line.as_sibling.then_some(Context::EMPTY));
-            let put = context.into_iter().fold(put, |put, context| put.context(context));
-            let stored = ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl)).await.map_err(failed)?;
-            stored_as_json("stored", &stored, &session.describe(&stored.receipt))
+    }
+    let action = match line.op {
+        Kind::Get => Action::Get { without_values: false },
+        Kind::Put => execution::put(value, context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(), ttl),
+        Kind::Delete => execution::delete(context.as_ref())?,
+    };
+    Ok(execution.operation(&bucket, key, action))
+}
+
+fn result_line(operation: &Operation, executed: &Executed, layout: &Layout) -> String {
+    let result = match executed {
+        Executed::Read(found) => {
+            let bucket = String::from_utf8_lossy(&operation.address.bucket);
+            as_json(&bucket, &operation.address.key, found, &ReceiptText::new(found.receipt(), layout))
         }
-        Kind::Delete => {
-            let delete = bucket.delete(key).n(n);
-            let deleted =
-                context.into_iter().fold(delete, |delete, context| delete.context(context)).await.map_err(failed)?;
-            stored_as_json("deleted", &deleted, &session.describe(&deleted.receipt))
+        Executed::Written(stored) => {
+            let done = if matches!(operation.action, Action::Delete { .. }) { "deleted" } else { "stored" };
+            stored_as_json(done, stored, &ReceiptText::new(&stored.receipt, layout))
         }
     };
-    Ok(format!("{result}\n"))
+    format!("{result}\n")
+}
+
+fn value_bytes(executed: &Executed) -> usize {
+    match executed {
+        Executed::Read(found) => found.siblings().iter().map(|sibling| sibling.value.len()).sum(),
+        Executed::Written(_) => 0,
+    }
 }
 
 /// Bytes that are written as text, or as base64 where they are none.

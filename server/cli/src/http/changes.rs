@@ -7,7 +7,7 @@ use axum::{
     Extension,
     body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, Response, Uri, header},
+    http::{HeaderMap, Response, StatusCode, Uri},
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
@@ -19,13 +19,13 @@ use tokio::{
 
 use super::{
     Gateway,
-    listing::{LINES, error_line},
     parameters::{Parameters, bucket_of},
     problem::Problem,
     sessions::Origin,
+    streaming::{error_line, lines_response},
 };
 use crate::{
-    client::{Marker, Watch},
+    client::{Marker, Session, Watch},
     kv::change_as_json,
 };
 
@@ -42,6 +42,8 @@ struct Watching {
     is_listing: bool,
     /// Whether the node stops.
     stopped: watch::Receiver<bool>,
+    /// Keeps the client from counting as idle.
+    _session: Arc<Session>,
 }
 
 pub(super) async fn watch(
@@ -57,14 +59,15 @@ pub(super) async fn watch(
     let since = parameters.since.unwrap_or_default();
     let mut watch = session.watch(Some(&name), &parameters.prefix, &since).resync(parameters.resync);
     // An error before the first change has a status of its own.
-    watch.start().await.map_err(|error| Problem::of(&error))?;
+    watch.start().await.map_err(|error| match error.code() {
+        // The token is of another cluster, and will never work.
+        "wrong_cluster" => Problem::of(&error).with_status(StatusCode::GONE),
+        _ => Problem::of(&error),
+    })?;
     let until = Instant::now() + parameters.timeout.unwrap_or(WAIT).min(WAIT_MAX);
     let (left, stopped) = (parameters.limit.unwrap_or(usize::MAX), gateway.stopped.clone());
-    let lines = lines(Watching { watch, until, left, is_listing: false, stopped });
-    let mut response = Response::new(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line)))));
-    response.headers_mut().insert(header::CONTENT_TYPE, LINES);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
+    let lines = lines(Watching { watch, until, left, is_listing: false, stopped, _session: session });
+    Ok(lines_response(Body::from_stream(lines.map(|line| Ok::<_, Infallible>(Bytes::from(line))))))
 }
 
 fn lines(watching: Watching) -> impl Stream<Item = String> + Send {

@@ -7,7 +7,7 @@ use axum::{
     Extension,
     body::Body,
     extract::State,
-    http::{HeaderMap, HeaderValue, Response, Uri, header},
+    http::{HeaderMap, Response, Uri},
 };
 use bytes::Bytes;
 use dynamo::{ident::StoreKey, layout::Level, operation::Address};
@@ -19,6 +19,7 @@ use super::{
     parameters::{Parameters, bucket_of},
     problem::Problem,
     sessions::Origin,
+    streaming::{error_line, lines_response},
 };
 use crate::{
     client::{Scan, Session},
@@ -26,9 +27,7 @@ use crate::{
 };
 
 /// Lines that are sent together while they come fast.
-pub(super) const LINES_AT_ONCE: usize = 64;
-
-pub(super) const LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
+const LINES_AT_ONCE: usize = 64;
 
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
@@ -51,15 +50,7 @@ pub(super) async fn list(
         let lines = lines.into_iter().map(|line| line.unwrap_or_else(|problem| error_line(&problem)));
         Ok::<_, Infallible>(Bytes::from(lines.collect::<String>()))
     });
-    let mut response = Response::new(Body::from_stream(lines));
-    response.headers_mut().insert(header::CONTENT_TYPE, LINES);
-    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    Ok(response)
-}
-
-/// An error as a line. In a list it is the last one.
-pub(super) fn error_line(problem: &Problem) -> String {
-    format!("{}\n", json!({"error": problem.as_json()}))
+    Ok(lines_response(Body::from_stream(lines)))
 }
 
 fn keys(
@@ -73,6 +64,8 @@ fn keys(
         scan: Pin<Box<Scan>>,
         left: usize,
         last: Option<StoreKey>,
+        /// Keeps the client from counting as idle.
+        _session: Arc<Session>,
     }
     let Parameters { consistency, prefix, limit, timeout, .. } = parameters;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), crate::client::Bucket::timeout);
@@ -80,7 +73,7 @@ fn keys(
     let scan = consistency.level.into_iter().fold(scan, |scan: Scan, level: Level| scan.level(level));
     let scan =
         after.into_iter().fold(scan, |scan, after| scan.first_partition(session.layout().partition(&after.id())));
-    let begin = Listing { scan: Box::pin(scan), left: limit.unwrap_or(usize::MAX), last: after };
+    let begin = Listing { scan: Box::pin(scan), left: limit.unwrap_or(usize::MAX), last: after, _session: session };
     stream::unfold(Some(begin), move |listing| {
         let prefix = prefix.clone();
         async move {

@@ -1,76 +1,257 @@
-//! The memory for bodies that are being received, or for answers that are being sent: a thousand slow callers must not take all that the node has.
+//! Byte budgets for request bodies and for responses that wait to be sent. A response is counted until its bytes have reached the socket,
+//! whichever buffer of HTTP/1.1 or HTTP/2 holds them.
+//!
+//! The budgets are sized by the admission settings but are separate from those of RPC: slow HTTP readers must not lock out other clients.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    cell::RefCell,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
+use bytes::Bytes;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::problem::Problem;
 
-/// How long a caller waits for its turn.
-const TURN_MAX: Duration = Duration::from_secs(30);
+/// How long a response waits for memory: several times as long as it takes to disconnect stalled readers.
+const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Memory is counted in pieces of this size.
-const PIECE_BYTES: usize = 1 << 10;
+/// While memory is scarce, a transfer that is stalled for this long is ended.
+pub(super) const STALL_MAX: Duration = Duration::from_secs(3);
 
+/// The unit of accounting.
+const UNIT_BYTES: usize = 1 << 10;
+
+/// About what the client behind a watch or a list prefetches while its reader is stalled.
+const PREFETCH_BYTES: usize = 4 << 20;
+
+/// The budgets of a node.
 pub(super) struct Memory {
-    pieces: Arc<Semaphore>,
-    most: usize,
+    requests: Budget,
+    responses: Budget,
+    /// For watches and lists whose readers are stalled.
+    prefetch: Budget,
+    connection_bytes: usize,
+}
+
+/// A connection's share of the budget for responses.
+pub(super) struct ConnectionMemory {
+    node: Arc<Memory>,
+    share: Budget,
+    /// Cloned into each outgoing chunk, and replaced regularly: an old one that is still alive shows a stalled reader.
+    generation: RefCell<Arc<()>>,
+}
+
+/// Response bytes, counted until this is dropped.
+pub(super) struct Reservation([OwnedSemaphorePermit; 2]);
+
+/// Request bytes, counted until this is dropped.
+#[derive(Default)]
+pub(super) struct Upload(Option<OwnedSemaphorePermit>);
+
+struct Budget {
+    units: Arc<Semaphore>,
+    units_max: usize,
+}
+
+/// Bytes on their way to the socket, with what accounts for them.
+struct Outgoing<R> {
+    bytes: Bytes,
+    _reservation: R,
+    _generation: Arc<()>,
 }
 
 impl Memory {
-    pub(super) fn new(bytes: usize) -> Self {
-        let most = (bytes / PIECE_BYTES).clamp(1, Semaphore::MAX_PERMITS);
-        Self { pieces: Arc::new(Semaphore::new(most)), most }
+    pub(super) fn new(bytes: usize, connection_bytes: usize) -> Self {
+        let [requests, responses, prefetch] = [bytes; 3].map(Budget::new);
+        Self { requests, responses, prefetch, connection_bytes: connection_bytes.min(bytes / 2) }
     }
 
-    /// Takes so many bytes until the result is dropped, or refuses if there are not as many left. A single body is always received.
-    pub(super) fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        Arc::clone(&self.pieces).try_acquire_many_owned(self.pieces_of(bytes)).map_err(|_| {
-            let message = "this node is receiving as much as it may; nothing was done, wait and try again";
-            Problem::new("overloaded", message).retryable()
-        })
+    /// Counts a request body that has grown to so many bytes. A body that is alone always fits.
+    pub(super) fn grow(&self, upload: &mut Upload, bytes: usize) -> Result<(), Problem> {
+        let held = upload.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let missing = self.requests.units_of(bytes).saturating_sub(held);
+        let more = self.requests.try_take(missing * UNIT_BYTES).ok_or_else(|| {
+            Problem::overloaded("this node is receiving as much as it may; nothing was done, wait and try again")
+        })?;
+        match &mut upload.0 {
+            Some(held) => held.merge(more),
+            None => upload.0 = Some(more),
+        }
+        Ok(())
     }
 
-    /// Takes so many bytes as soon as there are as many left.
-    pub(super) async fn wait(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let taken = timeout(TURN_MAX, Arc::clone(&self.pieces).acquire_many_owned(self.pieces_of(bytes))).await;
-        taken.ok().and_then(Result::ok).ok_or_else(|| {
-            let message = "this node is sending as much as it may; nothing was done, wait and try again";
-            Problem::new("overloaded", message).retryable()
-        })
+    /// Counts what a stalled watch or list has prefetched; `None` if too many are stalled.
+    pub(super) fn try_stall(&self) -> Option<OwnedSemaphorePermit> {
+        self.prefetch.try_take(PREFETCH_BYTES)
     }
 
-    fn pieces_of(&self, bytes: usize) -> u32 {
-        u32::try_from(bytes.div_ceil(PIECE_BYTES).min(self.most)).unwrap_or(u32::MAX)
+    /// Counts bytes beyond the reservation of a response, which may already have all of its connection's share.
+    pub(super) fn try_exceed(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.responses.try_take(bytes.min(self.connection_bytes))
     }
+
+    /// The most that one response should reserve ahead, so that several make progress together.
+    pub(super) fn window_bytes(&self) -> usize {
+        self.connection_bytes / 2
+    }
+
+    pub(super) fn is_scarce(&self) -> bool {
+        self.requests.is_scarce() || self.responses.is_scarce()
+    }
+}
+
+impl ConnectionMemory {
+    pub(super) fn new(node: &Arc<Memory>) -> Self {
+        Self { node: Arc::clone(node), share: Budget::new(node.connection_bytes), generation: RefCell::default() }
+    }
+
+    pub(super) fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let bytes = bytes.min(self.node.connection_bytes);
+        Some(Reservation([self.share.try_take(bytes)?, self.node.responses.try_take(bytes)?]))
+    }
+
+    /// Waits for memory, in the order of arrival.
+    pub(super) async fn reserve(&self, bytes: usize) -> Result<Reservation, Problem> {
+        let bytes = bytes.min(self.node.connection_bytes);
+        let both = async { Some(Reservation([self.share.take(bytes).await?, self.node.responses.take(bytes).await?])) };
+        timeout(WAIT_MAX, both).await.ok().flatten().ok_or_else(responses_exhausted)
+    }
+
+    /// Whether a reservation is enough for so many bytes.
+    pub(super) fn covers(&self, reservation: &Reservation, bytes: usize) -> bool {
+        reservation.0[0].num_permits() >= self.share.units_of(bytes)
+    }
+
+    /// Keeps a reservation until these bytes are sent, or their connection has ended.
+    pub(super) fn attach(&self, bytes: Bytes, reservation: impl Send + 'static) -> Bytes {
+        let generation = Arc::clone(&self.generation.borrow());
+        Bytes::from_owner(Outgoing { bytes, _reservation: reservation, _generation: generation })
+    }
+
+    /// Waits until memory is scarce while this connection has left a chunk unread for [`STALL_MAX`].
+    pub(super) async fn stalled(&self) {
+        let mut old = Weak::new();
+        loop {
+            sleep(STALL_MAX).await;
+            if self.check_stalled(&mut old) {
+                return;
+            }
+        }
+    }
+
+    fn check_stalled(&self, old: &mut Weak<()>) -> bool {
+        if old.strong_count() > 0 {
+            return self.node.is_scarce();
+        }
+        *old = Arc::downgrade(&self.generation.take());
+        false
+    }
+}
+
+impl Reservation {
+    /// Releases what exceeds so many bytes.
+    pub(super) fn shrink(&mut self, bytes: usize) {
+        for permit in &mut self.0 {
+            let excess = permit.num_permits().saturating_sub(bytes.div_ceil(UNIT_BYTES));
+            drop(permit.split(excess));
+        }
+    }
+}
+
+impl Budget {
+    fn new(bytes: usize) -> Self {
+        let units_max = (bytes / UNIT_BYTES).clamp(1, u32::MAX as usize >> 3);
+        Self { units: Arc::new(Semaphore::new(units_max)), units_max }
+    }
+
+    fn try_take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.units).try_acquire_many_owned(self.units_of(bytes) as u32).ok()
+    }
+
+    async fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.units).acquire_many_owned(self.units_of(bytes) as u32).await.ok()
+    }
+
+    fn units_of(&self, bytes: usize) -> usize {
+        bytes.div_ceil(UNIT_BYTES).min(self.units_max)
+    }
+
+    /// Whether less than a quarter is free. Nothing is free while a task waits.
+    fn is_scarce(&self) -> bool {
+        4 * self.units.available_permits() < self.units_max
+    }
+}
+
+impl<R> AsRef<[u8]> for Outgoing<R> {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Text without the spare capacity of its buffer, which would not be counted.
+pub(super) fn exact_bytes(text: String) -> Bytes {
+    text.into_bytes().into_boxed_slice().into()
+}
+
+pub(super) fn responses_exhausted() -> Problem {
+    Problem::overloaded("too many responses of this node wait for slow readers; nothing was done, wait and try again")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Memory;
+    use super::{Arc, Bytes, ConnectionMemory, Memory, PREFETCH_BYTES, Upload, Weak};
+
+    fn connections() -> [ConnectionMemory; 3] {
+        let node = Arc::new(Memory::new(8 << 10, 1 << 30));
+        [(); 3].map(|()| ConnectionMemory::new(&node))
+    }
 
     #[tokio::test]
-    async fn answers_wait_for_their_turn() {
-        let memory = Memory::new(10 << 10);
-        let first = memory.wait(1 << 30).await.unwrap();
-        let second = memory.wait(1 << 10);
-        tokio::pin!(second);
-        assert!(futures_util::poll!(&mut second).is_pending());
-        drop(first);
-        drop(second.await.unwrap());
+    async fn responses_count_for_their_connection_and_the_node_until_their_bytes_are_dropped() {
+        let [first, second, third] = connections();
+        let sent = first.attach(Bytes::from_static(b"x"), first.try_reserve(1 << 30).unwrap());
+        assert!(first.try_reserve(1).is_none());
+        let mut other = second.try_reserve(4 << 10).unwrap();
+        assert!(third.try_reserve(1).is_none());
+        other.shrink(3 << 10);
+        assert!(third.try_reserve(1 << 10).is_some() && !second.covers(&other, (3 << 10) + 1));
+        let mut waiting = Box::pin(third.reserve(2 << 10));
+        assert!(futures_util::poll!(&mut waiting).is_pending());
+        drop(sent);
+        drop(waiting.await.unwrap());
     }
 
     #[test]
-    fn bodies_share_what_there_is_and_one_alone_always_fits() {
-        let memory = Memory::new(10 << 10);
-        let all = memory.take(1 << 30).unwrap();
-        assert!(memory.take(1).is_err());
-        drop(all);
-        let parts: Vec<_> = (0..10).map(|_| memory.take(1_000).unwrap()).collect();
-        assert!(memory.take(1).is_err() && memory.take(0).is_ok());
-        drop(parts);
+    fn a_reader_is_stalled_only_with_an_old_chunk_while_memory_is_scarce() {
+        let ([slow, other, _], mut old) = (connections(), Weak::new());
+        let unread = slow.attach(Bytes::from_static(b"x"), slow.try_reserve(4 << 10).unwrap());
+        assert!(!slow.check_stalled(&mut old) && !slow.check_stalled(&mut old));
+        let _rest = other.try_reserve(4 << 10).unwrap();
+        assert!(slow.check_stalled(&mut old));
+        drop(unread);
+        let _fresh = slow.attach(Bytes::from_static(b"x"), slow.try_reserve(4 << 10).unwrap());
+        assert!(!slow.check_stalled(&mut old));
+    }
+
+    #[test]
+    fn uploads_count_what_has_arrived_and_one_alone_always_fits() {
+        let (memory, mut first, mut second) = (Memory::new(10 << 10, 1 << 10), Upload::default(), Upload::default());
+        memory.grow(&mut first, 1 << 10).unwrap();
+        memory.grow(&mut first, 1 << 30).unwrap();
+        assert!(memory.grow(&mut second, 1).is_err());
+        drop(first);
+        memory.grow(&mut second, 1).unwrap();
+    }
+
+    #[test]
+    fn stalled_streams_are_bounded() {
+        let memory = Memory::new(2 * PREFETCH_BYTES, 1 << 10);
+        let stalled = [(); 3].map(|()| memory.try_stall());
+        assert_eq!(stalled.iter().flatten().count(), 2);
     }
 }

@@ -1,13 +1,12 @@
 //! `/metrics`: what the node measures of itself, in the text format of Prometheus.
 
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 use axum::{
-    Extension,
     body::Body,
-    extract::State,
-    http::{HeaderMap, HeaderValue, Response, Uri, header},
+    http::{HeaderValue, Response, Uri, header},
 };
+use dynamo::access::Role;
 use prometheus_client::{
     collector::Collector,
     encoding::{
@@ -18,20 +17,27 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::{Gateway, operators::confirm_caller, problem::Problem, sessions::Origin};
+use super::{parameters::Parameters, problem::Problem, router::Connection};
 use server::metrics::{Metric, Values};
 
-pub(super) async fn metrics(
-    State(gateway): State<Arc<Gateway>>,
-    Extension(origin): Extension<Arc<Origin>>,
-    uri: Uri,
-    headers: HeaderMap,
-) -> Result<Response<Body>, Problem> {
-    confirm_caller(&gateway, &origin, (&uri, &headers)).await?;
-    // With thousands of nodes it takes a while to count partitions.
+pub(super) async fn metrics(connection: &Connection, token: &[u8], uri: &Uri) -> Result<Response<Body>, Problem> {
+    let Connection { gateway, caller, .. } = connection;
+    Parameters::of(uri, &[])?;
+    let failed = |error: tokio::task::JoinError| Problem::new("internal", error.to_string());
+    // With thousands of nodes it takes a while to count partitions, and to write the text.
     let node = gateway.node.clone();
-    let measured = tokio::task::spawn_blocking(move || text(node.metrics())).await;
-    let text = measured.map_err(|error| Problem::new("internal", error.to_string()))?;
+    let mut metrics = gateway.runtime.spawn_blocking(move || node.metrics()).await.map_err(failed)?;
+    // The names of other tenants are only for users who can read all buckets.
+    if !caller.may(token, Role::Read, "*") {
+        let user = caller.user(token);
+        let is_visible = |(label, name): &(&'static str, String)| match *label {
+            "bucket" => caller.may(token, Role::Read, name) || caller.may(token, Role::Write, name),
+            "user" => *name == user,
+            _ => true,
+        };
+        metrics.iter_mut().for_each(|metric| metric.retain(|labels| labels.iter().all(is_visible)));
+    }
+    let text = gateway.runtime.spawn_blocking(move || text(metrics)).await.map_err(failed)?;
     let mut response = Response::new(Body::from(text));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(CONTENT_TYPE));
     Ok(response)

@@ -12,7 +12,7 @@ use dynamo::{
 };
 use percent_encoding::percent_decode_str;
 
-use super::problem::Problem;
+use super::{conditions::context_text, problem::Problem};
 use crate::{
     arguments,
     client::{Context, UserSession, parse_context},
@@ -184,9 +184,7 @@ fn text(part: &str) -> Result<String, Problem> {
 /// The context of a read that the caller sends back.
 pub(super) fn context(headers: &HeaderMap) -> Result<Option<Context>, Problem> {
     let Some(shown) = headers.get(CONTEXT) else { return Ok(None) };
-    // An ETag has it in quotes.
-    let text = shown.to_str().unwrap_or("?").trim().trim_matches('"');
-    parse_context(text).map(Some).map_err(|_| {
+    parse_context(context_text(shown.to_str().unwrap_or("?"))).map(Some).map_err(|_| {
         Problem::invalid("Quorate-Context: this is no context; send what a read of the key returned. Nothing was done")
     })
 }

@@ -46,17 +46,17 @@ impl Problem {
         Self::new("invalid_request", message)
     }
 
+    /// A limit is reached; nothing was done.
+    pub(super) fn overloaded(message: impl Into<String>) -> Self {
+        Self::new("overloaded", message).retryable()
+    }
+
     pub(super) fn of(error: &Error) -> Self {
         Self {
             is_retryable: error.retryable(),
             maybe_applied: error.maybe_applied(),
             ..Self::new(error.code(), error.message())
         }
-    }
-
-    /// Of an error of this node, which no client has seen.
-    pub(super) fn of_failure(failure: &Failure) -> Self {
-        Self::of(&Error::from_failure(failure.clone()))
     }
 
     /// Of what the command would print.
@@ -106,6 +106,18 @@ impl Problem {
         Self { status: Some(status), ..self }
     }
 
+    pub(super) fn code(&self) -> &'static str {
+        self.code
+    }
+
+    pub(super) fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub(super) fn maybe_applied(&self) -> bool {
+        self.maybe_applied
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         if let Some(status) = self.status {
             return status;
@@ -118,6 +130,7 @@ impl Problem {
             "method_not_allowed" => StatusCode::METHOD_NOT_ALLOWED,
             "request_timeout" => StatusCode::REQUEST_TIMEOUT,
             "conflict" | "too_many_siblings" => StatusCode::CONFLICT,
+            "compacted" => StatusCode::GONE,
             "too_large" => StatusCode::PAYLOAD_TOO_LARGE,
             "unsupported_media_type" => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "misdirected" => StatusCode::MISDIRECTED_REQUEST,
@@ -144,6 +157,18 @@ impl Problem {
             "retryable": self.is_retryable,
             "maybe_applied": self.maybe_applied,
         })
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        Self::of(&Error::from_failure(failure))
     }
 }
 

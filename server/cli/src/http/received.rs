@@ -10,11 +10,22 @@ use std::{
 
 use axum::{
     body::{Body, Bytes},
-    http::{HeaderMap, header},
+    http::{HeaderMap, HeaderValue, header},
 };
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+
+use super::{
+    memory::{Memory, STALL_MAX, Upload},
+    problem::Problem,
+};
+
+/// How long a caller may take to send a body: the longest value over a slow line.
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Shorter bodies are not counted: they are small beside the state of their request.
+const UNCOUNTED_BYTES: usize = 1 << 10;
 
 /// The most that is taken in of a refused body: a caller with more learns why only if it looks early.
 const REST_BYTES: usize = 32 << 20;
@@ -41,6 +52,51 @@ pub(super) fn received(headers: &HeaderMap, body: Incoming) -> (Body, Option<Res
     }
     let rest = Arc::default();
     (Body::new(Received { body: Some(body), rest: Arc::clone(&rest) }), Some(Rest(rest)))
+}
+
+/// Reads a body of at most `bytes_max`. Memory is taken as the bytes arrive, not by what the headers announce.
+pub(super) async fn read_body(
+    memory: &Memory,
+    headers: &HeaderMap,
+    mut body: Body,
+    bytes_max: usize,
+    too_large: impl Fn() -> Problem,
+) -> Result<(Bytes, Upload), Problem> {
+    let is_chunked = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
+    if !headers.get_all(header::TRANSFER_ENCODING).iter().all(is_chunked) {
+        return Err(Problem::new("unsupported", "Transfer-Encoding: only chunked is supported; nothing was done"));
+    }
+    let announced = body.size_hint().exact().map_or(bytes_max, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
+    if announced > bytes_max {
+        return Err(too_large());
+    }
+    let (began, mut buffer, mut upload) = (Instant::now(), Vec::<u8>::new(), Upload::default());
+    loop {
+        let next = timeout(STALL_MAX, body.frame()).await;
+        if began.elapsed() > BODY_TIMEOUT || next.is_err() && buffer.len() > UNCOUNTED_BYTES && memory.is_scarce() {
+            return Err(Problem::new("request_timeout", "the body did not arrive in time; nothing was done"));
+        }
+        let data = match next {
+            Err(_) => continue,
+            Ok(None) => return Ok((buffer.into_boxed_slice().into(), upload)),
+            Ok(Some(Ok(frame))) => frame.into_data().unwrap_or_default(),
+            Ok(Some(Err(error))) => {
+                return Err(Problem::invalid(format!("the body did not arrive as a whole: {error}; nothing was done")));
+            }
+        };
+        let needed = buffer.len() + data.len();
+        if needed > bytes_max {
+            return Err(too_large());
+        }
+        if needed > buffer.capacity() {
+            let capacity = (2 * buffer.capacity()).min(announced).max(needed);
+            if capacity > UNCOUNTED_BYTES {
+                memory.grow(&mut upload, capacity)?;
+            }
+            buffer.reserve_exact(capacity - buffer.len());
+        }
+        buffer.extend_from_slice(&data[..]);
+    }
 }
 
 impl Rest {

@@ -1,25 +1,35 @@
 //! All addresses of the HTTP interface, and what holds for each of them: no other site may change anything through a browser, and nothing that
 //! users have stored is taken for a page.
 
-use std::{sync::Arc, task::Poll};
+use std::{rc::Rc, sync::Arc};
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, to_bytes},
     extract::DefaultBodyLimit,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri, Version, header, uri::Authority},
+    http::{
+        HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
+        request::Parts, uri::Authority,
+    },
     response::IntoResponse,
     routing::{MethodRouter, delete, get, post, put},
 };
-use futures_util::stream;
-use http_body_util::{BodyExt, StreamBody};
+use dynamo::access::Role;
+use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
-use tokio::{runtime::Handle, sync::mpsc, task::JoinSet};
+use tokio::task::JoinSet;
 use tower_service::Service;
 
 use super::{
-    Gateway, batch, changes, console, keys, listing, metrics, operators, parameters::TRACEPARENT, problem::Problem,
-    received::received, sessions::Origin,
+    Gateway, batch, changes, console, health, keys, listing,
+    memory::{ConnectionMemory, responses_exhausted},
+    metrics, operators,
+    parameters::{TRACEPARENT, bucket_of},
+    problem::Problem,
+    received::received,
+    sessions::{Origin, token_of},
+    socket::SocketState,
+    streaming::relay,
 };
 use server::{LocalCaller, TraceSpan};
 
@@ -31,17 +41,21 @@ const SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Whoever opens a value in a browser must see bytes, not a page of this site.
 const POLICY: HeaderValue = HeaderValue::from_static("default-src 'none'; frame-ancestors 'none'; sandbox");
 
+/// Sent by scripts that handle a 401 themselves, such as the console. A `Basic` challenge would open the browser's dialog over them.
+const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
+
 const BATCH: &str = "/v1/batch";
+const METRICS: &str = "/metrics";
+const DESCRIPTION: &str = "/v1/openapi.json";
 
 /// A method with its address.
 type Route = (&'static str, &'static str, MethodRouter<Arc<Gateway>>);
 
-/// Everything that is described in `openapi.json`, except single keys.
+/// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches and metrics.
 fn routes() -> Vec<Route> {
     vec![
         ("get", "/v1/buckets/{bucket}/keys", get(listing::list)),
         ("get", "/v1/buckets/{bucket}/changes", get(changes::watch)),
-        ("post", BATCH, post(batch::carry_out)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
         ("get", "/v1/status", get(operators::status)),
@@ -57,16 +71,16 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/clients", get(operators::clients)),
         ("put", "/v1/nodes/{node}/drain", put(operators::drain)),
         ("delete", "/v1/nodes/{node}/drain", delete(operators::drain)),
-        ("get", "/metrics", get(metrics::metrics)),
         ("get", "/health/live", get(operators::live)),
         ("get", "/health/ready", get(operators::ready)),
+        ("get", "/health/cluster", get(health::cluster)),
     ]
 }
 
 pub(super) fn router(gateway: Arc<Gateway>) -> Router {
     let described = routes().into_iter().fold(Router::new(), |router, (_, path, route)| router.route(path, route));
     described
-        .route("/v1/openapi.json", get(description))
+        .route(DESCRIPTION, get(description))
         .merge(console::routes())
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
@@ -84,6 +98,10 @@ async fn unknown(uri: Uri) -> Problem {
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> Problem {
+    method_not_allowed(&method, &uri)
+}
+
+fn method_not_allowed(method: &Method, uri: &Uri) -> Problem {
     Problem::new("method_not_allowed", format!("{method} {}: see /v1/openapi.json; nothing was done", uri.path()))
 }
 
@@ -93,13 +111,40 @@ pub(super) struct Connection {
     pub(super) router: Router,
     pub(super) origin: Arc<Origin>,
     pub(super) caller: LocalCaller,
+    pub(super) memory: ConnectionMemory,
+    pub(super) socket: SocketState,
+}
+
+impl Connection {
+    /// The token of a request; empty if it has none. It is checked when it is used.
+    pub(super) fn token(&self, headers: &HeaderMap) -> Result<String, Problem> {
+        match headers.get(header::AUTHORIZATION) {
+            Some(shown) if !self.gateway.node.is_open() => {
+                token_of(shown).inspect_err(|_| self.caller.audit_refusal(None, "a malformed Authorization header"))
+            }
+            Some(_) | None => Ok(String::new()),
+        }
+    }
+
+    /// The token of a request whose sender the cluster serves.
+    pub(super) fn authenticate(&self, headers: &HeaderMap) -> Result<String, Problem> {
+        let token = self.token(headers)?;
+        self.caller.authenticate(token.as_bytes())?;
+        Ok(token)
+    }
+
+    /// Bodies up to this size are sent without a reservation, so that they get through while memory is scarce. An HTTP/1.1 connection has
+    /// one response at a time, an HTTP/2 connection hundreds.
+    pub(super) fn uncounted_bytes(version: Version) -> usize {
+        if version < Version::HTTP_2 { 4 << 10 } else { 512 }
+    }
 }
 
 /// Answers any request. Those for single keys take a shorter way than the others: most are.
-pub(super) async fn serve(connection: &Connection, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve(connection: &Rc<Connection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let (version, (body, rest)) = (head.version, received(&head.headers, body));
-    let mut response = answer(connection, Request::from_parts(head, body)).await;
+    let mut response = answer(connection, head, body).await;
     if let Some(rest) = rest
         && !Box::pin(rest.take_in()).await
         && version < Version::HTTP_2
@@ -109,17 +154,23 @@ pub(super) async fn serve(connection: &Connection, request: Request<Incoming>) -
     response
 }
 
-async fn answer(connection: &Connection, mut request: Request<Body>) -> Response<Body> {
-    let Connection { gateway, origin, .. } = connection;
-    let is_stream = request.uri().path() == BATCH;
-    let mut span = trace(gateway, &mut request);
-    let mut response = match check(gateway, origin, &request) {
-        Err(problem) => problem.into_response(),
-        Ok(()) if keys::is_key(request.uri().path()) => {
-            keys::serve(connection, request).await.unwrap_or_else(IntoResponse::into_response)
-        }
-        Ok(()) => Box::pin(route(connection, request)).await,
+async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Response<Body> {
+    let Connection { gateway, origin, .. } = &**connection;
+    let is_stream = head.uri.path() == BATCH;
+    let mut span = trace(gateway, &mut head);
+    let answered = match check(gateway, origin, &head) {
+        Err(problem) => Err(problem),
+        Ok(()) if keys::is_key(head.uri.path()) => keys::serve(connection, &head, body).await,
+        Ok(()) => Box::pin(dispatch(connection, &head, body)).await,
     };
+    let mut response = answered.unwrap_or_else(IntoResponse::into_response);
+    if response.status() == StatusCode::UNAUTHORIZED && !head.headers.contains_key(REQUESTED_WITH) {
+        let basic = HeaderValue::from_static("Basic realm=\"Quorate\", charset=\"UTF-8\"");
+        response.headers_mut().append(header::WWW_AUTHENTICATE, basic);
+    }
+    if head.method == Method::HEAD {
+        strip_body(&mut response);
+    }
     if let Some(span) = &mut span {
         span.note("http.response.status_code", i64::from(response.status().as_u16()));
         if response.status().is_server_error() {
@@ -141,13 +192,81 @@ async fn answer(connection: &Connection, mut request: Request<Body>) -> Response
     response
 }
 
-/// Answers a request on threads where it may take long. It ends if the caller goes away.
-async fn route(connection: &Connection, mut request: Request<Body>) -> Response<Body> {
+/// Leaves the length of a body and nothing else. Over HTTP/2 hyper would send the body in answer to HEAD.
+fn strip_body(response: &mut Response<Body>) {
+    let body = std::mem::take(response.body_mut());
+    if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
+        response.headers_mut().insert(header::CONTENT_LENGTH, HeaderValue::from(bytes));
+    }
+}
+
+/// Answers a request that is not for a single key. Its sender is identified and audited here, where its own address is known.
+async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
+    let (Parts { method, uri, headers, .. }, caller) = (head, &connection.caller);
+    let (path, is_read) = (uri.path(), matches!(*method, Method::GET | Method::HEAD));
+    let only = |allowed| method_not_allowed(method, uri).with_header(header::ALLOW, HeaderValue::from_static(allowed));
+    match path {
+        BATCH if *method == Method::POST => return batch::serve(connection, head, body).await,
+        BATCH => return Err(only("POST")),
+        METRICS if !is_read => return Err(only("GET, HEAD")),
+        METRICS => {
+            let token = connection.authenticate(headers)?;
+            return count(connection, head, metrics::metrics(connection, token.as_bytes(), uri).await?).await;
+        }
+        _ if path == DESCRIPTION || !path.starts_with("/v1/") => {
+            return count(connection, head, route(connection, head, body).await).await;
+        }
+        _ => {}
+    }
+    let token = connection.authenticate(headers)?;
+    if let Some(bucket) = streamed_bucket(path).filter(|_| is_read) {
+        let bucket = bucket_of(bucket)?;
+        caller.check(token.as_bytes(), Role::Read, &bucket)?;
+        let response = route(connection, head, body).await;
+        let is_whole = response.body().size_hint().exact().is_some();
+        return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
+    }
+    let request = format!("{method} {path}");
+    if !is_read && caller.may(token.as_bytes(), Role::Operator, "*") {
+        caller.audit(token.as_bytes(), &request)?;
+    }
+    let response = route(connection, head, body).await;
+    if response.status() == StatusCode::FORBIDDEN {
+        caller.audit_refusal(Some(&caller.user(token.as_bytes())), &request);
+    }
+    // What has changed something is answered in any case.
+    if is_read { count(connection, head, response).await } else { Ok(response) }
+}
+
+/// The bucket in the path of a list or a watch.
+fn streamed_bucket(path: &str) -> Option<&str> {
+    let (bucket, rest) = path.strip_prefix("/v1/buckets/")?.split_once('/')?;
+    matches!(rest, "keys" | "changes").then_some(bucket)
+}
+
+/// Counts a complete response until it is sent. Over HTTP/2 it does not wait for memory: hundreds could wait on one connection.
+async fn count(connection: &Connection, head: &Parts, response: Response<Body>) -> Result<Response<Body>, Problem> {
+    let (parts, body) = response.into_parts();
+    let mut bytes = to_bytes(body, usize::MAX).await.map_err(|error| Problem::new("internal", error.to_string()))?;
+    if bytes.len() > Connection::uncounted_bytes(head.version) {
+        let reservation = match connection.memory.try_reserve(bytes.len()) {
+            Some(reservation) => reservation,
+            None if head.version < Version::HTTP_2 => connection.memory.reserve(bytes.len()).await?,
+            None => return Err(responses_exhausted()),
+        };
+        bytes = connection.memory.attach(bytes, reservation);
+    }
+    Ok(Response::from_parts(parts, Body::from(bytes)))
+}
+
+/// Answers a request on threads where it may take long. It is cancelled when its connection ends.
+async fn route(connection: &Connection, head: &Parts, body: Body) -> Response<Body> {
+    let mut request = Request::from_parts(head.clone(), body);
     request.extensions_mut().insert(Arc::clone(&connection.origin));
     let (mut router, mut task) = (connection.router.clone(), JoinSet::new());
     task.spawn_on(async move { router.call(request).await }, &connection.gateway.runtime);
     match task.join_next().await {
-        Some(Ok(Ok(response))) => response.map(|body| elsewhere(body, &connection.gateway.runtime)),
+        Some(Ok(Ok(response))) => response,
         Some(Err(error)) if error.is_cancelled() => {
             Problem::new("shutting_down", "this node is stopping; ask another one").unknown().into_response()
         }
@@ -158,69 +277,33 @@ async fn route(connection: &Connection, mut request: Request<Body>) -> Response<
     }
 }
 
-/// A body that is made on these threads while it is sent, unless it is ready.
-fn elsewhere(body: Body, runtime: &Handle) -> Body {
-    /// Parts that are made before the caller takes them.
-    const AHEAD: usize = 16;
-    if body.size_hint().exact().is_some() {
-        return body;
-    }
-    let (sender, mut receiver) = mpsc::channel(AHEAD);
-    runtime.spawn(async move {
-        let mut body = body;
-        let send = async {
-            while let Some(part) = body.frame().await {
-                sender.send(Some(part)).await?;
-            }
-            sender.send(None).await
-        };
-        // An error says that the caller has gone, as does the end of the receiver.
-        tokio::select! {
-            _ = send => {}
-            () = sender.closed() => {}
-        }
-    });
-    let mut has_ended = false;
-    Body::new(StreamBody::new(stream::poll_fn(move |context| {
-        if has_ended {
-            return Poll::Ready(None);
-        }
-        receiver.poll_recv(context).map(|part| {
-            // Without its end an answer must not look whole.
-            let part = part.unwrap_or_else(|| Some(Err(axum::Error::new("the answer was cut off"))));
-            has_ended = !matches!(part, Some(Ok(_)));
-            part
-        })
-    })))
-}
-
 /// The part of a trace that a request for keys is. What it causes becomes part of the trace by the request's own header.
-fn trace(gateway: &Gateway, request: &mut Request<Body>) -> Option<TraceSpan> {
-    let given = request.headers().get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
-    let route = match request.uri().path() {
+fn trace(gateway: &Gateway, head: &mut Parts) -> Option<TraceSpan> {
+    let given = head.headers.get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
+    let route = match head.uri.path() {
         path if keys::is_key(path) => "/v1/buckets/{bucket}/keys/{key}",
         BATCH => BATCH,
         _ => return None,
     };
-    let span = gateway.node.trace(&format!("{} {route}", request.method()), given)?;
+    let span = gateway.node.trace(&format!("{} {route}", head.method), given)?;
     let context = HeaderValue::try_from(span.context().to_string()).ok()?;
-    request.headers_mut().insert(TRACEPARENT, context);
+    head.headers.insert(TRACEPARENT, context);
     Some(span)
 }
 
-fn check(gateway: &Gateway, origin: &Origin, request: &Request<Body>) -> Result<(), Problem> {
+fn check(gateway: &Gateway, origin: &Origin, head: &Parts) -> Result<(), Problem> {
     if origin.lacks_tls {
         return Err(Problem::invalid("this node takes only encrypted connections; use https://, and nothing was done"));
     }
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        let host = host(request.uri(), request.headers());
-        if is_from_another_site(request.headers(), host.as_deref()) {
+    if !matches!(head.method, Method::GET | Method::HEAD) {
+        let host = host(&head.uri, &head.headers);
+        if is_from_another_site(&head.headers, host.as_deref()) {
             return Err(Problem::new("forbidden", "a page of another site has sent this; nothing was done"));
         }
     }
     // A site can have its name lead here, and then ask as if it were this one. With users it has no token; without, only the name tells.
-    let is_own = || host(request.uri(), request.headers()).as_deref().is_none_or(is_own_name);
-    let shown = request.headers().get(header::HOST).filter(|_| request.uri().authority().is_none());
+    let is_own = || host(&head.uri, &head.headers).as_deref().is_none_or(is_own_name);
+    let shown = head.headers.get(header::HOST).filter(|_| head.uri.authority().is_none());
     if origin.address.ip().is_loopback() && gateway.node.is_open() && !origin.judged_host(shown, is_own) {
         let message = "the cluster has no users, so this node answers here only to names of this machine, not to public ones. Add users \
                        (quorate auth add), or have the proxy send `Host: localhost`; nothing was done";
@@ -261,7 +344,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderName, HeaderValue};
     use serde_json::Value;
 
-    use super::{OPENAPI, is_from_another_site, is_own_name, routes};
+    use super::{BATCH, METRICS, OPENAPI, is_from_another_site, is_own_name, routes};
     use crate::http::keys::METHODS;
 
     #[test]
@@ -277,7 +360,11 @@ mod tests {
             .collect();
         let keys = METHODS.map(|method| (method, "/v1/buckets/{bucket}/keys/{key}"));
         let others = routes().into_iter().map(|(method, path, _)| (method, path));
-        let served = others.chain(keys).map(|(method, path)| (method.to_owned(), path.to_owned())).collect();
+        let served = others
+            .chain(keys)
+            .chain([("post", BATCH), ("get", METRICS)])
+            .map(|(method, path)| (method.to_owned(), path.to_owned()))
+            .collect();
         assert_eq!(described, served);
     }
 

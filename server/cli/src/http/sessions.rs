@@ -1,5 +1,5 @@
-//! Who asks over HTTP, and the client that acts for them. Requests with the same token share a client, which keeps its connections to the
-//! nodes. What a user may do, the nodes decide.
+//! The credentials of a request, and clients for what can't enter the node directly: lists, watches, sessions, operators' requests, and
+//! failover to other nodes. Requests with the same token share a client. It is closed when it is idle or its token is no longer valid.
 
 use std::{
     collections::HashMap,
@@ -11,7 +11,7 @@ use std::{
 use axum::http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use dynamo::operation::Receipt;
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
 use crate::{
@@ -20,14 +20,14 @@ use crate::{
 };
 use server::NodeView;
 
-/// Clients at the same time. Each has a thread and a connection to every node.
+/// Clients at the same time. Each has a thread and connections to the nodes.
 const CLIENTS_MAX: usize = 256;
 
-/// A client that nobody has used for so long is closed.
-const IDLE_MAX: Duration = Duration::from_secs(300);
+/// An unused client is closed after this time, which is longer than the console's polling interval.
+const IDLE_MAX: Duration = Duration::from_secs(15);
 
-/// How often idle clients are looked for, and for how long a connection uses its last client without asking for it again.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+/// How often a client's token is checked: more often than the client would show it again.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection over HTTP.
 pub(super) struct Origin {
@@ -36,27 +36,15 @@ pub(super) struct Origin {
     user: Option<String>,
     /// The node demands TLS, and the connection has none.
     pub(super) lacks_tls: bool,
-    /// The last request's credentials with their client: as a rule the next one has the same.
-    last: Mutex<Option<Last>>,
     /// The last `Host`, and whether a site of the internet can't have it.
     host: Mutex<Option<(HeaderValue, bool)>>,
     /// The last receipt that was sent, with its text.
     receipt: Mutex<Option<(Receipt, HeaderValue)>>,
 }
 
-struct Last {
-    shown: Option<HeaderValue>,
-    /// Whether the cluster had no users. The first one that is added makes the credentials matter.
-    was_open: bool,
-    /// When it was looked up. After a while it is again, so that a client in use does not count as idle.
-    at: Instant,
-    session: Weak<Session>,
-}
-
 impl Origin {
     pub(super) fn new(address: SocketAddr, user: Option<String>, lacks_tls: bool) -> Self {
-        let (last, host, receipt) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Self { address, user, lacks_tls, last, host, receipt }
+        Self { address, user, lacks_tls, host: Mutex::default(), receipt: Mutex::default() }
     }
 
     /// What `judge` says of a `Host`. As a rule it is the last request's, and was judged then.
@@ -84,19 +72,18 @@ impl Origin {
 }
 
 pub(super) struct Sessions {
-    endpoints: Vec<String>,
     identity: Identity,
-    known: Mutex<Known>,
+    clients: Arc<Mutex<Clients>>,
 }
 
-struct Known {
-    clients: HashMap<String, Entry>,
-    /// When idle clients were last looked for.
-    looked: Instant,
-}
+/// By token; the empty one is anonymous.
+#[derive(Default)]
+struct Clients(HashMap<String, Entry>);
+
+type Slot = OnceCell<Arc<Session>>;
 
 struct Entry {
-    session: Arc<OnceCell<Arc<Session>>>,
+    slot: Arc<Slot>,
     used: Instant,
 }
 
@@ -108,54 +95,20 @@ impl Sessions {
             tls_server_name: Some(tls.server_name.clone()),
             ..Identity::default()
         };
-        let others = node.config().join.through.iter().cloned();
-        let known = Mutex::new(Known { clients: HashMap::new(), looked: Instant::now() });
-        Self { endpoints: node.endpoints().into_iter().chain(others).collect(), identity, known }
-    }
-
-    /// The client for a token; the empty one is nobody's.
-    async fn of(&self, token: String) -> Result<Arc<Session>, Problem> {
-        let cell = {
-            let Known { clients, looked } = &mut *lock(&self.known);
-            if looked.elapsed() > LOOK_EVERY {
-                *looked = Instant::now();
-                clients.retain(|_, entry| entry.used.elapsed() < IDLE_MAX);
-            }
-            if !clients.contains_key(&token)
-                && clients.len() >= CLIENTS_MAX
-                && let Some(oldest) = clients.iter().min_by_key(|(_, entry)| entry.used).map(|(token, _)| token.clone())
-            {
-                clients.remove(&oldest);
-            }
-            let entry =
-                clients.entry(token.clone()).or_insert_with(|| Entry { session: Arc::default(), used: Instant::now() });
-            entry.used = Instant::now();
-            Arc::clone(&entry.session)
-        };
-        let connect = || client::connect_for_http(&self.endpoints, &self.identity, token);
-        let session = cell.get_or_try_init(|| async { connect().await.map(Arc::new) }).await;
-        Ok(Arc::clone(session.map_err(|error| Problem::of(&error))?))
+        Self { identity, clients: Arc::default() }
     }
 }
 
 impl Gateway {
-    /// The client that acts for whoever sent a request with these headers.
+    /// The client that acts for the sender of a request with these headers.
     pub(super) async fn session(&self, origin: &Origin, headers: &HeaderMap) -> Result<Arc<Session>, Problem> {
-        let (shown, is_open) = (headers.get(AUTHORIZATION), self.node.is_open());
-        if let Some(Last { shown: last, was_open, at, session }) = &*lock(&origin.last)
-            && at.elapsed() < LOOK_EVERY
-            && (last.as_ref(), *was_open) == (shown, is_open)
-            && let Some(session) = session.upgrade()
-        {
-            return Ok(session);
-        }
+        let (shown, was_open) = (headers.get(AUTHORIZATION), self.node.is_open());
         let token = match (shown, &origin.user) {
-            // Whatever somebody sends, it is nobody's token: all share a client.
-            _ if is_open => String::new(),
+            // Without users tokens mean nothing, and all callers share a client.
+            _ if was_open => String::new(),
             (Some(shown), _) => {
                 let token = token_of(shown)?;
-                // Before a client is made for it.
-                self.node.check_token(&token).map_err(|failure| Problem::of_failure(&failure))?;
+                self.node.check_token(&token)?;
                 token
             }
             (None, Some(user)) => self.node.token_for(user).ok_or_else(|| {
@@ -164,13 +117,69 @@ impl Gateway {
             })?,
             (None, _) => String::new(),
         };
-        let session = Box::pin(self.sessions.of(token)).await?;
-        // The token of a certificate changes with the cluster's secret.
-        if shown.is_some() || origin.user.is_none() || is_open {
-            let (shown, session) = (shown.cloned(), Arc::downgrade(&session));
-            *lock(&origin.last) = Some(Last { shown, was_open: is_open, at: Instant::now(), session });
+        let (slot, is_new) = lock(&self.sessions.clients).slot(&token)?;
+        if is_new {
+            let (node, checked) = (self.node.clone(), (shown.is_some() && !was_open).then(|| token.clone()));
+            let is_valid = move || {
+                node.is_open() == was_open && checked.as_ref().is_none_or(|token| node.check_token(token).is_ok())
+            };
+            let clients = Arc::clone(&self.sessions.clients);
+            self.runtime.spawn(expire(clients, token.clone(), Arc::downgrade(&slot), is_valid));
         }
+        let connect = || async move {
+            let mut endpoints = self.node.endpoints();
+            endpoints.extend_from_slice(&self.node.config().join.through);
+            client::connect_for_http(&endpoints, &self.sessions.identity, token).await.map(Arc::new)
+        };
+        let session = Arc::clone(slot.get_or_try_init(connect).await?);
         Ok(session)
+    }
+}
+
+impl Clients {
+    /// The slot of a token, and whether it is new. At the limit it replaces the client that has been idle longest.
+    fn slot(&mut self, token: &str) -> Result<(Arc<Slot>, bool), Problem> {
+        if let Some(entry) = self.0.get_mut(token) {
+            entry.used = Instant::now();
+            return Ok((Arc::clone(&entry.slot), false));
+        }
+        if self.0.len() >= CLIENTS_MAX {
+            let idle = self.0.iter().filter(|(_, entry)| entry.is_idle()).min_by_key(|(_, entry)| entry.used);
+            let oldest = idle.map(|(token, _)| token.clone()).ok_or_else(|| {
+                Problem::overloaded("this node acts for as many tokens as it may; nothing was done, wait and try again")
+            })?;
+            self.0.remove(&oldest);
+        }
+        let slot = Arc::new(Slot::new());
+        self.0.insert(token.to_owned(), Entry { slot: Arc::clone(&slot), used: Instant::now() });
+        Ok((slot, true))
+    }
+
+    /// Removes a client that is invalid or has been idle for too long. Returns whether it is gone.
+    fn expire(&mut self, token: &str, slot: &Weak<Slot>, is_valid: bool, now: Instant) -> bool {
+        let Some(entry) = self.0.get(token).filter(|entry| Arc::as_ptr(&entry.slot) == slot.as_ptr()) else {
+            return true;
+        };
+        let has_expired = !is_valid || entry.is_idle() && now >= entry.used + IDLE_MAX;
+        if has_expired {
+            self.0.remove(token);
+        }
+        has_expired
+    }
+}
+
+impl Entry {
+    fn is_idle(&self) -> bool {
+        Arc::strong_count(&self.slot) == 1 && self.slot.get().is_none_or(|session| Arc::strong_count(session) == 1)
+    }
+}
+
+async fn expire(clients: Arc<Mutex<Clients>>, token: String, slot: Weak<Slot>, is_valid: impl Fn() -> bool) {
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if lock(&clients).expire(&token, &slot, is_valid(), Instant::now()) {
+            return;
+        }
     }
 }
 
@@ -195,7 +204,29 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use axum::http::HeaderValue;
 
-    use super::{Origin, Receipt, token_of};
+    use super::{Arc, CLIENTS_MAX, Clients, IDLE_MAX, Instant, Origin, Receipt, token_of};
+
+    #[test]
+    fn clients_are_bounded_and_only_idle_ones_are_replaced() {
+        let mut clients = Clients::default();
+        let mut in_use: Vec<_> = (0..CLIENTS_MAX).map(|token| clients.slot(&token.to_string()).unwrap()).collect();
+        assert!(clients.slot("another").is_err());
+        in_use.pop();
+        assert!(clients.slot("another").is_ok());
+        assert_eq!(clients.0.len(), CLIENTS_MAX);
+    }
+
+    #[test]
+    fn a_client_expires_when_it_is_idle_or_its_token_is_invalid() {
+        let mut clients = Clients::default();
+        let [idle, busy] = ["idle", "busy"].map(|token| clients.slot(token).unwrap().0);
+        let (weak_idle, weak_busy, now) = (Arc::downgrade(&idle), Arc::downgrade(&busy), Instant::now());
+        drop(idle);
+        assert!(!clients.expire("idle", &weak_idle, true, now));
+        assert!(clients.expire("idle", &weak_idle, true, now + IDLE_MAX));
+        assert!(!clients.expire("busy", &weak_busy, true, now + IDLE_MAX));
+        assert!(clients.expire("busy", &weak_busy, false, now) && clients.0.is_empty());
+    }
 
     #[test]
     fn what_a_connection_repeats_is_made_once() {

@@ -44,13 +44,16 @@ function silence(method, why) {
   return new Problem({ detail: `this node ${why}`, maybe_applied: method !== 'GET' });
 }
 
+// The console has its own sign-in form. With this header a 401 does not open the browser's.
+const SCRIPTED = { 'X-Requested-With': 'console' };
+
 export async function request(method, path, { body, headers = {}, timeout = TIMEOUT_MS, signal } = {}) {
   const token = sessionStorage.getItem(TOKEN);
   const authorization = token === null ? {} : { Authorization: `Bearer ${token}` };
   const signals = [AbortSignal.timeout(timeout), ...(signal ? [signal] : [])];
   let response;
   try {
-    const options = { method, body, headers: { ...headers, ...authorization }, cache: 'no-store', signal: AbortSignal.any(signals) };
+    const options = { method, body, headers: { ...SCRIPTED, ...headers, ...authorization }, cache: 'no-store', signal: AbortSignal.any(signals) };
     response = await fetch(path, options);
     // The body belongs to the request: a node can go away in the middle of it.
     const text = await response.text();

@@ -1,0 +1,103 @@
+//! The socket under an HTTP connection, with a lingering close (RFC 9112, section 9.6): closing a socket with unread input resets the
+//! connection, and the client may lose the response that says what was wrong.
+
+use std::{
+    cell::RefCell,
+    io::{self, IoSlice},
+    pin::Pin,
+    rc::{Rc, Weak},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use futures_util::FutureExt;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
+    time::{Instant, Sleep, sleep},
+};
+
+use wire::Socket;
+
+/// Input is discarded until none has arrived for this long, and at most for [`LINGER_MAX`].
+const LINGER_IDLE: Duration = Duration::from_millis(250);
+const LINGER_MAX: Duration = Duration::from_secs(3);
+
+pub(super) struct LingeringSocket {
+    socket: Rc<RefCell<Socket>>,
+    /// Set once the sending side is shut down: the idle timer, and the latest end.
+    linger: Option<(Pin<Box<Sleep>>, Instant)>,
+}
+
+/// Looks at a socket without keeping it open.
+pub(super) struct SocketState(Weak<RefCell<Socket>>);
+
+impl LingeringSocket {
+    pub(super) fn new(socket: Socket) -> (Self, SocketState) {
+        let socket = Rc::new(RefCell::new(socket));
+        let state = SocketState(Rc::downgrade(&socket));
+        (Self { socket, linger: None }, state)
+    }
+}
+
+impl SocketState {
+    /// Whether the client has closed its side. It may still wait for a response, so this alone does not cancel a request.
+    pub(super) fn is_read_closed(&self) -> bool {
+        let Some(socket) = self.0.upgrade() else { return true };
+        let socket = socket.borrow();
+        let stream = match &*socket {
+            Socket::Plain(stream) => stream,
+            Socket::Encrypted(stream) => stream.get_ref().0,
+        };
+        let readiness = stream.ready(Interest::READABLE).now_or_never();
+        readiness.is_some_and(|readiness| readiness.ok().is_none_or(|readiness| readiness.is_read_closed()))
+    }
+}
+
+impl AsyncRead for LingeringSocket {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.socket.borrow_mut()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for LingeringSocket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.socket.borrow_mut()).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.socket.borrow_mut()).poll_write_vectored(context, slices)
+    }
+
+    /// Without vectored writes hyper would copy responses into a buffer of its own, where they are not counted.
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.socket.borrow_mut()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, linger } = self.get_mut();
+        let mut socket = socket.borrow_mut();
+        if linger.is_none() {
+            ready!(Pin::new(&mut *socket).poll_shutdown(context))?;
+        }
+        let (idle, end) = linger.get_or_insert_with(|| (Box::pin(sleep(LINGER_IDLE)), Instant::now() + LINGER_MAX));
+        let mut discarded = [0; 8 << 10];
+        while Instant::now() < *end {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            let read = Pin::new(&mut *socket).poll_read(context, &mut buffer);
+            match read {
+                Poll::Ready(Ok(())) if !buffer.filled().is_empty() => idle.as_mut().reset(Instant::now() + LINGER_IDLE),
+                Poll::Ready(_) => break,
+                Poll::Pending => return idle.as_mut().poll(context).map(Ok),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
