@@ -6,7 +6,7 @@
 use std::{
     cell::RefCell,
     sync::{Arc, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -22,6 +22,9 @@ const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// While memory is scarce, a transfer that is stalled for this long is ended.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(3);
+
+/// How often a connection checks whether its reader is stalled.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The unit of accounting.
 const UNIT_BYTES: usize = 1 << 10;
@@ -135,20 +138,21 @@ impl ConnectionMemory {
 
     /// Waits until memory is scarce while this connection has left a chunk unread for [`STALL_MAX`].
     pub(super) async fn stalled(&self) {
-        let mut old = Weak::new();
+        let mut oldest = (Weak::new(), Instant::now());
         loop {
-            sleep(STALL_MAX).await;
-            if self.check_stalled(&mut old) {
+            sleep(CHECK_INTERVAL).await;
+            if self.check_stalled(&mut oldest, Instant::now()) {
                 return;
             }
         }
     }
 
-    fn check_stalled(&self, old: &mut Weak<()>) -> bool {
-        if old.strong_count() > 0 {
-            return self.node.is_scarce();
+    /// `oldest` is the oldest generation that may have unsent chunks, and when it ended.
+    fn check_stalled(&self, oldest: &mut (Weak<()>, Instant), now: Instant) -> bool {
+        if oldest.0.strong_count() > 0 {
+            return now >= oldest.1 + STALL_MAX && self.node.is_scarce();
         }
-        *old = Arc::downgrade(&self.generation.take());
+        *oldest = (Arc::downgrade(&self.generation.take()), now);
         false
     }
 }
@@ -204,7 +208,7 @@ pub(super) fn responses_exhausted() -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use super::{Arc, Bytes, ConnectionMemory, Memory, PREFETCH_BYTES, Upload, Weak};
+    use super::{Arc, Bytes, ConnectionMemory, Instant, Memory, PREFETCH_BYTES, STALL_MAX, Upload, Weak};
 
     fn connections() -> [ConnectionMemory; 3] {
         let node = Arc::new(Memory::new(8 << 10, 1 << 30));
@@ -228,14 +232,15 @@ mod tests {
 
     #[test]
     fn a_reader_is_stalled_only_with_an_old_chunk_while_memory_is_scarce() {
-        let ([slow, other, _], mut old) = (connections(), Weak::new());
+        let ([slow, other, _], now) = (connections(), Instant::now());
+        let (mut oldest, later) = ((Weak::new(), now), now + STALL_MAX);
         let unread = slow.attach(Bytes::from_static(b"x"), slow.try_reserve(4 << 10).unwrap());
-        assert!(!slow.check_stalled(&mut old) && !slow.check_stalled(&mut old));
+        assert!(!slow.check_stalled(&mut oldest, now) && !slow.check_stalled(&mut oldest, later));
         let _rest = other.try_reserve(4 << 10).unwrap();
-        assert!(slow.check_stalled(&mut old));
+        assert!(!slow.check_stalled(&mut oldest, now) && slow.check_stalled(&mut oldest, later));
         drop(unread);
         let _fresh = slow.attach(Bytes::from_static(b"x"), slow.try_reserve(4 << 10).unwrap());
-        assert!(!slow.check_stalled(&mut old));
+        assert!(!slow.check_stalled(&mut oldest, later));
     }
 
     #[test]

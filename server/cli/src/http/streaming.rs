@@ -24,6 +24,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// After waiting so long for its reader, a watch or list counts as stalled.
 const STALLED_AFTER: Duration = Duration::from_millis(250);
 
+/// A longer chunk counts as stalled as soon as it has to wait for memory: every watch of a bucket holds its own copy of a change.
+const LARGE_BYTES: usize = 64 << 10;
+
 /// Tells nginx to pass each line on at once.
 const PROXY_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
@@ -104,12 +107,17 @@ async fn copy(
         // Checked after the lines were read, so none of them was written after a revocation.
         connection.caller.check(token.as_bytes(), Role::Read, bucket)?;
         let Some(bytes) = bytes else { continue };
-        let mut send = pin!(async {
-            let reservation = connection.memory.reserve(bytes.len()).await?;
+        let reserved = connection.memory.try_reserve(bytes.len());
+        let is_stalled = reserved.is_none() && bytes.len() > LARGE_BYTES;
+        let mut send = pin!(async move {
+            let reservation = match reserved {
+                Some(reservation) => reservation,
+                None => connection.memory.reserve(bytes.len()).await?,
+            };
             chunks.send(connection.memory.attach(bytes, reservation)).await;
             Ok::<(), Problem>(())
         });
-        if let Ok(sent) = timeout(STALLED_AFTER, &mut send).await {
+        if !is_stalled && let Ok(sent) = timeout(STALLED_AFTER, &mut send).await {
             sent?;
             continue;
         }
