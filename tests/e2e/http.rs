@@ -161,7 +161,6 @@ fn keys_are_written_read_merged_and_deleted_with_curl() {
 fn conditions_hold_in_strong_buckets() {
     let nodes = Nodes::start(1, &[]);
     let key = nodes.url("/v1/buckets/names/keys/ann");
-    // The interface's own client connects before the bucket is strong.
     curl(&key, &[]).expect(404);
     let create = ["bucket", "create", "names", "--conflict-rule", "strong"];
     run_with(quorate_at(&nodes.nodes[0].address, &create), b"").expect(0);

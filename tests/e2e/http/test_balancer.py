@@ -27,8 +27,8 @@ MANUAL = (ROOT / "docs/http.md").read_text()
 
 
 @pytest.fixture
-def nodes() -> Iterator[list[Node]]:
-    with Cluster(nodes=3) as cluster:
+def nodes(request: pytest.FixtureRequest) -> Iterator[list[Node]]:
+    with Cluster(nodes=3, tls=getattr(request, "param", None) == "tls") as cluster:
         yield cluster.nodes
 
 
@@ -41,8 +41,11 @@ def front(nodes: list[Node], tmp_path: Path) -> Iterator[int]:
     assert found, "docs/http.md has lines for HAProxy"
     backend = found[0]
     for node in nodes:
-        backend, changed = re.subn(rf"(server {node.name}) \S+", rf"\1 {node.url.removeprefix('http://')}", backend)
+        backend, changed = re.subn(rf"(server {node.name}) \S+", rf"\1 {node.http_address}", backend)
         assert changed == 1
+    if nodes[0].url.startswith("https"):
+        [line] = re.findall(r"default-server .* ca-file ", MANUAL)
+        backend = re.sub(r"default-server .*", f"{line}{nodes[0].data.parent}/ca.crt", backend)
     times = "timeout connect 10s\n  timeout client 120s\n  timeout server 120s"
     file = tmp_path / "haproxy.cfg"
     file.write_text(f"defaults\n  mode http\n  {times}\nfrontend f\n  bind 127.0.0.1:{port}\n  default_backend quorate\n{backend}")
@@ -123,3 +126,11 @@ def test_no_request_fails_while_a_node_is_killed_and_another_one_drains(nodes, f
     for caller in callers:
         caller.join()
     assert [caller.failed for caller in callers] == [""] * CALLERS
+
+
+@pytest.mark.parametrize("nodes", ["tls"], indirect=True)
+def test_nodes_with_certificates_pass_the_health_check(front: int) -> None:
+    # Long enough for every node to have been checked.
+    for _ in range(15):
+        assert ask(HTTPConnection("127.0.0.1", front, timeout=TIMEOUT_SECONDS), "PUT", "/v1/buckets/b/keys/k?timeout=30s", "v")[0] == 204
+        time.sleep(0.1)

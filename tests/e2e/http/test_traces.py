@@ -103,7 +103,11 @@ def traceparent(number: str, flags: str = "01") -> str:
 
 
 def by_http(nodes: list[Node], trace: str, _collector: Collector | None = None) -> None:
-    url = f"{nodes[0].url}/v1/buckets/carts/keys/ann?w=3&timeout=30s"
+    # Any other node would forward the write, which adds spans.
+    with quorate.connect(nodes[0].address, **PATIENT) as db:
+        coordinator = db.bucket("carts").explain("ann").write_coordinator
+    [node] = [node for node in nodes if node.name == coordinator]
+    url = f"{node.url}/v1/buckets/carts/keys/ann?w=3&timeout=30s"
     request = Request(url, data=b"milk", method="PUT", headers={"traceparent": trace})
     build_opener(ProxyHandler({})).open(request, timeout=WAIT_SECONDS).close()
 
