@@ -7,7 +7,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use admin::{AdminError, ErrorKind, client::Error};
+use admin::{client::Error, AdminError, ErrorKind};
 use dynamo::operation::Failure;
 
 /// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
@@ -43,6 +43,11 @@ impl Problem {
         Self::new("invalid_request", message)
     }
 
+    /// A limit is reached; nothing was done.
+    pub(super) fn overloaded(message: impl Into<String>) -> Self {
+        Self::new("overloaded", message).retryable()
+    }
+
     pub(super) fn of(error: &Error) -> Self {
         Self {
             is_retryable: error.retryable(),
@@ -51,16 +56,11 @@ impl Problem {
         }
     }
 
-    /// Of an error of this node, which no client has seen.
-    pub(super) fn of_failure(failure: &Failure) -> Self {
-        Self::of(&Error::from_failure(failure.clone()))
-    }
-
     /// Of an administrative operation.
     pub(super) fn of_admin(error: &AdminError) -> Self {
         let code = match (error.code, error.kind) {
             ("", ErrorKind::Invalid) => "invalid_request",
-            ("", ErrorKind::Refused) => "conflict",
+                        ("", ErrorKind::Refused) => "conflict",
             ("", ErrorKind::Unavailable | ErrorKind::MaybeApplied) => "unavailable",
             ("", ErrorKind::Failed) => "internal",
             (code, _) => code,
@@ -102,6 +102,18 @@ impl Problem {
         Self { status: Some(status), ..self }
     }
 
+    pub(super) fn code(&self) -> &'static str {
+        self.code
+    }
+
+    pub(super) fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub(super) fn maybe_applied(&self) -> bool {
+        self.maybe_applied
+    }
+
     pub(super) fn status(&self) -> StatusCode {
         if let Some(status) = self.status {
             return status;
@@ -114,6 +126,7 @@ impl Problem {
             "method_not_allowed" => StatusCode::METHOD_NOT_ALLOWED,
             "request_timeout" => StatusCode::REQUEST_TIMEOUT,
             "conflict" | "too_many_siblings" => StatusCode::CONFLICT,
+            "compacted" => StatusCode::GONE,
             "too_large" => StatusCode::PAYLOAD_TOO_LARGE,
             "unsupported_media_type" => StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "misdirected" => StatusCode::MISDIRECTED_REQUEST,
@@ -140,6 +153,18 @@ impl Problem {
             "retryable": self.is_retryable,
             "maybe_applied": self.maybe_applied,
         })
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        Self::of(&error)
+    }
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        Self::of(&Error::from_failure(failure))
     }
 }
 
