@@ -140,6 +140,9 @@ pub enum Input {
         /// The current time in milliseconds since 1970.
         now_wall_ms: u64,
     },
+    /// A request of a client that chose this node without knowing the ring. A write goes on to the owner that a client
+    /// with the ring would have chosen, so that writes of one key have one coordinator.
+    Unrouted { request: RequestId, operation: Operation, deadline: Tick, now_wall_ms: u64 },
     /// The answer to [`Effect::LocalRead`].
     LocalRead { call: CallId, result: ReplicaReply },
     /// A version was minted here and is not committed yet: it may be sent to the other replicas, but not be
@@ -374,7 +377,10 @@ impl Coordinator {
         mem::swap(&mut self.shared.effects, effects);
         match input {
             Input::Client { request: id, operation, hops, deadline, now_wall_ms } => {
-                self.begin(Request { id, operation, hops, deadline, now_wall_ms });
+                self.begin(Request { id, operation, hops, is_unrouted: false, deadline, now_wall_ms });
+            }
+            Input::Unrouted { request: id, operation, deadline, now_wall_ms } => {
+                self.begin(Request { id, operation, hops: 0, is_unrouted: true, deadline, now_wall_ms });
             }
             Input::LocalRead { call, result } => {
                 self.resume(call.calls(), |pending, shared| {

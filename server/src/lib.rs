@@ -35,4 +35,4 @@ mod worker;
 pub use membership::{founding::first_layout, naming::is_later_name, tolerance};
 pub use node::{NodeView, RunningNode, ServeError, run, run_with};
 pub use traces::TraceSpan;
-pub use worker::{KeyRead, LocalCaller, WorkerHandle};
+pub use worker::{LocalCall, LocalCaller, WorkerHandle};

@@ -76,6 +76,8 @@ pub(super) struct OperationState {
     pub(super) operation: Operation,
     /// How many nodes have forwarded it already.
     pub(super) hops: u8,
+    /// Its client chose this node without knowing the ring.
+    pub(super) is_unrouted: bool,
     /// The newest view that a replica reported; the operation restarts under it.
     pub(super) reported_view: Option<View>,
     pub(super) restarts: u8,

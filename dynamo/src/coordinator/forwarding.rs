@@ -5,7 +5,7 @@
 //! is coordinated here.
 //!
 //! An owner with a slow disk also forwards writes, to an owner with a faster one, and coordinates them itself if no
-//! such owner accepts them.
+//! such owner accepts them. Likewise an owner forwards unrouted writes to the owners before it in the preference list.
 
 use alloc::boxed::Box;
 
@@ -39,9 +39,8 @@ pub(super) struct Forwarding {
     untried: ReplicaSet,
     /// The node that it was last forwarded to.
     at: ReplicaIndex,
-    /// This node is an owner with a slow disk, and coordinates the operation itself if no owner with a faster disk
-    /// accepts it.
-    avoids_slow_disk: bool,
+    /// This node is an owner, and coordinates the operation itself if none of the preferred owners accepts it.
+    can_coordinate: bool,
 }
 
 impl Forwarding {
@@ -49,7 +48,7 @@ impl Forwarding {
     /// fallback, has to coordinate the operation.
     pub(super) fn begin(state: &mut OperationState, shared: &mut Shared) -> Result<Option<Self>, Failure> {
         let untried = state.route.owners().without(shared.unreachable(&state.route));
-        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, avoids_slow_disk: false };
+        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, can_coordinate: false };
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => Ok(Some(forwarding)),
             ForwardTarget::Me => Ok(None),
@@ -67,7 +66,7 @@ impl Forwarding {
                 untried.insert(replica);
             }
         }
-        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, avoids_slow_disk: true };
+        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, can_coordinate: true };
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => {
                 shared.disks.avoid(shared.now);
@@ -76,6 +75,26 @@ impl Forwarding {
             }
             ForwardTarget::Me | ForwardTarget::Unavailable => None,
         }
+    }
+
+    /// Forwards an unrouted write to the first reachable owner, if that is not this node. Otherwise writes that a load
+    /// balancer spreads over the owners would become siblings, or compete as proposers.
+    pub(super) fn prefer_earlier_owner(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
+        let me = shared.config.me.filter(|_| state.is_unrouted && state.writes())?;
+        let mut untried = ReplicaSet::NONE;
+        for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
+            let node = state.route.node(replica);
+            if node == me {
+                break;
+            }
+            if !(waits_for_own_disk(state) && shared.disks.is_slow_beside(node, me)) {
+                untried.insert(replica);
+            }
+        }
+        let at = untried.iter().next()?;
+        // A strong write whose forwarding is in doubt fails, and its client retries it: only the client may choose a new stamp.
+        let mut forwarding = Self { untried, at, can_coordinate: !state.consistency.is_strong };
+        matches!(forwarding.forward(state, shared), ForwardTarget::Other).then_some(forwarding)
     }
 
     /// Passes on the other node's reply, or tries the next node if this one has certainly done nothing.
@@ -98,7 +117,7 @@ impl Forwarding {
                 match self.forward(state, shared) {
                     ForwardTarget::Other => Transition::Wait,
                     ForwardTarget::Me => Transition::CoordinateAsFallback,
-                    ForwardTarget::Unavailable if self.avoids_slow_disk => Transition::Coordinate,
+                    ForwardTarget::Unavailable if self.can_coordinate => Transition::Coordinate,
                     ForwardTarget::Unavailable => self.fail(failure, state, shared),
                 }
             }
@@ -108,7 +127,7 @@ impl Forwarding {
             }
             Err(ForwardFailed { sent }) => {
                 let is_applied = sent && state.writes();
-                if self.avoids_slow_disk && is_applied && !state.lacks_operation_id() {
+                if self.can_coordinate && is_applied && !state.lacks_operation_id() {
                     // The other node may have done it. Writing it again is safe: replicas recognise it by its operation
                     // id.
                     state.maybe_applied = true;
@@ -118,7 +137,7 @@ impl Forwarding {
                     match self.forward(state, shared) {
                         ForwardTarget::Other => return Transition::Wait,
                         ForwardTarget::Me => return Transition::CoordinateAsFallback,
-                        ForwardTarget::Unavailable if self.avoids_slow_disk => return Transition::Coordinate,
+                        ForwardTarget::Unavailable if self.can_coordinate => return Transition::Coordinate,
                         ForwardTarget::Unavailable => {}
                     }
                 }
@@ -136,7 +155,7 @@ impl Forwarding {
 
     fn forward(&mut self, state: &mut OperationState, shared: &mut Shared) -> ForwardTarget {
         let next = match self.next_owner(state, shared) {
-            None if state.consistency.is_sloppy && !self.avoids_slow_disk => shared.add_fallback(&mut state.route),
+            None if state.consistency.is_sloppy && !self.can_coordinate => shared.add_fallback(&mut state.route),
             owner => owner,
         };
         let Some(replica) = next else { return ForwardTarget::Unavailable };

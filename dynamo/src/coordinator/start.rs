@@ -51,6 +51,7 @@ pub(super) struct Request {
     pub(super) id: RequestId,
     pub(super) operation: Operation,
     pub(super) hops: u8,
+    pub(super) is_unrouted: bool,
     pub(super) deadline: Tick,
     pub(super) now_wall_ms: u64,
 }
@@ -64,7 +65,7 @@ pub(super) fn begin(
     shared: &mut Shared,
 ) -> Result<PendingOperation, Failure> {
     check(&request, waiting, shared)?;
-    let Request { id, operation, hops, deadline, now_wall_ms } = request;
+    let Request { id, operation, hops, is_unrouted, deadline, now_wall_ms } = request;
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?;
     let view = layout.view(layout.partition(&operation.address.store_key.id()));
@@ -79,6 +80,7 @@ pub(super) fn begin(
         is_answered: false,
         operation,
         hops,
+        is_unrouted,
         reported_view: None,
         restarts: 0,
         maybe_applied: false,
@@ -168,6 +170,9 @@ fn find_route_while_moving(state: &mut OperationState, shared: &mut Shared) -> R
 fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
     let may_forward = state.hops == 0;
     if state.route.is_local() {
+        if let Some(forwarding) = Forwarding::prefer_earlier_owner(state, shared) {
+            return Ok(Stage::Forwarding(forwarding));
+        }
         if may_forward && let Some(forwarding) = Forwarding::avoid_slow_disk(state, shared) {
             return Ok(Stage::Forwarding(forwarding));
         }

@@ -313,7 +313,7 @@ pub struct ReceiptText {
 }
 
 impl ReceiptText {
-    fn new(receipt: &Receipt, layout: &Layout) -> Self {
+    pub fn new(receipt: &Receipt, layout: &Layout) -> Self {
         let name = |index| match layout.member(index) {
             Some(member) if layout.epoch == receipt.epoch => member.name.clone(),
             // A node index is valid only within its epoch.

@@ -151,7 +151,7 @@ impl Caller {
     }
 
     /// As [`Caller::check`], but that it may not is no refusal.
-    pub(super) fn may(&self, role: Role, bucket: &str) -> bool {
+    pub(crate) fn may(&self, role: Role, bucket: &str) -> bool {
         let may = |snapshot: Arc<Snapshot>| {
             snapshot.is_open || self.entry(&snapshot).is_some_and(|user| user.may(role, bucket))
         };

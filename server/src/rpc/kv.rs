@@ -59,7 +59,12 @@ impl Kv {
         let begun = RequestHeader::decode(header).and_then(|header| {
             arrival.lifecycle().check_welcome()?;
             let trace = header.traceparent.as_deref().and_then(TraceContext::parse);
-            let terms = Terms { hops: header.hops, deadline: arrival.driver.deadline(header.budget_ms), trace };
+            let terms = Terms {
+                hops: header.hops,
+                deadline: arrival.driver.deadline(header.budget_ms),
+                trace,
+                is_unrouted: false,
+            };
             self.intake.begin(terms, count, decode)
         });
         begun.inspect_err(|failure| arrival.driver.refuse(failure.code, count))

@@ -89,3 +89,23 @@ fn a_write_that_a_majority_has_does_not_wait_for_the_disk_here() {
     desk.commit(local, minted(&written(1, "v"), true));
     assert!(desk.is_done());
 }
+
+#[test]
+fn an_unrouted_write_goes_to_the_first_owner_unless_that_is_unreachable_or_slow() {
+    let put = |prepare: fn(&mut TestCoordinator)| {
+        let mut desk = TestCoordinator::with(3, 3, |config| config.me = Some(NodeIndex(1)));
+        prepare(&mut desk);
+        let operation =
+            Operation { address: address(), consistency: at(Level::One), action: put_of("v", Basis::Beside) };
+        let deadline = desk.now.after(BUDGET_MS);
+        desk.step(Input::Unrouted { request: RequestId(1), operation, deadline, now_wall_ms: WALL_MS });
+        desk
+    };
+    let mut desk = put(|_| {});
+    let (call, to) = desk.forwarded();
+    assert_eq!(to, 0);
+    desk.step(Input::Forwarded { call, result: Err(super::super::ForwardFailed { sent: false }) });
+    desk.local_write();
+    put(|desk| desk.cut_off(0)).local_write();
+    put(|desk| told(desk, [400, 2, 2])).local_write();
+}

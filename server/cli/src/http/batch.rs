@@ -26,7 +26,11 @@ use super::{
     router::Connection,
     streaming::{Chunks, error_line, lines_response, produce},
 };
-use admin::{format, client::{Context, ReceiptText, parse_context}, kv::{as_json, stored_as_json}};
+use admin::{
+    client::{Context, ReceiptText, parse_context},
+    format,
+    kv::{as_json, stored_as_json},
+};
 
 /// Most operations of one request.
 const OPERATIONS_MAX: usize = 10_000;

@@ -24,7 +24,10 @@ use super::{
     sessions::Origin,
     streaming::{error_line, lines_response},
 };
-use admin::{client::{Marker, ClusterConnection, Watch}, kv::change_as_json};
+use admin::{
+    client::{ClusterConnection, Marker, Watch},
+    kv::change_as_json,
+};
 
 /// How long a request waits for changes, unless it says so. Proxies break connections that are silent for longer.
 const WAIT: Duration = Duration::from_secs(30);

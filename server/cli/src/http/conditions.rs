@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dynamo::token;
 
 use super::problem::Problem;
-use admin::{client::Context};
+use admin::client::Context;
 
 /// Most entity tags of a write: each one costs an attempt.
 const TAGS_MAX: usize = 16;

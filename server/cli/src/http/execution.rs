@@ -14,7 +14,7 @@ use dynamo::{
 use futures_util::future::join_all;
 
 use super::{parameters::Parameters, problem::Problem, router::Connection};
-use admin::{client::{Bucket, Context, Error, HTTP_TIMEOUT, Lookup, Stored}};
+use admin::client::{Bucket, Context, Error, HTTP_TIMEOUT, Lookup, Stored};
 use server::LocalCall;
 
 /// What the operations of one HTTP request share.

@@ -27,7 +27,10 @@ use super::{
     received::read_body,
     router::Connection,
 };
-use admin::{client::{Context, Lookup, ReceiptText, Stored, UserSession}, kv::as_json};
+use admin::{
+    client::{Context, Lookup, ReceiptText, Stored, UserSession},
+    kv::as_json,
+};
 
 const RECEIPT: HeaderName = HeaderName::from_static("quorate-receipt");
 const SIBLINGS: HeaderName = HeaderName::from_static("quorate-siblings");

@@ -21,7 +21,10 @@ use super::{
     sessions::Origin,
     streaming::{error_line, lines_response},
 };
-use admin::{client::{Scan, ClusterConnection}, kv::scanned_as_json};
+use admin::{
+    client::{ClusterConnection, Scan},
+    kv::scanned_as_json,
+};
 
 /// Lines that are sent together while they come fast.
 const LINES_AT_ONCE: usize = 64;

@@ -92,17 +92,6 @@ async fn confirm(connection: &ClusterConnection) -> Result<(), AdminError> {
     Ok(connection.ask_in_turn(async |node| node.status().await).await.map(drop)?)
 }
 
-/// Fails as well if the caller is nobody's user; for what only this node answers.
-pub(super) async fn confirm_caller(
-    gateway: &Gateway,
-    origin: &Origin,
-    head: (&Uri, &HeaderMap),
-) -> Result<(), Problem> {
-    query(gateway, origin, head, |connection| async move { confirm(&connection).await.map(|()| Value::Null) })
-        .await
-        .map(drop)
-}
-
 fn answer(value: &Value) -> Response<Body> {
     let mut response = with_status(StatusCode::OK, Body::from(value.to_string()));
     let headers = response.headers_mut();

@@ -13,7 +13,10 @@ use dynamo::{
 use percent_encoding::percent_decode_str;
 
 use super::{conditions::context_text, problem::Problem};
-use admin::{format, client::{Context, UserSession, parse_context}};
+use admin::{
+    client::{Context, UserSession, parse_context},
+    format,
+};
 
 pub(super) const CONTEXT: HeaderName = HeaderName::from_static("quorate-context");
 

@@ -7,7 +7,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 
-use admin::{client::Error, AdminError, ErrorKind};
+use admin::{AdminError, ErrorKind, client::Error};
 use dynamo::operation::Failure;
 
 /// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
@@ -60,7 +60,7 @@ impl Problem {
     pub(super) fn of_admin(error: &AdminError) -> Self {
         let code = match (error.code, error.kind) {
             ("", ErrorKind::Invalid) => "invalid_request",
-                        ("", ErrorKind::Refused) => "conflict",
+            ("", ErrorKind::Refused) => "conflict",
             ("", ErrorKind::Unavailable | ErrorKind::MaybeApplied) => "unavailable",
             ("", ErrorKind::Failed) => "internal",
             (code, _) => code,

@@ -14,7 +14,10 @@ use dynamo::operation::Receipt;
 use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
-use admin::{client::TlsOptions, client::{self, ClusterConnection}};
+use admin::{
+    client::TlsOptions,
+    client::{self, ClusterConnection},
+};
 use server::NodeView;
 
 /// Clients at the same time. Each has a thread and connections to the nodes.
@@ -98,7 +101,11 @@ impl Sessions {
 
 impl Gateway {
     /// The client that acts for the sender of a request with these headers.
-    pub(super) async fn session(&self, origin: &Origin, headers: &HeaderMap) -> Result<Arc<ClusterConnection>, Problem> {
+    pub(super) async fn session(
+        &self,
+        origin: &Origin,
+        headers: &HeaderMap,
+    ) -> Result<Arc<ClusterConnection>, Problem> {
         let (shown, was_open) = (headers.get(AUTHORIZATION), self.node.is_open());
         let token = match (shown, &origin.user) {
             // Without users tokens mean nothing, and all callers share a client.
