@@ -13,7 +13,6 @@ pub mod config;
 pub mod dev;
 pub mod encoding;
 pub mod exit;
-pub mod http;
 pub mod kv;
 pub mod local;
 pub mod node;

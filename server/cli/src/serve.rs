@@ -5,7 +5,8 @@ use std::{io, path::PathBuf, process::ExitCode, thread};
 use clap::Args;
 use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 
-use super::{config::EXIT_CONFIGURATION, http::HttpServer};
+use super::config::EXIT_CONFIGURATION;
+use quorate_http::HttpServer;
 use server::{ServeError, config::Source, log};
 
 /// The exit code when the node stopped or could not start for a reason that no other code names.

@@ -80,7 +80,7 @@ impl HttpServer {
             stopped: stopped.clone(),
         });
         let scheme = if gateway.node.tls().is_some() { "https" } else { "http" };
-        tracing::info!("serving {scheme}://{address}");
+        tracing::info!(target: "cli::http", "serving {scheme}://{address}");
         let accepting = runtime.spawn(accepting::accept(gateway, listener, stopped));
         Ok(Some(Self { runtime: Some(runtime), accepting: Some(accepting), stop, address }))
     }

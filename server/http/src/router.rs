@@ -345,7 +345,7 @@ mod tests {
     use serde_json::Value;
 
     use super::{BATCH, METRICS, OPENAPI, is_from_another_site, is_own_name, routes};
-    use crate::http::keys::METHODS;
+    use crate::keys::METHODS;
 
     #[test]
     fn every_route_is_described_and_no_other() {

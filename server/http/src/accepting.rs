@@ -29,6 +29,9 @@ use super::{
 use server::WorkerHandle;
 use wire::{Certificate, Socket, Tls};
 
+/// The released name, which log filters use.
+const LOG_TARGET: &str = "cli::http::accepting";
+
 /// How long a caller may take to begin TLS.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -72,13 +75,13 @@ pub(super) async fn accept(gateway: Arc<Gateway>, listener: TcpListener, mut sto
                 let serve = async move |worker: WorkerHandle| {
                     let _slot = slot;
                     if let Err(error) = serve(served, router, watcher, (stream, address), &worker).await {
-                        tracing::debug!(%address, error, "an HTTP connection ended");
+                        tracing::debug!(target: LOG_TARGET, %address, error, "an HTTP connection ended");
                     }
                 };
                 gateway.node.serve_on_worker(serve).await;
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection for HTTP could not be accepted");
+                tracing::warn!(target: LOG_TARGET, %error, "a connection for HTTP could not be accepted");
                 sleep(PAUSE_AFTER_ERROR).await;
             }
         }
