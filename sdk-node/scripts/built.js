@@ -35,7 +35,7 @@ async function main() {
 
   const { target_directory: target } = JSON.parse(run('cargo', 'metadata', '--format-version', '1', '--no-deps', '--locked'));
   const { platformArchABI } = parseTriple(/^host: (.*)$/m.exec(run('rustc', '-vV'))[1]);
-  const library = process.platform === 'darwin' ? 'libquorate_node.dylib' : 'libquorate_node.so';
+  const library = process.platform === 'darwin' ? 'libquorate_napi.dylib' : 'libquorate_napi.so';
   const addon = join(folder, `${config.binaryName}.${platformArchABI}.node`);
   // Replaced, not overwritten: a process may have loaded the old one.
   copyFileSync(join(target, 'debug', library), `${addon}.new`);

@@ -6,11 +6,11 @@ use std::{
     time::SystemTime,
 };
 
-use collector::Collector;
+use otlp::Exporter;
 use schema::convert::TraceContext;
 
-pub(crate) use collector::Kind;
-pub use collector::TraceSpan;
+pub(crate) use otlp::Kind;
+pub use otlp::TraceSpan;
 
 use crate::config::Config;
 
@@ -18,7 +18,7 @@ use crate::config::Config;
 pub(crate) struct Traces(Option<Sampled>);
 
 struct Sampled {
-    collector: Collector,
+    collector: Exporter,
     /// One request in so many begins a trace; 0 for none.
     one_in: u32,
     /// Requests that belonged to no trace.
@@ -37,7 +37,7 @@ impl Traces {
             ("service.version", env!("CARGO_PKG_VERSION").to_owned()),
             ("quorate.cluster", config.cluster.name.clone()),
         ];
-        match Collector::open(&config.traces.endpoint, sender) {
+        match Exporter::open(&config.traces.endpoint, sender) {
             Ok(collector) => {
                 Self(Some(Sampled { collector, one_in: config.traces.one_in, untraced: AtomicU32::new(0) }))
             }

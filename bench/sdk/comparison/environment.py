@@ -66,13 +66,13 @@ def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Envir
     node_folder = node_packages(target / "bench-sdk" / "node")
     built = target / profile
     if build:
-        packages = ["-p", "quorate-server", "-p", "quorate-python", "-p", "quorate-node"]
+        packages = ["-p", "quorate-server", "-p", "quorate-python", "-p", "quorate-napi"]
         variables = {"PYO3_PYTHON": str(python), "PYO3_BUILD_EXTENSION_MODULE": "1"}
         step("dist builds", ["cargo", "build", "--profile", "dist", "--locked", *packages], **variables)
         step("TypeScript", [*NPM_CI, "--ignore-scripts"], ROOT / "sdk-node")
         step("TypeScript", ["npm", "run", "--silent", "build:typescript"], ROOT / "sdk-node")
     if profile == "dist":
-        modules = built / "lib_native.so", built / "libquorate_node.so"
+        modules = built / "lib_native.so", built / "libquorate_napi.so"
     else:
         # The builders of the packages for tests put the modules into the source tree, and keep their own state under
         # target/.

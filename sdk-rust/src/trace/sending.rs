@@ -5,14 +5,14 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use collector::{Collector, Kind, TraceSpan};
+use otlp::{Exporter, Kind, TraceSpan};
 use schema::convert::TraceContext;
 
 use super::{Part, Tracer, Work};
 use crate::Error;
 
 /// Sends to one collector, until the client has ended.
-pub(crate) struct Sender(Mutex<Option<Collector>>);
+pub(crate) struct Sender(Mutex<Option<Exporter>>);
 
 struct Sent(Mutex<TraceSpan>);
 
@@ -21,7 +21,7 @@ impl Sender {
     pub(crate) fn new(endpoint: &str, name: &str) -> Result<Self, Error> {
         let service = env::var("OTEL_SERVICE_NAME").ok().filter(|name| !name.trim().is_empty());
         let service = service.unwrap_or_else(|| name.to_owned());
-        let collector = Collector::open(endpoint, [("service.name", service)])
+        let collector = Exporter::open(endpoint, [("service.name", service)])
             .map_err(|error| Error::invalid(format!("traces_endpoint: {error}")))?;
         Ok(Self(Mutex::new(Some(collector))))
     }

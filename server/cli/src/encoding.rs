@@ -36,7 +36,7 @@ pub fn parse(what: &str, text: &str, notation: Encoding) -> Result<Bytes, Comman
         Encoding::Hex => parse_hex(text).ok_or_else(|| {
             CommandError::usage(format!("the {what} is not made of pairs of hexadecimal digits: {text}"))
         }),
-        Encoding::Base64 => records::decode_base64(text)
+        Encoding::Base64 => import::decode_base64(text)
             .map(Bytes::from)
             .map_err(|error| CommandError::usage(format!("the {what} is not base64: {error}"))),
     }

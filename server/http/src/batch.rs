@@ -235,7 +235,7 @@ fn bytes(field: &str, text: Option<String>, base64: Option<String>) -> Result<Op
     match (text, base64) {
         (Some(_), Some(_)) => Err(Problem::invalid(format!("{field} and {field}_base64 are both given"))),
         (Some(text), None) => Ok(Some(text.into())),
-        (None, Some(base64)) => match records::decode_base64(&base64) {
+        (None, Some(base64)) => match import::decode_base64(&base64) {
             Ok(bytes) => Ok(Some(bytes.into())),
             Err(error) => Err(Problem::invalid(format!("{field}_base64: {error}; nothing was done for this line"))),
         },

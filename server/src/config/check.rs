@@ -228,7 +228,7 @@ fn check_bounds(config: &Config) -> Vec<String> {
         ),
         (deadlines.maximum_ms <= DEADLINE_MS_MAX, format!("deadlines.maximum_ms: at most {DEADLINE_MS_MAX} (one day)")),
         (
-            config.traces.endpoint.is_empty() || collector::address(&config.traces.endpoint).is_some(),
+            config.traces.endpoint.is_empty() || otlp::address(&config.traces.endpoint).is_some(),
             "traces.endpoint: write http://HOST:PORT or https://HOST:PORT".into(),
         ),
         (config.http.leave_ms <= DEADLINE_MS_MAX, format!("http.leave_ms: at most {DEADLINE_MS_MAX} (one day)")),

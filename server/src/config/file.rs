@@ -61,7 +61,7 @@ fn bytes(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 fn decoded(bytes: &[u8], path: &Path) -> Result<String, String> {
-    let text = records::text(bytes);
+    let text = import::text(bytes);
     // Conversions may add a second byte order mark.
     let text = text.map(|text| text.trim_start_matches('\u{feff}').to_owned());
     // Line ends of an old Macintosh.

@@ -12,7 +12,7 @@ from . import tools
 from .job import REPORT, ROOT, Format, Job, Lane
 
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
-PURE = ("dynamo", "schema", "server/admin", "server/records", "tests/sim", "tests/support/history")
+PURE = ("dynamo", "schema", "server/admin", "server/import", "tests/sim", "tests/support/history")
 
 # The Rust packages whose tests are about the disk.
 STORAGE = ("server/journal", "server/store")
@@ -63,7 +63,7 @@ class Plan:
         variables = {
             "QUORATE_BINARY": str(self._target / "debug/quorate"),
             # The addon's macros write its types here while it is compiled.
-            "NAPI_TYPE_DEF_TMP_FOLDER": str(self._target / "napi"),
+            "NAPI_TYPE_DEF_TMP_FOLDER": str(self._target / "napi-types"),
             "PATH": f"{os.environ['PATH']}{os.pathsep}{self._target / 'tools/bin'}",
             # The plugins of installed tools would add seconds to each start of pytest.
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
@@ -85,7 +85,7 @@ class Plan:
     def builds(self) -> Iterator[Job]:
         """One Cargo build makes everything, the SDKs' native modules too: maturin and napi would each compile half of
         the crates again, with other features. Downloads run beside it."""
-        types = self._target / "napi"
+        types = self._target / "napi-types"
         if not any(types.glob("*")):
             types.mkdir(parents=True, exist_ok=True)
             (ROOT / "sdk-node/native/lib.rs").touch()

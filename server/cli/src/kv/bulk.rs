@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use clap::Args;
 use dynamo::hlc;
-use records::{Record, Value};
+use import::{Record, Value};
 
 use super::pipeline::{NotDone, StopSignal, interrupted};
 use crate::{
@@ -101,7 +101,7 @@ impl RetryPolicy {
 #[cfg(test)]
 mod tests {
     use dynamo::hlc;
-    use records::{Record, Value};
+    use import::{Record, Value};
 
     use super::unexpired_values;
     use crate::client::clock_now;

@@ -21,7 +21,7 @@ use dynamo::{
     version::Version,
 };
 use futures_util::StreamExt;
-use records::{Record, Value};
+use import::{Record, Value};
 use serde::{Deserialize, Serialize};
 use server::signals::TerminationSignals;
 use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};

@@ -9,7 +9,7 @@ use std::{
 
 use clap::Args;
 use dynamo::{ident::BUCKET_DEFAULT, operation::Consistency};
-use records::{Line, Position, Record};
+use import::{Line, Position, Record};
 use serde_json::json;
 
 use super::{

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use records::{Line, Position, Record};
+use import::{Line, Position, Record};
 use tokio::{
     select,
     sync::{Mutex, watch},

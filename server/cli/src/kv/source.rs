@@ -12,7 +12,7 @@ use std::{
 };
 
 use clap::Args;
-use records::{Input, Line, Options, Position, Records, Refusal};
+use import::{Input, Line, Options, Position, Records, Refusal};
 use tokio::{
     runtime::Handle,
     sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc},
@@ -240,7 +240,7 @@ pub(super) fn describe_all(paths: &[PathBuf]) -> String {
 mod tests {
     use std::{fs, path::PathBuf};
 
-    use records::{Line, Position};
+    use import::{Line, Position};
 
     use super::{Files, Target};
     use crate::client;

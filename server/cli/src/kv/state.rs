@@ -7,7 +7,7 @@ use std::{
 };
 
 use dynamo::ident::Id;
-use records::Position;
+use import::Position;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::exit::CommandError;
@@ -131,7 +131,7 @@ fn fingerprint(input: &Path, offset: u64) -> io::Result<String> {
 mod tests {
     use std::fs;
 
-    use records::Position;
+    use import::Position;
 
     use super::{LoadState, StateFile};
 

@@ -12,7 +12,7 @@ use std::{
 
 use clap::Args;
 use dynamo::ident::BUCKET_DEFAULT;
-use records::{Line, Record};
+use import::{Line, Record};
 
 use crate::{arguments, encoding::cell, exit::CommandError};
 
@@ -117,7 +117,7 @@ impl BucketRouter {
 
 #[cfg(test)]
 mod tests {
-    use records::{Line, Record};
+    use import::{Line, Record};
 
     use super::{BucketRouter, Target};
 

@@ -7,7 +7,7 @@ use dynamo::{
     ident::BUCKET_DEFAULT,
     operation::{Consistency, Sibling},
 };
-use records::{Position, Record, Value};
+use import::{Position, Record, Value};
 use serde_json::json;
 
 use super::{
@@ -218,7 +218,7 @@ fn difference(expected: &[&Value], found: &[Sibling]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use dynamo::operation::Sibling;
-    use records::Value;
+    use import::Value;
 
     use super::difference;
 

@@ -36,7 +36,7 @@ const LAST: Duration = Duration::from_secs(1);
 
 /// Sends parts of traces to a collector. When it is dropped, it sends what is left, and waits up to a second for that.
 #[derive(Debug)]
-pub struct Collector {
+pub struct Exporter {
     provider: SdkTracerProvider,
     tracer: SdkTracer,
 }
@@ -58,7 +58,7 @@ pub enum Kind {
 
 /// Why nothing can be sent to a collector.
 #[derive(Debug, thiserror::Error)]
-pub enum CollectorError {
+pub enum ExporterError {
     /// The address is none.
     #[error("write http://HOST:PORT or https://HOST:PORT")]
     Address,
@@ -67,20 +67,20 @@ pub enum CollectorError {
     Client(String),
 }
 
-impl Collector {
+impl Exporter {
     /// Begins to send to the collector at `endpoint`. The attributes say who sends, `service.name` among them.
     pub fn open(
         endpoint: &str,
         attributes: impl IntoIterator<Item = (&'static str, String)>,
-    ) -> Result<Self, CollectorError> {
-        let address = address(endpoint).ok_or(CollectorError::Address)?;
+    ) -> Result<Self, ExporterError> {
+        let address = address(endpoint).ok_or(ExporterError::Address)?;
         let exporter = SpanExporter::builder()
             .with_http()
             .with_http_client(client(address.starts_with("https"))?)
             .with_endpoint(address)
             .with_timeout(TIMEOUT)
             .build()
-            .map_err(|error| CollectorError::Client(error.to_string()))?;
+            .map_err(|error| ExporterError::Client(error.to_string()))?;
         let attributes = attributes.into_iter().map(|(name, value)| KeyValue::new(name, value));
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
@@ -129,7 +129,7 @@ impl Collector {
     }
 }
 
-impl Drop for Collector {
+impl Drop for Exporter {
     fn drop(&mut self) {
         let _ = self.provider.shutdown_with_timeout(LAST);
     }
@@ -179,7 +179,7 @@ pub fn address(endpoint: &str) -> Option<String> {
 }
 
 /// A client for HTTP, made by a thread of its own: it blocks, which threads that carry out futures must not.
-fn client(is_encrypted: bool) -> Result<blocking::Client, CollectorError> {
+fn client(is_encrypted: bool) -> Result<blocking::Client, ExporterError> {
     let build = move || {
         // A collector is where it is said to be.
         let builder = blocking::Client::builder().redirect(redirect::Policy::none());
@@ -187,7 +187,7 @@ fn client(is_encrypted: bool) -> Result<blocking::Client, CollectorError> {
         builder.tls_backend_preconfigured(tls).build().map_err(|error| error.to_string())
     };
     let built = thread::spawn(build).join().unwrap_or_else(|_| Err("no client for HTTP could be made".to_owned()));
-    built.map_err(CollectorError::Client)
+    built.map_err(ExporterError::Client)
 }
 
 /// Trusts the authorities that the system trusts, or those in the file that `SSL_CERT_FILE` names. Without TLS there may be none, but the
@@ -208,7 +208,7 @@ fn tls(is_used: bool) -> Result<ClientConfig, rustls::Error> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Collector, CollectorError, Kind, TraceContext, address};
+    use super::{Exporter, ExporterError, Kind, TraceContext, address};
 
     #[test]
     fn an_address_without_a_path_gets_that_of_the_protocol() {
@@ -218,14 +218,14 @@ mod tests {
         assert_eq!(read("http://collector/own/path"), "http://collector/own/path");
         for wrong in ["", "127.0.0.1:4318", "grpc://127.0.0.1:4317", "http://", "https:///", "http://a b"] {
             assert_eq!(address(wrong), None, "{wrong:?}");
-            assert!(matches!(Collector::open(wrong, []), Err(CollectorError::Address)));
+            assert!(matches!(Exporter::open(wrong, []), Err(ExporterError::Address)));
         }
     }
 
     #[test]
     fn a_part_belongs_to_the_trace_of_its_parent() {
         for endpoint in ["http://127.0.0.1:1", "https://127.0.0.1:1"] {
-            let collector = Collector::open(endpoint, [("service.name", "test".to_owned())]).unwrap();
+            let collector = Exporter::open(endpoint, [("service.name", "test".to_owned())]).unwrap();
             let parent = TraceContext { trace: 7, span: 8, is_sampled: true };
             let part = collector.begin("get", Kind::Client, Some(parent)).unwrap().context();
             assert_eq!((part.trace, part.is_sampled), (7, true));
