@@ -412,6 +412,9 @@ struct ChangesReply @0xaebd137467ff1661 {
   # Up to this number, those that write to the requested bucket had all ended before the log was read.
   isFenced @11 :Bool;
   # The node is leaving the ring, and every write that it still accepts also needs a majority of the new owners.
+  departed @12 :List(UInt16);
+  # Members that have handed everything over or were replaced, by their index in the layout of the header's epoch. The
+  # layout lists them as leaving until its next change, although they may be switched off.
 }
 
 # ---- status

@@ -53,6 +53,8 @@ pub struct Page {
     pub writes_ended: u64,
     /// See [`is_fenced`].
     pub is_fenced: bool,
+    /// Leaving members that have handed everything over or were replaced. They may be switched off.
+    pub departed: Vec<NodeIndex>,
     pub changes: Vec<StoredChange>,
 }
 

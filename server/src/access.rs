@@ -147,7 +147,8 @@ impl Access {
                 let can_restrict = self.membership.own_versions().cluster >= Feature::TokenOnlyUsers.since();
                 self.change(|table| {
                     let name = change.name.clone();
-                    let is_new_with_token = change.add_token.is_some() && table.user(&name).is_none();
+                    let is_new_with_token =
+                        change.add_token.is_some() && name != ANONYMOUS && table.user(&name).is_none();
                     table.change_user(change, wall_ms(), self.me).map_err(refused)?;
                     if is_new_with_token && can_restrict {
                         table.set_token_only(&name, true, wall_ms(), self.me).map_err(refused)?;
@@ -176,6 +177,10 @@ impl Access {
 
     /// Says whether a user must show a token. Blocks until that is durable.
     pub(crate) fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
+        if change.is_token_only && change.user == ANONYMOUS {
+            let message = "`anonymous` stands for callers without a token, so it can't require one; nothing was done";
+            return Err(Failure::new(ErrorCode::InvalidRequest, message));
+        }
         self.change(|table| {
             table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
         })

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use wire::{Certificate, Tls};
+use wire::{Certificate, DefectKind, Tls};
 
 use crate::config::Config;
 
@@ -35,9 +35,12 @@ pub fn check(config: &Config) -> Findings {
     };
     let (defects, chain) = (tls.defects(), tls.chain());
     let file = config.tls.certificate.display();
-    let mut errors: Vec<String> = defects.iter().map(|defect| format!("{file}: {defect}")).collect();
-    errors.extend(expired_cas(&chain));
-    let mut warnings = expiring(&chain);
+    let (mut errors, mut warnings) = (expired_cas(&chain), expiring(&chain));
+    for defect in &defects {
+        // Without peers, only clients judge the issuer, and they may trust other CAs.
+        let findings = if defect.kind == DefectKind::Untrusted { &mut warnings } else { &mut errors };
+        findings.push(format!("{file}: {defect}"));
+    }
     // The configuration of a founder does not show the nodes that join it.
     tls.set_peer_address(Some(config.own_address()));
     let with_peers = tls.defects().into_iter().filter(|defect| !defects.contains(defect));

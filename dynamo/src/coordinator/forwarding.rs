@@ -81,13 +81,15 @@ impl Forwarding {
     /// balancer spreads over the owners would become siblings, or compete as proposers.
     pub(super) fn prefer_earlier_owner(state: &mut OperationState, shared: &mut Shared) -> Option<Self> {
         let me = shared.config.me.filter(|_| state.is_unrouted && state.writes())?;
+        let (id, reachable) =
+            (state.operation.address.store_key.id(), state.route.owners().without(shared.unreachable(&state.route)));
+        // The route begins with this node, so the order of preference comes from the layout.
+        let configuration = shared.config.ring.active(&id, &state.route.view).next()?.ok()?;
         let mut untried = ReplicaSet::NONE;
-        for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
-            let node = state.route.node(replica);
-            if node == me {
-                break;
-            }
-            if !(waits_for_own_disk(state) && shared.disks.is_slow_beside(node, me)) {
+        for node in configuration.owners().take_while(|node| *node != me) {
+            if let Some(replica) = state.route.find(node).filter(|replica| reachable.contains(*replica))
+                && !(waits_for_own_disk(state) && shared.disks.is_slow_beside(node, me))
+            {
                 untried.insert(replica);
             }
         }

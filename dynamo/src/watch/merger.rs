@@ -60,6 +60,8 @@ pub struct Merger {
     cursors: BTreeMap<u64, Cursor>,
     /// The other members of the layout.
     departed: BTreeSet<u64>,
+    /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
+    dispensable: BTreeSet<u64>,
     gaps: BTreeSet<u64>,
     sweep: Option<Sweep>,
     /// Counts requests and replies.
@@ -147,6 +149,7 @@ impl Merger {
             majority: majority(&layout),
             cursors: BTreeMap::new(),
             departed: BTreeSet::new(),
+            dispensable: BTreeSet::new(),
             gaps: BTreeSet::new(),
             sweep: None,
             turn: 0,
@@ -200,8 +203,13 @@ impl Merger {
     }
 
     fn follow(&mut self, layout: Arc<Layout>) {
-        let read: BTreeSet<u64> = read_members(&layout).map(|member| short(member.id)).collect();
-        let departed = departed(&layout);
+        let is_off =
+            |member: &Member| member.state == MemberState::Leaving && self.departed.contains(&short(member.id));
+        let read: BTreeSet<u64> =
+            read_members(&layout).filter(|member| !is_off(member)).map(|member| short(member.id)).collect();
+        let departed: BTreeSet<u64> =
+            layout.members.iter().map(|member| short(member.id)).filter(|node| !read.contains(node)).collect();
+        self.dispensable.clear();
         let is_new = |node: &&u64| !self.cursors.contains_key(*node) && !self.departed.contains(*node);
         let mut gaps: Vec<u64> = departed.iter().filter(is_new).copied().collect();
         let left = self.cursors.iter().filter(|(node, cursor)| !read.contains(*node) && !cursor.is_finished());
@@ -228,7 +236,7 @@ impl Merger {
 
     /// The nodes to read.
     pub fn nodes(&self) -> Vec<NodeId> {
-        read_members(&self.layout).map(|member| member.id).collect()
+        read_members(&self.layout).map(|member| member.id).filter(|id| !self.departed.contains(&short(*id))).collect()
     }
 
     /// So much time has passed since the watch was made.
@@ -275,12 +283,29 @@ impl Merger {
         if is_gap && self.is_running {
             self.open_gap(node);
         }
+        if page.epoch == self.layout.epoch {
+            let members = page.departed.iter().filter_map(|index| self.layout.member(*index));
+            self.dispensable
+                .extend(members.filter(|member| member.state == MemberState::Leaving).map(|member| short(member.id)));
+            self.drop_switched_off();
+        }
     }
 
     /// A request to a node has failed.
     pub fn failed(&mut self, node: NodeId) {
         if let Some(cursor) = self.cursors.get_mut(&short(node)) {
             cursor.contact = Contact::Failed;
+            self.drop_switched_off();
+        }
+    }
+
+    /// A node that has left stays in the layout until its next change. Waiting for it would keep every gap open until then.
+    fn drop_switched_off(&mut self) {
+        let has_failed = |node: &&u64| self.cursors.get(*node).is_some_and(|cursor| cursor.contact == Contact::Failed);
+        let off: Vec<u64> = self.dispensable.iter().filter(has_failed).copied().collect();
+        if !off.is_empty() && self.layout.epoch == self.epoch {
+            self.departed.extend(off);
+            self.follow(Arc::clone(&self.layout));
         }
     }
 

@@ -7,9 +7,11 @@ use dynamo::{
     watch::Page,
 };
 
+use dynamo::layout::{NODES_MAX, NodeIndex};
+
 use super::{
-    ReplyHeader, bounded_data, decode_optional_failure, encode_failure, invalid, lenient_text, list_length, malformed,
-    strict_text,
+    ReplyHeader, bounded_data, decode_optional_failure, encode_failure, failure::encode_nodes, invalid, lenient_text,
+    list_length, malformed, strict_text,
 };
 use crate::kv_capnp as wire;
 
@@ -57,15 +59,39 @@ pub struct ChangesPage {
     pub writes_begun: u64,
     pub writes_ended: u64,
     pub is_fenced: bool,
+    pub departed: Vec<NodeIndex>,
     pub changes: Vec<StoredChange>,
 }
 
 impl From<ChangesPage> for Page {
     fn from(page: ChangesPage) -> Self {
         let ChangesPage {
-            header, log, from, next, last, now_ms, writes_begun, writes_ended, is_fenced, changes, ..
+            header,
+            log,
+            from,
+            next,
+            last,
+            now_ms,
+            writes_begun,
+            writes_ended,
+            is_fenced,
+            departed,
+            changes,
+            ..
         } = page;
-        Self { epoch: header.epoch, log, from, next, last, now_ms, writes_begun, writes_ended, is_fenced, changes }
+        Self {
+            epoch: header.epoch,
+            log,
+            from,
+            next,
+            last,
+            now_ms,
+            writes_begun,
+            writes_ended,
+            is_fenced,
+            departed,
+            changes,
+        }
     }
 }
 
@@ -112,6 +138,9 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_writes_begun(page.writes_begun);
     wire.set_writes_ended(page.writes_ended);
     wire.set_is_fenced(page.is_fenced);
+    if !page.departed.is_empty() {
+        encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
+    }
     let mut list = wire.init_changes(list_length(page.changes.len()));
     for (at, change) in (0..).zip(&page.changes) {
         let mut entry = list.reborrow().get(at);
@@ -160,6 +189,7 @@ pub fn decode_changes_page(
         writes_begun: wire.get_writes_begun(),
         writes_ended: wire.get_writes_ended(),
         is_fenced: wire.get_is_fenced(),
+        departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })
 }

@@ -157,7 +157,7 @@ pub(super) fn decode_receipt(receipt: wire::receipt::Reader<'_>) -> Receipt {
     }
 }
 
-fn encode_nodes(mut list: capnp::primitive_list::Builder<'_, u16>, nodes: &[NodeIndex]) {
+pub(super) fn encode_nodes(mut list: capnp::primitive_list::Builder<'_, u16>, nodes: &[NodeIndex]) {
     for (at, node) in (0..).zip(nodes) {
         list.set(at, node.0);
     }

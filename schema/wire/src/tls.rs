@@ -181,7 +181,13 @@ impl Tls {
         let now = UnixTime::now();
         let find = |loaded: &Loaded| defects::find(loaded, &self.files, state.peer_address.as_deref(), now);
         let known = find(&state.loaded);
-        match find(&new).into_iter().find(|defect| known.iter().all(|old| old.kind != defect.kind)) {
+        let is_known = |kind: DefectKind| known.iter().any(|old| old.kind == kind);
+        // An expired certificate hides its other defects, and any that the node could start with is better.
+        let is_worse = |kind: DefectKind| {
+            !is_known(kind)
+                && (!is_known(DefectKind::OutsideValidity) || kind.prevents_start(state.peer_address.is_some()))
+        };
+        match find(&new).into_iter().find(|defect| is_worse(defect.kind)) {
             Some(defect) => Err(self.files.certificate_error(&defect)),
             None => Ok(new),
         }

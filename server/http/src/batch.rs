@@ -120,7 +120,9 @@ fn lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
 async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<Item = &'a [u8]>, chunks: &Chunks) {
     let Connection { gateway, memory, .. } = execution.connection;
     let value_bytes_max = gateway.node.config().value_bytes_max as usize;
-    let gets_max = (gateway.memory.window_bytes() / value_bytes_max).max(1);
+    // Siblings add up to more than the longest value.
+    let get_bytes = gateway.memory.expected_read_bytes().unwrap_or(0).max(value_bytes_max);
+    let gets_max = (gateway.memory.window_bytes() / get_bytes).max(1);
     let mut round = Round::default();
     while round.errors.len() < ROUND_LINES_MAX
         && round.gets < gets_max
@@ -136,10 +138,19 @@ async fn execute_round<'a>(execution: &Execution<'_>, lines: &mut impl Iterator<
         }
     }
     let Round { operations, errors, gets } = round;
-    let base_bytes = errors.len() * RESULT_BYTES;
-    let (results, reservation) = match memory.reserve(base_bytes + gets * value_bytes_max).await {
-        Ok(mut reservation) => {
+    let message_bytes: usize = errors.iter().flatten().map(|problem| problem.message().len()).sum();
+    let base_bytes = errors.len() * RESULT_BYTES + 2 * message_bytes;
+    // Admitted first, so that reservations for values that may never come leave half of the budget to real responses.
+    let reserve = async {
+        let admitted = if gets > 0 { Some(gateway.memory.admit_reads(gets * get_bytes).await?) } else { None };
+        Ok::<_, Problem>((memory.reserve(base_bytes + gets * get_bytes).await?, admitted))
+    };
+    let (results, reservation) = match reserve.await {
+        Ok((mut reservation, _admitted)) => {
             let results = execution.many(&operations).await;
+            if gets > 0 {
+                gateway.memory.note_read(results.iter().flatten().map(value_bytes).max().unwrap_or(0));
+            }
             // In base64 a value is a third longer.
             reservation.shrink(base_bytes + 2 * results.iter().flatten().map(value_bytes).sum::<usize>());
             (results, Some(reservation))
@@ -203,7 +214,7 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     }
     let action = match line.op {
         Kind::Get => Action::Get { without_values: false },
-        Kind::Put => execution::put(value, context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(), ttl),
+        Kind::Put => execution::put(value, context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(), ttl)?,
         Kind::Delete => execution::delete(context.as_ref())?,
     };
     Ok(execution.operation(&bucket, key, action))
@@ -225,7 +236,7 @@ fn result_line(operation: &Operation, executed: &Executed, layout: &Layout) -> S
 
 fn value_bytes(executed: &Executed) -> usize {
     match executed {
-        Executed::Read(found) => found.siblings().iter().map(|sibling| sibling.value.len()).sum(),
+        Executed::Read(found) => execution::value_bytes(found),
         Executed::Written(_) => 0,
     }
 }

@@ -7,6 +7,7 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use dynamo::{
     access::Role,
+    condition::Condition,
     ident::OpId,
     operation::{Action, Address, Basis, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
     token::ABSENT,
@@ -55,8 +56,9 @@ impl Execution<'_> {
         if operations.is_empty() {
             return Vec::new();
         }
-        let began = Instant::now();
         let replies = self.connection.caller.execute(self.call(), operations).await;
+        // Failover has a timeout of its own: one write in doubt may have used up the first.
+        let began = Instant::now();
         join_all(operations.iter().zip(replies).map(|(operation, reply)| self.settle(operation, reply, began))).await
     }
 
@@ -114,25 +116,33 @@ impl Execution<'_> {
 }
 
 /// A put that replaces what its context names: nothing if that is empty, and what the coordinator has if there is none.
-pub(super) fn put(value: Bytes, context: Option<&Context>, ttl: Option<Duration>) -> Action {
+pub(super) fn put(value: Bytes, context: Option<&Context>, ttl: Option<Duration>) -> Result<Action, Problem> {
     let ttl_ms =
         ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, TTL_IS_CLOCK_FROM - 1));
-    Action::Put { value, hash: None, basis: basis(context), op_id: OpId::NONE, seen_clock: 0, ttl_ms }
+    Ok(Action::Put { value, hash: None, basis: basis(context)?, op_id: OpId::NONE, seen_clock: 0, ttl_ms })
 }
 
 pub(super) fn delete(context: Option<&Context>) -> Result<Action, Problem> {
     if context.is_some_and(|context| context.is_empty() || context.as_bytes() == ABSENT) {
         return Err(Problem::invalid("a delete with this context would delete nothing; nothing was sent"));
     }
-    Ok(Action::Delete { basis: basis(context), op_id: OpId::NONE, seen_clock: 0 })
+    Ok(Action::Delete { basis: basis(context)?, op_id: OpId::NONE, seen_clock: 0 })
 }
 
-fn basis(context: Option<&Context>) -> Basis {
-    match context {
-        None => Basis::Local,
-        Some(context) if context.is_empty() => Basis::Beside,
-        Some(context) => Basis::Context(Bytes::copy_from_slice(context.as_bytes())),
+fn basis(context: Option<&Context>) -> Result<Basis, Problem> {
+    match context.map(Context::as_bytes) {
+        None => Ok(Basis::Local),
+        Some([]) => Ok(Basis::Beside),
+        // Increments and lock queues travel as contexts, and their replies have no representation here.
+        Some(context) if context != ABSENT && Condition::parse(context).is_some() => {
+            Err(Problem::invalid("this is no context; send what a read of the key returned. Nothing was done"))
+        }
+        Some(context) => Ok(Basis::Context(Bytes::copy_from_slice(context))),
     }
+}
+
+pub(super) fn value_bytes(found: &Lookup) -> usize {
+    found.siblings().iter().map(|sibling| sibling.value.len()).sum()
 }
 
 async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error> {

@@ -82,7 +82,14 @@ async fn get(connection: &Connection, head: &Parts, user: Option<&UserSession>) 
     let (mut without_values, mut reserved) = (*method == Method::HEAD && !wants_json, None);
     loop {
         let read = execution.operation(&path.bucket, path.key.clone(), Action::Get { without_values });
+        let budgets = &connection.gateway.memory;
+        let admitted = match budgets.expected_read_bytes() {
+            Some(bytes) if reserved.is_none() && !without_values => Some(Box::pin(budgets.admit_reads(bytes)).await?),
+            _ => None,
+        };
         let found = execution.read(read).await?;
+        drop(admitted);
+        budgets.note_read(execution::value_bytes(&found));
         if without_values && found.siblings().len() > 1 {
             without_values = false;
             continue;
@@ -162,6 +169,8 @@ async fn put(
         (context, is_sibling) => context.or(is_sibling.then_some(Context::EMPTY)),
     };
     let token = connection.authenticate(headers)?;
+    // Before the body, which counts against everybody's budget.
+    connection.caller.check(token.as_bytes(), Role::Write, &path.bucket)?;
     let condition = condition(connection, head, &path, context.as_ref())?;
     let bytes_max = connection.gateway.node.config().value_bytes_max as usize;
     let too_large = || {
@@ -171,7 +180,7 @@ async fn put(
     };
     let (value, _upload) = read_body(&connection.gateway.memory, headers, body, bytes_max, too_large).await?;
     let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let action = |context: Option<&Context>| Ok(execution::put(value.clone(), context, parameters.ttl));
+    let action = |context: Option<&Context>| execution::put(value.clone(), context, parameters.ttl);
     let stored = write(&execution, &path, condition, context, action).await?;
     Ok(written(connection, &stored, parameters.ttl.is_some()))
 }

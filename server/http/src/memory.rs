@@ -5,7 +5,10 @@
 
 use std::{
     cell::RefCell,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -32,12 +35,19 @@ const UNIT_BYTES: usize = 1 << 10;
 /// About what the client behind a watch or a list prefetches while its reader is stalled.
 const PREFETCH_BYTES: usize = 4 << 20;
 
+/// Reads of values up to this size are bounded by their number alone.
+const SMALL_READ_BYTES: usize = 16 << 10;
+
 /// The budgets of a node.
 pub(super) struct Memory {
     requests: Budget,
     responses: Budget,
     /// For watches and lists whose readers are stalled.
     prefetch: Budget,
+    /// For values that have been read, and wait for the rest of their quorum or batch.
+    reads: Budget,
+    /// The size of the largest recent read. It decays with each smaller one.
+    read_bytes: AtomicUsize,
     connection_bytes: usize,
 }
 
@@ -71,7 +81,25 @@ struct Outgoing<R> {
 impl Memory {
     pub(super) fn new(bytes: usize, connection_bytes: usize) -> Self {
         let [requests, responses, prefetch] = [bytes; 3].map(Budget::new);
-        Self { requests, responses, prefetch, connection_bytes: connection_bytes.min(bytes / 2) }
+        let (reads, read_bytes) = (Budget::new(bytes / 2), AtomicUsize::new(1 << 20));
+        Self { requests, responses, prefetch, reads, read_bytes, connection_bytes: connection_bytes.min(bytes / 2) }
+    }
+
+    /// What a read is expected to find, unless that is too little to count.
+    pub(super) fn expected_read_bytes(&self) -> Option<usize> {
+        Some(self.read_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > SMALL_READ_BYTES)
+    }
+
+    pub(super) fn note_read(&self, bytes: usize) {
+        let expected = self.read_bytes.load(Ordering::Relaxed);
+        if bytes.max(expected) > SMALL_READ_BYTES {
+            self.read_bytes.store(bytes.max(expected - expected / 16), Ordering::Relaxed);
+        }
+    }
+
+    /// Waits until reads of so many bytes may begin.
+    pub(super) async fn admit_reads(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
+        timeout(WAIT_MAX, self.reads.take(bytes)).await.ok().flatten().ok_or_else(responses_exhausted)
     }
 
     /// Counts a request body that has grown to so many bytes. A body that is alone always fits.
@@ -251,6 +279,19 @@ mod tests {
         assert!(memory.grow(&mut second, 1).is_err());
         drop(first);
         memory.grow(&mut second, 1).unwrap();
+    }
+
+    #[tokio::test]
+    async fn reads_wait_for_each_other_only_while_values_are_large() {
+        let memory = Memory::new(4 << 20, 4 << 20);
+        (0..100).for_each(|_| memory.note_read(100));
+        assert_eq!(memory.expected_read_bytes(), None);
+        memory.note_read(2 << 20);
+        let first = memory.admit_reads(memory.expected_read_bytes().unwrap()).await.unwrap();
+        let mut second = Box::pin(memory.admit_reads(1));
+        assert!(futures_util::poll!(&mut second).is_pending());
+        drop(first);
+        drop(second.await.unwrap());
     }
 
     #[test]

@@ -13,6 +13,9 @@ use dynamo::operation::Failure;
 /// How long a refused caller should wait at least, in seconds: HTTP has no smaller unit.
 const RETRY_AFTER: HeaderValue = HeaderValue::from_static("1");
 
+/// Messages quote requests, and no budget counts them.
+const MESSAGE_BYTES_MAX: usize = 1 << 10;
+
 /// An error as the caller gets it.
 #[derive(Clone, Debug)]
 pub(super) struct Problem {
@@ -30,7 +33,7 @@ impl Problem {
     pub(super) fn new(code: &'static str, message: impl Into<String>) -> Self {
         Self {
             code,
-            message: message.into(),
+            message: shortened(message.into()),
             is_retryable: false,
             maybe_applied: false,
             status: None,
@@ -187,5 +190,24 @@ impl IntoResponse for Problem {
         }
         headers.extend(self.headers);
         response
+    }
+}
+
+/// Leaves out the middle of a long message: its end says what was done.
+fn shortened(message: String) -> String {
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message;
+    }
+    let boundary = |at: usize| (at..).find(|at| message.is_char_boundary(*at)).unwrap_or(at);
+    let (head, tail) = (boundary(MESSAGE_BYTES_MAX / 2), boundary(message.len() - MESSAGE_BYTES_MAX / 4));
+    format!("{} ... {}", &message[..head], &message[tail..])
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_message_that_quotes_a_long_request_is_shortened() {
+        let problem = super::Problem::invalid(format!("x{}; nothing was done", "é".repeat(1 << 20)));
+        assert!(problem.message().len() <= super::MESSAGE_BYTES_MAX && problem.message().ends_with("nothing was done"));
     }
 }

@@ -34,11 +34,12 @@ impl Pending {
         let was_pending = is_open && stored.unwrap_or_else(|| membership.known_peers.is_empty());
         let is_alone = membership.ring_snapshot().others().next().is_none();
         let is_declared_new = config.join.found && !config.cluster.members.is_empty();
-        // No users can be added while the secret is the public default.
-        let is_pending = was_pending && !is_alone && !is_declared_new && !config.cluster.secret.is_default();
-        if stored != Some(is_pending) {
-            store.put_access_pending(is_pending)?;
+        let is_unknown = was_pending && !is_alone && !is_declared_new;
+        if stored != Some(is_unknown) {
+            store.put_access_pending(is_unknown)?;
         }
+        // No users can be added while the secret is the public default. The mark stays: the secret may just have been forgotten.
+        let is_pending = is_unknown && !config.cluster.secret.is_default();
         Ok(Self { is_pending: AtomicBool::new(is_pending), ended: Notify::new() })
     }
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::{MemberState, View},
+    layout::{Member, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
     replica::Refusal,
     watch::{
@@ -56,6 +56,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             writes_begun,
             writes_ended,
             is_fenced,
+            departed: departed(node, &known),
             ..ChangesPage::default()
         };
         fill(&mut page, &writes, asked);
@@ -80,6 +81,12 @@ async fn is_appended(newest: &mut Receiver<u64>, rings: &mut Receiver<Arc<RingSn
         _ = rings.changed() => false,
         changed = newest.changed() => changed.is_ok(),
     }
+}
+
+fn departed(node: &NodeParts, known: &RingSnapshot) -> Vec<NodeIndex> {
+    let has_departed =
+        |member: &Member| member.state == MemberState::Leaving && node.membership.departure_of(member.id).is_some();
+    (0..).zip(&known.layout().members).filter(|(_, member)| has_departed(member)).map(|(at, _)| NodeIndex(at)).collect()
 }
 
 fn is_fenced(node: &NodeParts, known: &RingSnapshot) -> bool {

@@ -119,7 +119,9 @@ impl LocalCaller {
     pub async fn execute(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
         if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
             let call = LocalCall { timeout: call.timeout.min(ATTEMPT_TIMEOUT), ..call };
-            return self.attempt(call, operations.to_vec(), 0).await;
+            let replies = self.attempt(call, operations.to_vec(), 0).await;
+            replies.iter().for_each(|reply| self.driver.node.write_ids.observe(reply));
+            return replies;
         }
         // Boxed to keep the future of a read small.
         Box::pin(self.execute_with_retries(call, operations)).await
@@ -171,11 +173,13 @@ impl LocalCaller {
     async fn execute_with_retries(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
         let (began, ids) = (Instant::now(), &self.driver.node.write_ids);
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
-        let track = |operation: &Operation| {
+        let track = |(index, operation): (usize, &Operation)| {
             let is_strong = str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name));
-            ids.begin(operation.clone(), is_strong, now)
+            let mut tracked = ids.begin(operation.clone(), is_strong, now + index as u64);
+            tracked.position = index as u64;
+            (index, tracked)
         };
-        let mut pending: Vec<(usize, Tracked)> = operations.iter().map(track).enumerate().collect();
+        let mut pending: Vec<(usize, Tracked)> = operations.iter().enumerate().map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
         loop {

@@ -20,7 +20,7 @@ const ATTEMPTS_MAX: u32 = 3;
 pub(crate) struct WriteIds {
     client: u64,
     sequence: AtomicU64,
-    /// The highest clock of an acknowledged write. Later writes get a higher one, whichever node coordinates them.
+    /// The highest clock that a reply has shown. Later writes get a higher one, whichever node coordinates them.
     seen_clock: AtomicU64,
     /// The last id of each lane without a write in flight. There are at most as many lanes as there were concurrent writes.
     free_lanes: Mutex<Vec<OpId>>,
@@ -34,6 +34,8 @@ pub(super) struct Tracked {
     /// The lane that is freed at the end. `None` after a refused stamp: the new one may be too far ahead for other keys.
     lane: Option<OpId>,
     attempts: u32,
+    /// Its place in its batch, added to a new stamp: a register refuses equal stamps once it has evicted one of them.
+    pub(super) position: u64,
 }
 
 impl WriteIds {
@@ -52,7 +54,7 @@ impl WriteIds {
             let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
             *op_id = lane.unwrap_or_else(plain);
         }
-        Tracked { operation, is_in_doubt: false, lane, attempts: 0 }
+        Tracked { operation, is_in_doubt: false, lane, attempts: 0, position: 0 }
     }
 
     /// Returns the reply for the caller, which says whether any attempt may have been applied.
@@ -60,14 +62,25 @@ impl WriteIds {
         if let Some(lane) = tracked.lane {
             self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
         }
-        if let Outcome::Stored { clock, .. } = &reply.outcome {
-            self.seen_clock.fetch_max(*clock, Ordering::Relaxed);
-        }
+        self.observe(&reply);
         let outcome = match reply.outcome {
             Outcome::Failed(failure) if tracked.is_in_doubt => Outcome::Failed(failure.after_another()),
             outcome => outcome,
         };
         Reply { outcome, receipt: reply.receipt }
+    }
+
+    /// Orders later writes after what a reply shows.
+    pub(super) fn observe(&self, reply: &Reply) {
+        let clock = match &reply.outcome {
+            Outcome::Stored { clock, .. } => *clock,
+            Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0),
+            Outcome::NotFound { .. } | Outcome::Failed(_) => 0,
+        };
+        // Most reads only load, and so keep the cache line shared among workers.
+        if clock > self.seen_clock.load(Ordering::Relaxed) {
+            self.seen_clock.fetch_max(clock, Ordering::Relaxed);
+        }
     }
 
     fn take_lane(&self, now: u64) -> OpId {
@@ -95,7 +108,7 @@ impl Tracked {
         if let Some(stale) = &failure.stale_stamp {
             self.lane = None;
             if !self.is_in_doubt {
-                *op_id = OpId::stamped(random(), stale.now.max(stale.least));
+                *op_id = OpId::stamped(random(), stale.now.max(stale.least).saturating_add(self.position));
             }
             return !self.is_in_doubt;
         }

@@ -12,7 +12,7 @@ use crate::{
     bug::{Bug, assert_noticed},
     hlc,
     ident::NodeId,
-    layout::{Layout, Member, MemberState},
+    layout::{Layout, Member, MemberState, NodeIndex},
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -33,6 +33,8 @@ struct World {
     time_ms: u64,
     /// The ids of the changes that were delivered.
     shown: Vec<u64>,
+    /// The nodes that all others report as departed.
+    departed: Vec<NodeIndex>,
 }
 
 /// Version `id` of the one key, in a strong bucket unless `ballot` is 0.
@@ -55,7 +57,7 @@ impl World {
         let layout = Arc::new(Layout::round_robin(nodes, 0, 3));
         let nodes = (0..nodes).map(|_| Node { log: 1, ..Node::default() }).collect();
         let merger = Merger::new(Arc::clone(&layout), None);
-        let mut world = Self { layout, nodes, merger, time_ms: 0, shown: Vec::new() };
+        let mut world = Self { layout, nodes, merger, time_ms: 0, shown: Vec::new(), departed: Vec::new() };
         world.poll();
         assert!(world.merger.try_begin());
         world
@@ -103,6 +105,7 @@ impl World {
             writes_begun: 1,
             writes_ended: u64::from(!node.is_writing),
             is_fenced: node.is_fenced,
+            departed: self.departed.clone(),
             changes: node.changes[from as usize..].to_vec(),
         };
         self.merger.answered(id(at), request.turn, page);
@@ -341,6 +344,30 @@ fn nodes_that_were_read_after_their_fence_leave_no_gap() {
     world.poll();
     world.resume();
     assert!(!world.merger.is_incomplete() && world.merger.token().gaps.is_empty());
+}
+
+#[test]
+fn a_node_that_has_left_and_is_switched_off_is_a_gap_and_holds_nothing_up() {
+    let switch_off = |world: &mut World, node: usize| {
+        world.change_layout(1, |layout| layout.members[node].state = MemberState::Leaving);
+        world.nodes[node].is_cut = true;
+        world.departed.push(NodeIndex(node as u16));
+    };
+    let mut world = World::new(5);
+    (3..5).for_each(|node| switch_off(&mut world, node));
+    world.resume();
+    world.poll();
+    assert!(world.merger.is_incomplete(), "the consumer was away while both left");
+
+    let mut world = World::new(5);
+    for node in 3..5 {
+        switch_off(&mut world, node);
+        world.poll();
+        world.resume();
+    }
+    world.log(&[0, 1, 2], &version(1, 0));
+    world.poll();
+    assert!(world.shown == [1] && world.merger.nodes().len() == 3 && world.merger.token().gaps.is_empty());
 }
 
 #[test]

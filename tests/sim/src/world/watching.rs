@@ -271,6 +271,7 @@ impl World {
             writes_begun: process.next_request,
             writes_ended: oldest.map_or(process.next_request, |(request, _)| request.0),
             is_fenced: self.position(node, node).is_some_and(|me| watch::is_fenced(state.ring.newest(), me, fence)),
+            departed: Vec::new(),
             changes: excerpt.writes.iter().filter_map(change).collect(),
         }
     }
