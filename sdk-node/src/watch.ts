@@ -66,7 +66,7 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
     return this.#changes.next();
   }
 
-  /** Ends the watch, and with it a loop or a call of `next()` that waits for a change. `token` continues after the last one. */
+  /** Ends the watch, and with it a loop or a call of `next()` that waits for a change. `token` still resumes it. */
   close(): void {
     this.#isOver = true;
     this.#pages.end();

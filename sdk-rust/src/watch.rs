@@ -161,7 +161,7 @@ impl Watch {
     }
 
     /// How far this watch has come, as text: another one, in any language, can go on [`since`](Self::since) there. Empty
-    /// before the watch has begun.
+    /// before the watch has begun. It advances once all changes that arrived together have been returned.
     pub fn token(&self) -> String {
         match &self.state {
             State::Running(running) if running.token != Token::default() => token_text::to_text(&running.token),
@@ -169,7 +169,7 @@ impl Watch {
         }
     }
 
-    /// Ends the watch: the stream has no more items, and [`token`](Self::token) continues after the last one. Waiting for
+    /// Ends the watch: the stream has no more items, and [`token`](Self::token) still resumes it. Waiting for
     /// the next change is cancellation-safe, so a watch that waits can be closed after a timeout or a `select!`.
     pub fn close(&mut self) {
         self.since = self.token();

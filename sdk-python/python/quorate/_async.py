@@ -478,7 +478,7 @@ class AsyncWatch:
             self._has_begun = True
 
     async def close(self) -> None:
-        """Ends the watch, and with it a loop that waits for a change elsewhere. `token` continues after the last change."""
+        """Ends the watch, and with it a loop that waits for a change elsewhere. `token` still resumes it."""
         self._is_closed = True
         self._pages.end()
 

@@ -40,7 +40,9 @@ pub(super) enum Phase {
     #[default]
     Requested,
     HeldUntil(Instant),
-    /// It has expired, or a write was refused. An explicit renewal revives an expired lock that no other caller has taken.
+    /// The release is in flight, and another caller may already have the lock.
+    Releasing,
+    /// It has expired, a write was refused, or its release is in doubt. An explicit renewal revives an expired lock that no other caller has taken.
     Lost,
     Released,
 }
@@ -120,7 +122,7 @@ impl Task {
 
     async fn hold(&mut self, ttl: Duration, mut grant: Grant) {
         let timeout = self.bucket.defaults().timeout;
-        let mut retry_at = grant.at;
+        let (mut retry_at, mut is_release_in_doubt) = (grant.at, false);
         loop {
             let due = retry_at.max(grant.at + ttl / RENEWALS_PER_TTL);
             let renews = self.auto_renew && self.is_held();
@@ -140,19 +142,28 @@ impl Task {
                     let until = deadline::after(timeout).max(grant.at + ttl);
                     let renewed = self.renew(&mut grant, until).await;
                     if renewed.is_ok() {
+                        // A release that arrives now has an outdated context.
+                        is_release_in_doubt = false;
                         self.publish(Phase::HeldUntil(grant.at + ttl));
                     }
                     _ = reply.send(renewed);
                 }
                 Some(Command::Release(reply)) => {
                     self.auto_renew = false;
-                    let released = self.release(&grant, timeout).await;
-                    if released.is_ok() {
-                        self.publish(Phase::Released);
-                        _ = reply.send(released);
-                        return;
-                    }
-                    _ = reply.send(released);
+                    let before = self.state.borrow().phase;
+                    self.publish(Phase::Releasing);
+                    let error = match self.release(&grant, timeout).await {
+                        Err(error) if !(is_release_in_doubt && matches!(error, Error::Conflict(_))) => error,
+                        _ => {
+                            self.publish(Phase::Released);
+                            _ = reply.send(Ok(()));
+                            return;
+                        }
+                    };
+                    is_release_in_doubt |= error.maybe_applied();
+                    let is_gone = is_release_in_doubt || matches!(error, Error::Conflict(_));
+                    self.publish(if is_gone { Phase::Lost } else { before });
+                    _ = reply.send(Err(error));
                 }
                 None => return,
             }
@@ -184,7 +195,7 @@ impl Task {
     async fn release(&self, grant: &Grant, timeout: Duration) -> Result<(), Error> {
         let entry = DeleteEntry { key: self.entry.key.clone(), context: grant.stored.context.clone() };
         let reply = self.bucket.carry_out(self.bucket.delete_operation(entry)?, deadline::after(timeout)).await;
-        reply.and_then(Stored::from_reply).map(drop).inspect_err(|error| self.note_refusal(error))
+        reply.and_then(Stored::from_reply).map(drop)
     }
 
     fn is_held(&self) -> bool {

@@ -111,6 +111,23 @@ fn an_outage_ends_no_wait_and_leaves_no_lock_without_a_holder() {
 }
 
 #[test]
+fn a_lock_whose_release_is_in_doubt_is_not_held() {
+    let cluster = cluster(1);
+    run(async {
+        let (_client, strong) = connect(&cluster).await;
+        let hasty = strong.clone().timeout(SHORT * 5);
+        let lock = hasty.lock("job", TTL).wait(TEST_TIMEOUT).await.expect("it is free");
+        cluster.pause(&[0]).expect("it is paused");
+        assert!(lock.release().await.expect_err("no node answers").maybe_applied());
+        assert!(!lock.is_held() && lock.wait_lost().await.expect("the client is open"));
+        cluster.resume(&[0]).expect("it is resumed");
+        strong.exists("job").await.expect("the node answers again");
+        lock.release().await.expect("whether or not the first release was applied");
+        strong.lock("job", TTL).await.expect("it is free");
+    });
+}
+
+#[test]
 #[ignore = "long"]
 fn closing_a_client_waits_for_its_locks_no_longer_than_its_timeout() {
     let cluster = cluster(1);
