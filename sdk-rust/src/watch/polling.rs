@@ -147,7 +147,8 @@ impl Watching {
         let (began, mut has_begun) = (Instant::now(), false);
         loop {
             self.merger.set_layout(&self.driver.newest_layout());
-            if !has_begun && self.merger.try_begin() {
+            // A dead token fails the start, not the first change.
+            if !has_begun && !self.merger.is_incomplete() && self.merger.try_begin() {
                 has_begun = true;
                 if !is_resync {
                     self.tell(sender, Vec::new()).await;

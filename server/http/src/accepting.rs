@@ -42,9 +42,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long to pause after an error of the system, most likely because no file descriptors are left.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
-/// Requests at the same time on one connection of HTTP/2: what browsers and proxies use at most.
-const STREAMS_MAX: u32 = 256;
-
 /// The read and write buffers of an HTTP/1.1 connection, and so the longest request head: more than the longest URL, which gets a 414.
 const BUFFER_BYTES: usize = 80 << 10;
 
@@ -123,7 +120,11 @@ async fn serve(
         .header_read_timeout(IDLE_TIMEOUT)
         .max_buf_size(BUFFER_BYTES)
         .half_close(true);
-    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX).keep_alive_interval(BEGIN_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(connection.gateway.slots.streams_max)
+        .keep_alive_interval(BEGIN_TIMEOUT);
     let serving = builder.serve_connection(TokioIo::new(socket), service).into_owned();
     tokio::select! {
         served = watcher.watch(serving) => served.map_err(|error| error.to_string()),

@@ -153,10 +153,6 @@ async fn put(
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
     let (path, parameters) = (KeyPath::of(uri.path())?, Parameters::of(uri, WRITE)?.traced(headers).for_user(user));
-    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding.as_bytes() != b"identity") {
-        let message = "Content-Encoding: values are stored as they are sent; send it without, and nothing was done";
-        return Err(Problem::new("unsupported_media_type", message));
-    }
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::invalid(
             "Content-Range: a PUT replaces the whole value; nothing was done, send all of it",

@@ -20,6 +20,7 @@ mod problem;
 mod received;
 mod router;
 mod sessions;
+mod slots;
 mod socket;
 mod streaming;
 
@@ -42,6 +43,7 @@ struct Gateway {
     node: NodeView,
     sessions: Sessions,
     memory: Arc<Memory>,
+    slots: slots::Slots,
     /// For requests that may take long: a worker has other connections to serve.
     runtime: Handle,
     /// Whether the interface ends, which watches would hold up.
@@ -75,6 +77,7 @@ impl HttpServer {
         let gateway = Arc::new(Gateway {
             sessions: Sessions::new(&node),
             memory,
+            slots: slots::Slots::new(admission.operations_max, admission.connections_max),
             node,
             runtime: runtime.handle().clone(),
             stopped: stopped.clone(),

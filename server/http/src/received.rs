@@ -62,6 +62,10 @@ pub(super) async fn read_body(
     bytes_max: usize,
     too_large: impl Fn() -> Problem,
 ) -> Result<(Bytes, Upload), Problem> {
+    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding.as_bytes() != b"identity") {
+        let message = "Content-Encoding: bodies are not decoded; nothing was done, send it without";
+        return Err(Problem::new("unsupported_media_type", message));
+    }
     let is_chunked = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
     if !headers.get_all(header::TRANSFER_ENCODING).iter().all(is_chunked) {
         return Err(Problem::new("unsupported", "Transfer-Encoding: only chunked is supported; nothing was done"));

@@ -28,6 +28,7 @@ use super::{
     problem::Problem,
     received::received,
     sessions::{Origin, token_of},
+    slots::Kind,
     socket::SocketState,
     streaming::relay,
 };
@@ -156,9 +157,13 @@ pub(super) async fn serve(connection: &Rc<Connection>, request: Request<Incoming
 
 async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Response<Body> {
     let Connection { gateway, origin, .. } = &**connection;
-    let is_stream = head.uri.path() == BATCH;
     let mut span = trace(gateway, &mut head);
-    let answered = match check(gateway, origin, &head) {
+    let mut slot = None;
+    let admitted = check(gateway, origin, &head).and_then(|()| {
+        slot = (head.version >= Version::HTTP_2).then(|| gateway.slots.take(kind(head.uri.path()))).transpose()?;
+        Ok(())
+    });
+    let answered = match admitted {
         Err(problem) => Err(problem),
         Ok(()) if keys::is_key(head.uri.path()) => keys::serve(connection, &head, body).await,
         Ok(()) => Box::pin(dispatch(connection, &head, body)).await,
@@ -177,11 +182,11 @@ async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Res
             span.fail(response.status().canonical_reason().unwrap_or_default());
         }
     }
-    if let Some(span) = span.filter(|_| is_stream) {
-        // Its operations are carried out while the answer is sent.
+    if (span.is_some() || slot.is_some()) && response.body().size_hint().exact().is_none() {
+        // The work of a batch, watch or list goes on while the response is sent.
         response = response.map(|body| {
             Body::new(body.map_frame(move |frame| {
-                let _part = &span;
+                let _held = (&span, &slot);
                 frame
             }))
         });
@@ -190,6 +195,14 @@ async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Res
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(POLICY);
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
+}
+
+fn kind(path: &str) -> Kind {
+    match streamed_bucket(path) {
+        Some(_) => Kind::WatchOrList,
+        None if keys::is_key(path) => Kind::Key,
+        None => Kind::Other,
+    }
 }
 
 /// Leaves the length of a body and nothing else. Over HTTP/2 hyper would send the body in answer to HEAD.

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import resource
 import socket
 import struct
+import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 
 import pytest
-from calls import TIMEOUT_SECONDS, ask
+from calls import TIMEOUT_SECONDS, ask, wait_until
 from cluster import Cluster, Node
 
 pytestmark = pytest.mark.long
@@ -75,6 +77,26 @@ def test_unread_responses_neither_end_the_node_nor_starve_other_callers(
         for number in range(150):
             assert ask(node, "PUT", f"{KEY}?timeout=60s", b"%06d" % number + VALUE[6:]).status == 204
         assert len(ask(node, "GET", f"{KEY}?timeout=60s").body) == len(VALUE)
+
+
+def test_watches_over_http2_are_limited_for_the_node_and_lock_nothing_else_out() -> None:
+    with Cluster(nodes=1, settings={"admission.connections_max": 128}) as cluster:
+        node = cluster.nodes[0]
+
+        def status(path: str) -> str:
+            curl = ["curl", "--noproxy", "*", "--http2-prior-knowledge", "-so", os.devnull, "-w", "%{http_code}"]
+            return subprocess.check_output([*curl, f"http://{node.http_address}{path}"], text=True)
+
+        brief = "/v1/buckets/b/changes?timeout=1ms"
+        with ExitStack() as stack:
+
+            def is_full() -> bool:
+                stall(stack, node, http2("GET", WATCH, 100))
+                return status(brief) == "429"
+
+            wait_until(is_full)
+            assert [status(path) for path in (KEY, "/health/ready")] == ["404", "200"]
+        wait_until(lambda: status(brief) == "200")
 
 
 def test_a_reader_gets_all_of_a_batch_that_is_larger_than_the_budget(node: Node) -> None:

@@ -129,5 +129,4 @@ def test_a_dead_watch_token_is_gone() -> None:
         node.start()
         node.wait()
         response = ask(node, "GET", f"/v1/buckets/b/changes?since={token}")
-        problem = json.loads(response.body.splitlines()[-1])
-        assert problem.get("error", problem)["status"] == 410
+        assert (response.status, json.loads(response.body)["code"]) == (410, "compacted")
