@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import os
-import resource
+import shlex
 import socket
 import struct
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 from calls import TIMEOUT_SECONDS, ask, wait_until
-from cluster import Cluster, Node
+from cluster import Cluster, Node, binary
 
 pytestmark = pytest.mark.long
 
@@ -24,11 +25,13 @@ WATCH = "/v1/buckets/b/changes?timeout=1h"
 
 
 @pytest.fixture
-def node() -> Iterator[Node]:
-    with Cluster(nodes=1, settings={"cache_bytes": "16MiB"}) as cluster:
+def node(tmp_path: Path) -> Iterator[Node]:
+    # Set before the node starts: without a limit its allocator reserves more than this at once.
+    limited = tmp_path / "quorate"
+    limited.write_text(f'#!/bin/sh\nulimit -d {LIMIT_BYTES >> 10} && exec {shlex.quote(str(binary()))} "$@"\n')
+    limited.chmod(0o755)
+    with Cluster(nodes=1, settings={"cache_bytes": "16MiB"}, program=limited) as cluster:
         node = cluster.nodes[0]
-        assert node.process
-        resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (LIMIT_BYTES, LIMIT_BYTES))
         assert ask(node, "PUT", KEY, VALUE).status == 204
         yield node
 
