@@ -250,6 +250,19 @@ fn a_node_that_is_not_read_may_have_voted() {
 }
 
 #[test]
+fn an_older_version_never_follows_one_that_may_have_taken_effect() {
+    let mut world = World::new(3);
+    world.nodes[2].is_cut = true;
+    world.log(&[0], &version(2, 7));
+    world.wait(SETTLE_AFTER_MS);
+    world.answer(&[3]);
+    world.nodes[2].is_cut = false;
+    world.log(&[1, 2], &version(1, 6));
+    world.poll();
+    assert!(world.shown == [2] && world.merger.is_incomplete());
+}
+
+#[test]
 fn only_so_many_probes_are_in_flight() {
     let mut world = World::new(3);
     for id in 1..=PROBES_MAX as u64 + 1 {

@@ -86,10 +86,11 @@ impl Merger {
             // A majority shows it only if the key's clock has fallen, because most of its owners lost their data.
             return if voters.have_majority(held) { Verdict::Incomplete } else { Verdict::Drop };
         }
-        if voters.have_majority(held) {
-            return Verdict::Deliver { is_certain: voters.are_owners };
-        }
         let is_in_order = self.delivered.latest(held.key()).is_none_or(|latest| latest.clock <= clock);
+        if voters.have_majority(held) {
+            // While a partition moves, either of two versions with a majority may be the one that took effect.
+            return if is_in_order { Verdict::Deliver { is_certain: voters.are_owners } } else { Verdict::Incomplete };
+        }
         let by_count = match is_in_order && voters.may_have_majority(held) {
             true => Verdict::Deliver { is_certain: false },
             false => Verdict::Drop,
