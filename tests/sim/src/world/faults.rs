@@ -291,7 +291,9 @@ impl World {
         let newest = Arc::clone(ring.newest());
         let is_lost = |owner: &NodeIndex| {
             let owner = newest.member(*owner).map_or(usize::MAX, |member| number(member.id));
+            // A force-removal that was proposed may still be decided.
             owner == node
+                || self.doomed.contains(&owner)
                 || self.oracle.is_force_removed(owner)
                 || self.nodes.get(owner).is_none_or(|owner| owner.is_out)
         };
