@@ -45,6 +45,9 @@ const DEPARTED: u64 = u64::MAX - 1;
 /// Within so many epochs a node can join, start to leave, be gone, and lose its entry in the layout to another.
 const EPOCHS_TO_VANISH: u64 = 4;
 
+/// The majority assumed for layouts that a watch has not seen. With 1, any node that is down would stop the watch.
+const UNSEEN_MAJORITY: usize = 2;
+
 #[derive(Debug)]
 pub struct Merger {
     layout: Arc<Layout>,
@@ -224,6 +227,10 @@ impl Merger {
             self.cursors.entry(node).or_insert_with(|| Cursor::at(log, 0));
         }
         self.majority = self.majority.min(majority(&layout));
+        if self.epoch > 0 && layout.epoch > self.epoch + 1 {
+            // A layout in between may have had fewer replicas.
+            self.majority = self.majority.min(UNSEEN_MAJORITY);
+        }
         (self.epoch, self.departed, self.layout) = (layout.epoch, departed, layout);
         if self.is_running && !bug::is_on(Bug::LeaverLeavesNoGap) {
             gaps.into_iter().for_each(|node| self.open_gap(node));

@@ -384,6 +384,17 @@ fn a_node_that_has_left_and_is_switched_off_is_a_gap_and_holds_nothing_up() {
 }
 
 #[test]
+fn an_unseen_layout_may_have_had_a_smaller_majority() {
+    for (epochs, majority) in [(1, 3), (2, 2)] {
+        let mut layout = Layout::round_robin(5, 0, 5);
+        let mut merger = Merger::new(Arc::new(layout.clone()), None);
+        layout.epoch += epochs;
+        merger.set_layout(&Arc::new(layout));
+        assert_eq!(merger.token().majority, majority);
+    }
+}
+
+#[test]
 fn a_new_member_stands_for_one_that_may_have_come_and_gone_unseen() {
     for (epochs, gaps) in [(EPOCHS_TO_VANISH - 1, 0), (EPOCHS_TO_VANISH, 1)] {
         let mut world = World::new(3);
