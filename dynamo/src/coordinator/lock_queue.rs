@@ -11,7 +11,7 @@ use crate::{condition::Waiter, ident::StoreKey, tick::Tick};
 const PAUSE_MS_MIN: u64 = 2;
 const PAUSE_MS_MAX: u64 = 100;
 
-/// The first waiter pauses for one of so many parts of the time for which the lock has been held.
+/// The first waiter pauses for the time that the lock has been held, divided by this.
 const PAUSE_PARTS: u64 = 8;
 
 /// How late a waiter's next attempt may be. A waiter with less time left does not wait for others, who may be dead.

@@ -27,7 +27,7 @@ pub const LATE_MS: u64 = 60_000;
 /// What a write costs in the log besides its record.
 const ENTRY_BYTES: usize = 160;
 
-/// One of so many parts of the log is evicted at a time, because choosing the bucket takes a search.
+/// Each eviction frees the size of the log divided by this, because choosing the bucket takes a search.
 const EVICTED_PARTS: usize = 1_024;
 
 /// Most writes that are read at once, so that a reader does not hold up the writers.

@@ -97,12 +97,12 @@ impl Memory {
         }
     }
 
-    /// Waits until reads of so many bytes may begin.
+    /// Waits until reads of this total size may begin.
     pub(super) async fn admit_reads(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
         timeout(WAIT_MAX, self.reads.take(bytes)).await.ok().flatten().ok_or_else(responses_exhausted)
     }
 
-    /// Counts a request body that has grown to so many bytes. A body that is alone always fits.
+    /// Counts a request body that has grown to this size. A body that is alone always fits.
     pub(super) fn grow(&self, upload: &mut Upload, bytes: usize) -> Result<(), Problem> {
         let held = upload.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
         let missing = self.requests.units_of(bytes).saturating_sub(held);
@@ -153,7 +153,7 @@ impl ConnectionMemory {
         timeout(WAIT_MAX, both).await.ok().flatten().ok_or_else(responses_exhausted)
     }
 
-    /// Whether a reservation is enough for so many bytes.
+    /// Whether a reservation is enough for this size.
     pub(super) fn covers(&self, reservation: &Reservation, bytes: usize) -> bool {
         reservation.0[0].num_permits() >= self.share.units_of(bytes)
     }
@@ -186,7 +186,7 @@ impl ConnectionMemory {
 }
 
 impl Reservation {
-    /// Releases what exceeds so many bytes.
+    /// Releases what exceeds this size.
     pub(super) fn shrink(&mut self, bytes: usize) {
         for permit in &mut self.0 {
             let excess = permit.num_permits().saturating_sub(bytes.div_ceil(UNIT_BYTES));

@@ -157,7 +157,7 @@ fn is_large(file: &[u8], node: usize) -> bool {
     number(file, node + 4, 2) == 1
 }
 
-/// A little-endian number of so many bytes.
+/// A little-endian number of the given width.
 fn number(file: &[u8], at: usize, bytes: usize) -> usize {
     file[at..at + bytes].iter().rev().fold(0, |number, byte| (number << 8) | usize::from(*byte))
 }

@@ -117,7 +117,7 @@ impl<'p> Reader<'p> {
         pages.ok_or(PageError::Page { page: first, what: "not the value it should be" })
     }
 
-    /// So many bytes from the beginning of a page on.
+    /// The given number of bytes from the start of a page.
     pub(super) fn bytes(&self, first: u64, length: usize) -> Result<Cow<'p, [u8]>> {
         let error = |what| PageError::Page { page: first, what };
         if first < 2 || first.saturating_add(length.div_ceil(self.page_bytes) as u64) > self.end {
