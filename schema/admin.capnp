@@ -44,7 +44,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # The keys and buckets with most operations of clients through this node. It counts for a minute after each of these
   # requests, and not at all otherwise.
   setBucket @18 (request :SetBucketRequest) -> (reply :CommitReply);
-  # Has the properties of one bucket decided at once, unless other changes are staged. For its owners, too.
+  # Has the properties of one bucket decided at once, unless other changes are staged; a bucket's first properties
+  # wait only for changes of that bucket. For its owners, too.
   finalizeUpgrade @19 (request :FinalizeRequest) -> (reply :FinalizeReply);
   # Raises the cluster version to the newest one that the members support, after which no node can go back to an older
   # release. Every member must reply and support it. Any node of release 0.2.0 or later will do; it may be repeated.

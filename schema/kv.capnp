@@ -8,6 +8,9 @@
 # * with `beside`, it adds a sibling to whatever there is.
 # Concurrent writes become siblings: `Found.siblings` then has more than one entry. Merge them, and put the result with
 # the context of that read.
+#
+# An item of an ordered group is an ordinary key with these names: the bucket's name followed by "+", and the group's
+# name (not empty, no zero byte), one zero byte and the sort key (not empty). Since cluster version 3.
 
 using Common = import "common.capnp";
 
@@ -27,6 +30,9 @@ interface Kv @0xd0a5736ef8b1942c {
   changes @7 (request :ChangesRequest) -> (reply :ChangesReply);
   # What this node has stored lately, or will store in a moment. docs/concepts/protocol.md says how a client makes a watch of it
   # ("Watching").
+  list @8 (request :ListRequest) -> (reply :ListReply);
+  # The sort keys that one owner stores of a group, in order. docs/concepts/protocol.md says how a client merges the
+  # replies of several owners ("Listing a group"). Since cluster version 3.
 }
 
 struct Get @0xb8e2f90d6a13c574 {
@@ -101,6 +107,33 @@ struct Increment @0xe9b45f17c06a3d82 {
   consistency @9 :Common.Consistency;
 }
 
+struct Update @0xc6a17e3b94d25f08 {
+  # Changes a counter, set or map, in a bucket with siblings. Answered by `stored`. To read one, get the key and decode
+  # its state. docs/reference/data-type-format.md has both encodings. Since cluster version 3.
+  bucket @0 :Text;
+  key @1 :Data;
+  changes @2 :Data;
+  # An encoded update. Its changes are applied in order, and all or none.
+  consistency @3 :Common.Consistency;
+  opClient @4 :UInt64;
+  opSequence @5 :UInt64;
+  # A lane and a counter that rises in it. A lane has one update of a key in flight. If both are 0, a retry counts again.
+  isRetry @6 :Bool;
+  # An earlier attempt may have been applied. Set it in all further attempts, and use another lane for later updates.
+  seenClock @7 :UInt64;
+  ttlMs @8 :UInt64;
+  # As in `Put`, but 0 keeps the key's expiry.
+}
+
+struct Touch @0xf9e2648db1a05c37 {
+  # Moves the expiry of a key's values later, never earlier, on a majority of the owners. Answered like a get without
+  # values. Since cluster version 3.
+  bucket @0 :Text;
+  key @1 :Data;
+  ttlMs @2 :UInt64;
+  # As in `Put`.
+}
+
 struct Delete @0xfb3092d5c7e8614a {
   bucket @0 :Text;
   key @1 :Data;
@@ -119,6 +152,8 @@ struct Operation @0xe47b0c96a5d1f382 {
     put @1 :Put;
     delete @2 :Delete;
     increment @3 :Increment;
+    update @4 :Update;
+    touch @5 :Touch;
   }
 }
 
@@ -283,6 +318,7 @@ struct BucketProperties @0xf68bc1e4d0a29573 {
 struct Ring @0xce173d8a90f5b642 {
   # Where a key is stored: its id is MD5(bucket, one zero byte, key); its partition has the first `partitionBits` bits
   # of the id as its number; its owners are the slots of that partition, the preferred coordinator first.
+  # For an item of a group, the first 32 bits of the id are those of MD5(bucket, "+", one zero byte, group).
   cluster @0 :Data;
   # 16 bytes: the ring's id. A client must not mix two rings: ignore layouts with another id, and do not use a node
   # whose `hello` has another one.
@@ -329,6 +365,11 @@ struct ScanRequest @0xec2f98a6d4b7e051 {
   # The most keys to return, up to 1,000; 0 means 1,000.
   withTombstones @5 :Bool;
   # Include keys that have only tombstones.
+  prefix @6 :Data;
+  # Only keys, or sort keys, that begin with it. Nodes before release 0.2.0 ignore it.
+  withGroups @7 :Bool;
+  # Include the items of groups. Without it, a scan of one bucket omits them, and a scan of all buckets fails with
+  # `unsupported` when it meets one.
 }
 
 struct ScanKey @0x9dba41c7e5f20836 {
@@ -346,9 +387,45 @@ struct ScanReply @0x8c06f3e9b1d75a42 {
   # Null if there is none.
   keys @2 :List(ScanKey);
   cursor @3 :Data;
-  # Empty at the end of the partition.
+  # Empty at the end of the partition. A page may have a cursor but no keys.
   unreadable @4 :UInt32;
   # Keys that are missing from `keys` because this node can't verify their records. Ask another owner for this page.
+}
+
+# ---- listing a group
+
+struct ListRequest @0xd1e6a3c48b7f2059 {
+  header @0 :Common.RequestHeader;
+  bucket @1 :Text;
+  # Without "+"; empty means "default".
+  group @2 :Data;
+  start @3 :Data;
+  # The lowest sort key of the range; empty for no bound.
+  end @4 :Data;
+  # The lowest sort key above the range; empty for no bound.
+  reverse @5 :Bool;
+  # Begin with the highest sort key.
+  limit @6 :UInt32;
+  # The most items to return, up to 1,000; 0 means 1,000.
+}
+
+struct ListItem @0xa8f35c07e2d9b614 {
+  sortKey @0 :Data;
+  siblings @1 :UInt16;
+  # Live versions on this replica; at least one.
+  valueBytes @2 :UInt64;
+  # The size of all live values.
+}
+
+struct ListReply @0xe59b27d4f0c6a831 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  # Null if there is none.
+  items @2 :List(ListItem);
+  isCut @3 :Bool;
+  # The node has more items in the range, after the last of `items`.
+  unreadable @4 :UInt32;
+  # Records that may belong to the group, and that this node can't verify. If there are any, ask another owner.
 }
 
 # ---- watching
@@ -356,9 +433,9 @@ struct ScanReply @0x8c06f3e9b1d75a42 {
 struct ChangesRequest @0x9c5904f5fbcb85da {
   header @0 :Common.RequestHeader;
   bucket @1 :Text;
-  # Empty for all buckets.
+  # Empty for all buckets. To watch a group, use the bucket name and the beginning of the keys of its items.
   prefix @2 :Data;
-  # Only keys that begin with it.
+  # Only keys that begin with it. In a watch of all buckets, it applies to the sort keys of items.
   log @3 :UInt64;
   # The `log` of the node's last reply, 0 at first.
   after @4 :UInt64;
@@ -367,6 +444,9 @@ struct ChangesRequest @0x9c5904f5fbcb85da {
   # At first: begin with what the node stored from this time on, in milliseconds since 1970 by its clock; 0 to begin now.
   waitMs @6 :UInt32;
   # Without any change, reply after so many milliseconds. A longer budget than that belongs into the header.
+  withGroups @7 :Bool;
+  # The caller understands the items of groups. Without it, a watch of all buckets fails with `unsupported` when it
+  # meets one.
 }
 
 struct Change @0x95a8fc05897df534 {

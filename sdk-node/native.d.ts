@@ -15,6 +15,10 @@ export declare class Native {
   constructor(settings: ConnectOptions, wake: () => void)
   /** Connects. To be called once, before any other method. */
   connect(slot: number, generation: number): void
+  /** Creates a client that connects at its first call, instead of `connect`. Returns the error in its settings. */
+  lazy(): Failure | null
+  /** The name of the bucket that the client's own methods use. */
+  bucketName(): string
   /** Cancels connecting. */
   abandon(): void
   /** Makes the calls that are encoded in the first `length` bytes. */
@@ -104,8 +108,10 @@ export declare function checkContext(bytes: Uint8Array): Failure | null
 
 /** The settings of a client. A field that is 0 or empty has the default of the Rust client. */
 export interface ConnectOptions {
-  /** Addresses, separated by commas. */
+  /** A URL, or addresses separated by commas. */
   endpoints: string
+  /** The environment variables, if the client is configured by them. */
+  environment?: Record<string, string>
   /** The default level, numbered as in requests. */
   level: number
   /** Timeout of a call. */
@@ -172,6 +178,14 @@ export interface LogRecord {
   timeMs: number
 }
 
+/** The content of a counter, set or map. */
+export interface NativeView {
+  /** `counter`, `set` or `map`. */
+  kind: string
+  /** A counter's total, a set's members, or a map's names and JSON values in turn. */
+  texts: Array<string>
+}
+
 /** The bytes of a context from its text form. */
 export declare function parseContext(text: string): Buffer | Failure
 
@@ -203,5 +217,11 @@ export interface RingNode {
   leaving: boolean
 }
 
+/** The token that resumes a scan after this key. */
+export declare function scanCursor(bucket: string, group: Buffer | undefined | null, key: Uint8Array): string
+
 /** The version of the package. */
 export declare function version(): string
+
+/** Decodes a stored value, if it is a counter, set or map. */
+export declare function view(value: Uint8Array): NativeView | null

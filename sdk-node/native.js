@@ -843,4 +843,6 @@ module.exports.NativeSession = nativeBinding.NativeSession
 module.exports.NativeUpdate = nativeBinding.NativeUpdate
 module.exports.checkContext = nativeBinding.checkContext
 module.exports.parseContext = nativeBinding.parseContext
+module.exports.scanCursor = nativeBinding.scanCursor
 module.exports.version = nativeBinding.version
+module.exports.view = nativeBinding.view

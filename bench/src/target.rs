@@ -12,6 +12,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use dynamo::{
+    condition::Condition,
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
+};
 use quorate::{
     Action, Address, Basis, Builder, Client, Completer, Consistency, Error, NodeIndex, OpId, Operation, Outcome, Reply,
     Stats,
@@ -38,6 +45,8 @@ pub struct Access {
     pub io_threads: usize,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub random_node: bool,
+    /// Whether writes increment counters instead of putting values.
+    pub increments: bool,
 }
 
 /// A cluster under load.
@@ -48,6 +57,8 @@ pub struct ClusterTarget {
     consistency: Consistency,
     timeout: Duration,
     places: Arc<Places>,
+    /// The encoded update that writes send, if they are increments.
+    increment: Option<Bytes>,
 }
 
 /// The number of calls that the client has sent, and of operations in them.
@@ -106,6 +117,9 @@ impl ClusterTarget {
             bucket: Bytes::copy_from_slice(access.bucket.as_bytes()),
             consistency: access.consistency,
             timeout: access.timeout,
+            increment: access
+                .increments
+                .then(|| Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode()),
             places: Arc::new(Places((0..access.in_flight).map(|_| Mutex::default()).collect())),
         })
     }
@@ -173,8 +187,11 @@ impl Target for ClusterTarget {
     }
 
     async fn write(&self, slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
-        let action =
-            Action::Put { value, hash: None, basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0, ttl_ms: 0 };
+        let (value, basis) = match &self.increment {
+            Some(update) => (update.clone(), Basis::Context(Condition::Update { is_retry: false }.context())),
+            None => (value, Basis::Local),
+        };
+        let action = Action::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms: 0 };
         match self.submit(slot, key, action).await {
             Ok(Reply { outcome: Outcome::Stored { .. }, .. }) => OperationResult::Well,
             Ok(Reply { .. }) => OperationResult::Failed("internal"),

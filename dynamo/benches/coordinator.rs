@@ -143,6 +143,7 @@ fn put(name: &str, nodes: u16, bytes: usize) {
         clock: 1,
         siblings: 1,
         seen: Some(object.seen()),
+        is_held: false,
     };
     let action = || Action::Put {
         value: value.clone(),

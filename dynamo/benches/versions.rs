@@ -158,6 +158,7 @@ fn put(address: &Address, sequence: u64) -> WriteOperation {
         wall_ms: 1_700_000_000_000,
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     WriteOperation::Mint { view: view(address), address: address.clone(), write }
 }

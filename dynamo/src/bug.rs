@@ -240,6 +240,21 @@ bugs! {
     UnknownSettingDropped,
     /// Merging cluster settings takes the cluster version of the table that was written last.
     VersionMergesByClock,
+    /// The merge of a group's lists goes past the last key of an owner whose list was cut.
+    ListPassesCut,
+    /// A page of a group that has only deleted items counts as the end.
+    EmptyPageEndsList,
+    /// An owner lists every record with the first 32 bits of a group, whatever its names.
+    ListIgnoresNames,
+    /// The list of an owner counts although it has an unreadable record in the group's range.
+    ListCountsUnreadable,
+    /// An owner of the oldest configuration lists a moving partition, although the listed owners may be a minority of an
+    /// earlier configuration.
+    ListTrustsFormerMinority,
+    /// A session names the items of a group by the first 48 bits of their ids, of which 32 are the same.
+    ItemsShareShortId,
+    /// Properties, rights and limits are looked up under the stored name of items, not under their bucket's.
+    ItemsHaveOwnProperties,
     /// Dead records are removed when they are old enough, without any check.
     ReapByTimer,
     /// Dead records are removed when all owners have them, without an audit of hints and messages.
@@ -270,6 +285,42 @@ bugs! {
     StripLeavesNoTombstone,
     /// A stripped version gets a new clock, and hides a later write.
     StripTakesNewClock,
+    /// A counter remembers no operations, so every retry counts again.
+    UpdateWithoutId,
+    /// The retry of an increment is counted like a first attempt.
+    RetryAsFirstAttempt,
+    /// A client goes on in its lane after an attempt whose outcome is unknown.
+    LaneContinuesAfterRetry,
+    /// Marks are evicted before they have cancelled their pending retries.
+    MarksEvictedBeforeSettling,
+    /// Of two pending twins, each writer keeps its own.
+    PendingTwinsDropEachOther,
+    /// An update is sent to peers before its local commit.
+    UpdateSentBeforeCommit,
+    /// A fallback keeps its writer after its hints were delivered.
+    FallbackKeepsWriter,
+    /// A replica keeps its writer after it has rebuilt a record.
+    RebuildKeepsWriter,
+    /// A replica keeps its writer after it has handed a partition over.
+    HandoverKeepsWriter,
+    /// A writer that finds none of its dots in a state goes on as if it had written none.
+    WriterNotReborn,
+    /// A removed share returns when its writer adds to it before it hears of the removal.
+    RemovedShareReturns,
+    /// A removal forgets a pending retry, so that a late attempt of it counts again.
+    RemovedRetryForgotten,
+    /// A removal removes what its coordinator holds, without reading first.
+    RemoveWithoutRead,
+    /// An update overwrites what has expired by its coordinator's clock alone.
+    UpdateTrustsOwnClock,
+    /// A node sends an update again, as a first attempt, after forwarding it with an unknown outcome.
+    NodeResendsUpdate,
+    /// A touch writes a new version, which survives a concurrent delete.
+    TouchMints,
+    /// A touch extends a value that has expired.
+    TouchRevivesExpired,
+    /// A fallback counts towards the majority of a touch.
+    TouchCountsFallback,
 }
 
 /// Whether this failpoint is switched on.

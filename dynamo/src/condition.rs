@@ -1,4 +1,5 @@
-//! Writes in strong buckets that depend on the key's value without naming a version: put-if-absent and increment.
+//! Writes that depend on the key's value without naming a version: put-if-absent and increment in strong buckets, updates of
+//! counters, sets and maps, and touch.
 //!
 //! They travel as a put whose context begins with zero, as no token does. [`Action`] has no variants for them, because
 //! applications match on it. On the wire they have fields of their own.
@@ -18,6 +19,9 @@ pub const SUM_BYTES_MAX: usize = "-9223372036854775808".len();
 
 const IN_TURN: [u8; 2] = [0, 1];
 const INCREMENT: [u8; 2] = [0, 2];
+const UPDATE: [u8; 2] = [0, 3];
+const RETRIED_UPDATE: [u8; 2] = [0, 4];
+const TOUCH: [u8; 2] = [0, 5];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -25,6 +29,13 @@ pub enum Condition {
     Absent(Option<Waiter>),
     /// The key has no value or a number, to which this is added. The put's own value is ignored.
     Increment(Increment),
+    /// The key has no value, or a counter, set or map. The put's value is an encoded [`crate::crdt::update::Update`].
+    Update {
+        /// Whether an earlier attempt may have been applied.
+        is_retry: bool,
+    },
+    /// The key's values get the put's expiry, where that is later than theirs. It is answered like a read without values.
+    Touch,
 }
 
 /// A client that waits for a lock.
@@ -68,14 +79,25 @@ impl Condition {
                 let (by, magnitude_max) = (rest.get_i64(), rest.get_u64());
                 Some(Self::Increment(Increment { by, magnitude_max, resets_ttl: rest.get_u8() != 0 }))
             }
+            (UPDATE, 0) => Some(Self::Update { is_retry: false }),
+            (RETRIED_UPDATE, 0) => Some(Self::Update { is_retry: true }),
+            (TOUCH, 0) => Some(Self::Touch),
             _ => None,
         }
+    }
+
+    /// Whether an action updates a counter, set or map.
+    pub fn is_update(action: &Action) -> bool {
+        matches!(Self::of(action), Some(Self::Update { .. }))
     }
 
     /// The context of a put with this condition.
     pub fn context(&self) -> Bytes {
         let bytes: Vec<u8> = match *self {
             Self::Absent(None) => return Bytes::from_static(&token::ABSENT),
+            Self::Update { is_retry: false } => return Bytes::from_static(&UPDATE),
+            Self::Update { is_retry: true } => return Bytes::from_static(&RETRIED_UPDATE),
+            Self::Touch => return Bytes::from_static(&TOUCH),
             Self::Absent(Some(Waiter { id, waited_ms, patience_ms })) => {
                 [&IN_TURN[..], &id.to_be_bytes(), &waited_ms.to_be_bytes(), &patience_ms.to_be_bytes()].concat()
             }
@@ -117,7 +139,14 @@ mod tests {
     fn conditions_are_read_back_from_their_contexts_and_from_nothing_else() {
         let waiter = Waiter { id: u64::MAX, waited_ms: 7, patience_ms: 9 };
         let increment = Increment { by: -3, magnitude_max: 1 << 53, resets_ttl: true };
-        for condition in [Condition::Absent(None), Condition::Absent(Some(waiter)), Condition::Increment(increment)] {
+        for condition in [
+            Condition::Absent(None),
+            Condition::Absent(Some(waiter)),
+            Condition::Increment(increment),
+            Condition::Update { is_retry: false },
+            Condition::Update { is_retry: true },
+            Condition::Touch,
+        ] {
             let context = condition.context();
             assert_eq!(Condition::parse(&context), Some(condition));
             assert_eq!(Condition::parse(&[&context[..], &[0]].concat()), None);

@@ -19,6 +19,7 @@ use slab::Slab;
 
 use crate::{
     bug::{self, Bug},
+    crdt::update::Bounds,
     hint::HintOperation,
     ident::StoreKey,
     layout::{NodeIndex, View},
@@ -80,6 +81,8 @@ pub struct CoordinatorConfig {
     pub has_stamps: bool,
     /// Lanes that a register remembers; at most [`LANES_MAX`].
     pub lanes_max: usize,
+    /// What counters, sets and maps remember of retries and removals.
+    pub update_bounds: Bounds,
     /// Longest value of a put, in bytes. The same as the replica's limit.
     pub value_bytes_max: u64,
     /// Most operations whose clients wait for a reply. Above it, new ones are refused with `Overloaded` before anything
@@ -112,6 +115,7 @@ impl CoordinatorConfig {
             proposer: 0,
             has_stamps: false,
             lanes_max: LANES_MAX,
+            update_bounds: Bounds::DEFAULT,
             value_bytes_max: 1 << 20,
             // 64 full batches: with more, a worker of one core can't answer within a usual timeout.
             operations_max: 65_536,

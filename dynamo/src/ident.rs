@@ -4,9 +4,14 @@
 //! The identifier is the MD5 digest, as in the paper, and a partition is a prefix of it, so a partition is one
 //! contiguous range of the store. MD5 collisions can be made on purpose; therefore the store key carries a second,
 //! unrelated hash, and every reader of a record compares the full bucket and key written inside it.
+//!
+//! An item of a [group](crate::group) is stored under the bucket name `bucket+` and the key `group ‖ 0x00 ‖ sort key`.
+//! These *stored names* are what records, messages and hashes have. [`KeyName`] has the names that users know.
 
+use alloc::{format, string::String};
 use core::fmt;
 
+use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// Longest key in bytes. A longer "key" is data and belongs in the value.
@@ -18,12 +23,28 @@ pub const BUCKET_BYTES_MAX: usize = 64;
 /// The bucket used when an application names none.
 pub const BUCKET_DEFAULT: &str = "default";
 
-/// MD5(bucket ‖ 0x00 ‖ key): the position on the ring, most significant byte first.
+/// Ends the stored bucket name of items. No bucket name has it, so nodes that predate groups refuse such a name.
+const ITEMS_MARK: char = '+';
+
+/// The bits of an item's identifier that come from its group. A ring has fewer partition bits, so no split divides a group.
+pub const GROUP_BITS: u8 = 32;
+
+/// MD5(bucket ‖ 0x00 ‖ key): the position on the ring, most significant byte first. For an item of a group, the first 32
+/// bits are those of MD5(bucket ‖ 0x00 ‖ group).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub [u8; 16]);
 
 impl Id {
     pub fn of(bucket: &[u8], key: &[u8]) -> Self {
+        let mut id = Self::md5(bucket, key);
+        if let Some((group, _)) = split_item(bucket, key) {
+            let bytes = usize::from(GROUP_BITS / 8);
+            id.0[..bytes].copy_from_slice(&Self::md5(bucket, group).0[..bytes]);
+        }
+        id
+    }
+
+    fn md5(bucket: &[u8], key: &[u8]) -> Self {
         let mut digest = md5::Context::new();
         digest.consume(bucket);
         digest.consume([0]);
@@ -119,6 +140,124 @@ pub fn is_bucket_name(name: &[u8]) -> bool {
     (1..=BUCKET_BYTES_MAX).contains(&name.len()) && name.iter().all(|&byte| BUCKET_BYTES[usize::from(byte)])
 }
 
+/// Whether records may be stored under `name`: it names a bucket, or the items of a bucket's groups.
+pub fn is_stored_name(name: &[u8]) -> bool {
+    name.len() <= BUCKET_BYTES_MAX && is_bucket_name(without_mark(name))
+}
+
+/// Whether a stored bucket name is that of items.
+pub fn is_items_name(name: &[u8]) -> bool {
+    name.last() == Some(&(ITEMS_MARK as u8))
+}
+
+/// The name under which the items of a bucket's groups are stored.
+pub fn items_name(bucket: &str) -> String {
+    format!("{bucket}{ITEMS_MARK}")
+}
+
+/// The key under which an item is stored.
+pub fn item_key(group: &[u8], sort_key: &[u8]) -> Bytes {
+    // A zero byte would move the rest of the name into the sort key. Without a name, `check_names` refuses the key.
+    let group = if group.contains(&0) { &[] } else { group };
+    [group, &[0], sort_key].concat().into()
+}
+
+/// The group and the sort key in stored names, if they are those of an item.
+pub fn split_item<'k>(bucket: &[u8], key: &'k [u8]) -> Option<(&'k [u8], &'k [u8])> {
+    let at = is_items_name(bucket).then(|| key.iter().position(|byte| *byte == 0))??;
+    Some((&key[..at], &key[at + 1..]))
+}
+
+/// The key that users know: the sort key of an item, or else the stored key.
+pub fn user_key<'k>(bucket: &[u8], key: &'k [u8]) -> &'k [u8] {
+    split_item(bucket, key).map_or(key, |(_, sort_key)| sort_key)
+}
+
+pub(crate) fn without_mark(name: &[u8]) -> &[u8] {
+    name.strip_suffix(&[ITEMS_MARK as u8]).unwrap_or(name)
+}
+
+/// Checks that a record may be stored under these names.
+pub fn check_names(bucket: &[u8], key: &[u8]) -> Result<(), NameError> {
+    let item = split_item(bucket, key);
+    if !is_bucket_name(if item.is_some() { without_mark(bucket) } else { bucket }) {
+        return Err(NameError::Bucket);
+    }
+    match item {
+        Some(_) if bucket.len() > BUCKET_BYTES_MAX => Err(NameError::BucketWithGroups),
+        Some(([], _)) => Err(NameError::Group),
+        Some((_, [])) => Err(NameError::EmptyKey),
+        Some(_) if key.len() > KEY_BYTES_MAX => Err(NameError::LongItem(key.len() - 1)),
+        None if key.is_empty() => Err(NameError::EmptyKey),
+        None if key.len() > KEY_BYTES_MAX => Err(NameError::LongKey(key.len())),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Why no record can have some names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NameError {
+    Bucket,
+    /// The bucket's name leaves no room for the mark of items.
+    BucketWithGroups,
+    Group,
+    EmptyKey,
+    /// With the length of the key.
+    LongKey(usize),
+    /// With the length of the group's name and the sort key together.
+    LongItem(usize),
+}
+
+impl NameError {
+    pub fn is_too_large(self) -> bool {
+        matches!(self, Self::LongKey(_) | Self::LongItem(_))
+    }
+}
+
+impl fmt::Display for NameError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bucket => write!(formatter, "bucket: a name must be 1 to {BUCKET_BYTES_MAX} bytes of [A-Za-z0-9._-]"),
+            Self::BucketWithGroups => {
+                write!(
+                    formatter,
+                    "group: the name of a bucket with groups may have at most {} bytes",
+                    BUCKET_BYTES_MAX - 1
+                )
+            }
+            Self::Group => formatter.write_str("group: a name must not be empty or contain a zero byte"),
+            Self::EmptyKey => write!(formatter, "key: 0 bytes, but a key must be 1 to {KEY_BYTES_MAX} bytes"),
+            Self::LongKey(bytes) => write!(formatter, "key: {bytes} bytes, but at most {KEY_BYTES_MAX} are allowed"),
+            Self::LongItem(bytes) => write!(
+                formatter,
+                "key: {bytes} bytes together with the group's name, but at most {} are allowed",
+                KEY_BYTES_MAX - 1
+            ),
+        }
+    }
+}
+
+/// The names by which users know a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyName<'n> {
+    /// The bucket.
+    pub bucket: &'n str,
+    /// The group, if the key is an item of one.
+    pub group: Option<&'n [u8]>,
+    /// The key. For an item, its sort key.
+    pub key: &'n [u8],
+}
+
+impl<'n> KeyName<'n> {
+    /// Takes stored names apart.
+    pub fn of(bucket: &'n str, key: &'n [u8]) -> Self {
+        match split_item(bucket.as_bytes(), key) {
+            Some((group, key)) => Self { bucket: &bucket[..bucket.len() - 1], group: Some(group), key },
+            None => Self { bucket, group: None, key },
+        }
+    }
+}
+
 /// By byte: whether a bucket's name may contain it. A table, because every operation checks a name.
 static BUCKET_BYTES: [bool; 256] = {
     let mut may_stand = [false; 256];
@@ -192,12 +331,45 @@ mod tests {
 
     use xxhash_rust::xxh3::xxh3_128;
 
-    use super::{Id, KEY_BYTES_MAX, StoreKey, is_bucket_name};
+    use super::{
+        GROUP_BITS, Id, KEY_BYTES_MAX, KeyName, NameError, StoreKey, check_names, is_bucket_name, item_key, items_name,
+    };
 
     #[test]
     fn the_identifier_is_md5_of_bucket_zero_key() {
         // printf 'default\0hello' | md5sum
         assert_eq!(format!("{}", Id::of(b"default", b"hello")), "22517ac7d8e1f8b52590947cac022917");
+    }
+
+    #[test]
+    fn the_identifier_of_an_item_begins_with_that_of_its_group() {
+        // printf 'orders+\0ann' | md5sum; printf 'orders+\0ann\0first' | md5sum
+        let id = Id::of(b"orders+", &item_key(b"ann", b"first"));
+        assert_eq!(format!("{id}"), "5fbe2e5cb46fcb20715316c04578830c");
+        let other = Id::of(b"orders+", &item_key(b"ann", b"\0second"));
+        assert!(other != id && other.prefix(GROUP_BITS) == id.prefix(GROUP_BITS));
+    }
+
+    #[test]
+    fn only_the_stored_names_of_items_are_taken_apart() {
+        let item = KeyName { bucket: "orders", group: Some(b"ann"), key: b"a\0b" };
+        assert_eq!(KeyName::of("orders+", &item_key(b"ann", b"a\0b")), item);
+        assert_eq!(KeyName::of("orders", b"a\0b"), KeyName { group: None, ..item });
+    }
+
+    #[test]
+    fn the_names_of_items_are_checked_up_to_their_limits() {
+        let check =
+            |bucket: &str, group: &[u8], key: &[u8]| check_names(items_name(bucket).as_bytes(), &item_key(group, key));
+        assert_eq!(check(&"b".repeat(63), &[1; 23], &[0; 1_000]), Ok(()));
+        assert_eq!(check(&"b".repeat(64), b"g", b"k"), Err(NameError::BucketWithGroups));
+        assert_eq!(check("b", &[1; 24], &[0; 1_000]), Err(NameError::LongItem(1_024)));
+        assert_eq!(check("b", b"g", b""), Err(NameError::EmptyKey));
+        assert_eq!([check("b", b"", b"k"), check("b", b"g\0h", b"k")], [Err(NameError::Group); 2]);
+        assert_eq!(
+            [check("", b"g", b"k"), check("b+", b"g", b"k"), check_names(b"b+", b"k")],
+            [Err(NameError::Bucket); 3]
+        );
     }
 
     #[test]

@@ -17,7 +17,10 @@ pub(crate) mod zones;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::ident::{Id, NodeId, StoreKey};
+use crate::{
+    bug::{self, Bug},
+    ident::{Id, NodeId, StoreKey, without_mark},
+};
 use spans::Spans;
 
 /// Most nodes of one layout: a slot is a `u16`, and the last value marks an empty slot.
@@ -235,17 +238,33 @@ impl Layout {
         self.members.iter().position(|member| member.id == id).and_then(|at| u16::try_from(at).ok()).map(NodeIndex)
     }
 
+    /// Whether this layout shows that a partition had its present owners at an epoch.
+    pub fn has_same_owners_at(&self, partition: u32, epoch: u64) -> bool {
+        (self.spans.of(partition).since..=self.epoch).contains(&epoch)
+    }
+
+    /// The properties of a bucket, which also apply to the items of its groups.
     pub fn bucket(&self, name: &str) -> BucketProperties {
-        self.buckets.get(name).cloned().unwrap_or_default()
+        self.buckets.get(bucket_of_str(name)).cloned().unwrap_or_default()
     }
 
     /// Whether majorities decide on one value for each key of a bucket.
     pub fn is_strong(&self, name: &str) -> bool {
-        self.buckets.get(name).is_some_and(|bucket| bucket.conflict_rule == ConflictRule::Strong)
+        self.buckets.get(bucket_of_str(name)).is_some_and(|bucket| bucket.conflict_rule == ConflictRule::Strong)
     }
 
     #[doc(hidden)]
     pub fn has_strong_bucket(&self) -> bool {
         self.buckets.values().any(|bucket| bucket.conflict_rule == ConflictRule::Strong)
     }
+}
+
+/// The bucket whose properties, rights and limits apply to a stored name.
+pub fn bucket_of(name: &[u8]) -> &[u8] {
+    if bug::is_on(Bug::ItemsHaveOwnProperties) { name } else { without_mark(name) }
+}
+
+/// The same for a name that is text.
+pub fn bucket_of_str(name: &str) -> &str {
+    &name[..bucket_of(name.as_bytes()).len()]
 }

@@ -6,8 +6,8 @@ use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 use bytes::Bytes;
 
 use crate::{
-    ident::{OpId, StoreKey},
-    layout::{ConflictRule, Layout, Level, NodeIndex},
+    ident::{KeyName, NameError, OpId, StoreKey, check_names, is_items_name, item_key, items_name},
+    layout::{Layout, Level, NodeIndex, bucket_of},
 };
 
 /// The record that an operation reads or writes.
@@ -16,15 +16,50 @@ pub struct Address {
     /// Its key in the store, which begins with its position on the ring. Always computed from the two fields below,
     /// never taken from a peer.
     pub store_key: StoreKey,
-    /// The bucket's name, already validated.
+    /// The bucket's name, already validated. For an item of a group, its stored name ([`crate::ident`]).
     pub bucket: Bytes,
-    /// The application's key, already validated.
+    /// The application's key, already validated. For an item of a group, its stored key.
     pub key: Bytes,
 }
 
 impl Address {
     pub fn new(bucket: Bytes, key: Bytes) -> Self {
         Self { store_key: StoreKey::of(&bucket, &key), bucket, key }
+    }
+
+    /// The address of a plain key, or of an item of a group.
+    pub fn named(bucket: &str, group: Option<&[u8]>, key: Bytes) -> Self {
+        match group {
+            Some(group) => Self::new(items_name(bucket).into(), item_key(group, &key)),
+            None => Self::new(Bytes::copy_from_slice(bucket.as_bytes()), key),
+        }
+    }
+
+    /// The names by which users know it.
+    pub fn name(&self) -> KeyName<'_> {
+        KeyName::of(core::str::from_utf8(&self.bucket).unwrap_or_default(), &self.key)
+    }
+
+    /// The bucket whose properties, rights and limits apply.
+    pub fn bucket_name(&self) -> &[u8] {
+        bucket_of(&self.bucket)
+    }
+
+    /// Whether it is an item of a group.
+    pub fn is_item(&self) -> bool {
+        is_items_name(&self.bucket)
+    }
+
+    /// Fails unless a record may have this address.
+    pub fn check(&self) -> Result<(), NameError> {
+        check_names(&self.bucket, &self.key)
+    }
+}
+
+impl From<NameError> for Failure {
+    fn from(error: NameError) -> Self {
+        let code = if error.is_too_large() { ErrorCode::TooLarge } else { ErrorCode::InvalidRequest };
+        Self::with_message(code, alloc::format!("{error}; nothing was done"))
     }
 }
 
@@ -83,8 +118,7 @@ impl Consistency {
     /// anything else.
     #[must_use]
     pub fn in_bucket(self, name: &[u8], layout: &Layout) -> Self {
-        let properties = core::str::from_utf8(name).ok().and_then(|name| layout.buckets.get(name));
-        let is_strong = properties.is_some_and(|properties| properties.conflict_rule == ConflictRule::Strong);
+        let is_strong = core::str::from_utf8(name).is_ok_and(|name| layout.is_strong(name));
         if is_strong { Self::default() } else { self }
     }
 }

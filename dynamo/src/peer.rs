@@ -5,7 +5,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::{ident::StoreKey, layout::View, operation::Failure};
+use crate::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    layout::{NodeIndex, View},
+    operation::Failure,
+    ring::{OwnerSet, Ring},
+};
 
 /// A query to a replica's Merkle tree of one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,6 +87,21 @@ impl PartitionStatus {
     /// The state of a replica without records.
     pub fn new(view: View) -> Self {
         Self { view, full_epoch: 0, is_moved: false, records: 0, copied: 0, floor_clock: 0 }
+    }
+
+    /// Whether an owner in this state may list the partition's keys: any majority of such owners has every write that a
+    /// majority has acknowledged. It has received everything, or it is in every active configuration. The latter is not
+    /// enough while N shrinks, because a majority of the new owners may be a minority of the old ones.
+    pub fn is_complete(&self, me: NodeIndex, ring: &Ring) -> bool {
+        let is_kept = |sets: Vec<OwnerSet>| {
+            let newest = sets.last().map_or(0, |set| set.owners.len());
+            match sets.first().filter(|_| bug::is_on(Bug::ListTrustsFormerMinority)) {
+                Some(oldest) => oldest.owners.contains(&me),
+                None => sets.iter().all(|set| set.owners.contains(&me) && set.owners.len() <= newest),
+            }
+        };
+        let (id, is_full) = (self.view.first_key().id(), self.full_epoch >= self.view.hi);
+        !self.is_moved && (is_full || ring.configurations(&id, &self.view).is_some_and(is_kept))
     }
 }
 

@@ -6,17 +6,18 @@
 //! A minted version may be sent to peers before that, because a dot is never reused: every process start takes new
 //! actors, an aborted batch retires the actors it minted under, and so does any sign that this replica has lost data.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
+    crdt::update::Bounds,
     ident::{NodeId, OpId, StoreKey},
     layout::{ConflictRule, View},
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
-    version::{Content, Dot, put::ReadContext},
+    version::{Content, Dot, Object, put::ReadContext},
 };
 
 mod actors;
@@ -29,6 +30,7 @@ mod partition;
 mod read;
 mod reap;
 mod steps;
+mod update;
 mod vote;
 
 pub use actors::Nonce;
@@ -37,10 +39,12 @@ pub use batch::{StagedBatch, WriteBatch};
 pub use partition::{PartitionRow, RowError};
 pub use read::{answer_read, check_read, find_row};
 pub use steps::DELETIONS_MAX;
+pub use update::STATE_BYTES_MAX;
 pub(crate) use {
     actors::Actors,
     merge::{Received, StoredRecord, receive},
     mint::{Minting, mint},
+    update::{Minter, decode as decode_update},
 };
 
 /// The open write transaction of a shard. Later reads of the same transaction see its writes. After an error the
@@ -184,6 +188,19 @@ pub struct Write {
     pub wall_ms: u64,
     /// The clock at which the version expires; 0 for never.
     pub expires: u64,
+    /// If it updates a counter, set or map. Then its content is the encoded update, and with `expires` 0 the key keeps its
+    /// expiry.
+    pub update: Option<Box<UpdateTerms>>,
+}
+
+/// What an update of a counter, set or map needs besides its changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UpdateTerms {
+    /// Whether an earlier attempt may have been applied.
+    pub is_retry: bool,
+    /// What the coordinator has read of the key, which the replica merges first.
+    pub read: Option<Object>,
+    pub bounds: Bounds,
 }
 
 /// What a version to be minted replaces: its context token has been opened.
@@ -204,6 +221,8 @@ pub struct Minted {
     pub siblings: u16,
     /// The context for the reply; `None` if the version has siblings.
     pub seen: Option<ReadContext>,
+    /// Whether the record must not leave this node before its commit, because it has the state of a counter, set or map.
+    pub is_held: bool,
 }
 
 impl Minted {
@@ -333,6 +352,11 @@ pub enum ReplicaReply {
 }
 
 impl ReplicaReply {
+    /// The version that it has minted, if that may be sent to peers before the commit.
+    pub(crate) fn early(&self) -> Option<&Minted> {
+        if let Self::Minted(minted) = self { Some(minted).filter(|minted| !minted.is_held) } else { None }
+    }
+
     /// The length of the record that it returns; 0 without one.
     pub fn record_bytes(&self) -> usize {
         if let Self::Record(record) = self { record.len() } else { 0 }

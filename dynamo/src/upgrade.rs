@@ -31,6 +31,8 @@ pub enum Feature {
     TokenOnlyUsers,
     /// Reaping by audits: older nodes send no marks, and would undo stripping.
     Reaping,
+    /// Counters, sets, maps, groups and `touch`: older nodes refuse their operations and their records.
+    DataTypes,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -83,7 +85,7 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping => ClusterVersion::SETTINGS,
+            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes => ClusterVersion::SETTINGS,
         }
     }
 }
@@ -146,6 +148,7 @@ impl fmt::Display for Feature {
             Self::Stamps => "stamped writes",
             Self::Reaping => "reaping audits",
             Self::TokenOnlyUsers => "token-only users",
+            Self::DataTypes => "counters, sets, maps, groups and touch",
         })
     }
 }

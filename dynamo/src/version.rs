@@ -12,7 +12,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{ident::OpId, layout::ConflictRule};
+use crate::{
+    bug::{self, Bug},
+    ident::OpId,
+    layout::ConflictRule,
+};
 
 pub mod applied;
 pub mod context;
@@ -40,6 +44,9 @@ pub const SPENT_RECENT_MS: u64 = 60_000;
 
 /// Most overwritten operations that an object remembers: 1 KiB in a record that is overwritten every second.
 pub const SPENT_RECENT_MAX: usize = 64;
+
+/// The expiry of a counter, set or map that has become empty ([`crate::crdt::siblings`]). It has passed by every clock.
+pub const EXPIRES_EMPTIED: u64 = 1;
 
 /// The minter of dots: a random number for one process start, one node and one partition. Never reused, so a node that
 /// lost data can't mint the same dot twice.
@@ -140,6 +147,11 @@ impl Version {
         self.expires != 0 && self.expires <= now
     }
 
+    /// Whether it is the delete of a counter, set or map. Its bytes say what was removed.
+    pub fn is_emptied(&self) -> bool {
+        self.expires == EXPIRES_EMPTIED
+    }
+
     /// Whether it is an expired value without its bytes ([`Object::strip`]). A delete has no expiry.
     pub fn is_stripped(&self) -> bool {
         self.expires != 0 && self.content == Content::Tombstone
@@ -208,20 +220,34 @@ impl Object {
             version.content.bytes().is_some()
                 && !version.is_expired(now)
                 && match rule {
-                    ConflictRule::Siblings | ConflictRule::Strong => self.is_first_twin(version),
+                    ConflictRule::Siblings | ConflictRule::Strong => self.is_first_twin(version, now),
                     ConflictRule::LastWriterWins => winner.is_some_and(|winner| winner.dot == version.dot),
                 }
         })
     }
 
-    fn is_first_twin(&self, version: &Version) -> bool {
+    /// Moves the expiry of the values that have not expired at `now` to `expires`, where that is later. Returns whether
+    /// any has changed. No version is minted, so whatever covers a value still removes it, and a merge keeps the later
+    /// expiry.
+    pub(crate) fn touch(&mut self, now: u64, expires: u64) -> bool {
+        let is_due = |version: &&mut Version| {
+            let is_live = !version.is_expired(now) || bug::is_on(Bug::TouchRevivesExpired);
+            version.content.bytes().is_some() && is_live && (EXPIRES_EMPTIED + 1..expires).contains(&version.expires)
+        };
+        self.versions.iter_mut().filter(is_due).map(|version| version.expires = expires).count() > 0
+    }
+
+    /// Twins may expire at different times, so expired ones do not count.
+    fn is_first_twin(&self, version: &Version, now: u64) -> bool {
         if self.versions.len() < 2 {
             return true;
         }
         let Some(fingerprint) = version.fingerprint() else {
             return true;
         };
-        let twins = |other: &&Version| other.op_id == version.op_id && other.fingerprint() == Some(fingerprint);
+        let twins = |other: &&Version| {
+            other.op_id == version.op_id && other.fingerprint() == Some(fingerprint) && !other.is_expired(now)
+        };
         self.versions.iter().find(twins).is_none_or(|first| first.dot == version.dot)
     }
 }

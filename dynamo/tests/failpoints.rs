@@ -5,14 +5,25 @@
 mod agreement;
 mod support;
 
-use dynamo::bug::{Bug, switch};
+use bytes::Bytes;
+use dynamo::{
+    bug::{Bug, switch},
+    crdt::{
+        Kind, Value,
+        siblings::Joined,
+        update::{Bounds, Change, Update},
+    },
+    layout::View,
+    replica::{MintBasis, MoveOperation, PartitionRow, UpdateTerms, Write, WriteOperation},
+    version::Content,
+};
 use proptest::{
     collection::vec,
     strategy::Strategy,
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
 
-use self::support::{hints, moves};
+use self::support::{hints, moves, node};
 
 /// The most random cases, or schedules, for one failpoint.
 const CASES: u32 = 2_000;
@@ -49,6 +60,31 @@ fn breaks_agreement(bugs: &[Bug]) {
     }
 }
 
+/// A node counts 1 and 10, and hands the partition over. When that returns, the node receives an old copy first, and counts
+/// 100. Returns the total once the newest copy has arrived.
+fn total_after_a_partition_has_returned(bug: Option<Bug>) -> Value {
+    switch(bug);
+    let (address, mut node) = node::key_and_node();
+    let add = |by| {
+        let bytes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), by)] }.encode();
+        let update = Some(Box::new(UpdateTerms { is_retry: false, read: None, bounds: Bounds::DEFAULT }));
+        node::mint(&address, Write { update, ..node::write(Content::Value { bytes, hash: 0 }, MintBasis::Local) })
+    };
+    let [old, newest] = [1, 10].map(|by| node.mint(add(by)).record);
+    let view = View { lo: 2, hi: 2, ..node::view(&address) };
+    node.apply(WriteOperation::Move(MoveOperation::Adopt { view }));
+    node.apply(WriteOperation::Move(MoveOperation::Drop { view, records_max: 10 }));
+    assert_eq!(node.record(&address), None);
+    let returned = PartitionRow { view: node::view(&address), is_moved: false, ..node.row(&address) };
+    node.disk.rows.insert((view.bits, view.prefix), returned.encode());
+    node.restart(2);
+    node.merge(&address, &old);
+    node.mint(add(100));
+    node.merge(&address, &newest);
+    switch(None);
+    Joined::of(&node.object(&address), 0).state.value(Kind::Counter)
+}
+
 // One test, because a failpoint is switched on in the whole process.
 #[test]
 fn every_property_breaks_with_the_failpoints_of_its_machine() {
@@ -64,4 +100,6 @@ fn every_property_breaks_with_the_failpoints_of_its_machine() {
     ];
     let run = |steps: &Vec<moves::Step>| moves::World::run(steps, moves::Seen::default()).map(drop);
     breaks_with(&of_replicas, &vec(moves::step(), 1..60), run);
+    let totals = [None, Some(Bug::HandoverKeepsWriter)].map(total_after_a_partition_has_returned);
+    assert_eq!(totals, [Value::Counter(111), Value::Counter(101)]);
 }

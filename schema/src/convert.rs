@@ -16,6 +16,7 @@ mod header;
 mod hello;
 mod json;
 mod layout;
+mod list;
 mod moves;
 mod operation;
 mod peer;
@@ -53,6 +54,7 @@ pub use json::{JsonMethod, decode_json_reply, decode_json_request, encode_json_r
 pub use layout::{
     LAYOUT_PIECE_BYTES, LayoutPiece, LayoutRequest, STAGED_BYTES_MAX, StageReply, decode_stage, encode_stage,
 };
+pub use list::{decode_list_query, decode_owner_list, encode_list_query, encode_owner_list};
 pub use moves::{
     MOVE_BYTES_MAX, MOVE_QUESTIONS_MAX, decode_move_answers, decode_move_questions, encode_move_answers,
     encode_move_questions, move_answer_bytes,
@@ -67,8 +69,8 @@ pub use reap::{decode_audit_reply, decode_audit_request, encode_audit_reply, enc
 pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};
 pub use status::{
-    Counter, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, decode_scan, decode_scan_page, decode_status,
-    encode_scan, encode_scan_page, encode_status,
+    COUNTER_CLUSTER, Counter, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, decode_scan,
+    decode_scan_page, decode_status, encode_scan, encode_scan_page, encode_status,
 };
 pub use trace::TraceContext;
 pub use tree::{

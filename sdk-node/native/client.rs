@@ -153,6 +153,19 @@ impl Native {
         }
     }
 
+    /// Creates a client that connects at its first call, instead of `connect`. Returns the error in its settings.
+    #[napi(catch_unwind)]
+    pub fn lazy(&mut self) -> Option<Failure> {
+        let client = self.settings.take()?.into_builder().lazy();
+        client.map(|client| self.adopt(&client)).err().map(Failure::from)
+    }
+
+    /// The name of the bucket that the client's own methods use.
+    #[napi(catch_unwind)]
+    pub fn bucket_name(&mut self) -> napi::Result<String> {
+        Ok(self.connected()?.client.default_bucket().name().to_owned())
+    }
+
     /// Cancels connecting.
     #[napi(catch_unwind)]
     pub fn abandon(&mut self) {
@@ -168,7 +181,11 @@ impl Native {
             let request = request::read(&mut rest).map_err(|_| misused())?;
             let call = match request.want {
                 RequestKind::Answer(ask) => Request::Ask(ask),
-                RequestKind::Increment(increment) => increment,
+                RequestKind::Call(call) => call,
+                RequestKind::Refused(error) => {
+                    self.refuse(request.token, Some(error));
+                    continue;
+                }
                 _ => return Err(misused()),
             };
             self.ask(call, &request.options, &request.target, request.token, request.withdrawable)?;
@@ -293,8 +310,8 @@ impl Native {
     #[napi(catch_unwind)]
     pub fn scan(&mut self, mut request: &[u8]) -> napi::Result<NativeScan> {
         let request = request::read(&mut request).map_err(|_| misused())?;
-        let RequestKind::Scan(options) = request.want else { return Err(misused()) };
-        Ok(NativeScan(self.connected()?.bucket(&request.target)?.scan_pages(&options)))
+        let RequestKind::Scan(options, range) = request.want else { return Err(misused()) };
+        Ok(NativeScan(self.connected()?.bucket(&request.target)?.scan_pages_in(&options, range)))
     }
 
     /// Begins a watch.
@@ -316,13 +333,13 @@ impl Native {
     /// The layout that the client follows.
     #[napi(catch_unwind)]
     pub fn ring(&mut self) -> napi::Result<Ring> {
-        Ok(Ring::from(&*self.connected()?.client.ring()))
+        Ok(Ring::from(&*self.connected()?.client.cached_ring()))
     }
 
     /// The names of the nodes, by node index.
     #[napi(catch_unwind)]
     pub fn node_names(&mut self) -> napi::Result<Vec<String>> {
-        Ok(self.connected()?.client.ring().members.iter().map(|member| member.name.clone()).collect())
+        Ok(self.connected()?.client.cached_ring().members.iter().map(|member| member.name.clone()).collect())
     }
 
     /// Makes a call with the bucket and options of the update or scan that it continues.
@@ -365,12 +382,16 @@ impl Native {
         let Some(Ended { token, result }) = self.ended.pop_front() else { return false };
         self.tickets.remove(&token);
         if let Ok(Answer::Connected(client)) = &result {
-            client.subscribe(EVENTS, &self.outbox);
-            let bucket = client.default_bucket().clone();
-            self.connected = Some(Connected { client: client.clone(), bucket, target: Target::default() });
+            self.adopt(client);
         }
         self.writer.write(token, result);
         true
+    }
+
+    fn adopt(&mut self, client: &quorate::Client) {
+        client.subscribe(EVENTS, &self.outbox);
+        self.connected =
+            Some(Connected { client: client.clone(), bucket: client.bucket(""), target: Target::default() });
     }
 
     fn connected(&mut self) -> napi::Result<&mut Connected> {
@@ -381,11 +402,15 @@ impl Native {
 impl Connected {
     fn bucket(&mut self, target: &Target) -> napi::Result<&Bucket> {
         if self.target != *target {
-            let Target { bucket, trace, session, max_staleness } = target;
+            let Target { bucket, trace, session, max_staleness, group } = target;
             let bucket = self.client.bucket(std::str::from_utf8(bucket).map_err(|_| misused())?);
             let trace = trace.as_deref().and_then(|trace| std::str::from_utf8(trace).ok());
             let bucket = trace.into_iter().fold(bucket, Bucket::traceparent);
             let bucket = (*max_staleness).into_iter().fold(bucket, Bucket::max_staleness);
+            let bucket = match group {
+                Some(group) => bucket.group(Bytes::copy_from_slice(group)).into(),
+                None => bucket,
+            };
             self.bucket = match *session {
                 0 => bucket,
                 number => bucket.session(&session::numbered(number).ok_or_else(misused)?),

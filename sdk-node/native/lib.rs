@@ -12,9 +12,10 @@ mod ring;
 mod session;
 mod settings;
 
+use bytes::Bytes;
 use napi::bindgen_prelude::{Buffer, Either};
 use napi_derive::napi;
-use quorate::Context;
+use quorate::{Context, KeyName, bridge};
 
 use failure::Failure;
 
@@ -37,4 +38,27 @@ pub fn parse_context(text: String) -> Either<Buffer, Failure> {
         Ok(context) => Either::A(context.as_bytes().into()),
         Err(error) => Either::B(error.into()),
     }
+}
+
+/// The content of a counter, set or map.
+#[napi(object, object_from_js = false)]
+pub struct NativeView {
+    /// `counter`, `set` or `map`.
+    pub kind: &'static str,
+    /// A counter's total, a set's members, or a map's names and JSON values in turn.
+    pub texts: Vec<String>,
+}
+
+/// Decodes a stored value, if it is a counter, set or map.
+#[napi(catch_unwind)]
+pub fn view(value: &[u8]) -> Option<NativeView> {
+    let (kind, texts) = bridge::view(&Bytes::copy_from_slice(value))?;
+    let texts = texts.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect();
+    Some(NativeView { kind: kind.name(), texts })
+}
+
+/// The token that resumes a scan after this key.
+#[napi(catch_unwind)]
+pub fn scan_cursor(bucket: String, group: Option<Buffer>, key: &[u8]) -> String {
+    bridge::cursor(KeyName { bucket: &bucket, group: group.as_deref(), key })
 }

@@ -6,7 +6,7 @@ mod view;
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::{BufMut, Bytes};
-use quorate::{Context, Error, Found, Lookup, Receipt, Scanned, Sibling, Stored, bridge::Answer};
+use quorate::{Context, Error, Found, Lookup, Page, Receipt, Scanned, Sibling, Stored, bridge::Answer};
 
 /// Larger values are passed separately.
 const VALUE_BYTES_WITHIN: usize = 4096;
@@ -95,8 +95,10 @@ impl Writer {
             }
             Answer::Updated(None) => Kind::Again,
             Answer::Page(page) => {
-                self.count(page.len());
-                page.iter().for_each(|scanned| self.scanned(scanned));
+                let Page { items, next, .. } = page.into();
+                self.count(items.len());
+                items.iter().for_each(|scanned| self.scanned(scanned));
+                self.text(next.as_deref());
                 Kind::Page
             }
             Answer::Explanation(explanation) => self.explanation(&explanation),
@@ -158,8 +160,13 @@ impl Writer {
     }
 
     fn scanned(&mut self, scanned: &Scanned) {
-        self.text(Some(&scanned.bucket));
-        self.value(&scanned.key);
+        let name = scanned.name();
+        self.text(Some(name.bucket));
+        self.bytes.put_u8(name.group.is_some().into());
+        for part in name.group.into_iter().chain([name.key]) {
+            self.count(part.len());
+            self.bytes.put_slice(part);
+        }
         self.count(scanned.siblings);
         self.bytes.put_f64_le(scanned.value_bytes as f64);
         self.bytes.put_u8(scanned.found.is_some().into());

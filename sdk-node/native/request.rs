@@ -1,11 +1,15 @@
 //! Decodes the requests of `../src/request.ts`. Numbers are little-endian.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
 use quorate::{
-    Context, Level,
-    bridge::{Ask, CallOptions, DeleteEntry, PutEntry, ScanOptions, WatchOptions},
+    Context, Error, Level,
+    bridge::{
+        self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, PutEntry, Request as Call, ScanOptions,
+        ScanRange, WatchOptions,
+    },
+    types::{Edit, Kind},
 };
 
 use crate::settings::milliseconds;
@@ -29,15 +33,20 @@ const LOCK_AUTO_RENEW: u8 = 1;
 const INCREMENT_NUMBER: u8 = 1;
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// Flags of a scan.
+/// The types in the order in which the flags of requests number them.
+const KINDS: [Kind; 3] = [Kind::Counter, Kind::Set, Kind::Map];
+
+/// Flags of a scan, a watch or a listing.
 const SCAN_VALUES: u8 = 1;
 const SCAN_ALL_BUCKETS: u8 = 2;
 const SCAN_RESYNC: u8 = 4;
+const SCAN_REVERSE: u8 = 8;
 
 /// What a request belongs to and how old its answer may be, which follows the name of its bucket.
 const TO_TRACE: u8 = 1;
 const TO_SESSION: u8 = 2;
 const MAY_BE_OLD: u8 = 4;
+const IN_GROUP: u8 = 8;
 
 /// One call that TypeScript makes.
 pub(crate) struct Request {
@@ -61,13 +70,20 @@ pub(crate) struct Target {
     pub(crate) session: u32,
     /// How old its answer may be.
     pub(crate) max_staleness: Option<Duration>,
+    /// The group whose items the call's keys are.
+    pub(crate) group: Option<Bytes>,
 }
 
 impl Target {
     /// The same with bytes of its own, so that those of a request are not kept.
     pub(crate) fn copied(&self) -> Self {
         let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        Self { bucket: copy(&self.bucket), trace: self.trace.as_ref().map(copy), ..*self }
+        Self {
+            bucket: copy(&self.bucket),
+            trace: self.trace.as_ref().map(copy),
+            group: self.group.as_ref().map(copy),
+            ..*self
+        }
     }
 }
 
@@ -75,14 +91,16 @@ impl Target {
 pub(crate) enum RequestKind {
     /// A call with one answer.
     Answer(Ask),
-    /// An increment, which has one answer too.
-    Increment(quorate::bridge::Request),
+    /// Any other call with one answer.
+    Call(Call),
+    /// A call with an invalid argument.
+    Refused(Error),
     /// A lock to take.
     Lock { entry: PutEntry, wait: Duration, auto_renew: bool },
     /// An update of a key, step by step, with the time to live of its result if that is set.
     Update(Bytes, Option<Duration>),
     /// A scan, page by page.
-    Scan(ScanOptions),
+    Scan(ScanOptions, ScanRange),
     /// A watch, page by page.
     /// With whether it resyncs after a gap.
     Watch(WatchOptions, bool),
@@ -118,6 +136,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         trace: (belongs & TO_TRACE != 0).then(|| text(rest)).transpose()?,
         session: if belongs & TO_SESSION != 0 { rest.try_get_u32_le()? } else { 0 },
         max_staleness: if belongs & MAY_BE_OLD != 0 { time(rest)? } else { None },
+        group: (belongs & IN_GROUP != 0).then(|| text(rest)).transpose()?,
     };
     let want = match ask {
         1 => RequestKind::Answer(Ask::Get { key: text(rest)?, without_values: false }),
@@ -132,22 +151,35 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         10 => RequestKind::Answer(Ask::Ping),
         11 => RequestKind::Answer(Ask::Close),
         12 => RequestKind::Update(text(rest)?, time(rest)?),
-        13 => RequestKind::Scan(scan(flags, &options)),
+        13 => RequestKind::Scan(scan(flags, &options), range(rest)?),
         14 => RequestKind::Lock {
             entry: put(rest)?,
             wait: time(rest)?.unwrap_or_default(),
             auto_renew: flags & LOCK_AUTO_RENEW != 0,
         },
         15 => RequestKind::Answer(Ask::CompareAndSet(put(rest)?, text(rest)?)),
-        16 => RequestKind::Increment(increment(rest, flags)?),
+        16 => RequestKind::Call(increment(rest, flags)?),
         17 => RequestKind::Watch(
-            WatchOptions {
-                prefix: text(rest)?,
-                since: String::from_utf8_lossy(&text(rest)?).into_owned(),
-                all_buckets: flags & SCAN_ALL_BUCKETS != 0,
-            },
+            WatchOptions { prefix: text(rest)?, since: string(rest)?, all_buckets: flags & SCAN_ALL_BUCKETS != 0 },
             flags & SCAN_RESYNC != 0,
         ),
+        18 => RequestKind::Call(Call::PutUntil(put(rest)?, date(rest)?)),
+        19 => RequestKind::Call(Call::Touch(text(rest)?, time(rest)?.ok_or(Malformed)?)),
+        20 => RequestKind::Call(Call::GetAndRenew(text(rest)?, time(rest)?.ok_or(Malformed)?)),
+        21 => RequestKind::Call(Call::Edit {
+            key: text(rest)?,
+            kind: kind(flags)?,
+            edits: list(rest, edit)?,
+            ttl: time(rest)?,
+        }),
+        22 => RequestKind::Call(Call::View(text(rest)?, kind(flags)?)),
+        23 => RequestKind::Call(Call::Top(text(rest)?, count(rest)?)),
+        24 => RequestKind::Call(Call::List(listing(rest, flags)?)),
+        25 => RequestKind::Call(Call::Ready),
+        26 => ensure_bucket(list(rest, string)?.pop(), level),
+        27 => RequestKind::Call(Call::Bucket(BucketCall::List)),
+        28 => RequestKind::Call(Call::Bucket(BucketCall::Empty)),
+        29 => RequestKind::Call(Call::Bucket(BucketCall::Drop)),
         _ => return Err(Malformed),
     };
     if rest.has_remaining() {
@@ -161,8 +193,8 @@ fn put(rest: &mut Bytes) -> Result<PutEntry, Malformed> {
     Ok(PutEntry { key, value, context, ttl: time(rest)? })
 }
 
-fn increment(rest: &mut Bytes, flags: u8) -> Result<quorate::bridge::Request, Malformed> {
-    Ok(quorate::bridge::Request::Increment {
+fn increment(rest: &mut Bytes, flags: u8) -> Result<Call, Malformed> {
+    Ok(Call::Increment {
         key: text(rest)?,
         by: rest.try_get_i64_le()?,
         ttl_if_new: time(rest)?,
@@ -187,12 +219,64 @@ fn scan(flags: u8, options: &CallOptions) -> ScanOptions {
     }
 }
 
+fn range(rest: &mut Bytes) -> Result<ScanRange, Malformed> {
+    let mut range = ScanRange::default();
+    (range.prefix, range.after, range.limit) = (text(rest)?, string(rest)?, list(rest, count)?.pop());
+    Ok(range)
+}
+
+fn listing(rest: &mut Bytes, flags: u8) -> Result<ListOptions, Malformed> {
+    let mut options = ListOptions::default();
+    ScanRange { prefix: options.prefix, after: options.after, limit: options.limit, .. } = range(rest)?;
+    (options.start, options.end) = (text(rest)?, text(rest)?);
+    (options.values, options.reverse) = (flags & SCAN_VALUES != 0, flags & SCAN_REVERSE != 0);
+    Ok(options)
+}
+
+fn kind(flags: u8) -> Result<Kind, Malformed> {
+    KINDS.get(usize::from(flags)).copied().ok_or(Malformed)
+}
+
+/// A change, as `../src/data-types.ts` numbers them.
+fn edit(rest: &mut Bytes) -> Result<Edit, Malformed> {
+    Ok(match count(rest)? {
+        0 => Edit::Add(string(rest)?),
+        1 => Edit::Put(string(rest)?, string(rest)?),
+        2 => Edit::Increment(string(rest)?, rest.try_get_i64_le()?),
+        3 => Edit::Remove(string(rest)?),
+        4 => Edit::Clear,
+        _ => return Err(Malformed),
+    })
+}
+
+fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>) -> RequestKind {
+    match conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose() {
+        Ok(conflict_rule) => RequestKind::Call(Call::Bucket(BucketCall::Ensure { conflict_rule, level })),
+        Err(error) => RequestKind::Refused(error),
+    }
+}
+
 fn list<T>(rest: &mut Bytes, read: impl Fn(&mut Bytes) -> Result<T, Malformed>) -> Result<Vec<T>, Malformed> {
     (0..rest.try_get_u32_le()?).map(|_| read(rest)).collect()
 }
 
 fn time(rest: &mut Bytes) -> Result<Option<Duration>, Malformed> {
     Ok(milliseconds(rest.try_get_f64_le()?))
+}
+
+/// A date before 1970 becomes the Unix epoch, which has passed as well.
+fn date(rest: &mut Bytes) -> Result<SystemTime, Malformed> {
+    // Whole milliseconds, which a conversion through seconds would round.
+    let since_epoch = Duration::from_millis(rest.try_get_f64_le()? as u64);
+    SystemTime::UNIX_EPOCH.checked_add(since_epoch).ok_or(Malformed)
+}
+
+fn count(rest: &mut Bytes) -> Result<usize, Malformed> {
+    Ok(rest.try_get_u32_le()? as usize)
+}
+
+fn string(rest: &mut Bytes) -> Result<String, Malformed> {
+    Ok(String::from_utf8_lossy(&text(rest)?).into_owned())
 }
 
 fn context(rest: &mut Bytes) -> Result<Option<Context>, Malformed> {

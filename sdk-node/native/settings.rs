@@ -1,6 +1,6 @@
 //! The settings of a client, as TypeScript passes them.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use napi_derive::napi;
 use quorate::{Builder, Client};
@@ -13,8 +13,10 @@ const NAME: &str = concat!("quorate-node/", env!("CARGO_PKG_VERSION"));
 /// The settings of a client. A field that is 0 or empty has the default of the Rust client.
 #[napi(object, object_to_js = false)]
 pub struct ConnectOptions {
-    /// Addresses, separated by commas.
+    /// A URL, or addresses separated by commas.
     pub endpoints: String,
+    /// The environment variables, if the client is configured by them.
+    pub environment: Option<HashMap<String, String>>,
     /// The default level, numbered as in requests.
     pub level: u32,
     /// Timeout of a call.
@@ -56,7 +58,11 @@ pub struct ConnectOptions {
 impl ConnectOptions {
     pub(crate) fn into_builder(self) -> Builder {
         let name = if self.name.is_empty() { NAME.to_owned() } else { self.name };
-        let mut builder = Client::builder().endpoints(&self.endpoints).name(name);
+        let mut builder = match self.environment {
+            Some(variables) => Builder::from_variables(|name| variables.get(name).cloned()),
+            None => Client::builder().endpoints(&self.endpoints),
+        }
+        .name(name);
         let named = (self.level as usize).checked_sub(1).and_then(|at| LEVELS.get(at).copied());
         builder = named.into_iter().fold(builder, Builder::level);
         if self.level == u32::from(ATOMIC) {

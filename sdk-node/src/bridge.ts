@@ -14,12 +14,11 @@ import { native } from './native.js';
 import { Kind, NOTHING_APART, Reply } from './reply.js';
 import type { Frame } from './reply.js';
 import { checkedSignal } from './options.js';
-import type { Resolver } from './options.js';
 import { RequestWriter } from './request.js';
 import type { Ask, Settings } from './request.js';
 
 /** Converts the reply of a call into its result. */
-export type Read<T> = (reply: Reply, kind: Kind, bridge: Bridge, resolver: Resolver | undefined) => T;
+export type Read<T> = (reply: Reply, kind: Kind, bridge: Bridge) => T;
 
 /** Starts a call without an encoded request. */
 export type Launch = (slot: number, generation: number, withdrawable: boolean) => void;
@@ -71,7 +70,6 @@ class Call {
   read: Read<unknown> | undefined;
   resolve: (value: never) => void = settled;
   reject: (reason: unknown) => void = settled;
-  resolver: Resolver | undefined;
   signal: AbortSignal | undefined;
 
   constructor(readonly slot: number) {}
@@ -116,11 +114,10 @@ export class Bridge {
     settings: Settings,
     read: Read<T>,
     signal?: AbortSignal,
-    resolver?: Resolver,
     write?: (request: RequestWriter) => void,
     flags = 0,
   ): Promise<T> {
-    return this.call(read, signal, resolver, (...call) => {
+    return this.call(read, signal, (...call) => {
       this.request.begin(ask, settings, flags);
       write?.(this.request);
       this.#submit(...call);
@@ -128,13 +125,12 @@ export class Bridge {
   }
 
   /** Starts a call with `launch`; the promise settles with its reply. */
-  call<T>(read: Read<T>, signal: AbortSignal | undefined, resolver: Resolver | undefined, launch: Launch): Promise<T> {
+  call<T>(read: Read<T>, signal: AbortSignal | undefined, launch: Launch): Promise<T> {
     if (signal !== undefined) {
       checkedSignal(signal).throwIfAborted();
     }
     const call = this.#free.pop() ?? this.#grow();
     call.read = read;
-    call.resolver = resolver;
     const promise = new Promise<T>((resolve, reject) => {
       call.resolve = resolve;
       call.reject = reject;
@@ -274,7 +270,7 @@ export class Bridge {
   }
 
   #settle(call: Call, kind: Kind, reply: Reply): void {
-    const { read, resolve, reject, resolver } = call;
+    const { read, resolve, reject } = call;
     this.#release(call);
     if (this.#askedAt > 0) {
       const wait = Math.min(performance.now() - this.#askedAt, WAIT_MAX_MS);
@@ -285,7 +281,7 @@ export class Bridge {
       if (kind === Kind.Failed) {
         reject(reply.error());
       } else {
-        resolve(read!(reply, kind, this, resolver) as never);
+        resolve(read!(reply, kind, this) as never);
       }
     } catch (error) {
       reject(error);
@@ -304,7 +300,6 @@ export class Bridge {
     }
     call.generation = (call.generation + 1) >>> 0;
     call.read = undefined;
-    call.resolver = undefined;
     call.resolve = settled;
     call.reject = settled;
     this.#free.push(call);

@@ -1,44 +1,52 @@
 /**
- * A bucket: a namespace of keys, with defaults for the calls made through it. Each method encodes a request and decodes its reply;
+ * Buckets and groups: namespaces of keys, with defaults for their calls. Each method encodes a request and decodes its reply;
  * the Rust client does everything in between.
  */
 
 import { inspect, types } from 'node:util';
 
+import { ask } from './ask.js';
 import type { Bridge, Read } from './bridge.js';
+import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
 import type { QuorateError } from './errors.js';
-import { Absent, Found, Stored, toBuffer } from './found.js';
-import type { Scanned } from './found.js';
+import { Format, toBuffer } from './format.js';
+import { Absent, Found, readStored } from './found.js';
+import type { Scanned, Stored } from './found.js';
+import type { Json } from './json.js';
 import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
-import { checkedSignal, levelNumber, milliseconds, replicas, wrongType } from './options.js';
+import { checkedSignal, integer, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wrongType } from './options.js';
 import type {
   BucketOptions,
   CallOptions,
+  Codec,
   CompareAndSetOptions,
   DeleteEntry,
   DeleteOptions,
+  GetOptions,
   IncrementOptions,
+  Input,
   Key,
+  ListOptions,
   LockOptions,
   PutEntry,
   PutManyOptions,
   PutOptions,
   ReadOptions,
-  Resolver,
   ScanOptions,
   UpdateOptions,
   Value,
   WatchOptions,
   WriteOptions,
 } from './options.js';
-import { Kind } from './reply.js';
+import { readPage, withCursor } from './page.js';
+import type { Page, ScannedValue, ScanPosition } from './page.js';
+import { Kind, readValues } from './reply.js';
 import type { Reply } from './reply.js';
-import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, ScanFlag, settingsOf, textOf } from './request.js';
-import type { Defaults, Delete, Put, RequestWriter } from './request.js';
+import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, rangeOf, ScanFlag, settingsOf, textOf } from './request.js';
+import type { Defaults, Delete, Put, Range, RequestWriter } from './request.js';
 import { Session } from './session.js';
 import * as names from './unknown-options.js';
-import type { OptionNames } from './unknown-options.js';
 import { inTime } from './update.js';
 import { readExplanation } from './view.js';
 import type { Explanation } from './view.js';
@@ -48,7 +56,7 @@ import { Watch } from './watch.js';
  * Computes the value to write from the values read. The array is empty if the key is absent, and has several values
  * after concurrent writes.
  */
-export type Merge = (values: readonly Buffer[]) => Value | Promise<Value>;
+export type Merge<T = Buffer> = (values: readonly T[]) => Input<T> | Promise<Input<T>>;
 
 /** A trace that calls belong to, as requests have it. */
 function traceOf(traceparent: string | undefined): Buffer | undefined {
@@ -65,62 +73,71 @@ function sessionOf(session: Session | undefined): Session | undefined {
   return session;
 }
 
-/** A namespace of keys, with default options for its calls. Handles are cheap to create with `client.bucket(name)`. */
-export class Bucket {
+function defaultsOf<T>(name: string, options: BucketOptions<T>): Defaults {
+  if (typeof name !== 'string') {
+    throw wrongType('bucket', 'a name', name);
+  }
+  return {
+    name: Buffer.from(name),
+    group: undefined,
+    level: levelNumber(options.level),
+    r: replicas('r', options.r),
+    w: replicas('w', options.w),
+    timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
+    ttlMs: milliseconds('ttlMs', options.ttlMs),
+    trace: traceOf(options.traceparent),
+    session: sessionOf(options.session),
+    maxStalenessMs: milliseconds('maxStalenessMs', options.maxStalenessMs),
+  };
+}
+
+function formatOf<T>(name: string, { codec, resolver }: BucketOptions<T> & { readonly codec?: Codec<T> | undefined }): Format<T> {
+  if (resolver !== undefined && typeof resolver !== 'function') {
+    throw wrongType('resolver', 'a function', resolver);
+  }
+  if (codec !== undefined && (typeof codec?.encode !== 'function' || typeof codec.decode !== 'function')) {
+    throw wrongType('codec', 'an object with encode and decode, such as codecs.text or codecs.json()', codec);
+  }
+  return new Format(name, undefined, codec, resolver);
+}
+
+/** The methods for keys, which {@link Bucket} and {@link Group} share. Values are `T`: bytes, unless there is a codec. */
+export abstract class Keyspace<T = Buffer> {
   /** @internal */
-  protected readonly bridge: Bridge;
+  readonly bridge: Bridge;
   /** @internal */
-  protected readonly defaults: Defaults;
-  readonly #name: string;
-  readonly #resolver: Resolver | undefined;
+  readonly defaults: Defaults;
+  /** @internal */
+  readonly format: Format<T>;
 
   /** @internal */
-  constructor(bridge: Bridge, name: string, options: BucketOptions) {
-    if (typeof name !== 'string') {
-      throw wrongType('bucket', 'a name', name);
-    }
-    if (options.resolver !== undefined && typeof options.resolver !== 'function') {
-      throw wrongType('resolver', 'a function', options.resolver);
-    }
+  constructor(bridge: Bridge, defaults: Defaults, format: Format<T>) {
     this.bridge = bridge;
-    this.#name = name;
-    this.#resolver = options.resolver;
-    this.defaults = {
-      name: Buffer.from(name),
-      level: levelNumber(options.level),
-      r: replicas('r', options.r),
-      w: replicas('w', options.w),
-      timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
-      ttlMs: milliseconds('ttlMs', options.ttlMs),
-      trace: traceOf(options.traceparent),
-      session: sessionOf(options.session),
-      maxStalenessMs: milliseconds('maxStalenessMs', options.maxStalenessMs),
-    };
-  }
-
-  get name(): string {
-    return this.#name;
-  }
-
-  [inspect.custom](): string {
-    return `${this.constructor.name}(${inspect(this.#name)})`;
+    this.defaults = defaults;
+    this.format = format;
   }
 
   /** Reads a key. Returns `null` if it has no value. */
-  get(key: Key, options?: ReadOptions): Promise<Found | null> {
-    return this.#ask(Ask.Get, names.CALL_OPTIONS, options, readFound, () => textOf('key', key), writeText);
+  get(key: Key, options?: GetOptions): Promise<Found<T> | null> {
+    return this.#get(key, options, (reply, kind) => this.#found(reply, kind, key));
+  }
+
+  /** Reads a key's value, without its context. Returns `null` if it has none. Siblings are handled as by `found.value`. */
+  getValue(key: Key, options?: GetOptions): Promise<T | null> {
+    return this.#get(key, options, (reply, kind) => this.#found(reply, kind, key)?.value ?? null);
   }
 
   /**
    * Reads a key and returns a context even if it has no value. A put with that context replaces exactly what was read.
    */
-  lookup(key: Key, options?: ReadOptions): Promise<Found | Absent> {
-    return this.#ask(Ask.Get, names.CALL_OPTIONS, options, readLookup, () => textOf('key', key), writeText);
+  lookup(key: Key, options?: ReadOptions): Promise<Found<T> | Absent> {
+    const read: Read<Found<T> | Absent> = (reply, kind, bridge) => this.#found(reply, kind, key) ?? new Absent(reply, bridge.nodeNames);
+    return ask(this, Ask.Get, names.CALL_OPTIONS, options, read, () => textOf('key', key), writeText);
   }
 
   /** Checks whether a key has a value, without transferring the value. */
   exists(key: Key, options?: ReadOptions): Promise<boolean> {
-    return this.#ask(Ask.Exists, names.CALL_OPTIONS, options, readExists, () => textOf('key', key), writeText);
+    return ask(this, Ask.Exists, names.CALL_OPTIONS, options, readExists, () => textOf('key', key), writeText);
   }
 
   /**
@@ -129,9 +146,27 @@ export class Bucket {
    * With the context of a read, it replaces exactly the versions that were read. Without one, it replaces the versions
    * that the coordinator currently holds. With `Context.EMPTY`, it replaces nothing and adds a sibling.
    */
-  put(key: Key, value: Value, options?: PutOptions): Promise<Stored> {
-    const read = (): Put => putOf(key, value, options, this.defaults.ttlMs);
-    return this.#ask(Ask.Put, names.PUT_OPTIONS, options, readStored, read, writePut);
+  put(key: Key, value: Input<T>, options?: PutOptions): Promise<Stored> {
+    const read = (): Put => putOf(key, this.format.encode('value', value), options, this.defaults.ttlMs);
+    const expiresAt = options?.expiresAt;
+    if (expiresAt === undefined || expiresAt === null || options?.ttlMs !== undefined) {
+      return ask(this, Ask.Put, names.PUT_OPTIONS, options, readStored, read, writePut);
+    }
+    const readUntil = (): [Put, number] => [read(), unixTime('expiresAt', expiresAt)];
+    return ask(this, Ask.PutUntil, names.PUT_OPTIONS, options, readStored, readUntil, (request, [put, time]) => {
+      request.put(put);
+      request.time(time);
+    });
+  }
+
+  /**
+   * Extends a key's life to at least `ttlMs` from now, without rewriting its value. Returns `false` if it has no value.
+   *
+   * It never shortens a life, and never undoes a concurrent delete or put. It needs a majority of the key's owners.
+   */
+  touch(key: Key, ttlMs: number, options?: CallOptions): Promise<boolean> {
+    const read = (): [Key, number] => [textOf('key', key), requiredMilliseconds('ttlMs', ttlMs)];
+    return ask(this, Ask.Touch, names.CALL_OPTIONS, options, readExists, read, writeKeyAndTime);
   }
 
   /**
@@ -141,13 +176,15 @@ export class Bucket {
    * read at the same consistency level would return.
    */
   delete(key: Key, options?: DeleteOptions): Promise<Stored> {
-    return this.#ask(Ask.Delete, names.DELETE_OPTIONS, options, readStored, () => deleteOf(key, options), writeDelete);
+    return ask(this, Ask.Delete, names.DELETE_OPTIONS, options, readStored, () => deleteOf(key, options), writeDelete);
   }
 
   /** Reads multiple keys. Returns one result per key, in input order: the values, `null`, or the error. */
-  getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<Array<Found | null | QuorateError>> {
-    const read = (): Key[] => itemsOf('keys', keys, (key) => kept(textOf('key', key)));
-    return this.#ask(Ask.GetMany, names.CALL_OPTIONS, options, readFoundMany, read, (request, keys) => {
+  getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<Array<Found<T> | null | QuorateError>> {
+    let asked: Key[] = [];
+    const read = (): Key[] => (asked = itemsOf('keys', keys, (key) => kept(textOf('key', key))));
+    const readFoundMany = many((reply, kind, _bridge, at) => this.#found(reply, kind, asked[at]!));
+    return ask(this, Ask.GetMany, names.CALL_OPTIONS, options, readFoundMany, read, (request, keys) => {
       request.list(keys, (key) => request.text(key));
     });
   }
@@ -156,22 +193,22 @@ export class Bucket {
    * Writes multiple values, given as a `Map`, key-value pairs or entries. Returns one result per entry, in input order.
    */
   putMany(
-    entries: Iterable<readonly [Key, Value]> | Iterable<PutEntry>,
+    entries: Iterable<readonly [Key, Input<T>]> | Iterable<PutEntry<T>>,
     options?: PutManyOptions,
   ): Promise<Array<Stored | QuorateError>> {
     const read = (): Put[] => {
       const ttlMs = milliseconds('ttlMs', options?.ttlMs) || this.defaults.ttlMs;
-      return itemsOf<readonly [Key, Value] | PutEntry, Put>('entries', entries, (entry) => {
+      return itemsOf<readonly [Key, Input<T>] | PutEntry<T>, Put>('entries', entries, (entry) => {
         if (typeof entry !== 'object' || entry === null) {
           throw wrongType('entry', 'a [key, value] pair or a { key, value } object', entry);
         }
-        const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry);
+        const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry<T>);
         names.PUT_ENTRY.check(rest);
-        const put = putOf(key, value, rest, 'ttlMs' in rest ? 0 : ttlMs);
+        const put = putOf(key, this.format.encode('value', value), rest, 'ttlMs' in rest ? 0 : ttlMs);
         return { ...put, key: kept(put.key), value: kept(put.value) };
       });
     };
-    return this.#ask(Ask.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, read, (request, puts) => {
+    return ask(this, Ask.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, read, (request, puts) => {
       request.list(puts, (put) => request.put(put));
     });
   }
@@ -184,7 +221,7 @@ export class Bucket {
         const { key, context } = deleteOf(isKey ? entry : entry?.key, isKey ? undefined : entry);
         return { key: kept(key), context };
       });
-    return this.#ask(Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
+    return ask(this, Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
       request.list(deletes, (each) => request.delete(each));
     });
   }
@@ -198,12 +235,12 @@ export class Bucket {
    *
    * The new value expires after `ttlMs` if given, and otherwise inherits the expiry time of the values it replaces.
    */
-  async update(key: Key, merge: Merge, options?: UpdateOptions): Promise<Stored> {
+  async update(key: Key, merge: Merge<T>, options?: UpdateOptions): Promise<Stored> {
     if (typeof merge !== 'function') {
       throw wrongType('merge', 'a function', merge);
     }
     names.CHANGE_OPTIONS.check(options);
-    const { bridge, defaults } = this;
+    const { bridge, defaults, format } = this;
     const { native, request } = bridge;
     const [settings, signal, text] = [settingsOf(defaults, options), options?.signal, textOf('key', key)];
     const ttlMs = milliseconds('ttlMs', options?.ttlMs) || settings.ttlMs;
@@ -213,12 +250,13 @@ export class Bucket {
     const update = native.update(request.single());
     try {
       for (;;) {
-        const values = await bridge.call(readValues, signal, undefined, (...call) => native.updateRead(...call, update));
-        const merged = toBuffer('the merged value', await inTime(merge(values), update, signal));
+        const values = await bridge.call(readValues, signal, (...call) => native.updateRead(...call, update));
+        const result = await inTime(merge(values.map((bytes) => format.decode(text, bytes))), update, signal);
+        const merged = toBuffer('the merged value', format.encode('the merged value', result));
         const write = (slot: number, generation: number, withdrawable: boolean): void => {
           native.updateWrite(slot, generation, withdrawable, update, merged);
         };
-        const stored = await bridge.call(readUpdated, signal, undefined, write);
+        const stored = await bridge.call(readUpdated, signal, write);
         if (stored !== undefined) {
           return stored;
         }
@@ -245,20 +283,15 @@ export class Bucket {
   increment(key: Key, by?: number, options?: IncrementOptions): Promise<number>;
   increment(key: Key, by: number | bigint = 1, options?: IncrementOptions): Promise<number | bigint> {
     const isBig = typeof by === 'bigint';
-    const read = (): [Key, number] => {
-      if (isBig ? BigInt.asIntN(64, by) !== by : !Number.isSafeInteger(by)) {
-        throw wrongType('by', 'an integer or a 64-bit bigint', by);
-      }
-      return [textOf('key', key), milliseconds('ttlMs', options?.ttlMs)];
-    };
-    const write = (request: RequestWriter, [text, ttlIfNewMs]: [Key, number]): void => {
+    const read = (): [bigint, Key, number] => [integer('by', by), textOf('key', key), milliseconds('ttlMs', options?.ttlMs)];
+    const write = (request: RequestWriter, [amount, text, ttlIfNewMs]: [bigint, Key, number]): void => {
       request.text(text);
-      request.integer(BigInt(by));
+      request.integer(amount);
       request.time(ttlIfNewMs);
       request.time(this.defaults.ttlMs);
     };
     const readSum = (reply: Reply): number | bigint => (isBig ? BigInt : Number)(String(readValues(reply)[0]));
-    return this.#ask(Ask.Increment, names.CHANGE_OPTIONS, options, readSum, read, write, isBig ? 0 : INCREMENT_NUMBER);
+    return ask(this, Ask.Increment, names.CHANGE_OPTIONS, options, readSum, read, write, isBig ? 0 : INCREMENT_NUMBER);
   }
 
   /**
@@ -268,9 +301,13 @@ export class Bucket {
    * versions instead of values, which also detects a value that was changed and changed back, use `put` with the
    * context of a read.
    */
-  compareAndSet(key: Key, expected: Value, value: Value, options?: CompareAndSetOptions): Promise<Stored> {
-    const read = (): [Put, Value] => [putOf(key, value, options, this.defaults.ttlMs), textOf('expected', expected)];
-    return this.#ask(Ask.CompareAndSet, names.CHANGE_OPTIONS, options, readStored, read, (request, [put, text]) => {
+  compareAndSet(key: Key, expected: Input<T>, value: Input<T>, options?: CompareAndSetOptions): Promise<Stored> {
+    const { format, defaults } = this;
+    const read = (): [Put, Value] => [
+      putOf(key, kept(format.encode('value', value)), options, defaults.ttlMs),
+      format.encode('expected', expected),
+    ];
+    return ask(this, Ask.CompareAndSet, names.CHANGE_OPTIONS, options, readStored, read, (request, [put, text]) => {
       request.put(put);
       request.text(text);
     });
@@ -303,20 +340,35 @@ export class Bucket {
     return acquire(this.bridge, native.lock(request.single()), put.key, autoRenew, signal);
   }
 
-  /** Iterates over this bucket's keys, in no particular order: `for await (const { key } of bucket.scan())`. */
-  scan(options?: ScanOptions): AsyncGenerator<Scanned, void, void> {
-    return this.scanFor(options, 0);
+  /** Returns a handle to the counter at `key`. Counters, sets and maps need a bucket with siblings, which is the default. */
+  counter(key: Key): Counter {
+    return new Counter(new TypedKey(this, key, 'Counter'));
   }
 
-  /** Watches this bucket for changes, starting now or from a resume token. */
-  watch(options?: WatchOptions): Watch {
+  /** Returns a handle to the set at `key`. To write a value, use `put`. */
+  set(key: Key): ReplicatedSet {
+    // Other stores write with `set(key, value)`, which must not appear to succeed.
+    if (arguments.length > 1) {
+      throw new TypeError('set(key) returns a handle to a set and takes no value; to write a value, use put(key, value)');
+    }
+    return new ReplicatedSet(new TypedKey(this, key, 'Set'));
+  }
+
+  /** Returns a handle to the map at `key`. */
+  map<V = Json>(key: Key): ReplicatedMap<V> {
+    return new ReplicatedMap(new TypedKey(this, key, 'Map'));
+  }
+
+  /** Watches the plain keys of a bucket, or the items of a group, starting now or from a resume token. */
+  watch(options?: WatchOptions): Watch<T> {
     names.WATCH_OPTIONS.check(options);
     return this.watchFor(options, 0);
   }
 
   /** @internal */
-  protected watchFor(options: WatchOptions | undefined, flags: number): Watch {
-    const { bridge } = this;
+  protected watchFor(options: WatchOptions | undefined, flags: number): Watch<T> {
+    const { bridge, format } = this;
+    const read = (reply: Reply): Scanned<T>[] => readPage(reply, bridge, format).items;
     const { prefix = '', since = '', resync = false, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
@@ -326,61 +378,128 @@ export class Bucket {
     const watch = bridge.native.watch(bridge.request.single());
     const pages = {
       read: async () => {
-        const page = await bridge.call(readPage, signal, undefined, (...call) => bridge.native.scanPage(...call, watch));
+        const page = await bridge.call(read, signal, (...call) => bridge.native.scanPage(...call, watch));
         watch.taken();
         return page;
       },
       token: () => watch.token(),
       end: () => watch.end(),
     };
-    return new Watch(pages, since);
+    return new Watch(pages, format, since);
   }
 
   /** Returns a key's partition and owners, and the nodes that would currently coordinate its requests. */
   explain(key: Key, options?: CallOptions): Promise<Explanation> {
-    return this.#ask(Ask.Explain, names.CALL_OPTIONS, options, readExplanation, () => textOf('key', key), writeText);
+    return ask(this, Ask.Explain, names.CALL_OPTIONS, options, readExplanation, () => textOf('key', key), writeText);
+  }
+
+  #get<U>(key: Key, options: GetOptions | undefined, read: Read<U>): Promise<U> {
+    const renewMs = options?.renewMs;
+    if (renewMs === undefined) {
+      return ask(this, Ask.Get, names.GET_OPTIONS, options, read, () => textOf('key', key), writeText);
+    }
+    const wanted = (): [Key, number] => [textOf('key', key), milliseconds('renewMs', renewMs)];
+    return ask(this, Ask.GetAndRenew, names.GET_OPTIONS, options, read, wanted, writeKeyAndTime);
+  }
+
+  #found(reply: Reply, kind: Kind, key: Key): Found<T> | null {
+    return kind === Kind.Found ? new Found(reply, this.bridge.nodeNames, this.format, key) : null;
+  }
+}
+
+/** A namespace of keys, with default options for its calls. Handles are cheap to create with `client.bucket(name)`. */
+export class Bucket<T = Buffer> extends Keyspace<T> {
+  /** @internal */
+  constructor(bridge: Bridge, name: string, options: BucketOptions<T> & { readonly codec?: Codec<T> | undefined }) {
+    super(bridge, defaultsOf(name, options), formatOf(name, options));
+  }
+
+  get name(): string {
+    return this.format.bucket;
+  }
+
+  [inspect.custom](): string {
+    return `${this.constructor.name}(${inspect(this.name)})`;
+  }
+
+  /** Returns a handle to a group of this bucket, with this handle's options. A group does not have to be created. */
+  group(name: Key): Group<T> {
+    const group = Buffer.from(textOf('group', name));
+    return new Group(this.bridge, { ...this.defaults, group }, this.format.in(this.name, group));
+  }
+
+  /** Iterates over this bucket's plain keys and their values, in no particular order. */
+  scan(options: ScanOptions & { readonly values: true }): AsyncGenerator<ScannedValue<T> & ScanPosition, void, void>;
+  /** Iterates over this bucket's plain keys, in no particular order: `for await (const { key } of bucket.scan())`. */
+  scan(options?: ScanOptions): AsyncGenerator<Scanned<T> & ScanPosition, void, void>;
+  scan(options?: ScanOptions): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
+    return this.scanFor(options, 0);
   }
 
   /** @internal */
-  protected scanFor(options: ScanOptions | undefined, flags: number): AsyncGenerator<Scanned, void, void> {
+  protected scanFor(options: ScanOptions | undefined, flags: number): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
     names.SCAN_OPTIONS.check(options);
     const { native, request } = this.bridge;
     const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, Boolean(options?.values)];
-    const prefix = Buffer.from(textOf('prefix', options?.prefix ?? ''));
+    const range = rangeOf(options);
     request.begin(Ask.Scan, settings, flags | (values ? ScanFlag.Values : 0));
-    return this.#pages(native.scan(request.single()), prefix, signal);
+    request.range(range);
+    return this.#pages(native.scan(request.single()), signal);
   }
 
-  async *#pages(scan: ReturnType<Bridge['native']['scan']>, prefix: Buffer, signal?: AbortSignal): AsyncGenerator<Scanned, void, void> {
-    const { bridge } = this;
+  async *#pages(scan: ReturnType<Bridge['native']['scan']>, signal?: AbortSignal): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
+    const { bridge, format } = this;
+    const read = (reply: Reply): Page<T> => readPage(reply, bridge, format);
     for (;;) {
-      const page = await bridge.call(readPage, signal, this.#resolver, (...call) => bridge.native.scanPage(...call, scan));
-      if (page.length === 0) {
+      const { items } = await bridge.call(read, signal, (...call) => bridge.native.scanPage(...call, scan));
+      if (items.length === 0) {
         return;
       }
-      yield* prefix.length === 0 ? page : page.filter(({ key }) => prefix.equals(key.subarray(0, prefix.length)));
+      yield* items.map(withCursor);
     }
+  }
+}
+
+/**
+ * The items of a bucket that share a partition and can be listed in byte order, created by `bucket.group(name)`.
+ *
+ * The keys of its methods are sort keys. Items are separate from the bucket's plain keys, and have the bucket's
+ * properties, permissions and limits.
+ */
+export class Group<T = Buffer> extends Keyspace<T> {
+  /** The group's name. */
+  get name(): Buffer {
+    return Buffer.from(this.defaults.group!);
   }
 
-  /** All arguments are read before the request is started, because getters and iterators of the application may make calls themselves. */
-  #ask<T, W>(
-    ask: Ask,
-    known: OptionNames,
-    options: CallOptions | undefined,
-    read: Read<T>,
-    wanted: () => W,
-    write: (request: RequestWriter, wanted: W) => void,
-    flags = 0,
-  ): Promise<T> {
-    try {
-      known.check(options);
-      const { bridge } = this;
-      const [settings, signal, what] = [settingsOf(this.defaults, options), options?.signal, wanted()];
-      return bridge.ask(ask, settings, read, signal, this.#resolver, (request) => write(request, what), flags);
-    } catch (error) {
-      return Promise.reject(error);
-    }
+  /** The name of the group's bucket. */
+  get bucketName(): string {
+    return this.format.bucket;
   }
+
+  [inspect.custom](): string {
+    return `Group(${inspect(this.bucketName)}, ${inspect(this.name.toString())})`;
+  }
+
+  /** Lists a page of items and their values, in the order of their sort keys. */
+  list(options: ListOptions & { readonly values: true }): Promise<Page<T, ScannedValue<T>>>;
+  /** Lists a page of items in the order of their sort keys: the first 100, unless the options say otherwise. */
+  list(options?: ListOptions): Promise<Page<T>>;
+  list(options?: ListOptions): Promise<Page<T>> {
+    const flags = (options?.values ? ScanFlag.Values : 0) | (options?.reverse ? ScanFlag.Reverse : 0);
+    const wanted = (): [Range, Key, Key] => [rangeOf(options), textOf('start', options?.start ?? ''), textOf('end', options?.end ?? '')];
+    const write = (request: RequestWriter, [range, start, end]: [Range, Key, Key]): void => {
+      request.range(range);
+      request.text(start);
+      request.text(end);
+    };
+    return ask(this, Ask.List, names.LIST_OPTIONS, options, (reply) => readPage(reply, this.bridge, this.format), wanted, write, flags);
+  }
+}
+
+function writeKeyAndTime(request: RequestWriter, [key, time]: [Key, number]): void {
+  request.text(key);
+  request.time(time);
 }
 
 function writeText(request: RequestWriter, text: Key | Value): void {
@@ -395,49 +514,21 @@ function writeDelete(request: RequestWriter, what: Delete): void {
   request.delete(what);
 }
 
-function readFound(reply: Reply, kind: Kind, bridge: Bridge, resolver: Resolver | undefined): Found | null {
-  return kind === Kind.Found ? new Found(reply, bridge.nodeNames, resolver) : null;
-}
-
-function readLookup(reply: Reply, kind: Kind, bridge: Bridge, resolver: Resolver | undefined): Found | Absent {
-  return readFound(reply, kind, bridge, resolver) ?? new Absent(reply, bridge.nodeNames);
-}
-
 function readExists(reply: Reply): boolean {
   return reply.u8() !== 0;
-}
-
-function readStored(reply: Reply, _kind: Kind, bridge: Bridge): Stored {
-  return new Stored(reply, bridge.nodeNames);
 }
 
 function readUpdated(reply: Reply, kind: Kind, bridge: Bridge): Stored | undefined {
   return kind === Kind.Again ? undefined : readStored(reply, kind, bridge);
 }
 
-function readValues(reply: Reply): Buffer[] {
-  return reply.list(reply.u32(), () => reply.value());
-}
-
 /** Reads the results of a batch; each may be an error. */
-function many<T>(read: Read<T>): Read<Array<T | QuorateError>> {
-  return (reply, _kind, bridge, resolver) =>
-    reply.list(reply.u32(), () => {
+function many<T>(read: (reply: Reply, kind: Kind, bridge: Bridge, at: number) => T): Read<Array<T | QuorateError>> {
+  return (reply, _kind, bridge) =>
+    reply.list(reply.u32(), (at) => {
       const [kind, part] = reply.part();
-      return kind === Kind.Failed ? part.error() : read(part, kind, bridge, resolver);
+      return kind === Kind.Failed ? part.error() : read(part, kind, bridge, at);
     });
 }
 
-const readFoundMany = many(readFound);
 const readStoredMany = many(readStored);
-
-function readPage(reply: Reply, _kind: Kind, bridge: Bridge, resolver: Resolver | undefined): Scanned[] {
-  return reply.list(reply.u32(), () => {
-    const bucket = reply.text() ?? '';
-    // A scan may return many keys, and they are often kept, so they are copied.
-    const key = Buffer.from(reply.value());
-    const [siblings, valueBytes] = [reply.u32(), reply.f64()];
-    const found = reply.u8() === 0 ? undefined : new Found(reply.part()[1], bridge.nodeNames, resolver);
-    return { bucket, key, siblings, valueBytes, found };
-  });
-}

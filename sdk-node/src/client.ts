@@ -4,25 +4,56 @@
 
 import { EventEmitter } from 'node:events';
 
+import type { ConnectOptions } from '../native.js';
+
 import { Bridge } from './bridge.js';
 import { Bucket } from './bucket.js';
 import type { Scanned } from './found.js';
 import { listen, unlisten } from './log.js';
 import type { LogRecord } from './log.js';
+import { orThrow } from './native.js';
 import { levelNumber, milliseconds, wrongType } from './options.js';
-import type { BucketOptions, CallOptions, ClientOptions, ScanOptions, WatchOptions } from './options.js';
-import { Kind } from './reply.js';
+import type {
+  BucketOptions,
+  CallOptions,
+  ClientOptions,
+  Codec,
+  ConflictRule,
+  EnsureBucketOptions,
+  Level,
+  ScanOptions,
+  WaitOptions,
+  WatchOptions,
+} from './options.js';
+import type { ScanPosition } from './page.js';
+import { Kind, readValues } from './reply.js';
 import { Ask, ScanFlag, settingsOf } from './request.js';
-import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
+import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
 
-/** The name of the default bucket. */
-const DEFAULT_BUCKET = 'default';
-
 /** The highest count in the settings. */
 const COUNT_MAX = 0xffff_ffff;
+
+/** The options of a client whose addresses come from a URL or from the environment. */
+type Overrides = Omit<ClientOptions, 'endpoints'>;
+
+/** Keeps options that have a codec from selecting the signature for bytes. */
+type NoCodec = { readonly codec?: undefined };
+
+/** A bucket with its properties, as returned by `buckets`. */
+export interface BucketInfo {
+  readonly name: string;
+  /** What happens to concurrent writes. */
+  readonly conflictRule: ConflictRule;
+  /** The default consistency level. For a strong bucket, always `quorum`. */
+  readonly level: Level;
+  /** The number of replicas that a read waits for; 0 for the level's count. */
+  readonly r: number;
+  /** The number of replicas that a write waits for; 0 for the level's count. */
+  readonly w: number;
+}
 
 /** The events that a client emits. */
 export interface ClientEvents {
@@ -37,7 +68,8 @@ export interface ClientEvents {
 }
 
 /**
- * A client for one cluster. Its own methods use the `default` bucket; use {@link Client.bucket} for others.
+ * A client for one cluster. Its own methods use the bucket that its URL names, or else `default`; use
+ * {@link Client.bucket} for others.
  *
  * The client discovers the cluster from any node's address, sends each call directly to an owner of its key, and
  * batches concurrent calls. An idle client does not keep the process alive, but a pending call does.
@@ -47,7 +79,7 @@ export class Client extends Bucket {
   #closed: Promise<void> | undefined;
 
   private constructor(bridge: Bridge) {
-    super(bridge, DEFAULT_BUCKET, {});
+    super(bridge, bridge.native.bucketName(), {});
     const events = this.#events;
     bridge.onEvent = (kind, reply) => {
       if (kind === Kind.Topology) {
@@ -58,52 +90,116 @@ export class Client extends Bucket {
     };
   }
 
-  /** Connects to a cluster, given an options object or a comma-separated list of `host:port` seed addresses. */
-  static async connect(settings: string | ClientOptions): Promise<Client> {
-    const options = typeof settings === 'string' ? { endpoints: settings } : settings;
-    if (typeof options !== 'object' || options === null) {
-      throw wrongType('connect', "an address like '127.0.0.1:7601', or settings", options);
-    }
-    CLIENT_OPTIONS.check(options);
-    const bridge = new Bridge({
-      endpoints: addresses(options.endpoints),
-      level: levelNumber(options.level),
-      timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
-      attemptTimeoutMs: milliseconds('attemptTimeoutMs', options.attemptTimeoutMs),
-      connectTimeoutMs: milliseconds('connectTimeoutMs', options.connectTimeoutMs),
-      attempts: count('attempts', options.attempts),
-      failFast: flag('failFast', options.failFast),
-      inFlight: count('inFlight', options.inFlight),
-      waiting: count('waiting', options.waiting),
-      ioThreads: count('ioThreads', options.ioThreads),
-      zone: text('zone', options.zone),
-      name: text('name', options.name),
-      tlsCa: text('tlsCa', options.tlsCa),
-      tlsCertificate: text('tlsCertificate', options.tlsCertificate),
-      tlsKey: text('tlsKey', options.tlsKey),
-      tlsServerName: text('tlsServerName', options.tlsServerName),
-      token: text('token', options.token),
-      tokenFile: text('tokenFile', options.tokenFile),
-      tracesEndpoint: text('tracesEndpoint', options.tracesEndpoint),
-    });
-    const client = new Client(bridge);
+  /**
+   * Connects to a cluster, given a URL, a comma-separated list of `host:port` seed addresses, or an options object.
+   *
+   * A URL is `quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?level=quorum&timeout=500ms]`, or `quorates://` to require
+   * TLS. Options override its settings.
+   */
+  static connect(settings: string | ClientOptions): Promise<Client>;
+  static connect(url: string, options?: Overrides): Promise<Client>;
+  static connect(settings: string | ClientOptions): Promise<Client>;
+  static async connect(settings: string | ClientOptions, overrides?: Overrides): Promise<Client> {
+    const options = optionsOf('connect', settings, overrides);
+    return Client.#connect(nativeOptions(options), options.signal);
+  }
+
+  /**
+   * Connects to the cluster that the environment names, like the `quorate` command: `QUORATE_URL`, or else
+   * `QUORATE_ENDPOINTS`, or else `127.0.0.1:7601`. Credentials that the URL lacks come from `QUORATE_TOKEN`,
+   * `QUORATE_TOKEN_FILE` and `QUORATE_TLS_*`. Options override all of them.
+   */
+  static async fromEnv(options?: Overrides): Promise<Client> {
+    // Worker threads and test runners have a `process.env` of their own, which the addon can't see.
+    const variables = Object.entries(process.env).filter(([name]) => name.startsWith('QUORATE_'));
+    const environment = Object.fromEntries(variables.map(([name, value]) => [name, value ?? '']));
+    return Client.#connect({ ...nativeOptions(optionsOf('fromEnv', '', options)), environment }, options?.signal);
+  }
+
+  /**
+   * Returns a client that connects at its first call. Until then it does no I/O and starts no thread, so it can be
+   * created at the top of a module. Throws only if the settings are malformed.
+   *
+   * If connecting fails, the waiting calls fail with its error, and the next call tries again.
+   */
+  static lazy(settings: string | ClientOptions, overrides?: Omit<Overrides, 'signal'>): Client {
+    const bridge = new Bridge(nativeOptions(optionsOf('lazy', settings, overrides)));
+    orThrow(bridge.native.lazy());
+    return new Client(bridge);
+  }
+
+  static async #connect(options: ConnectOptions, signal: AbortSignal | undefined): Promise<Client> {
+    const bridge = new Bridge(options);
     try {
-      await bridge.call(() => {}, options.signal, undefined, (slot, generation) => bridge.native.connect(slot, generation));
+      await bridge.call(() => {}, signal, (slot, generation) => bridge.native.connect(slot, generation));
     } catch (error) {
       bridge.native.abandon();
       throw error;
     }
-    return client;
+    return new Client(bridge);
+  }
+
+  /** Waits until a lazy client is connected. Other calls do this themselves. */
+  async ready(options?: WaitOptions): Promise<void> {
+    await this.#manage(Ask.Ready, this.name, options);
   }
 
   /** Returns a handle to the named bucket, with default options for its calls. */
-  bucket(name: string, options: BucketOptions = {}): Bucket {
+  bucket(name: string, options?: BucketOptions & NoCodec): Bucket;
+  /** Returns a handle whose values pass through a codec. */
+  bucket<T>(name: string, options: BucketOptions<T> & { readonly codec: Codec<T> }): Bucket<T>;
+  // Repeated, because an argument of type `any` selects the first signature, while `ReturnType` and callbacks use the last.
+  bucket(name: string, options?: BucketOptions): Bucket;
+  bucket<T>(name: string, options: BucketOptions<T> = {}): Bucket<T> {
     BUCKET_OPTIONS.check(options);
     return new Bucket(this.bridge, name, options);
   }
 
-  /** Iterates over the keys of all buckets, in no particular order. */
-  scanAll(options?: ScanOptions): AsyncGenerator<Scanned, void, void> {
+  /**
+   * Creates a bucket unless it exists, and returns a handle. Any number of clients may call this concurrently, at every
+   * start.
+   *
+   * Fails with `ConflictError` if the bucket has another `conflictRule` or `level`; only those that you set are compared.
+   * A bucket that has keys but was never created has the default properties. Creating needs the `owner` permission.
+   */
+  ensureBucket(name: string, options?: EnsureBucketOptions & NoCodec): Promise<Bucket>;
+  /** Creates a bucket unless it exists, and returns a handle whose values pass through a codec. */
+  ensureBucket<T>(name: string, options: EnsureBucketOptions<T> & { readonly codec: Codec<T> }): Promise<Bucket<T>>;
+  async ensureBucket<T>(name: string, options: EnsureBucketOptions<T> = {}): Promise<Bucket<T>> {
+    ENSURE_BUCKET_OPTIONS.check(options);
+    const bucket = new Bucket(this.bridge, name, options);
+    const rules = options.conflictRule === undefined ? [] : [text('conflictRule', options.conflictRule)];
+    // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
+    const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
+    await this.bridge.ask(Ask.EnsureBucket, settings, readValues, options.signal, (request) => {
+      request.list(rules, (rule) => request.text(rule));
+    });
+    return bucket;
+  }
+
+  /** Lists the buckets that have properties of their own, by name. It reads no keys, so other buckets are not listed. */
+  async buckets(options?: WaitOptions): Promise<BucketInfo[]> {
+    const [json] = await this.#manage(Ask.Buckets, this.name, options);
+    const listed: Array<Omit<BucketInfo, 'conflictRule'> & { conflict_rule: ConflictRule }> = JSON.parse(String(json));
+    return listed.map(({ name, conflict_rule: conflictRule, level, r, w }) => ({ name, conflictRule, level, r, w }));
+  }
+
+  /**
+   * Deletes all keys of a bucket and returns how many there were. It is safe to repeat, but not atomic: keys that are
+   * written meanwhile may remain.
+   */
+  async emptyBucket(name: string, options?: WaitOptions): Promise<number> {
+    const [keys] = await this.#manage(Ask.EmptyBucket, name, options);
+    return Number(String(keys));
+  }
+
+  /** Empties a bucket and resets its properties. A strong bucket stays strong. Needs the `owner` permission. */
+  async dropBucket(name: string, options?: WaitOptions): Promise<void> {
+    await this.#manage(Ask.DropBucket, name, options);
+  }
+
+  /** Iterates over the keys of all buckets and the items of their groups, in no particular order. */
+  scanAll(options?: ScanOptions): AsyncGenerator<Scanned & ScanPosition, void, void> {
     return this.scanFor(options, ScanFlag.AllBuckets);
   }
 
@@ -113,7 +209,7 @@ export class Client extends Bucket {
     return this.watchFor(options, ScanFlag.AllBuckets);
   }
 
-  /** The client's current ring layout. */
+  /** The client's current ring layout. It has no nodes until a lazy client is connected; see {@link Client.ready}. */
   get ring(): Ring {
     return this.bridge.native.ring();
   }
@@ -177,11 +273,55 @@ export class Client extends Bucket {
     return this.#events.listenerCount(event);
   }
 
+  #manage(ask: Ask, name: string, options: WaitOptions | undefined): Promise<Buffer[]> {
+    WAIT_OPTIONS.check(options);
+    const { defaults } = new Bucket(this.bridge, name, { timeoutMs: options?.timeoutMs });
+    return this.bridge.ask(ask, settingsOf(defaults, undefined), readValues, options?.signal);
+  }
+
   #listened(event: keyof ClientEvents): void {
     if (event === 'log' && this.#closed === undefined) {
       listen(this.#events);
     }
   }
+}
+
+function optionsOf(method: string, settings: string | ClientOptions, overrides: Overrides | undefined): ClientOptions {
+  if (typeof settings === 'string') {
+    // `urls.map(Client.connect)` passes an index.
+    const options = typeof overrides === 'number' ? undefined : overrides;
+    CLIENT_OPTIONS.check(options);
+    return { ...options, endpoints: settings };
+  }
+  if (typeof settings !== 'object' || settings === null) {
+    throw wrongType(method, "an address like '127.0.0.1:7601', or settings", settings);
+  }
+  CLIENT_OPTIONS.check(settings);
+  return typeof overrides === 'object' ? { ...settings, ...optionsOf(method, '', overrides), endpoints: settings.endpoints } : settings;
+}
+
+function nativeOptions(options: ClientOptions): ConnectOptions {
+  return {
+    endpoints: addresses(options.endpoints),
+    level: levelNumber(options.level),
+    timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
+    attemptTimeoutMs: milliseconds('attemptTimeoutMs', options.attemptTimeoutMs),
+    connectTimeoutMs: milliseconds('connectTimeoutMs', options.connectTimeoutMs),
+    attempts: count('attempts', options.attempts),
+    failFast: flag('failFast', options.failFast),
+    inFlight: count('inFlight', options.inFlight),
+    waiting: count('waiting', options.waiting),
+    ioThreads: count('ioThreads', options.ioThreads),
+    zone: text('zone', options.zone),
+    name: text('name', options.name),
+    tlsCa: text('tlsCa', options.tlsCa),
+    tlsCertificate: text('tlsCertificate', options.tlsCertificate),
+    tlsKey: text('tlsKey', options.tlsKey),
+    tlsServerName: text('tlsServerName', options.tlsServerName),
+    token: text('token', options.token),
+    tokenFile: text('tokenFile', options.tokenFile),
+    tracesEndpoint: text('tracesEndpoint', options.tracesEndpoint),
+  };
 }
 
 function addresses(endpoints: string | Iterable<string>): string {

@@ -99,5 +99,27 @@ export class ClientClosedError extends QuorateError {}
 /** The replicas' records for the key failed checksum verification. */
 export class CorruptError extends QuorateError {}
 
+/** A stored value is not valid text or JSON, or its codec rejected it. */
+export class DecodeError extends QuorateError {
+  /** The bucket that contains the key. */
+  readonly bucket: string;
+  /** The group, if the key is an item of one. */
+  readonly group: Buffer | undefined;
+  readonly key: Buffer;
+  /** The bytes that could not be decoded. */
+  readonly bytes: Buffer;
+
+  constructor(message: string, details: ErrorDetails & Partial<Pick<DecodeError, 'bucket' | 'group' | 'key' | 'bytes'>> & { cause?: unknown }) {
+    super(message, details);
+    this.bucket = details.bucket ?? '';
+    this.group = details.group;
+    this.key = details.key ?? Buffer.alloc(0);
+    this.bytes = details.bytes ?? Buffer.alloc(0);
+    if ('cause' in details) {
+      Object.defineProperty(this, 'cause', { value: details.cause, writable: true, configurable: true });
+    }
+  }
+}
+
 /** A bug in the client or a node. */
 export class InternalError extends QuorateError {}

@@ -3,14 +3,17 @@
  * objects. A few properties are set at once, so that `assert.deepEqual` and `expect().toEqual` can distinguish two results.
  */
 
-import { inspect, types } from 'node:util';
+import { inspect } from 'node:util';
 import type { InspectOptions } from 'node:util';
 
+import type { Bridge } from './bridge.js';
+import * as codecs from './codecs.js';
 import { Context } from './context.js';
-import { SiblingsError } from './errors.js';
-import type { Resolver } from './options.js';
-import { wrongType } from './options.js';
-import type { Reply } from './reply.js';
+import { toBuffer } from './format.js';
+import type { Format } from './format.js';
+import type { Json, JsonOptions } from './json.js';
+import type { Key } from './options.js';
+import type { Kind, Reply } from './reply.js';
 
 /** Bytes of a sibling after its value: length, clock, hash, expiry. */
 const SIBLING_REST_BYTES = 4 + 8 + 16 + 8;
@@ -41,7 +44,7 @@ export interface Receipt {
 
 /** One of the concurrent versions of a key. */
 export class Sibling {
-  /** The value. Empty if values were not requested. */
+  /** The stored bytes, whatever the bucket's codec. Empty if values were not requested. */
   readonly value: Buffer;
   /** The length of the value in bytes, even if values were not requested. */
   readonly valueBytes: number;
@@ -77,30 +80,51 @@ export class Sibling {
  *
  * Small values share a buffer with others from the same batch (64 KiB, or the size of the batch). If you keep one for a
  * long time, copy it with `Buffer.from(found.value)`.
+ *
+ * With a codec, `value` and `values` are decoded on first access, and throw `DecodeError` if that fails. `context`
+ * and `siblings` still work then, so the value can be inspected and replaced.
  */
-export class Found {
+export class Found<T = Buffer> {
   /** All concurrent values, oldest first. There is always at least one. */
-  readonly values: readonly Buffer[];
+  declare readonly values: readonly T[];
+  readonly #stored: readonly Buffer[];
   readonly #reply: Reply;
   readonly #names: NodeNames;
-  readonly #resolver: Resolver | undefined;
-  #value: Buffer | undefined;
+  readonly #format: Format<T>;
+  readonly #key: Key;
+  #value: T | undefined;
   #siblings: readonly Sibling[] | undefined;
   #context: Context | undefined;
   #receipt: Receipt | undefined;
 
   /** @internal */
-  constructor(reply: Reply, names: NodeNames, resolver: Resolver | undefined) {
+  constructor(reply: Reply, names: NodeNames, format: Format<T>, key: Key) {
     this.#reply = reply;
     this.#names = names;
-    this.#resolver = resolver;
+    this.#format = format;
+    this.#key = key;
     const count = reply.rewound().u32();
-    this.values = count === 1 ? [reply.value()] : valuesOf(reply, count);
+    this.#stored = count === 1 ? [reply.value()] : valuesOf(reply, count);
+    if (format.codec === undefined) {
+      this.values = this.#stored as readonly T[];
+    } else {
+      this.#decodeOnAccess();
+    }
   }
 
-  /** The value. Siblings are merged by the bucket's resolver; without one, this throws {@link SiblingsError}. */
-  get value(): Buffer {
-    return (this.#value ??= this.#oneValue());
+  /** The value. Siblings are merged by the bucket's resolver; without one, this throws `SiblingsError`. */
+  get value(): T {
+    return (this.#value ??= this.isConflict ? this.#format.resolve(this.#key, this.#stored) : this.values[0]!);
+  }
+
+  /** Returns the value as text. Throws `DecodeError` unless it is UTF-8, and like `value` if there are siblings. */
+  text(): string {
+    return this.#format.decodeWith(this.#key, this.#bytes(), codecs.text.decode);
+  }
+
+  /** Parses the value as JSON, without checking that it is a `U`. Throws like {@link Found.text}. */
+  json<U = Json>(options?: JsonOptions): U {
+    return this.#format.decodeWith(this.#key, this.#bytes(), codecs.json<U>(undefined, options).decode);
   }
 
   /** All concurrent versions, oldest first. There is always at least one. */
@@ -114,7 +138,7 @@ export class Found {
 
   /** Whether the key has more than one concurrent value. */
   get isConflict(): boolean {
-    return this.values.length > 1;
+    return this.#stored.length > 1;
   }
 
   /** The latest expiry time among the values, according to the nodes' clocks. `null` if any value has no TTL. */
@@ -143,16 +167,14 @@ export class Found {
     return shown('Found', { siblings, context, receipt }, options);
   }
 
-  #oneValue(): Buffer {
-    const { values } = this;
-    if (values.length === 1) {
-      return values[0]!;
-    }
-    if (this.#resolver === undefined) {
-      const message = `siblings: ${values.length} concurrent values; merge \`siblings\` and put with the \`context\`, or use \`update\``;
-      throw new SiblingsError(message, { code: 'siblings' });
-    }
-    return toBuffer('the resolved value', this.#resolver(values));
+  #decodeOnAccess(): void {
+    let values: readonly T[] | undefined;
+    const get = (): readonly T[] => (values ??= this.#stored.map((bytes) => this.#format.decode(this.#key, bytes)));
+    Object.defineProperty(this, 'values', { get, enumerable: true });
+  }
+
+  #bytes(): Buffer {
+    return this.isConflict ? toBuffer('value', this.#format.encode('value', this.value)) : this.#stored[0]!;
   }
 
   #afterSiblings(): Reply {
@@ -237,30 +259,23 @@ export class Stored {
   }
 }
 
-/** A key returned by a scan. */
-export interface Scanned {
+/** A key returned by a scan, or an item of a group's page. */
+export interface Scanned<T = Buffer> {
   readonly bucket: string;
+  /** The group, if the key is an item of one. `key` is then its sort key. */
+  readonly group?: Buffer;
   readonly key: Buffer;
   /** The number of live versions. */
   readonly siblings: number;
   /** The total size of the live values, in bytes. */
   readonly valueBytes: number;
   /** The values, if the scan requested them. */
-  readonly found: Found | undefined;
+  readonly found: Found<T> | undefined;
 }
 
-/** A value as a buffer. */
-export function toBuffer(name: string, value: unknown): Buffer {
-  if (Buffer.isBuffer(value)) {
-    return value;
-  }
-  if (typeof value === 'string') {
-    return Buffer.from(value);
-  }
-  if (types.isUint8Array(value)) {
-    return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
-  }
-  throw wrongType(name, 'a string or a Uint8Array', value);
+/** @internal */
+export function readStored(reply: Reply, _kind: Kind, bridge: Bridge): Stored {
+  return new Stored(reply, bridge.nodeNames);
 }
 
 function valuesOf(reply: Reply, count: number): Buffer[] {

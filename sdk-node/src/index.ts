@@ -12,17 +12,22 @@
  * ```
  */
 
-export { Bucket } from './bucket.js';
-export type { Merge } from './bucket.js';
+export { Bucket, Group } from './bucket.js';
+export type { Keyspace, Merge } from './bucket.js';
 export { Client } from './client.js';
-export type { ClientEvents } from './client.js';
+export type { BucketInfo, ClientEvents } from './client.js';
+export * as codecs from './codecs.js';
 export { Context } from './context.js';
+export { Counter, ReplicatedMap, ReplicatedSet } from './data-types.js';
+export type { Content, ViewOptions } from './data-types.js';
 export * from './errors.js';
 export { Absent, Found, Sibling, Stored } from './found.js';
 export type { Receipt, Scanned } from './found.js';
+export type { Json, JsonOptions } from './json.js';
 export { Lock } from './lock.js';
 export type { LogRecord } from './log.js';
 export type * from './options.js';
+export type { Page, ScannedValue, ScanPosition } from './page.js';
 export * as resolvers from './resolvers.js';
 export { Session } from './session.js';
 export { Watch } from './watch.js';

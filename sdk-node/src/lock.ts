@@ -115,5 +115,5 @@ export async function acquire(bridge: Bridge, native: NativeLock, key: Key, auto
 }
 
 function call<T>(bridge: Bridge, native: NativeLock, kind: Call, read: Read<T>, signal?: AbortSignal): Promise<T> {
-  return bridge.call(read, signal, undefined, (...slot) => bridge.native.lockCall(...slot, native, kind));
+  return bridge.call(read, signal, (...slot) => bridge.native.lockCall(...slot, native, kind));
 }

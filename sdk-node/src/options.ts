@@ -3,7 +3,7 @@
  * client checks ranges and limits.
  */
 
-import { inspect } from 'node:util';
+import { inspect, types } from 'node:util';
 
 import { Context } from './context.js';
 import type { Session } from './session.js';
@@ -11,14 +11,28 @@ import type { Session } from './session.js';
 /** A key. Strings are encoded as UTF-8. */
 export type Key = string | Uint8Array;
 
-/** A value to store. Strings are encoded as UTF-8. Reads always return a `Buffer`. */
+/** A value to store. Strings are encoded as UTF-8. Without a codec, reads return a `Buffer`. */
 export type Value = string | Uint8Array;
+
+/** What a bucket of `T` accepts as a value: a `T`, or any {@link Value} if the bucket holds bytes. */
+export type Input<T> = T | ([T] extends [Buffer] ? Value : never);
+
+/** Converts between values and the bytes that are stored. See `codecs` for text and JSON. */
+export interface Codec<T> {
+  /** Equal values should give equal bytes, because siblings with equal bytes count as one value. */
+  encode(value: T): Value;
+  /** Whatever this throws becomes the `cause` of a `DecodeError`. */
+  decode(data: Buffer): T;
+}
+
+/** What a bucket does with concurrent writes. */
+export type ConflictRule = 'siblings' | 'last-writer-wins' | 'strong';
 
 /** The consistency level: how many replicas must answer. */
 export type Level = 'one' | 'available' | 'quorum' | 'all' | 'atomic';
 
 /** Merges concurrent values, ordered oldest first, into one. Must be deterministic. */
-export type Resolver = (values: readonly Buffer[]) => Value;
+export type Resolver<T = Buffer> = (values: readonly T[]) => Input<T>;
 
 /** Options that every call accepts. */
 export interface CallOptions {
@@ -42,6 +56,15 @@ export interface ReadOptions extends CallOptions {
   readonly r?: number | undefined;
 }
 
+/** Options for `get` and `getValue`. */
+export interface GetOptions extends ReadOptions {
+  /**
+   * A sliding expiry: once less than half of this many milliseconds is left, the read also touches the key. A failed
+   * renewal does not fail the read.
+   */
+  readonly renewMs?: number | undefined;
+}
+
 /** Options for writes. */
 export interface WriteOptions extends CallOptions {
   /** The number of replicas that must have a write on disk. Overrides the consistency level's count. */
@@ -63,18 +86,20 @@ export interface PutOptions extends WriteOptions {
   readonly context?: Context | undefined;
   /** The value's TTL in milliseconds. */
   readonly ttlMs?: number | undefined;
+  /** The time at which the value expires, unless the call also sets `ttlMs`. Overrides the bucket's TTL. */
+  readonly expiresAt?: Date | null | undefined;
 }
 
-/** Options for `putMany`. */
+/** Options for `putMany`, and for changes to counters, sets and maps. */
 export interface PutManyOptions extends WriteOptions {
-  /** The TTL in milliseconds for entries that do not set their own. */
+  /** The TTL in milliseconds for entries that do not set their own, or for the whole counter, set or map. */
   readonly ttlMs?: number | undefined;
 }
 
 /** An entry for `putMany`, with per-entry options. */
-export interface PutEntry {
+export interface PutEntry<T = Buffer> {
   readonly key: Key;
-  readonly value: Value;
+  readonly value: Input<T>;
   /**
    * The context of a read. Replaces exactly the versions that the read returned. {@link Context.EMPTY} replaces
    * nothing.
@@ -132,8 +157,30 @@ export interface LockOptions {
 export interface ScanOptions extends ReadOptions {
   /** Also read the values. */
   readonly values?: boolean | undefined;
-  /** Returns only keys with this prefix. Filtering happens in the client, so this costs as much as a full scan. */
+  /** Returns only keys with this prefix. The nodes send no other keys, but they still walk every record. */
   readonly prefix?: Key | undefined;
+  /** Resumes an earlier scan after the key with this `cursor`. */
+  readonly after?: string | null | undefined;
+  /** The maximum number of keys. */
+  readonly limit?: number | undefined;
+}
+
+/** Options for `list`. */
+export interface ListOptions extends ReadOptions {
+  /** Lists only sort keys with this prefix. */
+  readonly prefix?: Key | undefined;
+  /** Lists only sort keys from this one up, in either direction. */
+  readonly start?: Key | undefined;
+  /** Lists only sort keys below this one, in either direction. */
+  readonly end?: Key | undefined;
+  /** Continues after the page with this `next` token. Repeat that page's range and direction. */
+  readonly after?: string | null | undefined;
+  /** The maximum number of items. The default is 100, and no page has more than 1,000. */
+  readonly limit?: number | undefined;
+  /** Lists the highest sort key first. */
+  readonly reverse?: boolean | undefined;
+  /** Also reads the values. */
+  readonly values?: boolean | undefined;
 }
 
 /** Options for `watch`. */
@@ -151,7 +198,7 @@ export interface WatchOptions {
 }
 
 /** Default options for a bucket's calls. */
-export interface BucketOptions {
+export interface BucketOptions<T = Buffer> {
   /** The consistency level. */
   readonly level?: Level | undefined;
   /** The number of replicas that must answer a read. Overrides the consistency level's count. */
@@ -163,7 +210,7 @@ export interface BucketOptions {
   /** The default TTL for writes, in milliseconds. */
   readonly ttlMs?: number | undefined;
   /** Merges concurrent values when `found.value` is accessed. Without a resolver, `found.value` throws on siblings. */
-  readonly resolver?: Resolver | undefined;
+  readonly resolver?: Resolver<T> | undefined;
   /** Attaches the bucket's calls to an application trace, given as a W3C `traceparent` header value. */
   readonly traceparent?: string | undefined;
   /** The session that provides read-your-writes and monotonic reads for the bucket's calls. */
@@ -175,11 +222,27 @@ export interface BucketOptions {
   readonly maxStalenessMs?: number | undefined;
 }
 
-/** Options for `Client.connect`. */
+/** Options for `ensureBucket`. `conflictRule` and `level` are stored in the cluster; the rest are the handle's defaults. */
+export interface EnsureBucketOptions<T = Buffer> extends BucketOptions<T> {
+  /** The conflict rule that the bucket must have. A new bucket gets `siblings` by default. */
+  readonly conflictRule?: ConflictRule | undefined;
+  /** Cancels the call. The bucket may still be created. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Options for `ready`, `buckets`, `emptyBucket` and `dropBucket`. */
+export interface WaitOptions {
+  /** The timeout for the whole call, in milliseconds. By default, the client's timeout applies to each step. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the call, which then rejects with the signal's reason. */
+  readonly signal?: AbortSignal | undefined;
+}
+
+/** Options for `Client.connect`. They override the settings of a URL. */
 export interface ClientOptions {
   /**
-   * The `host:port` seed addresses, as a list or a comma-separated string. One is enough, but listing several lets the
-   * client connect while a node is down.
+   * A `quorate://` URL, or the `host:port` seed addresses as a list or a comma-separated string. One is enough, but
+   * listing several lets the client connect while a node is down.
    */
   readonly endpoints: string | Iterable<string>;
   /** The consistency level for buckets that have none set in the cluster or in their options. */
@@ -236,6 +299,9 @@ const LEVELS: readonly Level[] = ['one', 'available', 'quorum', 'all', 'atomic']
 /** The most replicas that can be asked for: what fits into a byte. */
 const REPLICAS_MAX = 255;
 
+/** The highest count that a request can carry. Higher ones mean the same: everything. */
+const ITEMS_MAX = 0xffff_ffff;
+
 /** The number of a level in a request; 0 for none. */
 export function levelNumber(level: Level | undefined): number {
   if (level === undefined) {
@@ -268,6 +334,38 @@ export function milliseconds(name: string, time: number | undefined): number {
     throw wrongType(name, 'a positive number of milliseconds', time);
   }
   return time;
+}
+
+/** A time in milliseconds that must be given. */
+export function requiredMilliseconds(name: string, time: number): number {
+  if (time === undefined) {
+    throw wrongType(name, 'a positive number of milliseconds', time);
+  }
+  return milliseconds(name, time);
+}
+
+/** A date, in milliseconds since the Unix epoch. */
+export function unixTime(name: string, date: Date): number {
+  if (!types.isDate(date) || Number.isNaN(date.getTime())) {
+    throw wrongType(name, 'a valid Date', date);
+  }
+  return date.getTime();
+}
+
+/** An exact amount. */
+export function integer(name: string, amount: number | bigint): bigint {
+  if (typeof amount === 'bigint' ? BigInt.asIntN(64, amount) !== amount : !Number.isSafeInteger(amount)) {
+    throw wrongType(name, 'an integer or a 64-bit bigint', amount);
+  }
+  return BigInt(amount);
+}
+
+/** A number of items to return. */
+export function itemCount(name: string, count: number): number {
+  if (count !== Infinity && (!Number.isInteger(count) || count < 0)) {
+    throw wrongType(name, 'a non-negative integer', count);
+  }
+  return Math.min(count, ITEMS_MAX);
 }
 
 /** The bytes of a context; undefined for none. */

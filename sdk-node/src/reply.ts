@@ -144,10 +144,10 @@ export class Reply {
   }
 
   /** So many items. */
-  list<T>(count: number, read: () => T): T[] {
+  list<T>(count: number, read: (at: number) => T): T[] {
     const items = new Array<T>(count);
     for (let at = 0; at < count; at += 1) {
-      items[at] = read();
+      items[at] = read(at);
     }
     return items;
   }
@@ -161,4 +161,9 @@ export class Reply {
     const counts = need > 0 ? { need, got } : {};
     return errorOfKind(kind, message, { code, ...flags, ...story, ...counts });
   }
+}
+
+/** Reads a reply that is a list of values. */
+export function readValues(reply: Reply): Buffer[] {
+  return reply.list(reply.u32(), () => reply.value());
 }

@@ -5,8 +5,8 @@
 
 import { types } from 'node:util';
 
-import { contextBytes, levelNumber, milliseconds, replicas, wrongType } from './options.js';
-import type { DeleteOptions, Key, PutOptions, ReadOptions, Value, WriteOptions } from './options.js';
+import { contextBytes, itemCount, levelNumber, milliseconds, replicas, wrongType } from './options.js';
+import type { DeleteOptions, Key, PutOptions, ReadOptions, ScanOptions, Value, WriteOptions } from './options.js';
 import { Session } from './session.js';
 
 /** The kind of a request. */
@@ -28,13 +28,26 @@ export enum Ask {
   CompareAndSet,
   Increment,
   Watch,
+  PutUntil,
+  Touch,
+  GetAndRenew,
+  Edit,
+  View,
+  Top,
+  List,
+  Ready,
+  EnsureBucket,
+  Buckets,
+  EmptyBucket,
+  DropBucket,
 }
 
-/** The flags of a scan. */
+/** The flags of a scan, a watch or a listing. */
 export enum ScanFlag {
   Values = 1,
   AllBuckets = 2,
   Resync = 4,
+  Reverse = 8,
 }
 
 /** The flag of a lock that is renewed automatically. */
@@ -43,10 +56,11 @@ export const LOCK_AUTO_RENEW = 1;
 /** The flag of an increment whose result has to be a safe integer. */
 export const INCREMENT_NUMBER = 1;
 
-/** Set in a request's flags if its trace, the number of its session, and how old its answer may be, follow the bucket's name. */
+/** Set in a request's flags if its trace, the number of its session, how old its answer may be, and its group follow the bucket's name. */
 const TRACED = 0x100;
 const IN_SESSION = 0x200;
 const MAY_BE_OLD = 0x400;
+const IN_GROUP = 0x800;
 
 /** Replaces a context's length if there is no context. */
 const NO_CONTEXT = 0xffff_ffff;
@@ -77,6 +91,8 @@ const HEADER_BYTES = 28;
 /** A bucket's name and the checked defaults of its calls. */
 export interface Defaults {
   readonly name: Buffer;
+  /** The group whose items its keys are. */
+  readonly group: Buffer | undefined;
   readonly level: number;
   readonly r: number;
   readonly w: number;
@@ -93,6 +109,13 @@ export interface Defaults {
 /** The settings of a call: its options, and its bucket's defaults for the rest. */
 export interface Settings extends Defaults {
   readonly n: number;
+}
+
+/** The part of the keys that a scan or a listing returns. */
+export interface Range {
+  readonly prefix: Key;
+  readonly after: string;
+  readonly limit: number | undefined;
 }
 
 /** A put, from the arguments of the application. */
@@ -122,6 +145,7 @@ export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOption
   }
   return {
     name: bucket.name,
+    group: bucket.group,
     level: levelNumber(options.level) || bucket.level,
     r: replicas('r', options.r) || bucket.r,
     w: replicas('w', options.w) || bucket.w,
@@ -155,6 +179,15 @@ export function putOf(key: Key, value: Value, options: Pick<PutOptions, 'context
 /** A delete. */
 export function deleteOf(key: Key, options: Pick<DeleteOptions, 'context'> | undefined): Delete {
   return { key: textOf('key', key), context: contextBytes(options?.context) };
+}
+
+/** A range. */
+export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'after' | 'limit'> | undefined): Range {
+  const [after, limit] = [options?.after ?? '', options?.limit ?? undefined];
+  if (typeof after !== 'string') {
+    throw wrongType('after', 'a token', after);
+  }
+  return { prefix: textOf('prefix', options?.prefix ?? ''), after, limit: limit === undefined ? limit : itemCount('limit', limit) };
 }
 
 /** The items of a batch. */
@@ -198,7 +231,7 @@ export class RequestWriter {
 
   /** Starts a request, replacing one that was not completed. */
   begin(ask: Ask, settings: Settings, flags = 0): void {
-    const { name, level, r, w, n, timeoutMs, trace, session, maxStalenessMs } = settings;
+    const { name, group, level, r, w, n, timeoutMs, trace, session, maxStalenessMs } = settings;
     const start = this.#start;
     this.#at = start;
     this.#reserve(HEADER_BYTES);
@@ -209,7 +242,7 @@ export class RequestWriter {
     view.setUint8(start + W_AT, w);
     view.setUint8(start + N_AT, n);
     const belongs = (trace === undefined ? 0 : TRACED) | (session === undefined ? 0 : IN_SESSION) | (maxStalenessMs === 0 ? 0 : MAY_BE_OLD);
-    view.setUint16(start + FLAGS_AT, flags | belongs, true);
+    view.setUint16(start + FLAGS_AT, flags | belongs | (group === undefined ? 0 : IN_GROUP), true);
     view.setFloat64(start + TIMEOUT_AT, timeoutMs, true);
     this.#at = start + HEADER_BYTES;
     this.#bytes(name);
@@ -222,6 +255,9 @@ export class RequestWriter {
     }
     if (maxStalenessMs > 0) {
       this.time(maxStalenessMs);
+    }
+    if (group !== undefined) {
+      this.#bytes(group);
     }
   }
 
@@ -297,6 +333,18 @@ export class RequestWriter {
     this.#reserve(8);
     this.#view.setBigInt64(this.#at, number, true);
     this.#at += 8;
+  }
+
+  /** Adds a whole number of 32 bits. */
+  count(count: number): void {
+    this.#u32(count);
+  }
+
+  /** Adds a range. Its limit is a list of at most one count. */
+  range({ prefix, after, limit }: Range): void {
+    this.text(prefix);
+    this.text(after);
+    this.list(limit === undefined ? [] : [limit], (count) => this.#u32(count));
   }
 
   /** Adds a delete. */

@@ -10,8 +10,8 @@
 const LINE = '\n';
 
 /** The value that was written last, by the clocks of the nodes. The others are lost: fine for caches, wrong for carts. */
-export function lastWritten(values: readonly Buffer[]): Buffer {
-  return values.at(-1) ?? Buffer.alloc(0);
+export function lastWritten<T = Buffer>(values: readonly T[]): T {
+  return (values.length === 0 ? Buffer.alloc(0) : values.at(-1)) as T;
 }
 
 /**

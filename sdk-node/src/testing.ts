@@ -22,7 +22,7 @@ import type { Readable, Writable } from 'node:stream';
 
 import { LocalClusterError, binary } from './binary.js';
 import { Client } from './client.js';
-import type { ClientOptions } from './options.js';
+import type { ClientOptions, ConflictRule } from './options.js';
 
 export { LocalClusterError, binary };
 
@@ -38,6 +38,8 @@ export interface LocalClusterOptions {
   readonly nodes?: number | undefined;
   /** The replication factor N. The default is 3. */
   readonly replicas?: number | undefined;
+  /** Buckets that exist from the start, with their conflict rules, for example `{ names: 'strong' }`. */
+  readonly buckets?: Readonly<Record<string, ConflictRule>> | undefined;
   /** Configuration keys to set on every node, for example `{ 'deadlines.default_ms': 500 }`. */
   readonly settings?: Readonly<Record<string, string | number | boolean>> | undefined;
   /**
@@ -132,6 +134,9 @@ export class LocalCluster {
     for (const [key, value] of Object.entries(options.settings ?? {})) {
       parameters.push('--set', `${key}=${value}`);
     }
+    for (const [name, rule] of Object.entries(options.buckets ?? {})) {
+      parameters.push(`--bucket=${name}=${rule}`);
+    }
     const cluster = new LocalCluster(options.executable ?? binary(), parameters);
     try {
       const ready = await cluster.#answer(READY);
@@ -149,6 +154,11 @@ export class LocalCluster {
   /** The addresses of all nodes, for `Client.connect` or `QUORATE_ENDPOINTS`. */
   get endpoints(): string {
     return this.addresses.join(',');
+  }
+
+  /** A URL with the addresses of all nodes, for `Client.connect` or `QUORATE_URL`. */
+  get url(): string {
+    return `quorate://${this.endpoints}`;
   }
 
   /** The address of each node. */

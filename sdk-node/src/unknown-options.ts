@@ -87,7 +87,7 @@ function feature(names: string, options: string[], advice = 'remove it'): Featur
 }
 
 const TTL = feature('ttls? timetolive', ['ttlMs'], 'set ttlMs on the bucket');
-const EXPIRY = feature('expir.* maxage [ep]x', ['ttlMs'], 'set ttlMs on the bucket');
+const EXPIRY = feature('expir.* maxage [ep]x', ['ttlMs', 'expiresAt'], 'set ttlMs on the bucket');
 const LEVELS = feature('level consistency(level)?', ['level']);
 const CONDITION = feature(
   'if(not)?(absent|exists|match) [nx]x assibling',
@@ -97,16 +97,21 @@ const CONDITION = feature(
 /** Recognised by the class of its value, because applications have other things called `context`. */
 const VERSIONS = feature('', ['context'], 'only put, delete and the entries of batches take a context');
 const PREFIX = feature('(key)?prefix startswith', ['prefix']);
+const VALUES = feature('(with|include)values', ['values']);
 
 const CALL = 'level r w n timeoutMs signal session';
+const BUCKET = 'level r w timeoutMs ttlMs codec resolver traceparent session maxStalenessMs';
 const WRITE = [LEVELS, CONDITION, VERSIONS];
 const EXPIRING = [TTL, EXPIRY];
 
 export const CALL_OPTIONS = new OptionNames(CALL, [LEVELS]);
-export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs`, [...WRITE, ...EXPIRING]);
+export const GET_OPTIONS = new OptionNames(`${CALL} renewMs`, [LEVELS]);
+export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint`, [LEVELS]);
+export const WAIT_OPTIONS = new OptionNames('timeoutMs signal', []);
+export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs expiresAt`, [...WRITE, ...EXPIRING]);
 export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, WRITE);
 export const DELETE_MANY_OPTIONS = new OptionNames(CALL, WRITE);
-/** Of `putMany`, `update`, `compareAndSet` and `increment`. */
+/** Of `putMany`, `update`, `compareAndSet`, `increment`, and the changes of counters, sets and maps. */
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING]);
 /** Entries are often records of the application, with any other fields. */
 export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS], false);
@@ -114,20 +119,32 @@ export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeo
   feature('wait', ['waitMs']),
   feature('(auto)?renew keepalive', ['autoRenew']),
 ]);
-export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix`, [
+export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix after limit`, [
   LEVELS,
   PREFIX,
-  feature('(with|include)values', ['values']),
-  feature('limit start(after)? after end reverse match', [], 'a scan lists all keys, in no particular order'),
+  VALUES,
+  feature('start(after)? end reverse match', [], 'a scan has no order; to list keys in order, put them in a group'),
+]);
+export const LIST_OPTIONS = new OptionNames(`${CALL} values prefix start end after limit reverse`, [
+  LEVELS,
+  PREFIX,
+  VALUES,
+  feature('from gte? min', ['start']),
+  feature('to until before lte? max', ['end']),
+  feature('cursor next (page)?token startafter offset', ['after']),
+  feature('count (page)?size', ['limit']),
+  feature('rev reversed desc(ending)? order', ['reverse']),
 ]);
 export const WATCH_OPTIONS = new OptionNames('prefix since resync timeoutMs signal', [
   PREFIX,
   feature('key', ['prefix']),
   feature('(resume)?token from after (start)?revision', ['since']),
 ]);
-export const BUCKET_OPTIONS = new OptionNames('level r w timeoutMs ttlMs resolver traceparent session maxStalenessMs', [
+export const BUCKET_OPTIONS = new OptionNames(BUCKET, [LEVELS, ...EXPIRING]);
+export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule signal`, [
   LEVELS,
   ...EXPIRING,
+  feature('(conflict)?rule strong', ['conflictRule']),
 ]);
 export const CLIENT_OPTIONS = new OptionNames(
   'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast inFlight waiting ioThreads zone name ' +

@@ -1,13 +1,23 @@
 /** Watches: the changes of a bucket as they happen. */
 
+import { contentOf } from './data-types.js';
+import type { Content } from './data-types.js';
+import type { Format } from './format.js';
 import type { Scanned } from './found.js';
 
 /** A write reported by a watch, or a marker. */
-export interface Change {
+export interface Change<T = Buffer> {
   readonly bucket: string;
+  /** The group, if the key is an item of one. `key` is then its sort key. */
+  readonly group?: Buffer;
   readonly key: Buffer;
-  /** The value that was written, or `null` for a delete. */
-  readonly value: Buffer | null;
+  /**
+   * The value that was written, or `null` for a delete. A codec decodes it on access, so a `DecodeError` does not end
+   * the watch.
+   */
+  readonly value: T | null;
+  /** The content, if the key is a counter, set or map. It may lack a concurrent change. */
+  readonly content?: Content;
   /** The write's hybrid logical clock timestamp. The upper 48 bits are milliseconds since the Unix epoch. */
   readonly clock: bigint;
   /**
@@ -25,9 +35,9 @@ export interface Change {
 }
 
 /** What a watch needs of the bridge. */
-export interface Pages {
+export interface Pages<T> {
   /** Reads the next changes; the first time, begins the watch. */
-  read(): Promise<Scanned[]>;
+  read(): Promise<Scanned<T>[]>;
   /** Continues after what was read. */
   token(): string;
   end(): void;
@@ -43,15 +53,17 @@ export interface Pages {
  * It never skips changes silently. After a gap it throws `UnavailableError` with the code `compacted`, unless `resync`
  * is enabled.
  */
-export class Watch implements AsyncIterableIterator<Change, void, void> {
-  readonly #pages: Pages;
-  readonly #changes: AsyncGenerator<Change, void, void>;
+export class Watch<T = Buffer> implements AsyncIterableIterator<Change<T>, void, void> {
+  readonly #pages: Pages<T>;
+  readonly #format: Format<T>;
+  readonly #changes: AsyncGenerator<Change<T>, void, void>;
   #begun: Promise<void> | undefined;
   #token: string;
   #isOver = false;
 
   /** @internal */
-  constructor(pages: Pages, since: string) {
+  constructor(pages: Pages<T>, format: Format<T>, since: string) {
+    this.#format = format;
     this.#pages = pages;
     this.#token = since;
     this.#changes = this.#read();
@@ -69,7 +81,7 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
     }));
   }
 
-  next(): Promise<IteratorResult<Change, void>> {
+  next(): Promise<IteratorResult<Change<T>, void>> {
     return this.#changes.next();
   }
 
@@ -83,7 +95,7 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
   }
 
   /** Closes the watch. Called when a `for await` loop exits early. */
-  async return(): Promise<IteratorResult<Change, void>> {
+  async return(): Promise<IteratorResult<Change<T>, void>> {
     this.close();
     return this.#changes.return();
   }
@@ -92,7 +104,7 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
     return this;
   }
 
-  async *#read(): AsyncGenerator<Change, void, void> {
+  async *#read(): AsyncGenerator<Change<T>, void, void> {
     try {
       await this.start();
       while (!this.#isOver) {
@@ -106,13 +118,13 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
     }
   }
 
-  *#changesOf(page: Scanned[]): Generator<Change, void, void> {
+  *#changesOf(page: Scanned<T>[]): Generator<Change<T>, void, void> {
     const token = this.#pages.token();
     // The empty page of a closed watch may stand for one with changes.
     if (page.length === 0 && !this.#isOver) {
       this.#token = token;
     }
-    for (const [at, { bucket, key, siblings, found }] of page.entries()) {
+    for (const [at, { bucket, group, key, siblings, found }] of page.entries()) {
       if (this.#isOver) {
         return;
       }
@@ -124,9 +136,20 @@ export class Watch implements AsyncIterableIterator<Change, void, void> {
           const marker = value.toString() === 'reset' ? 'reset' : 'synced';
           yield { bucket, key, value: null, clock, expiresAt, marker };
         } else {
-          yield { bucket, key, value: siblings > 0 ? value : null, clock, expiresAt };
+          const change = { bucket, ...(group && { group }), key, value: null, clock, expiresAt };
+          yield siblings > 0 ? this.#written(change, value) : change;
         }
       }
     }
+  }
+
+  #written(change: Change<T>, bytes: Buffer): Change<T> {
+    const [format, content] = [this.#format, contentOf(bytes)];
+    const written = { ...change, value: bytes as T, ...(content !== undefined && { content }) };
+    if (format.codec === undefined) {
+      return written;
+    }
+    let value: T | undefined;
+    return Object.defineProperty(written, 'value', { get: () => (value ??= format.decode(change.key, bytes)) });
   }
 }

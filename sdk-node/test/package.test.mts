@@ -74,7 +74,7 @@ it('projects that resolve modules the old way find all declarations', () => {
 it('the package that npm makes of the whole repository offers the same', () => {
   const read = (path: string): Record<string, unknown> => JSON.parse(readFileSync(path, 'utf8')) as Record<string, unknown>;
   const [own, root] = [read(join(folder, 'package.json')), read(join(folder, '..', 'package.json'))];
-  for (const field of ['name', 'version', 'license', 'engines', 'main', 'types', 'typesVersions', 'exports']) {
+  for (const field of ['name', 'version', 'license', 'engines', 'main', 'types', 'typesVersions', 'exports', 'peerDependencies', 'peerDependenciesMeta']) {
     const moved = JSON.stringify(own[field]).replaceAll('"./dist/', '"./sdk-node/dist/');
     assert.equal(JSON.stringify(root[field]), moved, field);
   }

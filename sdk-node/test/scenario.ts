@@ -7,8 +7,8 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { Client, Context, Lock, QuorateError, Session } from 'quorate';
-import type { ClientOptions, LockOptions, Scanned, Watch } from 'quorate';
+import { Client, codecs, Context, Lock, QuorateError, Session } from 'quorate';
+import type { ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Scanned, ScanPosition, Watch } from 'quorate';
 
 import * as pattern from './pattern.js';
 import type { Fields, Json } from './pattern.js';
@@ -18,15 +18,17 @@ import type { World } from './world.js';
 const UNTIL_MS = 60_000;
 const UNTIL_PAUSE_MS = 20;
 
-const STEP_FIELDS = ['do', 'client', 'bucket', 'session', 'max_staleness_ms', 'times', 'until', 'within_ms', 'expect', 'save', 'why'];
+const STEP_FIELDS = ['do', 'client', 'bucket', 'group', 'session', 'max_staleness_ms', 'times', 'until', 'within_ms', 'expect', 'save', 'why'];
 
 /** The fields of each call's step besides those of all. */
 const CALLS: Record<string, string[]> = {
-  get: ['key', 'single'],
+  get: ['key', 'single', 'renew_ms'],
+  get_value: ['key', 'codec'],
   lookup: ['key'],
   exists: ['key'],
   explain: ['key'],
-  put: ['key', 'value', 'context', 'ttl_ms'],
+  put: ['key', 'value', 'context', 'ttl_ms', 'expires_at_ms', 'codec'],
+  touch: ['key', 'ttl_ms'],
   delete: ['key', 'context'],
   update: ['key', 'add', 'ttl_ms'],
   increment: ['key', 'by', 'ttl_ms'],
@@ -38,8 +40,16 @@ const CALLS: Record<string, string[]> = {
   get_many: ['keys'],
   put_many: ['entries', 'ttl_ms'],
   delete_many: ['keys'],
-  scan: ['values'],
-  scan_all: ['values'],
+  counter: ['key', 'call', 'by', 'ttl_ms'],
+  set: ['key', 'call', 'members', 'ttl_ms'],
+  map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'ttl_ms'],
+  list: ['prefix', 'start', 'end', 'after', 'limit', 'reverse', 'values'],
+  scan: ['values', 'prefix', 'after', 'limit'],
+  scan_all: ['values', 'prefix', 'after', 'limit'],
+  ensure_bucket: ['conflict_rule'],
+  buckets: [],
+  empty_bucket: [],
+  drop_bucket: [],
   watch: ['prefix', 'since', 'resync', 'close'],
   watch_all: ['prefix', 'since', 'resync', 'close'],
   changes: ['watch', 'key', 'count'],
@@ -51,7 +61,18 @@ const CALLS: Record<string, string[]> = {
 };
 
 /** Options of a call and settings of a client, as a scenario and as this client name them. */
-const OPTIONS: Record<string, string> = { level: 'level', r: 'r', w: 'w', n: 'n', timeout_ms: 'timeoutMs', ttl_ms: 'ttlMs', values: 'values' };
+const OPTIONS: Record<string, string> = {
+  level: 'level',
+  r: 'r',
+  w: 'w',
+  n: 'n',
+  timeout_ms: 'timeoutMs',
+  ttl_ms: 'ttlMs',
+  renew_ms: 'renewMs',
+  values: 'values',
+  limit: 'limit',
+  reverse: 'reverse',
+};
 const CALL_FIELDS = ['level', 'r', 'w', 'n', 'timeout_ms'];
 const SETTINGS: Record<string, keyof ClientOptions> = {
   endpoints: 'endpoints',
@@ -65,6 +86,8 @@ const SETTINGS: Record<string, keyof ClientOptions> = {
   waiting: 'waiting',
   zone: 'zone',
 };
+
+const CODECS: Record<string, Codec<Json>> = { text: codecs.text, json: codecs.json<Json>() };
 
 export interface Step {
   readonly [field: string]: Json;
@@ -85,6 +108,7 @@ export class Scenario {
     ['EMPTY', Context.EMPTY],
     ['ABSENT', Context.ABSENT],
   ]);
+  readonly #cursors = new Map<string, string>();
   readonly #locks = new Map<string, Lock>();
   readonly #watches = new Map<string, Watch>();
   readonly #sessions = new Map<string, Session>();
@@ -173,7 +197,7 @@ export class Scenario {
       const result = await call();
       if (result instanceof Lock) {
         this.#locks.set(String(step.save), result);
-      } else if (step.save !== undefined && !this.#watches.has(String(step.save))) {
+      } else if (step.save !== undefined && !this.#watches.has(String(step.save)) && !this.#cursors.has(String(step.save))) {
         const context = result instanceof Context ? result : (result as { context?: Context }).context;
         if (context === undefined) throw new Slip('there is no context to save');
         this.#contexts.set(String(step.save), context);
@@ -189,17 +213,42 @@ export class Scenario {
   async #call(name: string, step: Step): Promise<unknown> {
     const client = await this.#client(step);
     const session = step.session === undefined ? undefined : this.#session(String(step.session));
-    const bucket = client.bucket(String(step.bucket ?? this.bucket), { session, maxStalenessMs: step.max_staleness_ms as number | undefined });
+    const defaults = { session, maxStalenessMs: step.max_staleness_ms as number | undefined };
+    const whole = client.bucket(String(step.bucket ?? this.bucket), defaults);
+    const group = step.group === undefined ? undefined : pattern.data(step.group);
+    const bucket = group === undefined ? whole : whole.group(group);
+    const coded = (): Keyspace<Json> => {
+      const codec = CODECS[String(step.codec)];
+      if (codec === undefined) throw new Slip(`no codec is called ${step.codec}`);
+      const typed = client.bucket(whole.name, { ...defaults, codec });
+      return group === undefined ? typed : typed.group(group);
+    };
     const named = Object.entries(OPTIONS).filter(([field]) => field in step);
     const options: Record<string, unknown> = Object.fromEntries(named.map(([field, option]) => [option, step[field]]));
     if (step.context !== undefined) options.context = this.#saved(String(step.context));
+    if (step.expires_at_ms !== undefined) options.expiresAt = new Date(Number(step.expires_at_ms));
+    if (step.after !== undefined) options.after = this.#cursor(String(step.after));
+    for (const bound of ['prefix', 'start', 'end'].filter((field) => field in step)) options[bound] = pattern.data(step[bound]);
     const keys = (): Array<string | Buffer> => (step.keys as Json[]).map(pattern.data);
     const calls: Record<string, () => Promise<unknown>> = {
       get: () => bucket.get(pattern.data(step.key), options),
       lookup: () => bucket.lookup(pattern.data(step.key), options),
       exists: () => bucket.exists(pattern.data(step.key), options),
       explain: async () => pattern.explanation(await bucket.explain(pattern.data(step.key), options)),
-      put: () => bucket.put(pattern.data(step.key), pattern.data(step.value), options),
+      get_value: async () => valued(await coded().getValue(pattern.data(step.key), options)),
+      put: () =>
+        step.codec === undefined
+          ? bucket.put(pattern.data(step.key), pattern.data(step.value), options)
+          : coded().put(pattern.data(step.key), step.value ?? null, options),
+      touch: () => bucket.touch(pattern.data(step.key), Number(step.ttl_ms), { ...options, ttlMs: undefined } as typeof options),
+      counter: () => dataType(bucket, step, options),
+      set: () => dataType(bucket, step, options),
+      map: () => dataType(bucket, step, options),
+      list: () => this.#list(whole.group(pattern.data(step.group)), step, options),
+      ensure_bucket: () => client.ensureBucket(whole.name, { ...options, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done),
+      buckets: async () => valued((await client.buckets(options)).find((info) => info.name === whole.name)?.conflictRule ?? null),
+      empty_bucket: async () => valued(await client.emptyBucket(whole.name, options)),
+      drop_bucket: () => client.dropBucket(whole.name, options).then(done),
       delete: () => bucket.delete(pattern.data(step.key), options),
       update: () => bucket.update(pattern.data(step.key), (values) => pattern.union(values, String(step.add)), options),
       increment: () => bucket.increment(pattern.data(step.key), step.by as number | undefined, options),
@@ -214,8 +263,8 @@ export class Scenario {
       get_many: () => bucket.getMany(keys(), options),
       put_many: () => bucket.putMany((step.entries as Json[][]).map((entry) => [pattern.data(entry[0]), pattern.data(entry[1])]), options),
       delete_many: () => bucket.deleteMany(keys(), options),
-      scan: async () => pattern.scan(await collected(bucket.scan(options))),
-      scan_all: async () => pattern.scan(await collected(client.scanAll(options))),
+      scan: () => this.#scan(whole.scan(options), step),
+      scan_all: () => this.#scan(client.scanAll(options), step),
       watch: () => this.#watch(bucket.watch(this.#watchOptions(step)), step),
       watch_all: () => this.#watch(client.watchAll(this.#watchOptions(step)), step),
       changes: () => this.#changes(step),
@@ -234,12 +283,14 @@ export class Scenario {
     const known = this.#clients.get(name);
     if (known !== undefined) return known;
     const options: Record<string, Json> = { endpoints: this.world.endpoints };
-    for (const [field, value] of Object.entries((step.settings as Fields | undefined) ?? this.scenario.connect ?? {})) {
+    const { url, lazy, ...settings } = (step.settings as Fields | undefined) ?? this.scenario.connect ?? {};
+    if (url !== undefined) options.endpoints = String(url).replaceAll('{endpoints}', this.world.endpoints);
+    for (const [field, value] of Object.entries(settings)) {
       const setting = SETTINGS[field];
       if (setting === undefined) throw new Slip(`no setting is called ${field}`);
       options[setting] = value;
     }
-    const client = await Client.connect(options as unknown as ClientOptions);
+    const client = await (lazy === true ? Client.lazy : Client.connect)(options as unknown as ClientOptions);
     this.#clients.set(name, client);
     return client;
   }
@@ -289,6 +340,30 @@ export class Scenario {
     return { is: 'changes', changes };
   }
 
+  async #scan(scan: AsyncIterable<Scanned & ScanPosition>, step: Step): Promise<Fields> {
+    const keys: Array<Scanned & ScanPosition> = [];
+    for await (const key of scan) keys.push(key);
+    this.#saveCursor(step, keys.at(-1)?.cursor);
+    return pattern.scan(keys);
+  }
+
+  async #list(group: Group, step: Step, options: ListOptions): Promise<Fields> {
+    const { items, next } = await group.list(options);
+    this.#saveCursor(step, next ?? undefined);
+    const values = items.map(({ found }) => (found === undefined ? null : pattern.show(found.value)));
+    return { is: 'page', keys: items.map(({ key }) => pattern.show(key)), values, more: next !== null };
+  }
+
+  #saveCursor(step: Step, cursor: string | undefined): void {
+    if (step.save !== undefined && cursor !== undefined) this.#cursors.set(String(step.save), cursor);
+  }
+
+  #cursor(name: string): string {
+    const cursor = this.#cursors.get(name);
+    if (cursor === undefined) throw new Slip(`no cursor was saved as ${name}`);
+    return cursor;
+  }
+
   #lock(step: Step): Lock {
     const lock = this.#locks.get(String(step.lock));
     if (lock === undefined) throw new Slip(`no lock was saved as ${step.lock}`);
@@ -311,10 +386,37 @@ export class Scenario {
   }
 }
 
-async function collected(scan: AsyncIterable<Scanned>): Promise<Scanned[]> {
-  const keys: Scanned[] = [];
-  for await (const key of scan) keys.push(key);
-  return keys;
+/** Calls a method of a counter, set or map. */
+function dataType(bucket: Keyspace, step: Step, options: Record<string, unknown>): Promise<unknown> {
+  const key = pattern.data(step.key);
+  const [counter, set, map] = [bucket.counter(key), bucket.set(key), bucket.map<Json>(key)];
+  const [by, field] = [step.by as number | undefined, String(step.field)];
+  const methods: Record<string, () => Promise<unknown>> = {
+    'counter add': () => counter.add(by, options),
+    'counter delete': () => counter.delete(options),
+    'counter get': async () => valued(await counter.get(options)),
+    'set add': () => set.add(step.members as string[], options),
+    'set remove': () => set.remove(step.members as string[], options),
+    'set delete': () => set.delete(options),
+    'set get': async () => valued([...(await set.get(options))]),
+    'map put': () => map.put(field, step.value ?? null, options),
+    'map increment': () => map.increment(field, by, options),
+    'map remove': () => map.remove(step.fields as string[], options),
+    'map delete': () => map.delete(options),
+    'map get': async () => valued([...(await map.get(options))]),
+    'map top': async () => valued(await map.top(Number(step.count), options)),
+  };
+  const method = methods[`${step.do} ${step.call}`];
+  if (method === undefined) throw new Slip(`a ${step.do} has no method ${step.call}`);
+  return method();
+}
+
+function valued(value: Json): Fields {
+  return { is: 'value', value };
+}
+
+function done(): Fields {
+  return { is: 'done' };
 }
 
 function check(step: Step, own: string[]): void {

@@ -9,7 +9,9 @@ import { dirname, join } from 'node:path';
 const DECLARED: ReadonlyArray<readonly [shown: string, file: string, name: string]> = [
   ['Client', 'client.d.ts', 'Client'],
   ['Client', 'bucket.d.ts', 'Bucket'],
+  ['Client', 'bucket.d.ts', 'Keyspace'],
   ['Bucket', 'bucket.d.ts', 'Bucket'],
+  ['Bucket', 'bucket.d.ts', 'Keyspace'],
   ['Lock', 'lock.d.ts', 'Lock'],
   ['Watch', 'watch.d.ts', 'Watch'],
   ['Change', 'watch.d.ts', 'Change'],
@@ -21,6 +23,7 @@ const DECLARED: ReadonlyArray<readonly [shown: string, file: string, name: strin
   ['Sibling', 'found.d.ts', 'Sibling'],
   ['Receipt', 'found.d.ts', 'Receipt'],
   ['Scanned', 'found.d.ts', 'Scanned'],
+  ['Scanned', 'page.d.ts', 'ScanPosition'],
   ['Explanation', 'view.d.ts', 'Explanation'],
   ['Stats', 'view.d.ts', 'Stats'],
   ['Ring', '../native.d.ts', 'Ring'],

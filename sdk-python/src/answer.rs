@@ -2,95 +2,115 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use pyo3::{
     Bound, IntoPyObject, Py, PyAny, PyResult, Python,
-    types::{PyBool, PyBytes, PyDict, PyDictMethods, PyList, PyNone},
+    sync::PyOnceLock,
+    types::{PyAnyMethods, PyBool, PyBytes, PyDict, PyDictMethods, PyList, PyNone},
 };
 use quorate::{
-    Error, Layout, Lookup,
+    Error, Layout, Lookup, Page,
     bridge::{Answer, Pinged},
 };
 
 use crate::{
+    client_bucket::ClientBucket,
     error,
     found::{Absent, Found, Stored},
     scanned::Scanned,
     values,
 };
 
-/// What a read returns for a key without values.
-#[derive(Clone, Copy)]
-pub(crate) enum Absence {
-    /// `None`.
-    None,
-    /// An `Absent`, which has the context.
-    Absent,
+/// What the caller expects, where the answer alone does not say. Reads carry their keys for `DecodeError`.
+pub(crate) enum Shape {
+    /// Whatever the answer is.
+    Plain,
+    /// `Found` or `None`.
+    Found(Bytes),
+    /// `Found`, or an `Absent` with the context.
+    Lookup(Bytes),
+    /// A list of `Found`, `None` and exceptions.
+    Many(Vec<Bytes>),
+    /// A list of decoded values.
+    Decoded(Bytes),
+    /// A `Page` of a group.
+    Page,
 }
 
 /// What the conversion of an answer needs.
 pub(crate) struct Conversion<'a, 'py> {
     pub(crate) py: Python<'py>,
     pub(crate) layout: &'a Arc<Layout>,
-    pub(crate) resolver: Option<&'a Py<PyAny>>,
-    pub(crate) absence: Absence,
+    pub(crate) bucket: &'a ClientBucket,
 }
 
 impl<'py> Conversion<'_, 'py> {
     /// The Python object for an answer.
-    pub(crate) fn object(&self, answer: Answer) -> PyResult<Bound<'py, PyAny>> {
+    pub(crate) fn object(&self, answer: Answer, shape: Shape) -> PyResult<Bound<'py, PyAny>> {
+        static PAGE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = self.py;
-        match answer {
-            Answer::Read(lookup) => self.lookup(lookup),
-            Answer::Exists(exists) => Ok(PyBool::new(py, exists).to_owned().into_any()),
-            Answer::Stored(stored) => self.stored(stored),
-            Answer::Reads(results) => self.each(results, Self::lookup),
-            Answer::Writes(results) => self.each(results, Self::stored),
-            Answer::Values(values) => {
+        match (answer, shape) {
+            (Answer::Read(Lookup::Absent(absent)), Shape::Lookup(_)) => {
+                Ok(Bound::new(py, Absent::new(&absent, self.layout))?.into_any())
+            }
+            (Answer::Read(lookup), Shape::Found(key) | Shape::Lookup(key)) => self.found((lookup, key)),
+            (Answer::Exists(exists), _) => Ok(PyBool::new(py, exists).to_owned().into_any()),
+            (Answer::Stored(stored) | Answer::Updated(Some(stored)), _) => self.stored(stored),
+            (Answer::Reads(results), Shape::Many(keys)) => {
+                let results = results.into_iter().zip(keys).map(|(result, key)| result.map(|lookup| (lookup, key)));
+                self.each(results, Self::found)
+            }
+            (Answer::Writes(results), _) => self.each(results.into_iter(), Self::stored),
+            (Answer::Values(values), Shape::Decoded(key)) => {
+                let (origin, codec) = (self.bucket.origin(key), self.bucket.format().codec.as_ref());
+                let decoded = values.iter().map(|value| origin.decode(codec, &PyBytes::new(py, value)));
+                Ok(PyList::new(py, decoded.collect::<PyResult<Vec<_>>>()?)?.into_any())
+            }
+            (Answer::Values(values), _) => {
                 Ok(PyList::new(py, values.iter().map(|value| PyBytes::new(py, value)))?.into_any())
             }
-            Answer::Updated(Some(stored)) => self.stored(stored),
-            Answer::Updated(None) | Answer::Closed => Ok(PyNone::get(py).to_owned().into_any()),
-            Answer::Page(page) => {
-                let page = page.into_iter().map(|scanned| Scanned::new(py, scanned, self.layout, self.resolver));
-                Ok(PyList::new(py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
+            (Answer::Updated(None) | Answer::Closed, _) => Ok(PyNone::get(py).to_owned().into_any()),
+            (Answer::Page(page), Shape::Page) => {
+                let page = Page::from(page);
+                PAGE.import(py, "quorate.values", "Page")?.call1((self.scanned(page.items)?, page.next))
             }
-            Answer::Explanation(explanation) => values::explanation(py, &explanation, self.layout),
-            Answer::Stats(stats) => values::stats(py, &stats),
-            Answer::Pings(pings) => self.pings(pings),
-            Answer::Connected(_) | Answer::Event(_) => {
+            (Answer::Page(page), _) => self.scanned(page),
+            (Answer::Explanation(explanation), _) => values::explanation(py, &explanation, self.layout),
+            (Answer::Stats(stats), _) => values::stats(py, &stats),
+            (Answer::Pings(pings), _) => self.pings(pings),
+            (Answer::Read(_) | Answer::Reads(_) | Answer::Connected(_) | Answer::Event(_), _) => {
                 Err(error::unforeseen(py, "the native client returned an answer of the wrong kind"))
             }
         }
     }
 
-    fn lookup(&self, lookup: Lookup) -> PyResult<Bound<'py, PyAny>> {
+    fn found(&self, (lookup, key): (Lookup, Bytes)) -> PyResult<Bound<'py, PyAny>> {
         let py = self.py;
-        match (lookup, self.absence) {
-            (Lookup::Found(found), _) => {
-                Ok(Bound::new(py, Found::new(py, &found, self.layout, self.resolver))?.into_any())
-            }
-            (Lookup::Absent(_), Absence::None) => Ok(PyNone::get(py).to_owned().into_any()),
-            (Lookup::Absent(absent), Absence::Absent) => {
-                Ok(Bound::new(py, Absent::new(&absent, self.layout))?.into_any())
-            }
-        }
+        let Lookup::Found(found) = lookup else { return Ok(PyNone::get(py).to_owned().into_any()) };
+        let found = Found::new(py, &found, self.layout, self.bucket.format(), self.bucket.origin(key));
+        Ok(Bound::new(py, found)?.into_any())
     }
 
     fn stored(&self, stored: quorate::Stored) -> PyResult<Bound<'py, PyAny>> {
         Ok(Bound::new(self.py, Stored::new(&stored, self.layout))?.into_any())
     }
 
+    fn scanned(&self, page: Vec<quorate::Scanned>) -> PyResult<Bound<'py, PyAny>> {
+        let page = page.into_iter().map(|scanned| Scanned::new(self.py, scanned, self.layout, self.bucket.format()));
+        Ok(PyList::new(self.py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
+    }
+
     /// A list with an object for each result: the value, or the exception in its place.
     fn each<T>(
         &self,
-        results: Vec<Result<T, Error>>,
+        results: impl Iterator<Item = Result<T, Error>>,
         convert: fn(&Self, T) -> PyResult<Bound<'py, PyAny>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let object = |result| match result {
             Ok(value) => convert(self, value),
             Err(error) => error::exception(self.py, &error),
         };
-        let objects = results.into_iter().map(object).collect::<PyResult<Vec<_>>>()?;
+        let objects = results.map(object).collect::<PyResult<Vec<_>>>()?;
         Ok(PyList::new(self.py, objects)?.into_any())
     }
 

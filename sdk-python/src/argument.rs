@@ -1,12 +1,13 @@
 //! Converts arguments: keys and values from anything bytes-like, the options of a call, entries of batches. Wrong types
 //! raise `TypeError`, wrong values `InvalidRequestError`; both before anything was sent.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use pyo3::{
-    Bound, PyAny, PyResult,
+    Bound, Py, PyAny, PyResult,
     exceptions::PyTypeError,
+    sync::PyOnceLock,
     types::{
         PyAnyMethods, PyBytes, PyBytesMethods, PyMapping, PyMappingMethods, PyMemoryView, PyString, PyStringMethods,
         PyTypeMethods,
@@ -17,7 +18,7 @@ use quorate::{
     bridge::{CallOptions, DeleteEntry, PutEntry},
 };
 
-use crate::{context::Context, error};
+use crate::{context::Context, error, format::Format};
 
 /// An optional argument as the interpreter passes it; `None` takes the bucket's default.
 pub(crate) type Optional<'a, 'py> = Option<&'a Bound<'py, PyAny>>;
@@ -107,16 +108,46 @@ pub(crate) fn size(count: &Bound<'_, PyAny>, what: &str) -> PyResult<usize> {
     usize::try_from(wide).map_err(|_| error::invalid(count.py(), &format!("{what}: {wide} is negative")))
 }
 
-/// A time in seconds.
+/// A number of seconds, or a `timedelta`.
 pub(crate) fn duration(seconds: Optional<'_, '_>, what: &str) -> PyResult<Option<Duration>> {
+    static TIMEDELTA: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     let Some(seconds) = seconds else { return Ok(None) };
-    let Ok(number) = seconds.extract::<f64>() else {
-        return Err(PyTypeError::new_err(format!("{what}: expected a number of seconds")));
+    let number = if seconds.is_instance(TIMEDELTA.import(seconds.py(), "datetime", "timedelta")?)? {
+        seconds.call_method0("total_seconds")?.extract::<f64>()
+    } else {
+        seconds.extract::<f64>()
+    };
+    let Ok(number) = number else {
+        return Err(PyTypeError::new_err(format!("{what}: expected a number of seconds or a timedelta")));
     };
     let valid = Duration::try_from_secs_f64(number);
     valid
         .map(Some)
         .map_err(|_| error::invalid(seconds.py(), &format!("{what}: {number} is not a valid number of seconds")))
+}
+
+/// A `datetime` with a time zone. A naive one could mean local time or UTC.
+pub(crate) fn time(time: &Bound<'_, PyAny>, what: &str) -> PyResult<SystemTime> {
+    static DATETIME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    if !time.is_instance(DATETIME.import(time.py(), "datetime", "datetime")?)? {
+        return Err(PyTypeError::new_err(format!("{what}: expected a datetime")));
+    }
+    if time.call_method0("utcoffset")?.is_none() {
+        let advice = "the datetime has no time zone; use datetime.now(UTC), or .astimezone() for a local time";
+        return Err(error::invalid(time.py(), &format!("{what}: {advice}")));
+    }
+    let seconds: f64 = time.call_method0("timestamp")?.extract()?;
+    Ok(SystemTime::UNIX_EPOCH + Duration::from_micros((seconds.max(0.0) * 1e6).round() as u64))
+}
+
+/// A prefix or bound; empty if there is none.
+pub(crate) fn data_or_empty(object: Optional<'_, '_>, what: &str) -> PyResult<Bytes> {
+    object.map_or_else(|| Ok(Bytes::new()), |object| data(object, what))
+}
+
+/// A token to resume from; empty if there is none.
+pub(crate) fn text_or_empty(object: Optional<'_, '_>, what: &str) -> PyResult<String> {
+    object.map_or_else(|| Ok(String::new()), |object| text(object, what))
 }
 
 /// A context. Bytes are not accepted.
@@ -139,7 +170,11 @@ pub(crate) fn keys(keys: &Bound<'_, PyAny>) -> PyResult<Vec<Bytes>> {
 }
 
 /// The entries for `put_many`: a mapping, or tuples of key, value and optionally a context.
-pub(crate) fn put_entries(entries: &Bound<'_, PyAny>, ttl: Option<Duration>) -> PyResult<Vec<PutEntry>> {
+pub(crate) fn put_entries(
+    entries: &Bound<'_, PyAny>,
+    ttl: Option<Duration>,
+    format: &Format,
+) -> PyResult<Vec<PutEntry>> {
     let pairs = match entries.cast::<PyMapping>() {
         Ok(mapping) => mapping.items()?.into_any(),
         Err(_) => entries.clone(),
@@ -155,7 +190,7 @@ pub(crate) fn put_entries(entries: &Bound<'_, PyAny>, ttl: Option<Duration>) -> 
         };
         put.push(PutEntry {
             key: data(&entry.get_item(0)?, "key")?,
-            value: data(&entry.get_item(1)?, "value")?,
+            value: format.encode(&entry.get_item(1)?, "value")?,
             context: self::context(context.as_ref())?,
             ttl,
         });
@@ -174,7 +209,9 @@ pub(crate) fn endpoints(endpoints: &Bound<'_, PyAny>) -> PyResult<String> {
         return Ok(text.to_str()?.to_owned());
     }
     let wrong_type = || {
-        PyTypeError::new_err("endpoints: expected 'host:port' addresses, as a comma-separated string or an iterable")
+        PyTypeError::new_err(
+            "endpoints: expected a URL, or 'host:port' addresses as a comma-separated string or an iterable",
+        )
     };
     let mut all = Vec::new();
     for endpoint in endpoints.try_iter().map_err(|_| wrong_type())? {

@@ -27,10 +27,10 @@ use quorate::{
     bridge::{self, Answer, CallOptions, Ended, Outbox, Request},
 };
 
-use crate::{answer::Absence, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log};
+use crate::{answer::Shape, blocking, bucket::AsyncBucket, error, fork::ProcessBound, log};
 use calls::{Calls, Open, Purpose};
 use lookout::Lookout;
-use signal::Signal;
+pub(crate) use signal::Signal;
 
 /// The attribute by which a loop without `add_reader` owns its mailbox.
 const LOOP_ATTRIBUTE: &str = "_quorate_mailbox";
@@ -59,7 +59,7 @@ pub(crate) fn call<'py>(
     caller: &Bound<'py, AsyncBucket>,
     request: Request,
     options: &CallOptions,
-    absence: Absence,
+    shape: Shape,
 ) -> PyResult<Bound<'py, PyAny>> {
     let py = caller.py();
     let (event_loop, mailbox) = running(py)?;
@@ -68,7 +68,7 @@ pub(crate) fn call<'py>(
     // drains answers later.
     let ticket = caller.get().place().ask(py, request, options, token, mailbox.outbox.here()?)?;
     let future = mailbox.future(&event_loop)?;
-    let purpose = Purpose::Call { caller: caller.clone().unbind(), ticket, absence };
+    let purpose = Purpose::Call { caller: caller.clone().unbind(), ticket, shape };
     let lonely = {
         let mut calls = mailbox.calls();
         calls.insert(token, Open { future: future.clone().unbind(), purpose });
@@ -250,7 +250,7 @@ impl Drop for Mailbox {
 /// Resolves the future of a call, unless it was cancelled a moment ago.
 fn resolve(py: Python<'_>, open: Open, result: Result<Answer, Error>) {
     let outcome = error::guarded(py, || match open.purpose {
-        Purpose::Call { caller, absence, .. } => caller.get().place().outcome(py, result, absence),
+        Purpose::Call { caller, shape, .. } => caller.get().place().outcome(py, result, shape),
         Purpose::Connection => {
             let place = blocking::place(py, result)?;
             Ok(Bound::new(py, AsyncBucket::new(place))?.into_any())

@@ -1,5 +1,5 @@
 //! Waits for one call in the thread that made it: without the interpreter's lock, and with checks for signals that are
-//! frequent enough for Ctrl-C to seem immediate.
+//! frequent enough for Ctrl-C to seem immediate. Under [`gevent`], only the calling greenlet waits.
 
 use std::{
     cell::RefCell,
@@ -13,7 +13,7 @@ use quorate::{
     bridge::{self, Answer, CallOptions, Request, Waiter},
 };
 
-use crate::{answer::Absence, client_bucket::ClientBucket, error, fork};
+use crate::{answer::Shape, client_bucket::ClientBucket, error, fork, gevent};
 
 /// Interval of the checks for signals: shorter than what a person notices, longer than any call that has to be fast.
 const SIGNALS_INTERVAL: Duration = Duration::from_millis(50);
@@ -29,15 +29,18 @@ pub(crate) fn call<'py>(
     place: &ClientBucket,
     request: Request,
     options: &CallOptions,
-    absence: Absence,
+    shape: Shape,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let waiter = waiter();
-    let ticket = place.ask(py, request, options, 0, &waiter)?;
-    match wait(py, &waiter) {
-        Ok(result) => {
-            keep(waiter);
-            place.outcome(py, result, absence)
-        }
+    let (ticket, waited) = if let Some(call) = gevent::Call::begin(py)? {
+        (place.ask(py, request, options, call.token, &call.outbox)?, call.wait())
+    } else {
+        let waiter = waiter();
+        let asked = (place.ask(py, request, options, 0, &waiter)?, wait(py, &waiter));
+        keep(waiter);
+        asked
+    };
+    match waited {
+        Ok(result) => place.outcome(py, result, shape),
         Err(interrupted) => {
             place.withdraw(ticket);
             Err(interrupted)
@@ -47,6 +50,10 @@ pub(crate) fn call<'py>(
 
 /// Connects, and waits for the client or an error.
 pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<ClientBucket> {
+    if let Some(call) = gevent::Call::begin(py)? {
+        bridge::connect(builder, call.token, &call.outbox).map_err(|cause| error::raised(py, &cause))?;
+        return place(py, call.wait()?);
+    }
     let waiter = Waiter::new();
     bridge::connect(builder, 0, &waiter).map_err(|cause| error::raised(py, &cause))?;
     place(py, wait(py, &waiter)?)

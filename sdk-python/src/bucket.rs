@@ -3,16 +3,20 @@
 
 use std::sync::Arc;
 
-use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, Python, pyclass, pymethods};
-use quorate::bridge::{Ask, CallOptions, DeleteEntry, LockCall, PutEntry, Request, ScanOptions, WatchOptions};
+use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
+use quorate::bridge::{
+    self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, LockCall, PutEntry, Request, ScanOptions, ScanRange,
+    WatchOptions,
+};
 
 use crate::{
-    answer::Absence,
+    answer::Shape,
     argument::{self, Optional},
     asyncio, blocking,
     client_bucket::{ClientBucket, Defaults},
-    error,
+    datatypes, error,
     fork::ProcessBound,
+    format::Format,
     lock::LockHandle,
     log,
     scanned::{ScanPages, Update},
@@ -37,11 +41,15 @@ impl Bucket {
         this: &Bound<'py, Self>,
         request: impl Into<Request>,
         options: &CallOptions,
-        absence: Absence,
+        shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
-        let outcome = blocking::call(this.py(), &this.get().0, request.into(), options, absence);
+        let outcome = blocking::call(this.py(), &this.get().0, request.into(), options, shape);
         log::pass_on(this.py());
         outcome
+    }
+
+    fn await_layout(this: &Bound<'_, Self>) -> PyResult<()> {
+        Self::call(this, Request::Ready, &CallOptions::default(), Shape::Plain).map(drop)
     }
 }
 
@@ -58,15 +66,31 @@ impl AsyncBucket {
         this: &Bound<'py, Self>,
         request: impl Into<Request>,
         options: &CallOptions,
-        absence: Absence,
+        shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
-        asyncio::call(this, request.into(), options, absence)
+        asyncio::call(this, request.into(), options, shape)
+    }
+
+    /// A property can't be awaited, and must not block the loop.
+    fn await_layout(this: &Bound<'_, Self>) -> PyResult<()> {
+        Err(error::invalid(this.py(), "the lazy client has not connected yet; await any call first, such as `ping`"))
     }
 }
 
 /// The methods of a bucket. The classes differ only in what `$class::call` does.
 macro_rules! methods {
     ($class:ident { $($own:item)* }) => {
+        impl $class {
+            fn manage<'py>(
+                this: &Bound<'py, Self>,
+                call: BucketCall,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(None, None, None, None, timeout)?;
+                error::guarded(this.py(), || Self::call(this, Request::Bucket(call), &options, Shape::Plain))
+            }
+        }
+
         #[pymethods]
         impl $class {
             #[getter]
@@ -74,7 +98,7 @@ macro_rules! methods {
                 self.0.name()
             }
 
-            #[pyo3(signature = (name, level, r, w, timeout, ttl, resolver, traceparent, session, max_staleness, /))]
+            #[pyo3(signature = (name, level, r, w, timeout, ttl, codec, resolver, traceparent, session, max_staleness, /))]
             #[allow(clippy::too_many_arguments)]
             fn bucket(
                 &self,
@@ -84,32 +108,64 @@ macro_rules! methods {
                 w: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
                 ttl: Optional<'_, '_>,
+                codec: Optional<'_, '_>,
                 resolver: Optional<'_, '_>,
-                traceparent: Option<&str>,
+                traceparent: Option<String>,
                 session: Option<&Bound<'_, Session>>,
                 max_staleness: Optional<'_, '_>,
             ) -> PyResult<Self> {
-                let session = session.map(Bound::get);
-                let defaults = Defaults { level, r, w, timeout, ttl, resolver, traceparent, session, max_staleness };
-                self.0.bucket(name, &defaults).map(Self)
+                let defaults = Defaults {
+                    level: level.map(argument::level_by_name).transpose()?,
+                    r: argument::replicas(r, "r")?,
+                    w: argument::replicas(w, "w")?,
+                    timeout: argument::duration(timeout, "timeout")?,
+                    ttl: argument::duration(ttl, "ttl")?,
+                    traceparent,
+                    session: session.map(|session| session.get().0.clone()),
+                    max_staleness: argument::duration(max_staleness, "max_staleness")?,
+                };
+                self.0.bucket(name, defaults, Format::new(codec, resolver)?).map(Self)
             }
 
-            fn ring<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-                values::ring(py, &*self.0.ring()?)
+            #[pyo3(signature = (name, /))]
+            fn group(&self, name: &Bound<'_, PyAny>) -> PyResult<Self> {
+                self.0.group(name.py(), argument::data(name, "group")?).map(Self)
             }
 
-            #[pyo3(signature = (key, level, r, n, timeout, /))]
+            #[getter]
+            fn group_name(&self) -> &[u8] {
+                self.0.group_name().unwrap_or_default()
+            }
+
+            #[getter]
+            fn has_codec(&self) -> bool {
+                self.0.format().codec.is_some()
+            }
+
+            fn ring<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
+                if this.get().0.ring()?.members.is_empty() {
+                    Self::await_layout(this)?;
+                }
+                values::ring(this.py(), &*this.get().0.ring()?)
+            }
+
+            #[pyo3(signature = (key, renew, level, r, n, timeout, /))]
             fn get<'py>(
                 this: &Bound<'py, Self>,
                 key: &Bound<'py, PyAny>,
+                renew: Optional<'_, 'py>,
                 level: Optional<'_, 'py>,
                 r: Optional<'_, 'py>,
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, r, None, n, timeout)?;
-                let ask = Ask::Get { key: argument::data(key, "key")?, without_values: false };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                let key = argument::data(key, "key")?;
+                let ask = match argument::duration(renew, "renew")? {
+                    Some(ttl) => Request::GetAndRenew(key.clone(), ttl),
+                    None => Ask::Get { key: key.clone(), without_values: false }.into(),
+                };
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Found(key)))
             }
 
             #[pyo3(signature = (key, level, r, n, timeout, /))]
@@ -122,8 +178,9 @@ macro_rules! methods {
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, r, None, n, timeout)?;
-                let ask = Ask::Get { key: argument::data(key, "key")?, without_values: false };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::Absent))
+                let key = argument::data(key, "key")?;
+                let ask = Ask::Get { key: key.clone(), without_values: false };
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Lookup(key)))
             }
 
             #[pyo3(signature = (key, level, r, n, timeout, /))]
@@ -137,10 +194,10 @@ macro_rules! methods {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, r, None, n, timeout)?;
                 let ask = Ask::Exists { key: argument::data(key, "key")? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
-            #[pyo3(signature = (key, value, context, ttl, level, w, n, timeout, /))]
+            #[pyo3(signature = (key, value, context, ttl, expires_at, level, w, n, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn put<'py>(
                 this: &Bound<'py, Self>,
@@ -148,19 +205,25 @@ macro_rules! methods {
                 value: &Bound<'py, PyAny>,
                 context: Optional<'_, 'py>,
                 ttl: Optional<'_, 'py>,
+                expires_at: Optional<'_, 'py>,
                 level: Optional<'_, 'py>,
                 w: Optional<'_, 'py>,
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, None, w, n, timeout)?;
-                let ask = Ask::Put(PutEntry {
+                let entry = PutEntry {
                     key: argument::data(key, "key")?,
-                    value: argument::data(value, "value")?,
+                    value: this.get().0.format().encode(value, "value")?,
                     context: argument::context(context)?,
                     ttl: argument::duration(ttl, "ttl")?,
-                });
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                };
+                let ask = match expires_at {
+                    None => Ask::Put(entry).into(),
+                    Some(_) if ttl.is_some() => return Err(error::invalid(this.py(), "pass ttl or expires_at, not both")),
+                    Some(time) => Request::PutUntil(entry, argument::time(time, "expires_at")?),
+                };
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, expected, value, ttl, timeout, /))]
@@ -175,12 +238,12 @@ macro_rules! methods {
                 let options = argument::options(None, None, None, None, timeout)?;
                 let entry = PutEntry {
                     key: argument::data(key, "key")?,
-                    value: argument::data(value, "value")?,
+                    value: this.get().0.format().encode(value, "value")?,
                     context: None,
                     ttl: argument::duration(ttl, "ttl")?,
                 };
-                let ask = Ask::CompareAndSet(entry, argument::data(expected, "expected")?);
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                let ask = Ask::CompareAndSet(entry, this.get().0.format().encode(expected, "expected")?);
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, by, ttl, timeout, /))]
@@ -199,7 +262,7 @@ macro_rules! methods {
                     bucket_ttl: None,
                     magnitude_max: None,
                 };
-                error::guarded(this.py(), || Self::call(this, request, &options, Absence::None))
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, ttl, wait, holder, auto_renew, /))]
@@ -222,25 +285,25 @@ macro_rules! methods {
             #[pyo3(signature = (lock, /))]
             fn acquire<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
                 let request = lock.request(LockCall::Acquire)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
             }
 
             #[pyo3(signature = (lock, /))]
             fn renew<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
                 let request = lock.request(LockCall::Renew)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
             }
 
             #[pyo3(signature = (lock, /))]
             fn release<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
                 let request = lock.request(LockCall::Release)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
             }
 
             #[pyo3(signature = (lock, /))]
             fn wait_lost<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
                 let request = lock.request(LockCall::WaitLost)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
             }
 
             #[pyo3(signature = (key, context, level, w, n, timeout, /))]
@@ -256,7 +319,7 @@ macro_rules! methods {
                 let options = argument::options(level, None, w, n, timeout)?;
                 let (key, context) = (argument::data(key, "key")?, argument::context(context)?);
                 let ask = Ask::Delete(DeleteEntry { key, context });
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (keys, level, r, n, timeout, /))]
@@ -269,8 +332,9 @@ macro_rules! methods {
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, r, None, n, timeout)?;
-                let ask = Ask::GetMany { keys: argument::keys(keys)? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                let keys = argument::keys(keys)?;
+                let ask = Ask::GetMany { keys: keys.clone() };
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Many(keys)))
             }
 
             #[pyo3(signature = (entries, ttl, level, w, n, timeout, /))]
@@ -284,8 +348,9 @@ macro_rules! methods {
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, None, w, n, timeout)?;
-                let ask = Ask::PutMany { entries: argument::put_entries(entries, argument::duration(ttl, "ttl")?)? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                let ttl = argument::duration(ttl, "ttl")?;
+                let ask = Ask::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (keys, level, w, n, timeout, /))]
@@ -299,7 +364,7 @@ macro_rules! methods {
             ) -> PyResult<Bound<'py, PyAny>> {
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ask = Ask::DeleteMany { entries: argument::delete_entries(keys)? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, ttl, level, r, w, n, timeout, /))]
@@ -317,14 +382,15 @@ macro_rules! methods {
                 let options = argument::options(level, r, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let bucket = ttl.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::ttl);
-                let update = bucket.begin_update(argument::data(key, "key")?, &options);
-                Ok(Update(ProcessBound::new(update)))
+                let key = argument::data(key, "key")?;
+                Ok(Update(ProcessBound::new(bucket.begin_update(key.clone(), &options)), key))
             }
 
             #[pyo3(signature = (update, /))]
             fn update_read<'py>(this: &Bound<'py, Self>, update: &Update) -> PyResult<Bound<'py, PyAny>> {
                 let ask = Ask::UpdateRead(Arc::clone(update.0.here()?));
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Absence::None))
+                let shape = Shape::Decoded(update.1.clone());
+                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), shape))
             }
 
             #[pyo3(signature = (update, value, /))]
@@ -333,14 +399,18 @@ macro_rules! methods {
                 update: &Update,
                 value: &Bound<'py, PyAny>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let merged = argument::data(value, "the merged value")?;
+                let merged = this.get().0.format().encode(value, "the merged value")?;
                 let ask = Ask::UpdateWrite(Arc::clone(update.0.here()?), merged);
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
             }
 
-            #[pyo3(signature = (values, all_buckets, level, r, n, timeout, /))]
+            #[pyo3(signature = (prefix, after, limit, values, all_buckets, level, r, n, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
             fn scan_pages(
                 &self,
+                prefix: Optional<'_, '_>,
+                after: Optional<'_, '_>,
+                limit: Optional<'_, '_>,
                 values: bool,
                 all_buckets: bool,
                 level: Optional<'_, '_>,
@@ -350,7 +420,11 @@ macro_rules! methods {
             ) -> PyResult<ScanPages> {
                 let CallOptions { level, r, n, timeout, .. } = argument::options(level, r, None, n, timeout)?;
                 let options = ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() };
-                Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages(&options))))
+                let mut range = ScanRange::default();
+                range.prefix = argument::data_or_empty(prefix, "prefix")?;
+                range.after = argument::text_or_empty(after, "after")?;
+                range.limit = limit.map(|limit| argument::size(limit, "limit")).transpose()?;
+                Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages_in(&options, range))))
             }
 
             #[pyo3(signature = (prefix, since, resync, all_buckets, timeout, /))]
@@ -362,8 +436,8 @@ macro_rules! methods {
                 all_buckets: bool,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
-                let prefix = prefix.map(|prefix| argument::data(prefix, "prefix")).transpose()?.unwrap_or_default();
-                let since = since.map(|since| argument::text(since, "since")).transpose()?.unwrap_or_default();
+                let prefix = argument::data_or_empty(prefix, "prefix")?;
+                let since = argument::text_or_empty(since, "since")?;
                 let options = WatchOptions { prefix, since, all_buckets };
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
@@ -373,29 +447,138 @@ macro_rules! methods {
             #[pyo3(signature = (pages, /))]
             fn scan_page<'py>(this: &Bound<'py, Self>, pages: &ScanPages) -> PyResult<Bound<'py, PyAny>> {
                 let ask = Ask::ScanPage(Arc::clone(pages.0.here()?));
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
+            }
+
+            #[pyo3(signature = (prefix, start, end, after, limit, reverse, values, level, r, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn list_page<'py>(
+                this: &Bound<'py, Self>,
+                prefix: Optional<'_, 'py>,
+                start: Optional<'_, 'py>,
+                end: Optional<'_, 'py>,
+                after: Optional<'_, 'py>,
+                limit: &Bound<'py, PyAny>,
+                reverse: bool,
+                values: bool,
+                level: Optional<'_, 'py>,
+                r: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, r, None, None, timeout)?;
+                let mut list = ListOptions::default();
+                list.prefix = argument::data_or_empty(prefix, "prefix")?;
+                list.start = argument::data_or_empty(start, "start")?;
+                list.end = argument::data_or_empty(end, "end")?;
+                list.after = argument::text_or_empty(after, "after")?;
+                (list.limit, list.reverse, list.values) = (Some(argument::size(limit, "limit")?), reverse, values);
+                error::guarded(this.py(), || Self::call(this, Request::List(list), &options, Shape::Page))
+            }
+
+            #[pyo3(signature = (key, ttl, timeout, /))]
+            fn touch<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+                ttl: &Bound<'py, PyAny>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(None, None, None, None, timeout)?;
+                let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
+                let request = Request::Touch(argument::data(key, "key")?, ttl);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (key, kind, edits, ttl, level, timeout, /))]
+            fn edit<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+                kind: &str,
+                edits: &Bound<'py, PyAny>,
+                ttl: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let (key, kind) = (argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
+                let (edits, ttl) = (datatypes::edits(kind, edits)?, argument::duration(ttl, "ttl")?);
+                let request = Request::Edit { key, kind, edits, ttl };
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (key, kind, level, timeout, /))]
+            fn view<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+                kind: &str,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::View(argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (key, count, level, timeout, /))]
+            fn top<'py>(
+                this: &Bound<'py, Self>,
+                key: &Bound<'py, PyAny>,
+                count: &Bound<'py, PyAny>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::Top(argument::data(key, "key")?, argument::size(count, "count")?);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (conflict_rule, level, /))]
+            fn ensure_bucket<'py>(
+                this: &Bound<'py, Self>,
+                conflict_rule: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let rule = conflict_rule.map(|rule| argument::text(rule, "conflict_rule")).transpose()?;
+                let rule = rule.as_deref().map(bridge::parse_conflict_rule).transpose();
+                let conflict_rule = rule.map_err(|cause| error::raised(this.py(), &cause))?;
+                let level = level.map(argument::level_by_name).transpose()?.and_then(|asked| asked.level);
+                Self::manage(this, BucketCall::Ensure { conflict_rule, level }, None)
+            }
+
+            #[pyo3(signature = (timeout, /))]
+            fn buckets<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
+                Self::manage(this, BucketCall::List, timeout)
+            }
+
+            #[pyo3(signature = (timeout, /))]
+            fn empty_bucket<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
+                Self::manage(this, BucketCall::Empty, timeout)
+            }
+
+            #[pyo3(signature = (timeout, /))]
+            fn drop_bucket<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
+                Self::manage(this, BucketCall::Drop, timeout)
             }
 
             #[pyo3(signature = (key, /))]
             fn explain<'py>(this: &Bound<'py, Self>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
                 let ask = Ask::Explain { key: argument::data(key, "key")? };
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
             }
 
             fn stats<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Stats, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, Ask::Stats, &CallOptions::default(), Shape::Plain))
             }
 
             fn ping<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Ping, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, Ask::Ping, &CallOptions::default(), Shape::Plain))
             }
 
             fn close<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Close, &CallOptions::default(), Absence::None))
+                error::guarded(this.py(), || Self::call(this, Ask::Close, &CallOptions::default(), Shape::Plain))
             }
 
             fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
-                self.0.traverse(&visit)
+                self.0.format().traverse(&visit)
             }
 
             $($own)*

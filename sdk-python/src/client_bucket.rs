@@ -1,27 +1,50 @@
-//! A bucket of a client, in the process that made it: the target of calls.
+//! A bucket or group of a client: the target of calls. It keeps its settings, so that a lazy client can recreate it in
+//! each process.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use pyo3::{
-    Bound, Py, PyAny, PyResult, PyTraverseError, PyVisit, Python, exceptions::PyTypeError, types::PyAnyMethods,
-};
+use bytes::Bytes;
+use pyo3::{Bound, PyAny, PyResult, Python};
 use quorate::{
-    Client, Error, Layout,
+    Builder, Client, Consistency, Error, Layout,
     bridge::{Answer, CallOptions, Request, Sink, Ticket},
 };
 
 use crate::{
-    answer::{Absence, Conversion},
-    argument::{self, Optional},
-    error,
-    fork::ProcessBound,
-    session::Session,
+    answer::{Conversion, Shape},
+    argument, error,
+    fork::PerProcess,
+    format::{Format, Origin},
+    log,
 };
 
 pub(crate) struct ClientBucket {
-    own: ProcessBound<Own>,
-    name: String,
-    resolver: Option<Py<PyAny>>,
+    connection: Arc<Connection>,
+    name: Arc<str>,
+    group: Option<Bytes>,
+    defaults: Defaults,
+    format: Format,
+    own: PerProcess<Own>,
+}
+
+/// The default options of a bucket's calls.
+#[derive(Clone, Default)]
+pub(crate) struct Defaults {
+    pub(crate) level: Option<Consistency>,
+    pub(crate) r: u8,
+    pub(crate) w: u8,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) traceparent: Option<String>,
+    pub(crate) session: Option<quorate::Session>,
+    pub(crate) max_staleness: Option<Duration>,
+}
+
+/// What all buckets of a client share.
+struct Connection {
+    /// The settings of a lazy client. Any other client belongs to the process that connected.
+    builder: Option<Builder>,
+    client: PerProcess<Client>,
 }
 
 struct Own {
@@ -29,57 +52,59 @@ struct Own {
     bucket: quorate::Bucket,
 }
 
-/// The defaults of a bucket as Python arguments.
-pub(crate) struct Defaults<'a, 'py> {
-    pub(crate) level: Optional<'a, 'py>,
-    pub(crate) r: Optional<'a, 'py>,
-    pub(crate) w: Optional<'a, 'py>,
-    pub(crate) timeout: Optional<'a, 'py>,
-    pub(crate) ttl: Optional<'a, 'py>,
-    pub(crate) resolver: Optional<'a, 'py>,
-    pub(crate) traceparent: Option<&'a str>,
-    pub(crate) session: Option<&'a Session>,
-    pub(crate) max_staleness: Optional<'a, 'py>,
-}
-
 impl ClientBucket {
     /// Returns the bucket that the client's own methods use.
     pub(crate) fn of_client(client: Client) -> Self {
-        let bucket = client.default_bucket().clone();
-        Self { own: ProcessBound::new(Own { client, bucket }), name: "default".to_owned(), resolver: None }
+        let name = client.default_bucket().name().into();
+        Self::first(Connection { builder: None, client: PerProcess::of(client) }, name)
+    }
+
+    /// The same for a client that connects at its first call in each process. Only checks the settings.
+    pub(crate) fn lazy(py: Python<'_>, builder: Builder) -> PyResult<Self> {
+        let checked = builder.clone().lazy().map_err(|cause| error::raised(py, &cause))?;
+        let connection = Connection { builder: Some(builder), client: PerProcess::new() };
+        Ok(Self::first(connection, checked.default_bucket().name().into()))
+    }
+
+    fn first(connection: Connection, name: Arc<str>) -> Self {
+        let (defaults, format) = (Defaults::default(), Format::default());
+        Self { connection: Arc::new(connection), name, group: None, defaults, format, own: PerProcess::new() }
     }
 
     /// Another bucket of the same client.
-    pub(crate) fn bucket(&self, name: &str, defaults: &Defaults<'_, '_>) -> PyResult<Self> {
-        let client = self.own.here()?.client.clone();
-        let level = defaults.level.map(argument::level_by_name).transpose()?;
-        let (r, w) = (argument::replicas(defaults.r, "r")?, argument::replicas(defaults.w, "w")?);
-        let bucket = level.into_iter().fold(client.bucket(name).replicas(r, w), argument::at_level);
-        let timeout = argument::duration(defaults.timeout, "timeout")?;
-        let bucket = timeout.into_iter().fold(bucket, quorate::Bucket::timeout);
-        let bucket = defaults.traceparent.into_iter().fold(bucket, quorate::Bucket::traceparent);
-        let bucket = defaults.session.into_iter().fold(bucket, |bucket, session| bucket.session(&session.0));
-        let staleness = argument::duration(defaults.max_staleness, "max_staleness")?;
-        let bucket = staleness.into_iter().fold(bucket, quorate::Bucket::max_staleness);
-        let ttl = argument::duration(defaults.ttl, "ttl")?;
-        let bucket = ttl.into_iter().fold(bucket, quorate::Bucket::ttl);
-        if defaults.resolver.is_some_and(|resolver| !resolver.is_callable()) {
-            return Err(PyTypeError::new_err("resolver: expected a function that merges a list of values into one"));
-        }
-        let resolver = defaults.resolver.map(|resolver| resolver.clone().unbind());
-        Ok(Self { own: ProcessBound::new(Own { client, bucket }), name: name.to_owned(), resolver })
+    pub(crate) fn bucket(&self, name: &str, defaults: Defaults, format: Format) -> PyResult<Self> {
+        let connection = self.connection.share()?;
+        Ok(Self { connection, name: name.into(), group: None, defaults, format, own: PerProcess::new() })
+    }
+
+    /// A group of this bucket.
+    pub(crate) fn group(&self, py: Python<'_>, group: Bytes) -> PyResult<Self> {
+        Ok(Self { group: Some(group), ..self.bucket(&self.name, self.defaults.clone(), self.format.clone_ref(py))? })
     }
 
     pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
-    pub(crate) fn native(&self) -> PyResult<&quorate::Bucket> {
-        Ok(&self.own.here()?.bucket)
+    pub(crate) fn group_name(&self) -> Option<&[u8]> {
+        self.group.as_deref()
     }
 
+    pub(crate) fn format(&self) -> &Format {
+        &self.format
+    }
+
+    pub(crate) fn origin(&self, key: Bytes) -> Origin {
+        Origin { bucket: Arc::clone(&self.name), group: self.group.clone(), key }
+    }
+
+    pub(crate) fn native(&self) -> PyResult<&quorate::Bucket> {
+        Ok(&self.own()?.bucket)
+    }
+
+    /// The layout. It has no members until a lazy client has connected.
     pub(crate) fn ring(&self) -> PyResult<Arc<Layout>> {
-        Ok(self.own.here()?.client.ring())
+        Ok(self.own()?.client.cached_ring())
     }
 
     /// Makes a call; an exception means that nothing was sent.
@@ -91,7 +116,7 @@ impl ClientBucket {
         token: u64,
         sink: &Arc<S>,
     ) -> PyResult<Ticket> {
-        let asked = self.own.here()?.bucket.call(request, options, token, sink);
+        let asked = self.own()?.bucket.call(request, options, token, sink);
         asked.map_err(|cause| error::raised(py, &cause))
     }
 
@@ -107,15 +132,50 @@ impl ClientBucket {
         &self,
         py: Python<'py>,
         result: Result<Answer, Error>,
-        absence: Absence,
+        shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
         let answer = result.map_err(|cause| error::raised(py, &cause))?;
-        let layout = self.ring()?;
-        Conversion { py, layout: &layout, resolver: self.resolver.as_ref(), absence }.object(answer)
+        Conversion { py, layout: &self.ring()?, bucket: self }.object(answer, shape)
     }
 
-    /// A resolver may refer to this object: `self.carts = db.bucket("carts", resolver=self.merge)`.
-    pub(crate) fn traverse(&self, visit: &PyVisit<'_>) -> Result<(), PyTraverseError> {
-        visit.call(&self.resolver)
+    fn own(&self) -> PyResult<&Own> {
+        self.own.get_or_make(|| {
+            let client = self.connection.client()?.clone();
+            let bucket = self.defaults.apply(client.bucket(&self.name));
+            let bucket = self.group.iter().fold(bucket, |bucket, group| bucket.group(group.clone()).into());
+            Ok(Own { client, bucket })
+        })
+    }
+}
+
+impl Connection {
+    /// Fails early for a client that can't be used in this process.
+    fn share(self: &Arc<Self>) -> PyResult<Arc<Self>> {
+        if self.builder.is_none() {
+            self.client()?;
+        }
+        Ok(Arc::clone(self))
+    }
+
+    fn client(&self) -> PyResult<&Client> {
+        self.client.get_or_make(|| {
+            let builder = self.builder.clone().ok_or_else(error::forked)?;
+            Python::attach(|py| {
+                // Not earlier: applications configure logging after their imports.
+                log::install(py)?;
+                builder.lazy().map_err(|cause| error::raised(py, &cause))
+            })
+        })
+    }
+}
+
+impl Defaults {
+    fn apply(&self, bucket: quorate::Bucket) -> quorate::Bucket {
+        let bucket = self.level.into_iter().fold(bucket.replicas(self.r, self.w), argument::at_level);
+        let bucket = self.timeout.into_iter().fold(bucket, quorate::Bucket::timeout);
+        let bucket = self.traceparent.as_deref().into_iter().fold(bucket, quorate::Bucket::traceparent);
+        let bucket = self.session.iter().fold(bucket, quorate::Bucket::session);
+        let bucket = self.max_staleness.into_iter().fold(bucket, quorate::Bucket::max_staleness);
+        self.ttl.into_iter().fold(bucket, quorate::Bucket::ttl)
     }
 }

@@ -1,45 +1,34 @@
-//! Creates clients.
+//! Creates clients. Their options are the keyword arguments of `quorate.connect`; without `endpoints`, the environment
+//! names the cluster.
 
 use std::path::PathBuf;
 
-use pyo3::{Bound, PyAny, PyResult, Python, exceptions::PyTypeError, pyfunction, types::PyAnyMethods};
+use pyo3::{
+    Bound, PyAny, PyResult, Python,
+    exceptions::PyTypeError,
+    pyfunction,
+    types::{PyAnyMethods, PyDict, PyDictMethods},
+};
 use quorate::{Builder, Client};
 
 use crate::{
-    argument::{self, Optional},
-    asyncio, blocking,
-    bucket::Bucket,
+    argument, asyncio, blocking,
+    bucket::{AsyncBucket, Bucket},
+    client_bucket::ClientBucket,
     error, log,
 };
 
 /// The default name by which the nodes log this client.
 const NAME: &str = concat!("quorate-python/", env!("CARGO_PKG_VERSION"));
 
-/// Connects and blocks until the client is ready.
+/// Blocks until the client is ready, unless it is lazy.
 #[pyfunction]
-#[pyo3(signature = (endpoints, level, timeout, attempt_timeout, connect_timeout, attempts, fail_fast, in_flight, waiting, io_threads, zone, name, identity, traces_endpoint, /))]
-#[allow(clippy::too_many_arguments)]
-pub(crate) fn connect(
-    py: Python<'_>,
-    endpoints: &Bound<'_, PyAny>,
-    level: Optional<'_, '_>,
-    timeout: &Bound<'_, PyAny>,
-    attempt_timeout: &Bound<'_, PyAny>,
-    connect_timeout: &Bound<'_, PyAny>,
-    attempts: Optional<'_, '_>,
-    fail_fast: &Bound<'_, PyAny>,
-    in_flight: &Bound<'_, PyAny>,
-    waiting: &Bound<'_, PyAny>,
-    io_threads: &Bound<'_, PyAny>,
-    zone: Optional<'_, '_>,
-    name: Optional<'_, '_>,
-    identity: Identity,
-    traces_endpoint: Option<String>,
-) -> PyResult<Bucket> {
-    let times = [timeout, attempt_timeout, connect_timeout];
-    let counts = [in_flight, waiting, io_threads];
-    let builder = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
-    let builder = traces_endpoint.into_iter().fold(identify(builder, identity), Builder::traces_endpoint);
+#[pyo3(signature = (options, lazy, /))]
+pub(crate) fn connect(py: Python<'_>, options: &Bound<'_, PyDict>, lazy: bool) -> PyResult<Bucket> {
+    let builder = builder(options)?;
+    if lazy {
+        return ClientBucket::lazy(py, builder).map(Bucket::new);
+    }
     log::install(py)?;
     let place = error::guarded(py, || blocking::connect(py, builder));
     log::pass_on(py);
@@ -48,74 +37,65 @@ pub(crate) fn connect(
 
 /// Connects; returns a future of the running loop.
 #[pyfunction]
-#[pyo3(signature = (endpoints, level, timeout, attempt_timeout, connect_timeout, attempts, fail_fast, in_flight, waiting, io_threads, zone, name, identity, traces_endpoint, /))]
-#[allow(clippy::too_many_arguments)]
-pub(crate) fn connect_async<'py>(
-    py: Python<'py>,
-    endpoints: &Bound<'py, PyAny>,
-    level: Optional<'_, 'py>,
-    timeout: &Bound<'py, PyAny>,
-    attempt_timeout: &Bound<'py, PyAny>,
-    connect_timeout: &Bound<'py, PyAny>,
-    attempts: Optional<'_, 'py>,
-    fail_fast: &Bound<'py, PyAny>,
-    in_flight: &Bound<'py, PyAny>,
-    waiting: &Bound<'py, PyAny>,
-    io_threads: &Bound<'py, PyAny>,
-    zone: Optional<'_, 'py>,
-    name: Optional<'_, 'py>,
-    identity: Identity,
-    traces_endpoint: Option<String>,
-) -> PyResult<Bound<'py, PyAny>> {
-    let times = [timeout, attempt_timeout, connect_timeout];
-    let counts = [in_flight, waiting, io_threads];
-    let builder = builder(endpoints, level, times, (attempts, fail_fast), counts, zone, name)?;
-    let builder = traces_endpoint.into_iter().fold(identify(builder, identity), Builder::traces_endpoint);
+#[pyo3(signature = (options, /))]
+pub(crate) fn connect_async<'py>(py: Python<'py>, options: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyAny>> {
+    let builder = builder(options)?;
     log::install(py)?;
     error::guarded(py, || asyncio::connect(py, builder))
 }
 
-/// What a client shows the nodes: the files of the authority, the certificate and its key, the nodes' name, a token, and a file
-/// that has one.
-type Identity = (Option<PathBuf>, Option<PathBuf>, Option<PathBuf>, Option<String>, Option<String>, Option<PathBuf>);
-
-fn identify(builder: Builder, (ca, certificate, key, server_name, token, token_file): Identity) -> Builder {
-    let builder = ca.into_iter().fold(builder, Builder::tls_ca);
-    let builder = certificate.into_iter().fold(builder, Builder::tls_certificate);
-    let builder = key.into_iter().fold(builder, Builder::tls_key);
-    let builder = server_name.into_iter().fold(builder, Builder::tls_server_name);
-    let builder = token.into_iter().fold(builder, Builder::token);
-    token_file.into_iter().fold(builder, Builder::token_file)
+/// Creates a lazy client for asyncio, which needs no running loop.
+#[pyfunction]
+#[pyo3(signature = (options, /))]
+pub(crate) fn lazy_async(py: Python<'_>, options: &Bound<'_, PyDict>) -> PyResult<AsyncBucket> {
+    ClientBucket::lazy(py, builder(options)?).map(AsyncBucket::new)
 }
 
-fn builder(
-    endpoints: &Bound<'_, PyAny>,
-    level: Optional<'_, '_>,
-    [timeout, attempt_timeout, connect_timeout]: [&Bound<'_, PyAny>; 3],
-    (attempts, fail_fast): (Optional<'_, '_>, &Bound<'_, PyAny>),
-    [in_flight, waiting, io_threads]: [&Bound<'_, PyAny>; 3],
-    zone: Optional<'_, '_>,
-    name: Optional<'_, '_>,
-) -> PyResult<Builder> {
-    let time = |time, what| argument::duration(Some(time), what).map(Option::unwrap_or_default);
-    let attempts = attempts.map(|attempts| argument::size(attempts, "attempts")).transpose()?;
-    let Ok(fail_fast) = fail_fast.extract() else { return Err(PyTypeError::new_err("fail_fast: expected bool")) };
-    let builder = Client::builder()
-        .endpoints(&argument::endpoints(endpoints)?)
-        .timeout(time(timeout, "timeout")?)
-        .attempt_timeout(time(attempt_timeout, "attempt_timeout")?)
-        .connect_timeout(time(connect_timeout, "connect_timeout")?)
-        .fail_fast(fail_fast)
-        .in_flight(argument::size(in_flight, "in_flight")?)
-        .waiting(argument::size(waiting, "waiting")?)
-        .io_threads(argument::size(io_threads, "io_threads")?)
-        .name(text(name, "name")?.unwrap_or_else(|| NAME.to_owned()));
-    let attempts = attempts.map(|attempts| u32::try_from(attempts).unwrap_or(u32::MAX));
-    let builder = attempts.into_iter().fold(builder, Builder::attempts);
-    let builder = text(zone, "zone")?.into_iter().fold(builder, Builder::zone);
-    Ok(level.map(argument::level_by_name).transpose()?.into_iter().fold(builder, argument::client_at_level))
+fn builder(options: &Bound<'_, PyDict>) -> PyResult<Builder> {
+    let builder = match options.get_item("endpoints")? {
+        Some(endpoints) => Client::builder().endpoints(&argument::endpoints(&endpoints)?),
+        None => Builder::from_env(),
+    };
+    // In the builder the last of `token` and `token_file` wins, and that must not depend on the caller's order.
+    let mut options: Vec<(String, Bound<'_, PyAny>)> =
+        options.iter().map(|(name, value)| Ok((name.extract()?, value))).collect::<PyResult<_>>()?;
+    options.sort_by(|one, other| one.0.cmp(&other.0));
+    options.iter().try_fold(builder.name(NAME), |builder, (name, value)| set(builder, name, value))
 }
 
-fn text(text: Optional<'_, '_>, what: &str) -> PyResult<Option<String>> {
-    text.map(|text| argument::text(text, what)).transpose()
+/// Applies one option. `None` leaves it to the URL or the default.
+fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Builder> {
+    let value = Some(value).filter(|value| !value.is_none());
+    let wrong = |expected: &str| PyTypeError::new_err(format!("{name}: expected {expected}"));
+    let time = || argument::duration(value, name);
+    let size = || value.map(|value| argument::size(value, name)).transpose();
+    let text = || value.map(|value| argument::text(value, name)).transpose();
+    let path = || value.map(|value| value.extract::<PathBuf>().map_err(|_| wrong("a path"))).transpose();
+    Ok(match name {
+        "endpoints" => builder,
+        "level" => value.map(argument::level_by_name).transpose()?.into_iter().fold(builder, argument::client_at_level),
+        "timeout" => time()?.into_iter().fold(builder, Builder::timeout),
+        "attempt_timeout" => time()?.into_iter().fold(builder, Builder::attempt_timeout),
+        "connect_timeout" => time()?.into_iter().fold(builder, Builder::connect_timeout),
+        "attempts" => {
+            size()?.map(|count| u32::try_from(count).unwrap_or(u32::MAX)).into_iter().fold(builder, Builder::attempts)
+        }
+        "fail_fast" => {
+            let flag = value.map(|value| value.extract::<bool>().map_err(|_| wrong("bool"))).transpose()?;
+            flag.into_iter().fold(builder, Builder::fail_fast)
+        }
+        "in_flight" => size()?.into_iter().fold(builder, Builder::in_flight),
+        "waiting" => size()?.into_iter().fold(builder, Builder::waiting),
+        "io_threads" => size()?.into_iter().fold(builder, Builder::io_threads),
+        "zone" => text()?.into_iter().fold(builder, Builder::zone),
+        "name" => text()?.into_iter().fold(builder, Builder::name),
+        "tls_ca" => path()?.into_iter().fold(builder, Builder::tls_ca),
+        "tls_certificate" => path()?.into_iter().fold(builder, Builder::tls_certificate),
+        "tls_key" => path()?.into_iter().fold(builder, Builder::tls_key),
+        "tls_server_name" => text()?.into_iter().fold(builder, Builder::tls_server_name),
+        "token" => text()?.into_iter().fold(builder, Builder::token),
+        "token_file" => path()?.into_iter().fold(builder, Builder::token_file),
+        "traces_endpoint" => text()?.into_iter().fold(builder, Builder::traces_endpoint),
+        _ => return Err(PyTypeError::new_err(format!("connect() got an unexpected keyword argument '{name}'"))),
+    })
 }

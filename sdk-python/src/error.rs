@@ -51,7 +51,8 @@ pub(crate) fn siblings(py: Python<'_>, count: usize) -> PyErr {
 
 /// The client was made before `fork`.
 pub(crate) fn forked() -> PyErr {
-    let message = "the client was created before fork and belongs to the parent process; connect again in the child";
+    let message = "the client was created before fork and belongs to the parent process; connect again in the child, \
+                   or connect with lazy=True";
     Python::attach(|py| raised_here(py, "ForkedClient", "forked_client", message))
 }
 

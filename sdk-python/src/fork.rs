@@ -1,12 +1,15 @@
 //! Clients and `fork`: a client belongs to the process that made it, because its I/O threads exist only there. In a
 //! child its handles reject every call and are never dropped: dropping them would take locks that a thread of the
-//! parent may have held at the fork.
+//! parent may have held at the fork. A lazy client makes a new one in each process.
 //!
 //! The interpreter reports when a process is a child, so that the check costs a comparison and no system call.
 
 use std::{
     mem,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use pyo3::{PyResult, pyfunction};
@@ -14,7 +17,7 @@ use quorate::bridge;
 
 use crate::error;
 
-/// The number of forks between the first process and this one.
+/// Rises in each child of `fork`.
 static GENERATION: AtomicU64 = AtomicU64::new(0);
 
 /// A value that only the process that made it may use or drop.
@@ -23,6 +26,9 @@ pub(crate) struct ProcessBound<T> {
     value: Option<T>,
 }
 
+/// A value that each process makes for itself. Those of its ancestors stay in the list, unused.
+pub(crate) struct PerProcess<T>(OnceLock<Box<(ProcessBound<T>, Self)>>);
+
 /// Records that this process is a child of `fork`, in which earlier clients can't be used. Called by the interpreter.
 #[pyfunction]
 pub(crate) fn forked() {
@@ -30,7 +36,22 @@ pub(crate) fn forked() {
     bridge::forked_child();
 }
 
-/// The number of forks between the first process and this one.
+/// Also counts the forks that the interpreter does not report, such as those of uWSGI with its default settings.
+#[cfg(unix)]
+#[allow(unsafe_code)]
+pub(crate) fn count_native_forks() {
+    type Handler = Option<extern "C" fn()>;
+    unsafe extern "C" {
+        fn pthread_atfork(prepare: Handler, parent: Handler, child: Handler) -> std::ffi::c_int;
+    }
+    extern "C" fn in_child() {
+        GENERATION.fetch_add(1, Ordering::Relaxed);
+    }
+    // SAFETY: the handler is async-signal-safe, and the interpreter never unloads this module.
+    unsafe { pthread_atfork(None, None, Some(in_child)) };
+}
+
+/// Differs from that of every ancestor of this process.
 pub(crate) fn generation() -> u64 {
     GENERATION.load(Ordering::Relaxed)
 }
@@ -58,6 +79,34 @@ impl<T> Drop for ProcessBound<T> {
     fn drop(&mut self) {
         if self.made_in != generation() {
             mem::forget(self.value.take());
+        }
+    }
+}
+
+impl<T> PerProcess<T> {
+    pub(crate) fn new() -> Self {
+        Self(OnceLock::new())
+    }
+
+    pub(crate) fn of(value: T) -> Self {
+        Self(Box::new((ProcessBound::new(value), Self::new())).into())
+    }
+
+    /// This process's value, if it has made one.
+    pub(crate) fn get(&self) -> Option<&T> {
+        let (value, later) = &**self.0.get()?;
+        value.get().or_else(|| later.get())
+    }
+
+    /// `make` runs without a lock, because it may let another thread fork. If threads race, the first result is kept.
+    pub(crate) fn get_or_make(&self, make: impl Fn() -> PyResult<T>) -> PyResult<&T> {
+        let mut place = self;
+        loop {
+            match place.0.get().map(|entry| (entry.0.get(), &entry.1)) {
+                Some((Some(value), _)) => return Ok(value),
+                Some((None, later)) => place = later,
+                None => drop(place.0.set(Box::new((ProcessBound::new(make()?), Self::new())))),
+            }
         }
     }
 }

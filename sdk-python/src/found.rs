@@ -3,7 +3,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::SystemTime,
 };
 
@@ -14,10 +14,15 @@ use pyo3::{
 };
 use quorate::{Bytes, Layout, Receipt, Sibling};
 
-use crate::{argument, context::Context, error, values};
+use crate::{
+    context::Context,
+    error,
+    format::{self, Format, Origin},
+    values,
+};
 
 /// The values of a key.
-#[pyclass(frozen, eq, module = "quorate")]
+#[pyclass(frozen, eq, generic, module = "quorate")]
 pub(crate) struct Found {
     /// The version that was written last; usually the only one.
     last: Version,
@@ -28,7 +33,10 @@ pub(crate) struct Found {
     proof: Proof,
     /// The bucket's resolver until it has been applied; `None` without siblings.
     resolver: Mutex<Option<Py<PyAny>>>,
-    resolved: PyOnceLock<Py<PyBytes>>,
+    codec: Option<Py<PyAny>>,
+    origin: Origin,
+    /// The value, once it has been decoded or resolved.
+    resolved: PyOnceLock<Py<PyAny>>,
 }
 
 /// The result of reading a key that has no value. It is falsy.
@@ -73,7 +81,8 @@ impl Found {
         py: Python<'_>,
         found: &quorate::Found,
         layout: &Arc<Layout>,
-        resolver: Option<&Py<PyAny>>,
+        format: &Format,
+        origin: Origin,
     ) -> Self {
         let version = |sibling: &Sibling| Version {
             object: PyBytes::new(py, &sibling.value).unbind(),
@@ -90,7 +99,7 @@ impl Found {
                 (last, several)
             }
         };
-        let resolver = resolver.filter(|_| !others.is_empty()).map(|resolver| resolver.clone_ref(py));
+        let resolver = format.resolver.as_ref().filter(|_| !others.is_empty()).map(|resolver| resolver.clone_ref(py));
         Self {
             last,
             others,
@@ -98,6 +107,8 @@ impl Found {
             context: detached(found.context()),
             proof: Proof::new(found.receipt(), layout),
             resolver: Mutex::new(resolver),
+            codec: format.codec.as_ref().map(|codec| codec.clone_ref(py)),
+            origin,
             resolved: PyOnceLock::new(),
         }
     }
@@ -110,38 +121,73 @@ impl Found {
         self.versions().map(|version| version.object.bind(py).clone()).collect()
     }
 
-    /// Applies the resolver, once. Without one, siblings are an error.
-    fn resolve(&self, py: Python<'_>) -> PyResult<Py<PyBytes>> {
-        let lock = || self.resolver.lock().unwrap_or_else(PoisonError::into_inner);
+    fn decoded<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        self.versions().map(|version| self.origin.decode(self.codec.as_ref(), version.object.bind(py))).collect()
+    }
+
+    /// Applies the resolver. Without one, siblings are an error.
+    fn resolve<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
         // A copy without the lock held, because a resolver is the application's code and may use this object.
-        let resolver = lock().as_ref().map(|resolver| resolver.clone_ref(py));
+        let resolver = self.resolver().as_ref().map(|resolver| resolver.clone_ref(py));
         let Some(resolver) = resolver else { return Err(error::siblings(py, self.others.len() + 1)) };
-        let value = resolver.bind(py).call1((PyList::new(py, self.objects(py))?,))?;
-        let value = PyBytes::new(py, &argument::data(&value, "the resolver's result")?).unbind();
-        let value = self.resolved.get_or_init(py, || value).clone_ref(py);
-        drop(lock().take());
-        Ok(value)
+        let value = resolver.bind(py).call1((PyList::new(py, self.decoded(py)?)?,))?;
+        if self.codec.is_some() {
+            return Ok(value);
+        }
+        Ok(PyBytes::new(py, &format::encode(None, &value, "the resolver's result")?).into_any())
+    }
+
+    fn resolver(&self) -> MutexGuard<'_, Option<Py<PyAny>>> {
+        self.resolver.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Decodes the value with a codec of `quorate.codecs` in place of the bucket's.
+    fn decoded_as<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Bound<'py, PyAny>> {
+        let data = match self.others.is_empty() {
+            true => self.last.object.bind(py).clone(),
+            false => PyBytes::new(py, &format::encode(self.codec.as_ref(), self.value(py)?.bind(py), "value")?),
+        };
+        self.origin.decode(Some(&py.import("quorate.codecs")?.getattr(name)?.unbind()), &data)
     }
 }
 
 #[pymethods]
 impl Found {
-    /// The value. Siblings are merged by the bucket's resolver; without one, this raises `SiblingsError`.
+    /// The value, decoded by the bucket's codec. Siblings are merged by the bucket's resolver; without one, this raises
+    /// `SiblingsError`.
     #[getter]
-    fn value(&self, py: Python<'_>) -> PyResult<Py<PyBytes>> {
-        if self.others.is_empty() {
-            return Ok(self.last.object.clone_ref(py));
+    pub(crate) fn value(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        if self.others.is_empty() && self.codec.is_none() {
+            return Ok(self.last.object.clone_ref(py).into_any());
         }
-        match self.resolved.get(py) {
-            Some(value) => Ok(value.clone_ref(py)),
-            None => self.resolve(py),
+        if let Some(value) = self.resolved.get(py) {
+            return Ok(value.clone_ref(py));
         }
+        let value = match self.others.is_empty() {
+            true => self.origin.decode(self.codec.as_ref(), self.last.object.bind(py))?,
+            false => self.resolve(py)?,
+        };
+        let value = self.resolved.get_or_init(py, || value.unbind()).clone_ref(py);
+        let applied = self.resolver().take();
+        drop(applied);
+        Ok(value)
+    }
+
+    /// The value as UTF-8 text. Raises `DecodeError` if it is not.
+    #[getter]
+    fn text<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.decoded_as(py, "text")
+    }
+
+    /// Parses the value as JSON. Raises `DecodeError` if it is not.
+    fn json<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        self.decoded_as(py, "json")
     }
 
     /// All concurrent values, oldest first. There is always at least one.
     #[getter]
     fn values<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        PyTuple::new(py, self.objects(py))
+        PyTuple::new(py, self.decoded(py)?)
     }
 
     /// All concurrent versions, in the same order as `values`.
@@ -178,7 +224,7 @@ impl Found {
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
         match self.others.is_empty() {
             true => Ok(format!("Found(value={})", self.last.object.bind(py).repr()?)),
-            false => Ok(format!("Found(values={})", self.values(py)?.repr()?)),
+            false => Ok(format!("Found(values={})", PyTuple::new(py, self.objects(py))?.repr()?)),
         }
     }
 

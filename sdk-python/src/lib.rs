@@ -1,7 +1,7 @@
 //! The Quorate client for Python: converts types and waits. All decisions are made in the Rust client.
 //!
 //! Calls come in through the two buckets ([`bucket`]), their arguments are converted ([`argument`]), and a bucket of
-//! the Rust client carries them out ([`place`]). They are awaited in a blocked thread ([`blocking`]) or an event loop
+//! the Rust client carries them out ([`client_bucket`]). They are awaited in a blocked thread ([`blocking`]) or an event loop
 //! ([`asyncio`]), and the answers are converted into Python objects ([`answer`], [`found`], [`values`], [`error`]).
 
 mod answer;
@@ -12,9 +12,12 @@ mod bucket;
 mod client_bucket;
 mod connect;
 mod context;
+mod datatypes;
 mod error;
 mod fork;
+mod format;
 mod found;
+mod gevent;
 mod lock;
 mod log;
 mod scanned;
@@ -35,10 +38,12 @@ mod _native {
     use crate::{
         asyncio::Owner,
         bucket::{AsyncBucket, Bucket},
-        connect::{connect, connect_async},
+        connect::{connect, connect_async, lazy_async},
         context::Context,
+        datatypes::view,
         fork::forked,
         found::{Absent, Found, Stored},
+        gevent::Inbox,
         lock::LockHandle,
         scanned::{ScanPages, Scanned, Update},
         session::Session,
@@ -47,6 +52,8 @@ mod _native {
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+        #[cfg(unix)]
+        crate::fork::count_native_forks();
         let os = module.py().import("os")?;
         if let Ok(register) = os.getattr("register_at_fork") {
             let hooks = PyDict::new(module.py());

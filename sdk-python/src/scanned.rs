@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use pyo3::{
     Bound, Py, PyAny, PyResult, Python, pyclass, pymethods,
     types::{PyAnyMethods, PyBytes},
@@ -11,22 +12,15 @@ use quorate::{Layout, bridge};
 use crate::{
     error,
     fork::ProcessBound,
+    format::{Format, Origin},
     found::{Found, hash_of},
 };
 
-/// A key returned by a scan.
-#[pyclass(frozen, eq, module = "quorate")]
+/// A key returned by a scan, or an item of a group.
+#[pyclass(frozen, eq, generic, module = "quorate")]
 pub(crate) struct Scanned {
-    /// The bucket that contains the key.
-    #[pyo3(get)]
-    bucket: String,
-    key: Vec<u8>,
-    /// The number of live versions.
-    #[pyo3(get)]
-    siblings: usize,
-    /// The total size of the live values, in bytes.
-    #[pyo3(get)]
-    value_bytes: u64,
+    /// Without its values.
+    listed: quorate::Scanned,
     found: Option<Py<Found>>,
 }
 
@@ -57,7 +51,7 @@ impl ScanPages {
 
 /// An update in progress: read, merge, write, and retry if another writer stored a value in between.
 #[pyclass(frozen, module = "quorate._native")]
-pub(crate) struct Update(pub(crate) ProcessBound<Arc<bridge::Update>>);
+pub(crate) struct Update(pub(crate) ProcessBound<Arc<bridge::Update>>, pub(crate) Bytes);
 
 #[pymethods]
 impl Update {
@@ -82,27 +76,51 @@ impl Update {
 impl Scanned {
     pub(crate) fn new(
         py: Python<'_>,
-        scanned: quorate::Scanned,
+        mut listed: quorate::Scanned,
         layout: &Arc<Layout>,
-        resolver: Option<&Py<PyAny>>,
+        format: &Format,
     ) -> PyResult<Self> {
-        let found = scanned.found.as_ref().map(|found| Py::new(py, Found::new(py, found, layout, resolver)));
-        Ok(Self {
-            bucket: scanned.bucket,
-            key: scanned.key.to_vec(),
-            siblings: scanned.siblings,
-            value_bytes: scanned.value_bytes,
-            found: found.transpose()?,
-        })
+        // A copy, so that the reply it came in is not kept.
+        listed.key = Bytes::copy_from_slice(&listed.key);
+        let found = listed.found.take().map(|found| {
+            let (name, part) = (listed.name(), |part| listed.key.slice_ref(part));
+            let origin = Origin { bucket: name.bucket.into(), group: name.group.map(part), key: part(name.key) };
+            Py::new(py, Found::new(py, &found, layout, format, origin))
+        });
+        Ok(Self { found: found.transpose()?, listed })
     }
 }
 
 #[pymethods]
 impl Scanned {
-    /// The key.
+    /// The bucket that contains the key.
+    #[getter]
+    fn bucket(&self) -> &str {
+        self.listed.name().bucket
+    }
+
+    /// The item's group, or `None` for a plain key.
+    #[getter]
+    fn group<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyBytes>> {
+        self.listed.name().group.map(|group| PyBytes::new(py, group))
+    }
+
+    /// The key. For an item of a group, its sort key.
     #[getter]
     fn key<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        PyBytes::new(py, &self.key)
+        PyBytes::new(py, self.listed.name().key)
+    }
+
+    /// The number of live versions.
+    #[getter]
+    fn siblings(&self) -> usize {
+        self.listed.siblings
+    }
+
+    /// The total size of the live values, in bytes.
+    #[getter]
+    fn value_bytes(&self) -> u64 {
+        self.listed.value_bytes
     }
 
     /// The values, if the scan requested them.
@@ -111,20 +129,34 @@ impl Scanned {
         self.found.as_ref().map(|found| found.clone_ref(py))
     }
 
+    /// The same as `found.value`. Raises `InvalidRequestError` unless the values were requested.
+    #[getter]
+    fn value(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let unread = || error::invalid(py, "the values were not read; pass values=True to `scan` or `list`");
+        self.found.as_ref().ok_or_else(unread)?.get().value(py)
+    }
+
+    /// The token with which `scan(after=...)` resumes after this key, in any process or language.
+    #[getter]
+    fn cursor(&self) -> String {
+        self.listed.cursor()
+    }
+
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
-        let (bucket, key) = (pyo3::types::PyString::new(py, &self.bucket).repr()?, self.key(py).repr()?);
-        Ok(format!("Scanned(bucket={bucket}, key={key}, siblings={}, value_bytes={})", self.siblings, self.value_bytes))
+        let (bucket, key) = (pyo3::types::PyString::new(py, self.bucket()).repr()?, self.key(py).repr()?);
+        let group = self.group(py).map(|group| group.repr()).transpose()?;
+        let group = group.map(|group| format!(", group={group}")).unwrap_or_default();
+        let quorate::Scanned { siblings, value_bytes, .. } = self.listed;
+        Ok(format!("Scanned(bucket={bucket}{group}, key={key}, siblings={siblings}, value_bytes={value_bytes})"))
     }
 
     fn __hash__(&self) -> u64 {
-        hash_of(&(&self.bucket, &self.key))
+        hash_of(&(&self.listed.bucket, &self.listed.key))
     }
 }
 
 impl PartialEq for Scanned {
     fn eq(&self, other: &Self) -> bool {
-        let found = self.found.as_ref().map(Py::get) == other.found.as_ref().map(Py::get);
-        let rest = |scanned: &Self| (scanned.siblings, scanned.value_bytes);
-        found && self.bucket == other.bucket && self.key == other.key && rest(self) == rest(other)
+        self.listed == other.listed && self.found.as_ref().map(Py::get) == other.found.as_ref().map(Py::get)
     }
 }

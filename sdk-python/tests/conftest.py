@@ -7,7 +7,7 @@ import itertools
 import os
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypedDict, TypeVar
 
 import pytest
 
@@ -18,10 +18,17 @@ T = TypeVar("T")
 
 Run: TypeAlias = Callable[[Callable[[quorate.AsyncClient], Coroutine[Any, Any, T]]], T]
 
+
+class Timeouts(TypedDict):
+    timeout: float
+    attempt_timeout: float
+    connect_timeout: float
+
+
 RUN_SECONDS = 180
 """Longer than any test takes, so that a hang is a failure."""
 
-PATIENT: dict[str, Any] = {"timeout": 120, "attempt_timeout": 30, "connect_timeout": 10}
+PATIENT: Timeouts = {"timeout": 120, "attempt_timeout": 30, "connect_timeout": 10}
 """Timeouts for clients of tests that are not about time, so that they do not depend on how busy the machine is."""
 
 EXPIRING_SECONDS = 4.0

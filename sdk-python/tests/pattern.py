@@ -21,6 +21,13 @@ class Done:
 
 
 @dataclass
+class Value:
+    """A result in the types of JSON."""
+
+    value: object
+
+
+@dataclass
 class Changes:
     """Some changes that a watch has shown."""
 
@@ -136,6 +143,13 @@ def shown(result: Any) -> dict[str, Any]:
             return {"is": "absent"}
         case Done():
             return {"is": result.word}
+        case Value():
+            return {"is": "value", "value": result.value}
+        case quorate.Page():
+            page = cast("quorate.Page", result)
+            contents = [None if item.found is None else show(item.value) for item in page.items]
+            listed = {"keys": [show(item.key) for item in page.items], "values": contents}
+            return {"is": "page", **listed, "more": page.next is not None}
         case Changes():
             return {"is": "changes", "changes": [_change(change) for change in result.changes]}
         case bool():
@@ -155,7 +169,7 @@ def shown(result: Any) -> dict[str, Any]:
             return {"is": "error", "kind": kind, **{field: getattr(result, field) for field in fields}}
         case quorate.Found():
             siblings = sorted(result.siblings, key=lambda sibling: sibling.value)
-            assert sorted(result.values) == [sibling.value for sibling in siblings]
+            assert sorted(cast("quorate.Found", result).values) == [sibling.value for sibling in siblings]
             return {
                 "is": "found",
                 "values": [show(sibling.value) for sibling in siblings],

@@ -11,6 +11,7 @@ import functools
 import json
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime
 from typing import Any
 
 import pattern
@@ -22,15 +23,27 @@ UNTIL_SECONDS = 60
 UNTIL_PAUSE_SECONDS = 0.02
 """How long a step with `until` is repeated, and the pause between."""
 
-STEP_FIELDS = {"do", "client", "bucket", "session", "max_staleness_ms", "times", "until", "within_ms", "expect", "save", "why"}
+STEP_FIELDS = {"do", "client", "bucket", "group", "session", "max_staleness_ms", "times", "until", "within_ms", "expect", "save", "why"}
 CALL_FIELDS = {"level", "r", "w", "n", "timeout_ms"}
 READ, WRITE = ("level", "r", "n", "timeout"), ("level", "w", "n", "timeout")
+SCAN = ("values", "prefix", "after", "limit")
+LIST = (*SCAN, "start", "end", "reverse")
 CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
-    "get": ({"key", "single"}, READ),
+    "get": ({"key", "single", "renew_ms"}, (*READ, "renew")),
+    "get_value": ({"key", "codec"}, READ),
+    "touch": ({"key", "ttl_ms"}, ("ttl", "timeout")),
+    "counter": ({"key", "call", "by", "ttl_ms"}, ("by", "ttl", "level", "timeout")),
+    "set": ({"key", "call", "members", "ttl_ms"}, ("ttl", "level", "timeout")),
+    "map": ({"key", "call", "field", "fields", "value", "by", "count", "ttl_ms"}, ("by", "count", "ttl", "level", "timeout")),
+    "list": ({*LIST}, (*LIST, "level", "r", "timeout")),
+    "ensure_bucket": ({"conflict_rule"}, ("conflict_rule", "level")),
+    "buckets": (set(), ()),
+    "empty_bucket": (set(), ()),
+    "drop_bucket": (set(), ()),
     "lookup": ({"key"}, READ),
     "exists": ({"key"}, READ),
     "explain": ({"key"}, ()),
-    "put": ({"key", "value", "context", "ttl_ms"}, (*WRITE, "context", "ttl")),
+    "put": ({"key", "value", "codec", "context", "ttl_ms", "expires_at_ms"}, (*WRITE, "context", "ttl", "expires_at")),
     "delete": ({"key", "context"}, (*WRITE, "context")),
     "update": ({"key", "add", "ttl_ms"}, ("level", "r", "w", "n", "timeout", "ttl")),
     "increment": ({"key", "by", "ttl_ms"}, ("by", "ttl")),
@@ -42,8 +55,8 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "get_many": ({"keys"}, READ),
     "put_many": ({"entries", "ttl_ms"}, (*WRITE, "ttl")),
     "delete_many": ({"keys"}, WRITE),
-    "scan": ({"values"}, (*READ, "values")),
-    "scan_all": ({"values"}, (*READ, "values")),
+    "scan": ({*SCAN}, (*READ, *SCAN)),
+    "scan_all": ({*SCAN}, (*READ, *SCAN)),
     "watch": ({"prefix", "since", "resync", "close"}, ()),
     "watch_all": ({"prefix", "since", "resync", "close"}, ()),
     "changes": ({"watch", "key", "count"}, ()),
@@ -55,7 +68,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
 }
 """The fields of each call's step besides those of all, and the options that its method takes."""
 
-SETTINGS = {"endpoints", "level", "attempts", "fail_fast", "in_flight", "waiting", "zone"}
+SETTINGS = {"endpoints", "url", "lazy", "level", "attempts", "fail_fast", "in_flight", "waiting", "zone"}
 SETTINGS_IN_MS = {"timeout_ms", "attempt_timeout_ms", "connect_timeout_ms"}
 
 
@@ -71,6 +84,7 @@ class Scenario:
         self._bucket, self._world, self._blocking = bucket, world, blocking
         self._clients: dict[str, Any] = {}
         self._contexts = {"EMPTY": quorate.Context.EMPTY, "ABSENT": quorate.Context.ABSENT}
+        self._cursors: dict[str, str] = {}
         self._locks: dict[str, Any] = {}
         self._watches: dict[str, Any] = {}
         self._sessions: dict[str, quorate.Session] = {}
@@ -170,13 +184,44 @@ class Scenario:
                 await self._called(watch.close)
             return pattern.Done("watching")
         options = {option: self._option(option, step) for option in CALLS[name][1]}
-        method, arguments = getattr(about, name), self._arguments(name, step)
         given = {option: value for option, value in options.items() if value is not None}
+        if name in ("ensure_bucket", "buckets", "empty_bucket", "drop_bucket"):
+            return await self._manage(name, client, about.name, given)
+        method, arguments = getattr(about, name), self._arguments(name, step)
+        if name in ("counter", "set", "map"):
+            return await self._datatype(method(*arguments), step, given)
+        if name == "get_value":
+            return pattern.Value(await self._called(method, *arguments, **given))
         if name not in ("scan", "scan_all"):
             return await self._called(method, *arguments, **given)
         if self._blocking:
             return pattern.Scan(await asyncio.to_thread(lambda: list(method(**given))))
         return pattern.Scan([scanned async for scanned in method(**given)])
+
+    async def _datatype(self, handle: Any, step: dict[str, Any], options: dict[str, Any]) -> Any:
+        if not hasattr(handle, step["call"]):
+            raise Slip(f"a {step['do']} has no method {step['call']}")
+        arguments = [step[field] for field in ("field", "value") if field in step]
+        arguments += [*step.get("members", ()), *step.get("fields", ())]
+        result = await self._called(getattr(handle, step["call"]), *arguments, **options)
+        match step["do"], step["call"]:
+            case "counter", "get":
+                return pattern.Value(result)
+            case "set", "get":
+                return pattern.Value(sorted(result))
+            case "map", "get":
+                return pattern.Value([[name, result[name]] for name in sorted(result)])
+            case "map", "top":
+                return pattern.Value([list(pair) for pair in result])
+            case _:
+                return result
+
+    async def _manage(self, name: str, client: Any, bucket: str, options: dict[str, Any]) -> Any:
+        if name == "buckets":
+            rules = {info.name: info.conflict_rule for info in await self._called(client.buckets)}
+            return pattern.Value(rules.get(bucket))
+        result = await self._called(getattr(client, name), bucket, **options)
+        return pattern.Value(result) if name == "empty_bucket" else pattern.Done("done")
 
     def _bucket_of(self, step: dict[str, Any], client: Any) -> Any:
         options: dict[str, Any] = {}
@@ -184,7 +229,10 @@ class Scenario:
             options["session"] = self._sessions.setdefault(step["session"], quorate.Session())
         if "max_staleness_ms" in step:
             options["max_staleness"] = step["max_staleness_ms"] / 1000
-        return client.bucket(step.get("bucket", self._bucket), **options)
+        if "codec" in step:
+            options["codec"] = getattr(quorate.codecs, step["codec"])
+        bucket = client.bucket(step.get("bucket", self._bucket), **options)
+        return bucket.group(pattern.data(step["group"])) if "group" in step else bucket
 
     def _resume_session(self, step: dict[str, Any]) -> dict[str, Any]:
         """Goes on with a session by its token, or by a text."""
@@ -207,7 +255,7 @@ class Scenario:
     def _arguments(self, name: str, step: dict[str, Any]) -> list[Any]:
         match name:
             case "put":
-                return [pattern.data(step["key"]), pattern.data(step["value"])]
+                return [pattern.data(step["key"]), step["value"] if "codec" in step else pattern.data(step["value"])]
             case "compare_and_set":
                 return [pattern.data(step[field]) for field in ("key", "expected", "value")]
             case "update":
@@ -222,6 +270,14 @@ class Scenario:
     def _option(self, option: str, step: dict[str, Any]) -> Any:
         if option == "context":
             return self._saved(step["context"]) if "context" in step else None
+        if option in ("prefix", "start", "end") and option in step:
+            return pattern.data(step[option])
+        if option == "after" and option in step:
+            if step[option] not in self._cursors:
+                raise Slip(f"no cursor was saved as {step[option]}")
+            return self._cursors[step[option]]
+        if option == "expires_at" and "expires_at_ms" in step:
+            return datetime.fromtimestamp(step["expires_at_ms"] / 1000, UTC)
         milliseconds = step.get(f"{option}_ms")
         return step.get(option) if milliseconds is None else milliseconds / 1000
 
@@ -234,6 +290,8 @@ class Scenario:
                 raise Slip(f"no setting is called {unknown}")
             options = {key.removesuffix("_ms"): value / 1000 if key in SETTINGS_IN_MS else value for key, value in settings.items()}
             endpoints = options.pop("endpoints", self._world.endpoints)
+            if "url" in options:
+                endpoints = options.pop("url").replace("{endpoints}", endpoints)
             connect = quorate.connect if self._blocking else quorate.connect_async
             self._clients[name] = await self._called(connect, endpoints, **options)
         return self._clients[name]
@@ -256,7 +314,12 @@ class Scenario:
     def _save(self, step: dict[str, Any], context: object) -> None:
         if isinstance(context, pattern.Done):
             return
-        if isinstance(context, (quorate.Lock, quorate.AsyncLock)):
+        if step["do"] in ("list", "scan", "scan_all"):
+            listed: Any = context
+            cursor = listed.next if step["do"] == "list" else listed.keys and listed.keys[-1].cursor
+            if "save" in step and cursor:
+                self._cursors[step["save"]] = cursor
+        elif isinstance(context, (quorate.Lock, quorate.AsyncLock)):
             self._locks[step.get("save", "")] = context
         elif "save" in step:
             if not isinstance(context, quorate.Context):

@@ -33,7 +33,7 @@ def surface(name: str) -> dict[str, list[str]]:
     """The methods of each class, without those that begin with an underscore; connecting is a function of the package."""
     connect = quorate.connect if name == "blocking" else quorate.connect_async
     offered = {shown: members(kind) for shown, kind in (CLASSES[name] | VALUES).items()}
-    return {**offered, "Client": sorted([*offered["Client"], connect.__name__.removesuffix("_async")])}
+    return {**offered, "Client": sorted([*offered["Client"], connect.__name__.removesuffix("_async"), "from_env"])}
 
 
 def members(kind: type[Any]) -> list[str]:

@@ -18,7 +18,7 @@ import pytest
 import free_threaded
 import quorate
 from conftest import PATIENT
-from quorate import _async, _sync, resolvers
+from quorate import _async, _connect, _sync, codecs, resolvers
 from quorate.testing import LocalCluster
 
 ROOM = pathlib.Path(__file__).resolve().parents[1]
@@ -41,10 +41,11 @@ def test_both_clients_have_the_same_methods_with_the_same_parameters() -> None:
         (_sync.Bucket, _async.AsyncBucket),
         (_sync.Client, _async.AsyncClient),
         (_sync.Lock, _async.AsyncLock),
+        (_sync.Group, _async.AsyncGroup),
     ]:
         names = {name for name in dir(waits) if not name.startswith("_")}
         assert names == {name for name in dir(gives) if not name.startswith("_")} - {"aclose"}
-        for name in names - {"is_held", "key", "name", "ring", "token"}:
+        for name in names - {"bucket_name", "is_held", "key", "name", "ring", "token"}:
             one, other = (inspect.signature(getattr(kind, name)) for kind in (waits, gives))
             assert [str(each).split(":")[0] for each in one.parameters.values()] == [
                 str(each).split(":")[0] for each in other.parameters.values()
@@ -78,6 +79,9 @@ def test_the_examples_in_the_documentation_are_true(cluster: LocalCluster, monke
         names = {"db": db, "quorate": quorate, "Context": quorate.Context, "endpoints": cluster.endpoints}
         ended = doctest.testmod(_sync, extraglobs=names)
         assert ended.attempted > 30 and ended.failed == 0
+        for module in (_connect, codecs):
+            ended = doctest.testmod(module, extraglobs=names)
+            assert ended.attempted > 0 and ended.failed == 0
     ended = doctest.testmod(resolvers)
     assert ended.attempted >= 3 and ended.failed == 0
 

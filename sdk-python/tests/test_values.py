@@ -35,7 +35,7 @@ def test_the_empty_context_is_empty() -> None:
 
 def test_what_is_no_context_is_refused(db: Client, key: str) -> None:
     with pytest.raises(TypeError):
-        db.put(key, "value", context=b"bytes")  # type: ignore[arg-type]  # pyright: ignore
+        db.put(key, "value", context=b"bytes")  # type: ignore[call-overload]  # pyright: ignore
     with pytest.raises(TypeError):
         Context.from_bytes("text")  # type: ignore[arg-type]  # pyright: ignore
     with pytest.raises(quorate.InvalidRequestError):

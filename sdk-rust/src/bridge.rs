@@ -12,6 +12,9 @@
 //! sink receives exactly one result, or none after [`Client::withdraw`](crate::Client::withdraw) or once the sink is
 //! abandoned.
 //!
+//! For a group, a binding holds `Bucket::from(bucket.group(name))`, on which every call takes sort keys. It converts
+//! each [`Answer::Page`] with [`Page::from`](crate::Page), and takes the names of each item from [`Scanned::name`].
+//!
 //! ```no_run
 //! use std::{sync::Arc, time::{Duration, Instant}};
 //! use quorate::{Client, bridge::{self, Answer, Ask, CallOptions, Waiter}};
@@ -33,6 +36,7 @@
 
 mod ask;
 mod batch;
+mod buckets;
 mod call;
 mod events;
 pub mod log;
@@ -50,17 +54,23 @@ use std::{
 use bytes::Bytes;
 use dynamo::layout::{Level, NodeIndex};
 
-use crate::{Client, Completer, Error, Explanation, Lookup, Scanned, Stats, Stored};
+use crate::{
+    Client, Completer, Error, Explanation, Lookup, Scanned, Stats, Stored,
+    types::{self, Kind},
+};
 
 pub use crate::{
+    buckets::parse_conflict_rule,
     entry::{DeleteEntry, PutEntry},
     events::Event,
+    list::ListOptions,
     lock::LockHandle,
     update::Update,
 };
+pub use buckets::BucketCall;
 pub use call::{Ticket, connect};
 pub use outbox::Outbox;
-pub use pages::{ScanOptions, ScanPages, WatchOptions};
+pub use pages::{ScanOptions, ScanPages, ScanRange, WatchOptions, cursor};
 pub use request::{LockCall, Request};
 pub use waiter::Waiter;
 
@@ -68,11 +78,19 @@ pub use waiter::Waiter;
 ///
 /// The child's only thread must call this before anything else in this crate, because locks and counters that the
 /// parent's threads held during the fork are never released in the child. The child must neither use nor drop clients
-/// created before the fork. Undrained [`log`] records stay with the parent, and a callback registered with
+/// created before the fork, except lazy ones that had made no call. Undrained [`log`] records stay with the parent, and a callback registered with
 /// [`log::on_records`] must be registered again.
 pub fn forked_child() {
     log::forked_child();
     waiter::forked_child();
+}
+
+/// Decodes a stored counter, set or map, such as the value of a watch's change, into the texts that [`Request::View`]
+/// returns. `None` for any other value.
+pub fn view(value: &Bytes) -> Option<(Kind, Vec<Bytes>)> {
+    let state = dynamo::crdt::State::decode(value)?;
+    let kind = state.kind()?;
+    Some((Kind::of(kind), types::flatten(state.value(kind))))
 }
 
 /// Options for one call. A field that is `None` or 0 uses the bucket's default.
@@ -178,7 +196,7 @@ pub enum Answer {
     Values(Vec<Bytes>),
     /// The result of [`Ask::UpdateWrite`]. `None` means that another writer got there first: read and merge again.
     Updated(Option<Stored>),
-    /// The result of [`Ask::ScanPage`]. An empty page marks the end of a scan.
+    /// The result of [`Ask::ScanPage`], where an empty page marks the end of a scan, or of [`Request::List`].
     Page(Vec<Scanned>),
     /// The result of [`Ask::Explain`].
     Explanation(Box<Explanation>),

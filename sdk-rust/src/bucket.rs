@@ -8,9 +8,9 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    ident::BUCKET_DEFAULT,
-    layout::{BucketProperties, ConflictRule, Level},
-    operation::{Action, Address, Basis, Consistency, Operation, Reply},
+    ident::{BUCKET_DEFAULT, item_key, items_name},
+    layout::{Level, bucket_of_str},
+    operation::{Action, Address, Basis, Operation, Reply},
 };
 use schema::convert::TraceContext;
 
@@ -25,28 +25,35 @@ use crate::{
 #[derive(Clone)]
 pub struct Bucket {
     handle: Arc<Handle>,
+    /// The name that its keys are stored under.
     name: Bytes,
+    /// Set in the handle of a [`Group`](crate::Group): its keys are sort keys.
+    group: Option<Bytes>,
     defaults: Defaults,
-    /// The client's default level, if it has one.
-    client_level: Consistency,
 }
 
 impl Bucket {
     pub(crate) fn new(handle: Arc<Handle>, name: &str, defaults: Defaults) -> Self {
-        Self { handle, name: name_bytes(name), defaults, client_level: Consistency::default() }
+        Self { handle, name: name_bytes(name), group: None, defaults }
     }
 
-    pub(crate) fn with_client_level(self, client_level: Consistency) -> Self {
-        Self { client_level, ..self }
-    }
-
-    /// For calls that only strong buckets take, which the client may not know to be strong yet.
+    /// For calls that only strong buckets take, which the client may not know to be strong yet. They accept `quorum`.
     pub(crate) fn without_client_level(&self) -> Self {
-        self.clone().with_client_level(Consistency::default())
+        let is_left_to_client =
+            self.defaults.consistency.level.is_none() && self.handle.shared.config.level.level.is_some();
+        if is_left_to_client { self.clone().level(Level::Quorum) } else { self.clone() }
     }
 
     pub(crate) fn named(&self, name: &str) -> Self {
-        Self { name: name_bytes(name), ..self.clone() }
+        Self { name: name_bytes(name), group: None, ..self.clone() }
+    }
+
+    pub(crate) fn in_group(&self, group: Bytes) -> Self {
+        Self { name: items_name(self.name()).into(), group: Some(group), ..self.clone() }
+    }
+
+    pub(crate) fn group_name(&self) -> Option<&Bytes> {
+        self.group.as_ref()
     }
 
     pub(crate) fn handle(&self) -> &Arc<Handle> {
@@ -57,40 +64,16 @@ impl Bucket {
         &self.name
     }
 
-    /// The defaults of its requests under the present layout.
+    /// The defaults of its requests, without the client's level.
     pub(crate) fn defaults(&self) -> Defaults {
-        let consistency = self.consistency(|| {
-            let layout = self.handle.shared.layout();
-            layout.buckets.get(self.name()).is_none_or(|properties| leaves_level_to(properties, self.client_level))
-        });
-        Defaults { consistency, ..self.defaults }
-    }
-
-    /// The consistency of a scan of all buckets, which has one level for all: the client's, unless that weakens a bucket.
-    pub(crate) fn consistency_of_all_buckets(&self) -> Consistency {
-        self.consistency(|| {
-            let layout = self.handle.shared.layout();
-            let is_weak = matches!(self.client_level.level, Some(Level::One | Level::Available));
-            !is_weak || layout.buckets.values().all(|properties| leaves_level_to(properties, self.client_level))
-        })
-    }
-
-    /// What was set on this handle, with the client's level if the handle has none and that level applies.
-    fn consistency(&self, client_level_applies: impl FnOnce() -> bool) -> Consistency {
-        let mut consistency = self.defaults.consistency;
-        if consistency.level.is_none() && self.client_level.level.is_some() && client_level_applies() {
-            consistency.level = self.client_level.level;
-            if self.client_level.is_atomic() {
-                consistency.set_atomic();
-            }
-        }
-        consistency
+        self.defaults
     }
 
     /// Returns the bucket's name.
     pub fn name(&self) -> &str {
         // `Client::bucket` made it from a `str`.
-        std::str::from_utf8(&self.name).unwrap_or_default()
+        let stored = std::str::from_utf8(&self.name).unwrap_or_default();
+        if self.group.is_some() { bucket_of_str(stored) } else { stored }
     }
 
     /// Sets the default consistency level for requests made through this handle.
@@ -166,7 +149,7 @@ impl Bucket {
 
     /// Reads a key. Returns `None` if it has no value.
     pub fn get(&self, key: impl IntoBytes) -> Get {
-        Get(self.request(key, Action::Get { without_values: false }))
+        Get(self.request(key, Action::Get { without_values: false }).with_origin())
     }
 
     /// Writes a value.
@@ -192,7 +175,7 @@ impl Bucket {
     /// Reads multiple keys and returns one result per key.
     pub fn get_many<K: IntoBytes>(&self, keys: impl IntoIterator<Item = K>) -> Batch<Option<Found>> {
         let get = |key: K| Ok(self.operation(key, Action::Get { without_values: false }));
-        self.batch(keys.into_iter().map(get), |reply| Lookup::from_reply(reply).map(Lookup::found))
+        self.batch(keys.into_iter().map(get), |reply| Lookup::from_reply(reply).map(Lookup::found)).with_keys()
     }
 
     /// Writes multiple values and returns one result per entry. Entries are key-value pairs, or [`PutEntry`]s with
@@ -222,8 +205,13 @@ impl Bucket {
 
     /// Returns a key's partition and owners, and the nodes that would currently coordinate its requests.
     pub async fn explain(&self, key: impl IntoBytes) -> Result<Explanation, Error> {
-        let address = Address::new(self.name.clone(), key.into_bytes());
-        crate::view::explain(&self.handle.shared, address).await
+        self.ready().await?;
+        crate::view::explain(&self.handle.shared, self.address(key)).await
+    }
+
+    /// Waits until the client is connected. A call must do so before it reads the layout; operations wait by themselves.
+    pub(crate) async fn ready(&self) -> Result<(), Error> {
+        self.handle.shared.ready(crate::deadline::after(self.defaults.timeout)).await
     }
 
     /// Carries out one operation by a deadline.
@@ -231,9 +219,20 @@ impl Bucket {
         Request::with_deadline(Arc::clone(self.handle.fresh()), operation, deadline, self.defaults.trace).await
     }
 
+    /// Where a key of this handle is stored. Every operation gets its address here, so all of them work in groups.
+    pub(crate) fn address(&self, key: impl IntoBytes) -> Address {
+        Address::new(self.name.clone(), self.stored_key(key.into_bytes()))
+    }
+
+    pub(crate) fn stored_key(&self, key: Bytes) -> Bytes {
+        match &self.group {
+            Some(group) => item_key(group, &key),
+            None => key,
+        }
+    }
+
     pub(crate) fn operation(&self, key: impl IntoBytes, action: Action) -> Operation {
-        let address = Address::new(self.name.clone(), key.into_bytes());
-        Operation { address, consistency: self.defaults().consistency, action }
+        Operation { address: self.address(key), consistency: self.defaults().consistency, action }
     }
 
     /// Whether it is a strong bucket, as far as the client knows.
@@ -267,9 +266,16 @@ impl Bucket {
         Batch::new(Arc::clone(&self.handle), (timeout, trace), operations.collect(), read)
     }
 
+    /// A request that fails at once if its action could not be made.
+    pub(crate) fn checked_request(&self, key: impl IntoBytes, action: Result<Action, Error>) -> Request {
+        match action {
+            Ok(action) => self.request(key, action),
+            Err(error) => self.request(key, Action::Get { without_values: true }).failing(error),
+        }
+    }
+
     fn request(&self, key: impl IntoBytes, action: Action) -> Request {
-        let address = Address::new(self.name.clone(), key.into_bytes());
-        Request::new(Arc::clone(&self.handle), self.defaults(), address, action)
+        Request::new(Arc::clone(&self.handle), self.defaults(), self.address(key), action)
     }
 }
 
@@ -277,20 +283,6 @@ impl fmt::Debug for Bucket {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Bucket").field("name", &self.name()).finish_non_exhaustive()
     }
-}
-
-/// Whether a client's default level applies to a bucket that was created with these properties.
-///
-/// The layout does not say whether `available` was chosen or is the default, so a client may raise it, but not lower it.
-/// `atomic` can't be a bucket's level, and only adds to `quorum`.
-fn leaves_level_to(properties: &BucketProperties, client: Consistency) -> bool {
-    let is_plain = properties.conflict_rule != ConflictRule::Strong && (properties.r, properties.w) == (0, 0);
-    is_plain
-        && match properties.level {
-            Level::Available => client.level != Some(Level::One),
-            Level::Quorum => client.is_atomic(),
-            Level::One | Level::All => false,
-        }
 }
 
 /// Whether it is a valid bucket name is checked with each operation, which then returns the error.

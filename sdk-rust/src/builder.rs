@@ -1,14 +1,16 @@
 //! The settings of a client.
 
-use std::{path::PathBuf, time::Duration};
+use std::{env, path::PathBuf, sync::OnceLock, time::Duration};
 
-use dynamo::{layout::Level, operation::Consistency};
+use dynamo::{ident::BUCKET_DEFAULT, layout::Level, operation::Consistency};
+use wire::TlsFiles;
 
 use crate::{
     Error,
     credentials::{Credentials, TokenSource},
     deadline,
     driver::{Config, endpoints},
+    url::Url,
 };
 
 /// Timeout of an operation, retries included: what a person still takes for prompt.
@@ -34,14 +36,25 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Configures a client. Unset options have the same defaults as [`Client::connect`](crate::Client::connect).
 #[derive(Clone, Debug)]
-#[must_use = "a builder does nothing until `connect`"]
-pub struct Builder(Config, Consistency);
+#[must_use = "a builder does nothing until `connect` or `lazy`"]
+pub struct Builder {
+    /// The defaults, and the settings that no URL can carry.
+    config: Config,
+    /// The other settings, from three sources in descending order of precedence.
+    explicit: Url,
+    url: Url,
+    environment: Url,
+    /// The first malformed URL or address.
+    error: Option<Error>,
+}
 
 impl Default for Builder {
     fn default() -> Self {
         let config = Config {
             endpoints: Vec::new(),
             name: concat!("quorate-rust/", env!("CARGO_PKG_VERSION")).to_owned(),
+            bucket: BUCKET_DEFAULT.to_owned(),
+            level: Consistency::default(),
             zone: None,
             timeout: TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
@@ -56,19 +69,63 @@ impl Default for Builder {
             credentials: Credentials::default(),
             #[cfg(feature = "traces")]
             traces_endpoint: None,
-            tracer: None,
+            tracer: OnceLock::new(),
         };
-        Self(config, Consistency::default())
+        Self { config, explicit: Url::default(), url: Url::default(), environment: Url::default(), error: None }
     }
 }
 
 impl Builder {
-    /// Adds seed addresses as a comma-separated list of `host:port`. The default port is 7601.
+    /// Returns a builder that is configured by the environment, like the `quorate` command.
+    ///
+    /// It uses `QUORATE_URL`, or else `QUORATE_ENDPOINTS`, or else `127.0.0.1:7601`. Credentials that the URL lacks come
+    /// from `QUORATE_TOKEN_FILE` or `QUORATE_TOKEN`, `QUORATE_TLS_CA`, `QUORATE_TLS_CERTIFICATE`, `QUORATE_TLS_KEY` and
+    /// `QUORATE_TLS_SERVER_NAME`. The builder's methods override all of them.
+    pub fn from_env() -> Self {
+        Self::from_variables(|name| env::var_os(name).map(|value| value.to_string_lossy().into_owned()))
+    }
+
+    /// Like [`Builder::from_env`], for a language whose runtime keeps its own copy of the environment.
+    #[doc(hidden)]
+    pub fn from_variables(lookup: impl Fn(&str) -> Option<String>) -> Self {
+        match Url::from_variables(lookup) {
+            Ok((url, environment)) => Self { url, environment, ..Self::default() },
+            Err(error) => Self { error: Some(error), ..Self::default() },
+        }
+    }
+
+    /// Takes the settings from a URL: `quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?NAME=VALUE&…]`, or `quorates://`
+    /// to require TLS. It replaces an earlier URL.
+    ///
+    /// The parameters are `level`, `timeout`, `attempt_timeout`, `connect_timeout`, `zone`, `tls_ca`, `tls_certificate`,
+    /// `tls_key`, `tls_server_name` and `token_file`. The builder's other methods override the URL, whether they are
+    /// called before or after this one. If the URL is malformed, [`Builder::connect`] and [`Builder::lazy`] fail.
+    pub fn url(mut self, url: &str) -> Self {
+        self.url = self.parse(url);
+        self
+    }
+
+    /// Like [`Builder::url`], for the `quorate` command.
+    #[doc(hidden)]
+    pub fn parsed_url(self, url: Url) -> Self {
+        Self { url, ..self }
+    }
+
+    /// Adds seed addresses as a comma-separated list of `host:port`. The default port is 7601. A [URL](Builder::url) is
+    /// also accepted, with its settings.
     ///
     /// One address is enough, but listing several lets the client connect while a node is down.
     pub fn endpoints(mut self, endpoints: &str) -> Self {
-        let endpoints = endpoints.split(',').map(str::trim).filter(|endpoint| !endpoint.is_empty());
-        self.0.endpoints.extend(endpoints.map(str::to_owned));
+        let mut url = self.parse(endpoints);
+        self.explicit.endpoints.append(&mut url.endpoints);
+        self.explicit.requires_tls |= url.requires_tls;
+        self.url = url.or(self.url);
+        self
+    }
+
+    /// Sets the bucket that the client's own methods use. The default is `default`.
+    pub fn bucket(mut self, name: impl Into<String>) -> Self {
+        self.explicit.bucket = Some(name.into());
         self
     }
 
@@ -76,51 +133,51 @@ impl Builder {
     ///
     /// Required if an address starts with `quorates://`. If the file changes, new connections use the new contents.
     pub fn tls_ca(mut self, path: impl Into<PathBuf>) -> Self {
-        self.0.credentials.files.ca = path.into();
+        self.explicit.tls_ca = Some(path.into());
         self
     }
 
     /// Sets the client certificate (a PEM file). The client authenticates as the user in the certificate's common name.
     /// Requires [`Builder::tls_key`].
     pub fn tls_certificate(mut self, path: impl Into<PathBuf>) -> Self {
-        self.0.credentials.files.certificate = Some(path.into());
+        self.explicit.tls_certificate = Some(path.into());
         self
     }
 
     /// Sets the private key for the client certificate (an unencrypted PEM file).
     pub fn tls_key(mut self, path: impl Into<PathBuf>) -> Self {
-        self.0.credentials.files.key = Some(path.into());
+        self.explicit.tls_key = Some(path.into());
         self
     }
 
     /// Sets the name to verify in every node's certificate, in place of the host in the node's address.
     pub fn tls_server_name(mut self, name: impl Into<String>) -> Self {
-        self.0.credentials.files.server_name = Some(name.into());
+        self.explicit.tls_server_name = Some(name.into());
         self
     }
 
     /// Authenticates with a user's token, as printed by `quorate auth token`.
     pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.0.credentials.token = Some(TokenSource::Text(token.into()));
+        self.explicit.token = Some(TokenSource::Text(token.into()));
         self
     }
 
     /// Reads the token from a file. When the file changes, the client reconnects with the new token without failing any
     /// operation.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.0.credentials.token = Some(TokenSource::File(path.into()));
+        self.explicit.token = Some(TokenSource::File(path.into()));
         self
     }
 
     /// Sets the name that identifies this client in the nodes' logs.
     pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.0.name = name.into();
+        self.config.name = name.into();
         self
     }
 
     /// Sets the zone this client runs in. Reads prefer nodes in the same zone.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
-        self.0.zone = Some(zone.into());
+        self.explicit.zone = Some(zone.into());
         self
     }
 
@@ -132,79 +189,79 @@ impl Builder {
     /// the client flushes the remaining spans.
     #[cfg(feature = "traces")]
     pub fn traces_endpoint(mut self, endpoint: impl Into<String>) -> Self {
-        self.0.traces_endpoint = Some(endpoint.into());
+        self.config.traces_endpoint = Some(endpoint.into());
         self
     }
 
     /// Sets the consistency level for buckets that have none configured in the cluster. A level set on a request or on
     /// a [`Bucket`](crate::Bucket) overrides both.
     pub fn level(mut self, level: Level) -> Self {
-        self.1 = Consistency { level: Some(level), ..Consistency::default() };
+        self.explicit.level = Some(Consistency { level: Some(level), ..Consistency::default() });
         self
     }
 
     /// Like [`Builder::level`], for the `atomic` level. See [`Get::atomic`](crate::Get::atomic).
     pub fn atomic(mut self) -> Self {
-        self.1 = Consistency::ATOMIC;
+        self.explicit.level = Some(Consistency::ATOMIC);
         self
     }
 
     /// Sets the timeout for an operation, including retries. The default is 2 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.0.timeout = timeout;
+        self.explicit.timeout = Some(timeout);
         self
     }
 
     /// Sets the timeout for a single attempt. The default is 500 ms. Large values get extra time according to their
     /// size.
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
-        self.0.attempt_timeout = timeout;
+        self.explicit.attempt_timeout = Some(timeout);
         self
     }
 
     /// Sets the timeout for connecting to a node. The default is 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
-        self.0.connect_timeout = timeout;
+        self.explicit.connect_timeout = Some(timeout);
         self
     }
 
     /// Limits the number of attempts per operation (at least one). By default, retryable failures are retried until the
     /// timeout.
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.0.attempts_max = Some(attempts.max(1));
+        self.config.attempts_max = Some(attempts.max(1));
         self
     }
 
     /// Fails an operation as soon as no owner of its key can serve it, instead of retrying until the timeout. Each
     /// owner is still tried once.
     pub fn fail_fast(mut self, fail_fast: bool) -> Self {
-        self.0.fail_fast = fail_fast;
+        self.config.fail_fast = fail_fast;
         self
     }
 
     /// Sets the maximum number of operations in flight. Additional operations are queued. The default is 1,024.
     pub fn in_flight(mut self, operations: usize) -> Self {
-        self.0.in_flight_max = operations.max(1);
+        self.config.in_flight_max = operations.max(1);
         self
     }
 
     /// Sets the maximum number of operations in flight or queued. Additional operations fail with
     /// [`Error::Overloaded`]. The default is 65,536.
     pub fn waiting(mut self, operations: usize) -> Self {
-        self.0.waiting_max = operations.max(1);
+        self.config.waiting_max = operations.max(1);
         self
     }
 
     /// Sets the number of I/O threads, each with its own connections. The default is 1.
     pub fn io_threads(mut self, threads: usize) -> Self {
-        self.0.io_threads = threads.clamp(1, IO_THREADS_MAX);
+        self.config.io_threads = threads.clamp(1, IO_THREADS_MAX);
         self
     }
 
     /// Sets how often the client polls for a newer layout. The default is 30 s. Replies from nodes usually announce a
     /// change sooner.
     pub fn refresh_interval(mut self, interval: Duration) -> Self {
-        self.0.refresh_interval = interval.max(Duration::from_millis(1));
+        self.config.refresh_interval = interval.max(Duration::from_millis(1));
         self
     }
 
@@ -212,36 +269,60 @@ impl Builder {
     /// measure the benefit of ring-aware routing. It is hidden because it only slows applications down.
     #[doc(hidden)]
     pub fn random_node(mut self, random_node: bool) -> Self {
-        self.0.random_node = random_node;
+        self.config.random_node = random_node;
         self
     }
 
     /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints.
     pub fn connect_within(&self) -> Duration {
-        endpoints::connect_within(&self.0)
+        endpoints::connect_within(&self.merged().0)
     }
 
-    pub(crate) fn client_level(&self) -> Consistency {
-        self.1
-    }
-
-    pub(crate) fn into_config(mut self) -> Result<Config, Error> {
-        if self.0.endpoints.is_empty() {
+    /// Checks the settings, without any I/O.
+    pub(crate) fn into_config(self) -> Result<Config, Error> {
+        if let Some(error) = self.error {
+            return Err(error);
+        }
+        let (config, requires_tls) = self.merged();
+        if config.endpoints.is_empty() {
             return Err(Error::invalid("endpoints: none given; specify at least one node as host:port"));
         }
-        self.0.credentials.load(&self.0.endpoints)?;
-        for endpoint in &mut self.0.endpoints {
-            *endpoint = wire::endpoint(endpoint).map_err(|error| Error::invalid(format!("endpoints: {error}")))?;
-        }
-        #[cfg(feature = "traces")]
-        if let Some(endpoint) = &self.0.traces_endpoint {
-            self.0.tracer = Some(std::sync::Arc::new(crate::trace::sending::Sender::new(endpoint, &self.0.name)?));
-        }
+        config.credentials.check(requires_tls)?;
+        Ok(config)
+    }
+
+    /// The settings of all sources, and whether one of them requires TLS.
+    fn merged(&self) -> (Config, bool) {
+        let (set, config) =
+            (self.explicit.clone().or(self.url.clone()).or(self.environment.clone()), self.config.clone());
         // The client adds these to the present time.
-        let Config { timeout, attempt_timeout, connect_timeout, refresh_interval, .. } = &mut self.0;
-        for time in [timeout, attempt_timeout, connect_timeout, refresh_interval] {
-            *time = (*time).min(deadline::TIMEOUT_MAX);
-        }
-        Ok(self.0)
+        let bounded = |time: Duration| time.min(deadline::TIMEOUT_MAX);
+        let files = TlsFiles {
+            ca: set.tls_ca.unwrap_or_default(),
+            certificate: set.tls_certificate,
+            key: set.tls_key,
+            server_name: set.tls_server_name,
+        };
+        let config = Config {
+            endpoints: set.endpoints,
+            bucket: set.bucket.unwrap_or(config.bucket),
+            level: set.level.unwrap_or(config.level),
+            zone: set.zone,
+            timeout: bounded(set.timeout.unwrap_or(config.timeout)),
+            attempt_timeout: bounded(set.attempt_timeout.unwrap_or(config.attempt_timeout)),
+            connect_timeout: bounded(set.connect_timeout.unwrap_or(config.connect_timeout)),
+            refresh_interval: bounded(config.refresh_interval),
+            credentials: Credentials { files, token: set.token, tls: OnceLock::new() },
+            ..config
+        };
+        (config, set.requires_tls)
+    }
+
+    /// Keeps only the error of malformed text, which may contain a token.
+    fn parse(&mut self, text: &str) -> Url {
+        Url::parse(text).unwrap_or_else(|error| {
+            self.error.get_or_insert(error);
+            Url::default()
+        })
     }
 }

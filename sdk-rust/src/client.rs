@@ -1,24 +1,24 @@
 //! The client: a handle that can be cloned and shared freely, over I/O threads of its own.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, mpsc},
     time::{Duration, Instant},
 };
 
 use dynamo::{
-    ident::{BUCKET_DEFAULT, OpId},
+    ident::OpId,
     layout::{Layout, NodeIndex},
     operation::{Consistency, Operation},
 };
 use schema::convert::Status;
-use tokio::sync::oneshot;
 
 use crate::{
     Batch, Bucket, Builder, Completer, Delete, DeleteEntry, Error, Exists, Explanation, Found, Get, IntoBytes, Put,
-    PutEntry, Scan, Stats, Stored,
+    PutEntry, Scan, Stats, Stored, Touch, deadline,
     driver::{Shared, bootstrap},
     handle::Handle,
     request::Defaults,
+    types,
 };
 
 /// A client for one cluster.
@@ -33,9 +33,15 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to a cluster. `endpoints` is a comma-separated list of `host:port` seed addresses.
+    /// Connects to a cluster. `endpoints` is a [URL](Builder::url) or a comma-separated list of `host:port` seed
+    /// addresses.
     pub async fn connect(endpoints: impl AsRef<str>) -> Result<Self, Error> {
         Self::builder().endpoints(endpoints.as_ref()).connect().await
+    }
+
+    /// Connects to the cluster that the environment names. See [`Builder::from_env`].
+    pub async fn from_env() -> Result<Self, Error> {
+        Builder::from_env().connect().await
     }
 
     /// Returns a builder for configuring a client.
@@ -46,11 +52,17 @@ impl Client {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let defaults =
             Defaults { consistency: Consistency::default(), timeout: shared.config.timeout, ttl: None, trace: None };
-        Self { bucket: Bucket::new(Arc::new(Handle::new(shared)), BUCKET_DEFAULT, defaults) }
+        Self { bucket: Bucket::new(Arc::new(Handle::new(Arc::clone(&shared))), &shared.config.bucket, defaults) }
     }
 
-    pub(crate) fn with_level(self, level: Consistency) -> Self {
-        Self { bucket: self.bucket.with_client_level(level) }
+    /// The client of a bucket, with that bucket and its options as its own.
+    pub(crate) fn of(bucket: &Bucket) -> Self {
+        Self { bucket: bucket.outside() }
+    }
+
+    /// Waits until a [lazy](Builder::lazy) client is connected, for at most its timeout. Other calls do this themselves.
+    pub async fn ready(&self) -> Result<(), Error> {
+        self.bucket.ready().await
     }
 
     /// Returns a handle to the named bucket, on which you can set default options.
@@ -102,18 +114,54 @@ impl Client {
         self.bucket.update(key, merge).await
     }
 
+    /// Extends the life of a key in the default bucket. See [`Bucket::touch`].
+    pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
+        self.bucket.touch(key, ttl)
+    }
+
+    /// Returns a handle to a counter in the default bucket.
+    pub fn counter(&self, key: impl IntoBytes) -> types::Counter {
+        self.bucket.counter(key)
+    }
+
+    /// Returns a handle to a set in the default bucket.
+    pub fn set(&self, key: impl IntoBytes) -> types::Set {
+        self.bucket.set(key)
+    }
+
+    /// Returns a handle to a map in the default bucket.
+    pub fn map(&self, key: impl IntoBytes) -> types::Map {
+        self.bucket.map(key)
+    }
+
     /// Scans the keys of the default bucket, one partition at a time.
     pub fn scan(&self) -> Scan {
         self.bucket.scan()
     }
 
-    /// Scans the keys of all buckets, one partition at a time.
+    /// Scans the keys of all buckets, one partition at a time. This includes the items of groups; see
+    /// [`Scanned`](crate::Scanned).
     pub fn scan_all(&self) -> Scan {
         self.bucket.scan().all_buckets()
     }
 
     /// Returns the client's current ring layout: nodes, partitions and owners.
+    ///
+    /// A [lazy](Builder::lazy) client that is not connected yet blocks the thread until it is, for at most its timeout,
+    /// and returns a layout without members if it can't connect. Async code should await [`Client::ready`] first.
     pub fn ring(&self) -> Arc<Layout> {
+        let shared = self.shared();
+        if !shared.is_connected() {
+            let (sender, ended) = mpsc::channel::<()>();
+            shared.when_connected(deadline::after(shared.config.timeout), move |_| drop(sender));
+            _ = ended.recv_timeout(shared.config.timeout);
+        }
+        shared.layout()
+    }
+
+    /// Like [`Client::ring`], but never connects or blocks. For language bindings, to name the nodes in an answer.
+    #[doc(hidden)]
+    pub fn cached_ring(&self) -> Arc<Layout> {
         self.shared().layout()
     }
 
@@ -125,12 +173,15 @@ impl Client {
 
     /// Returns the client's statistics and its view of each node.
     pub async fn stats(&self) -> Result<Stats, Error> {
+        self.ready().await?;
         crate::view::stats(self.shared()).await
     }
 
-    /// Measures the round-trip time to each node. Results are keyed by the node's index in [`Client::ring`].
+    /// Measures the round-trip time to each node. Results are keyed by the node's index in [`Client::ring`]. There
+    /// are none if a lazy client can't connect.
     pub async fn ping(&self) -> Vec<(NodeIndex, Result<Duration, Error>)> {
-        let layout = self.ring();
+        _ = self.ready().await;
+        let layout = self.cached_ring();
         let count = u16::try_from(layout.members.len()).unwrap_or(u16::MAX);
         let ping = |at| async move { (NodeIndex(at), self.ping_node(NodeIndex(at)).await) };
         futures_util::future::join_all((0..count).map(ping)).await
@@ -138,7 +189,7 @@ impl Client {
 
     /// Measures the round-trip time to one node.
     pub async fn ping_node(&self, node: NodeIndex) -> Result<Duration, Error> {
-        let (id, budget) = (self.node(node).id()?, self.shared().config.timeout);
+        let (id, budget) = (self.node(node).id().await?, self.shared().config.timeout);
         self.shared().on_thread(0, move |driver| driver.ping(id, budget)).await?
     }
 
@@ -167,7 +218,7 @@ impl Client {
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
-        self.bucket.handle().submit(operation, deadline, None, token, completer)
+        self.bucket.handle().submit_with_level(Consistency::default(), operation, (deadline, None), token, completer)
     }
 
     /// Cancels a pending operation. Its completer is not called, unless that call is already in progress. A write that
@@ -192,19 +243,39 @@ impl Builder {
     /// [`Builder::connect_within`] has elapsed, unless `fail_fast` is set. If the addresses belong to different
     /// clusters, connecting fails with `wrong_cluster`, regardless of which responds first.
     pub async fn connect(self) -> Result<Client, Error> {
-        let (sender, receiver) = oneshot::channel();
-        let level = self.client_level();
-        // If the caller has dropped the future, dropping the client closes it.
-        bootstrap::start(self.into_config()?, move |shared| {
-            drop(sender.send(shared.map(|shared| Client::new(shared).with_level(level))));
-        });
-        receiver.await.map_err(|_| Error::internal("the I/O thread exited before it was ready"))?
+        let client = self.loaded()?;
+        // The attempt has timeouts of its own.
+        client.shared().ready(deadline::after(Duration::MAX)).await?;
+        Ok(client)
+    }
+
+    /// Returns a client that connects at its first call. Until then it does no I/O and starts no thread, so it can be
+    /// created in a `static` or before a `fork`. This method fails only if the settings are malformed.
+    ///
+    /// Calls made while the client connects wait within their own timeouts, and keep their order. If the attempt fails,
+    /// they fail with its error, and the next call tries again.
+    ///
+    /// ```no_run
+    /// use std::sync::LazyLock;
+    /// use quorate::{Builder, Client};
+    ///
+    /// static DB: LazyLock<Client> = LazyLock::new(|| Builder::from_env().lazy().expect("QUORATE_URL is valid"));
+    /// ```
+    pub fn lazy(self) -> Result<Client, Error> {
+        Ok(Client::new(bootstrap::prepare(self.into_config()?)))
+    }
+
+    /// A lazy client whose files have been read.
+    pub(crate) fn loaded(self) -> Result<Client, Error> {
+        let client = self.lazy()?;
+        client.shared().config.load()?;
+        Ok(client)
     }
 }
 
 impl std::fmt::Debug for Client {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let layout = self.ring();
+        let layout = self.cached_ring();
         formatter
             .debug_struct("Client")
             .field("epoch", &layout.epoch)

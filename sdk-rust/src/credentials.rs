@@ -1,47 +1,48 @@
 //! What a client shows the nodes: a certificate, a token, or nothing. Files are read again for new connections, and a changed
 //! token replaces the present ones, so that a running client follows a rotation.
 
-use std::{fmt, fs, path::PathBuf, sync::Arc};
+use std::{
+    fmt, fs,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use wire::{Tls, TlsFiles};
 
 use crate::Error;
 
-/// The scheme of addresses that must be reached with TLS.
-const TLS_SCHEME: &str = "quorates://";
-
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(crate) files: TlsFiles,
-    /// Loaded when the client is started.
-    pub(crate) tls: Option<Arc<Tls>>,
+    /// Loaded before the first connection.
+    pub(crate) tls: OnceLock<Arc<Tls>>,
     pub(crate) token: Option<TokenSource>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) enum TokenSource {
     Text(String),
     File(PathBuf),
 }
 
 impl Credentials {
-    /// Loads the files for TLS, if there are any. Some of the endpoints may demand TLS.
-    pub(crate) fn load(&mut self, endpoints: &[String]) -> Result<(), Error> {
-        let is_given = self.files != TlsFiles::default();
-        if self.files.ca.as_os_str().is_empty() {
-            let demands = |endpoint: &String| {
-                endpoint.trim().get(..TLS_SCHEME.len()).is_some_and(|start| start.eq_ignore_ascii_case(TLS_SCHEME))
-            };
-            return match is_given || endpoints.iter().any(demands) {
-                true => Err(Error::invalid(
-                    "tls_ca: TLS requires the certificate of the CA that signed the nodes' certificates; nothing was sent",
-                )),
-                false => Ok(()),
-            };
+    /// Fails if TLS is required or partly configured, but there is no CA. Reads no file.
+    pub(crate) fn check(&self, requires_tls: bool) -> Result<(), Error> {
+        if self.files.ca.as_os_str().is_empty() && (requires_tls || self.files != TlsFiles::default()) {
+            return Err(Error::invalid(
+                "tls_ca: TLS requires the certificate of the CA that signed the nodes' certificates; nothing was sent",
+            ));
         }
-        let tls = Tls::load(self.files.clone());
-        self.tls = Some(tls.map_err(|error| Error::invalid(format!("tls: {error}; nothing was sent")))?);
+        Ok(())
+    }
+
+    /// Loads the files for TLS, unless there are none or they are loaded.
+    pub(crate) fn load(&self) -> Result<(), Error> {
+        if !self.files.ca.as_os_str().is_empty() && self.tls.get().is_none() {
+            let tls = Tls::load(self.files.clone());
+            _ = self.tls.set(tls.map_err(|error| Error::invalid(format!("tls: {error}; nothing was sent")))?);
+        }
         Ok(())
     }
 
@@ -61,6 +62,15 @@ impl Credentials {
     /// Whether the token may change while the client runs.
     pub(crate) fn may_change(&self) -> bool {
         matches!(self.token, Some(TokenSource::File(_)))
+    }
+}
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Text(_) => formatter.write_str("Text(..)"),
+            Self::File(path) => formatter.debug_tuple("File").field(path).finish(),
+        }
     }
 }
 

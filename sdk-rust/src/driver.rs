@@ -6,6 +6,7 @@
 pub(crate) mod bootstrap;
 mod busy_poll;
 mod call;
+mod connecting;
 pub(crate) mod endpoints;
 pub(crate) mod jobs;
 mod queue;
@@ -92,6 +93,7 @@ impl Driver {
     /// Runs until the client is closed and every operation that it accepted has ended.
     pub(crate) async fn run(self: Rc<Self>) {
         if self.thread == 0 {
+            spawn_local(Rc::clone(&self).connect_on_demand());
             spawn_local(Rc::clone(&self).refresh_periodically());
         }
         if self.shared.config.credentials.may_change() {
@@ -150,10 +152,7 @@ impl Driver {
         }
         {
             let mut engine = self.engine.borrow_mut();
-            let layouts = self.shared.layouts();
-            if self.layouts_seen.replace(layouts) != layouts {
-                engine.set_layout(self.shared.layout(), now);
-            }
+            self.follow_layouts(&mut engine, now);
             contents.submissions.drain(..).for_each(|submission| engine.submit(now, submission));
             engine.cancel(now, &mut contents.cancelled);
             contents.cancelled.clear();
@@ -164,6 +163,14 @@ impl Driver {
         self.contents.replace(contents);
         jobs.into_iter().for_each(|job| job(Rc::clone(self)));
         self.perform();
+    }
+
+    /// Gives the engine the newest layout, if it has not got it yet.
+    fn follow_layouts(&self, engine: &mut Engine, now: Instant) {
+        let layouts = self.shared.layouts();
+        if self.layouts_seen.replace(layouts) != layouts {
+            engine.set_layout(self.shared.layout(), now);
+        }
     }
 
     /// Passes an input to the engine, and performs its effects.

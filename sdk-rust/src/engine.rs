@@ -17,6 +17,7 @@ mod paced;
 mod stamps;
 mod sweep;
 pub(crate) mod table;
+mod updates;
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -26,6 +27,7 @@ use std::{
 
 use dynamo::{
     bug::{self, Bug},
+    condition::Condition,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
     operation::{Action, Operation, Reply},
@@ -44,6 +46,7 @@ use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
 use stamps::Stamps;
 use table::{Entry, OperationTicket, Stage, Table};
+use updates::Updates;
 
 /// So many calls are under way at least, however few operations they have: the node works on one while the other's answers
 /// are taken in and followed by new operations.
@@ -149,6 +152,7 @@ pub(crate) struct Engine {
     health: Vec<Health>,
     table: Table,
     stamps: Stamps,
+    updates: Updates,
     /// Operations that wait because `in_flight_max` others are under way.
     backlog: VecDeque<OperationTicket>,
     in_flight: usize,
@@ -173,6 +177,7 @@ impl Engine {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
+            updates: Updates::default(),
             settings,
             layout: Arc::clone(&layout),
             links: Vec::new(),
@@ -203,7 +208,12 @@ impl Engine {
             Action::Put { .. } | Action::Delete { .. } => Kind::Write,
         };
         self.note(submission.deadline);
+        let Operation { address, action, .. } = &submission.operation;
+        let updated = Condition::is_update(action).then_some(address.store_key);
         let ticket = self.table.insert(Entry::new(submission, kind));
+        if updated.is_some_and(|key| !self.take_turn(ticket, key)) {
+            return;
+        }
         if self.in_flight >= self.settings.in_flight_max {
             self.backlog.push_back(ticket);
         } else {
@@ -217,7 +227,11 @@ impl Engine {
             return;
         }
         sequences.sort_unstable();
-        self.table.find(sequences).into_iter().for_each(|ticket| self.forget(now, ticket));
+        // All are removed before any other starts, or one of them might be sent in another's place.
+        for ticket in self.table.find(sequences) {
+            self.counts.cancelled += u64::from(self.remove(ticket, false).is_some());
+        }
+        self.start_waiting(now);
     }
 
     /// Sends the operations that wait on links, where that is possible. To be called after every other input.
@@ -304,6 +318,12 @@ impl Engine {
     /// The link of a member.
     pub(crate) fn find(&self, node: NodeId) -> Option<LinkId> {
         self.link_of(node).filter(|link| self.links[link.0].member.is_some())
+    }
+
+    /// Whether a member has not failed recently.
+    pub(crate) fn is_usable(&self, node: NodeId) -> bool {
+        let member = self.link_of(node).and_then(|link| self.links[link.0].member);
+        member.and_then(|member| self.health.get(usize::from(member.0))).is_some_and(|health| health.usable)
     }
 
     /// The link of a node that is or was a member.
@@ -472,6 +492,9 @@ impl Engine {
             {
                 entry.stamp(&mut self.stamps, now, &mut self.random);
             }
+            if entry.maybe_applied {
+                entry.flag_retry();
+            }
             entry.stage = Stage::Sent { link, call };
             entry.sent += 1;
             trace = entry.submission.trace.as_ref().map(Trace::application);
@@ -523,8 +546,7 @@ impl Engine {
 
 /// The consistency level of a bucket, for operations that name none.
 fn level_of(layout: &Layout, bucket: &[u8]) -> Level {
-    let known = std::str::from_utf8(bucket).ok().and_then(|name| layout.buckets.get(name));
-    known.map_or_else(Level::default, |properties| properties.level)
+    std::str::from_utf8(bucket).map(|name| layout.bucket(name).level).unwrap_or_default()
 }
 
 #[cfg(test)]

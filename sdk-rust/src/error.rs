@@ -3,7 +3,10 @@
 
 use std::{fmt, time::Duration};
 
-use dynamo::operation::{ErrorCode, Failure, describe_uncertainty};
+use dynamo::{
+    ident::NameError,
+    operation::{ErrorCode, Failure, describe_uncertainty},
+};
 
 /// The error type for all operations. Match on the variant and use the methods for details; message text may change
 /// between releases.
@@ -21,7 +24,7 @@ pub enum Error {
     /// The key has reached the sibling limit. Read it, merge the values, and write the result with the read's context.
     TooManySiblings(Details),
     /// A conditional write to a strong bucket failed because the key's current value did not match. Read the key again
-    /// before retrying.
+    /// before retrying. From `ensure_bucket`: the bucket exists with other properties.
     Conflict(Details),
     /// A single value was requested, but the key has siblings. Merge them, or use `update`.
     Siblings(Details),
@@ -42,6 +45,8 @@ pub enum Error {
     Corrupt(Details),
     /// A bug in the client or a node.
     Internal(Details),
+    /// A stored value is not valid text or JSON, or its [`Codec`](crate::Codec) rejected it.
+    Decode(Details),
 }
 
 /// The details of an error.
@@ -133,6 +138,14 @@ impl Error {
         Self::Conflict(Details::new("conflict", false, message))
     }
 
+    pub(crate) fn decode(message: impl Into<String>) -> Self {
+        Self::Decode(Details::new("decode", false, message))
+    }
+
+    pub(crate) fn unavailable(message: impl Into<String>) -> Self {
+        Self::Unavailable(Details::new("unavailable", true, message))
+    }
+
     pub(crate) fn too_large(message: impl Into<String>) -> Self {
         Self::TooLarge(Details::new("too_large", false, message))
     }
@@ -176,6 +189,24 @@ impl Error {
         Self::InvalidRequest(Details::new("unsupported", false, message))
     }
 
+    /// A node runs a release without groups.
+    pub(crate) fn no_groups() -> Self {
+        Self::unsupported(
+            "a node is too old to support groups; nothing was done. Upgrade every node, then run `quorate upgrade finalize`",
+        )
+    }
+
+    /// A node's error for a request about a group. The client has checked the names, so a node that refuses the stored
+    /// bucket name predates groups.
+    pub(crate) fn for_group(self) -> Self {
+        if self.code() == "invalid_request" && self.message().starts_with("bucket:") { Self::no_groups() } else { self }
+    }
+
+    pub(crate) fn of_names(error: NameError) -> Self {
+        let message = format!("{error}; nothing was sent");
+        if error.is_too_large() { Self::too_large(message) } else { Self::invalid(message) }
+    }
+
     pub(crate) fn wrong_cluster(message: impl Into<String>) -> Self {
         Self::Connection(Details::new("wrong_cluster", false, message))
     }
@@ -191,6 +222,13 @@ impl Error {
     /// Converts an error returned by a node.
     #[doc(hidden)]
     pub fn from_failure(failure: Failure) -> Self {
+        // Released nodes have no other way to say that they do not know an operation.
+        if failure.code == ErrorCode::InvalidRequest && failure.message.starts_with("operation: kind ") {
+            return Self::unsupported(
+                "the node is too old for this operation; nothing was done. Upgrade the cluster and run `quorate \
+                 upgrade finalize`",
+            );
+        }
         let (kind, code): (fn(Details) -> Self, _) = match failure.code {
             ErrorCode::Internal => (Self::Internal, "internal"),
             ErrorCode::InvalidRequest => (Self::InvalidRequest, "invalid_request"),
@@ -241,6 +279,12 @@ impl Error {
         self
     }
 
+    /// Begins the message with what the error is about.
+    pub(crate) fn in_context(mut self, context: &str) -> Self {
+        self.details_mut().0.message.insert_str(0, &format!("{context}: "));
+        self
+    }
+
     /// Adds the nodes that were asked without success.
     pub(crate) fn with_asked(mut self, nodes: Vec<String>) -> Self {
         self.details_mut().0.asked = nodes;
@@ -283,6 +327,7 @@ impl Error {
             Self::ClientClosed(details) => ("ClientClosed", details),
             Self::Corrupt(details) => ("Corrupt", details),
             Self::Internal(details) => ("Internal", details),
+            Self::Decode(details) => ("Decode", details),
         }
     }
 
@@ -302,7 +347,8 @@ impl Error {
             | Self::Connection(details)
             | Self::ClientClosed(details)
             | Self::Corrupt(details)
-            | Self::Internal(details) => details,
+            | Self::Internal(details)
+            | Self::Decode(details) => details,
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    operation::{Outcome, Receipt, Reply, Sibling},
+    operation::{Address, Outcome, Receipt, Reply, Sibling},
 };
 
 use crate::{Context, Error};
@@ -19,6 +19,21 @@ pub struct Found {
     siblings: Vec<Sibling>,
     context: Context,
     receipt: Receipt,
+    /// For the errors of decoding. Answers of the bridge have none.
+    origin: Option<Origin>,
+}
+
+/// The bucket and key that were read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Origin {
+    pub(crate) bucket: Bytes,
+    pub(crate) key: Bytes,
+}
+
+impl Origin {
+    pub(crate) fn of(address: &Address) -> Self {
+        Self { bucket: address.bucket.clone(), key: address.key.clone() }
+    }
 }
 
 /// The result of reading a key that has no live value.
@@ -55,7 +70,15 @@ pub struct Stored {
 
 impl Found {
     pub(crate) fn new(siblings: Vec<Sibling>, context: Context, receipt: Receipt) -> Self {
-        Self { siblings, context, receipt }
+        Self { siblings, context, receipt, origin: None }
+    }
+
+    pub(crate) fn with_origin(self, origin: impl Into<Option<Origin>>) -> Self {
+        Self { origin: origin.into(), ..self }
+    }
+
+    pub(crate) fn origin(&self) -> Option<&Origin> {
+        self.origin.as_ref()
     }
 
     /// Returns the value, or [`Error::Siblings`] if there are concurrent values.
@@ -83,6 +106,14 @@ impl Found {
     pub fn expires_at(&self) -> Option<SystemTime> {
         let expires = last_expiry(&self.siblings);
         (expires > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(hlc::wall_ms_of(expires)))
+    }
+
+    /// Takes over the expiry of its values from a later read.
+    pub(crate) fn extend_like(&mut self, later: &[Sibling]) {
+        for sibling in &mut self.siblings {
+            let same = later.iter().find(|other| other.hash == sibling.hash);
+            sibling.expires = same.map_or(sibling.expires, |same| same.expires);
+        }
     }
 
     /// Whether the key has more than one concurrent value.
@@ -140,7 +171,7 @@ impl Lookup {
         let receipt = reply.receipt;
         match reply.outcome {
             Outcome::Found { siblings, context } => {
-                Ok(Self::Found(Found { siblings: distinct(siblings), context: Context::sealed(context), receipt }))
+                Ok(Self::Found(Found::new(distinct(siblings), Context::sealed(context), receipt)))
             }
             Outcome::NotFound { context } => Ok(Self::Absent(Absent { context: Context::sealed(context), receipt })),
             Outcome::Failed(failure) => Err(Error::from_failure(failure)),

@@ -5,10 +5,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::{ident::OpId, operation::Operation};
+use dynamo::{
+    ident::OpId,
+    operation::{Consistency, Operation},
+};
 use tokio::sync::watch;
 
-use crate::{Completer, Error, Session, driver::Shared, outlet::Outlet, trace::Trace};
+use crate::{Completer, Error, Session, client_level, driver::Shared, outlet::Outlet, trace::Trace};
 
 /// Through it operations are submitted. Dropping the last clone closes the client.
 pub(crate) struct Handle {
@@ -69,7 +72,7 @@ impl Handle {
         self.session.as_ref()
     }
 
-    /// Submits an operation; see [`Shared::submit`].
+    /// Submits an operation, at the client's level if that applies; see [`Shared::submit`].
     pub(crate) fn submit(
         &self,
         operation: Operation,
@@ -78,11 +81,57 @@ impl Handle {
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
-        let Self { shared, session, max_staleness, own, .. } = self;
-        if own.is_none() && !shared.has_recent_reads() {
+        self.submit_with_level(self.shared.config.level, operation, (deadline, trace), token, completer)
+    }
+
+    /// The same with another level in place of the client's.
+    pub(crate) fn submit_with_level(
+        &self,
+        level: Consistency,
+        operation: Operation,
+        until: (Instant, Option<Trace>),
+        token: u64,
+        completer: Arc<dyn Completer>,
+    ) -> Result<OpId, Error> {
+        let Self { shared, session, max_staleness, .. } = self;
+        if shared.is_connected() {
+            let route = Route { shared, session: session.as_ref(), max_staleness: *max_staleness, level };
+            return route.submit(operation, until, token, completer);
+        }
+        let (also, session, max_staleness) = (Arc::clone(shared), session.clone(), *max_staleness);
+        shared.submit_when_connected(operation, until.0, token, completer, move |operation, completer| {
+            let route = Route { shared: &also, session: session.as_ref(), max_staleness, level };
+            route.submit(operation, until, token, completer)
+        })
+    }
+}
+
+/// The steps before the engine, all of which depend on the layout.
+struct Route<'h> {
+    shared: &'h Arc<Shared>,
+    session: Option<&'h Session>,
+    max_staleness: Option<Duration>,
+    level: Consistency,
+}
+
+impl Route<'_> {
+    #[inline]
+    fn submit(
+        self,
+        mut operation: Operation,
+        (deadline, trace): (Instant, Option<Trace>),
+        token: u64,
+        completer: Arc<dyn Completer>,
+    ) -> Result<OpId, Error> {
+        let Self { shared, session, max_staleness, level } = self;
+        if level.level.is_some() && operation.consistency.level.is_none() {
+            operation.consistency =
+                client_level::in_bucket(operation.consistency, level, &shared.layout(), &operation.address.bucket);
+        }
+        if session.is_none() && !shared.has_recent_reads() {
             return shared.submit(operation, deadline, trace, token, completer);
         }
-        let outlet = Outlet { shared: Arc::clone(shared), max_staleness: *max_staleness };
+        let outlet = Outlet { shared: Arc::clone(shared), max_staleness };
         match session {
             None => outlet.submit(operation, (deadline, trace), token, completer),
             Some(session) => session.submit(outlet, operation, (deadline, trace), token, completer),

@@ -46,9 +46,13 @@
 
 pub mod bridge;
 mod bucket;
+#[doc(hidden)]
+pub mod buckets;
 mod builder;
 mod bytes_in;
 mod client;
+mod client_level;
+pub mod codec;
 mod context;
 mod credentials;
 mod deadline;
@@ -57,8 +61,11 @@ mod engine;
 mod entry;
 mod error;
 mod events;
+mod expiry;
 mod found;
+mod group;
 mod handle;
+mod list;
 mod lock;
 #[doc(hidden)]
 pub mod machine;
@@ -80,35 +87,43 @@ mod submission;
 pub mod testing;
 mod trace;
 mod transport;
+pub mod types;
 mod update;
 mod update_queue;
+mod url;
 mod view;
 mod watch;
 
 pub use bucket::Bucket;
+pub use buckets::{BucketInfo, EnsureBucket};
 pub use builder::Builder;
 pub use bytes_in::IntoBytes;
 pub use client::Client;
+pub use codec::{Codec, TypedBucket};
 pub use context::Context;
 pub use driver::jobs::NodeStats;
 pub use entry::{DeleteEntry, PutEntry};
 pub use error::{Details, Error};
 pub use found::{Absent, Found, Lookup, Stored};
+pub use group::Group;
+pub use list::{List, Page};
 pub use lock::{Lock, LockRequest};
 pub use many::Batch;
 pub use node::{Held, Hint, Inspection, Node};
-pub use request::{Delete, Exists, Get, Put};
+pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
 pub use session::Session;
 pub use submission::Completer;
+#[doc(hidden)]
+pub use url::Url;
 pub use view::{Explanation, Stats};
 pub use watch::{Change, Marker, Watch};
 
 pub use bytes::Bytes;
 pub use dynamo::{
     hlc,
-    ident::{Id, NodeId, OpId},
-    layout::{Layout, Level, Member, MemberState, NodeIndex, View},
+    ident::{Id, KeyName, NodeId, OpId},
+    layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };

@@ -14,10 +14,10 @@ use dynamo::{
 use schema::convert::{NodeLimits, ReplyHeader};
 
 use crate::{
-    Completer, Error,
+    Error,
     engine::{Effect, Engine, Settings, link::LinkId},
     random::Random,
-    submission::Submission,
+    submission::{Nobody, Submission},
 };
 
 /// The settings of a machine, as in [`crate::Builder`].
@@ -70,13 +70,6 @@ pub struct Machine {
     engine: Engine,
     start: Instant,
     submitted: u64,
-}
-
-/// Results come out as effects, so this completer does nothing.
-struct Nobody;
-
-impl Completer for Nobody {
-    fn complete(&self, _token: u64, _result: Result<Reply, Error>) {}
 }
 
 impl Machine {

@@ -13,7 +13,7 @@ use dynamo::{
 };
 use schema::convert::TraceContext;
 
-use crate::{Completer, Error, deadline, handle::Handle, trace::Trace};
+use crate::{Completer, Error, Found, deadline, found::Origin, handle::Handle, trace::Trace};
 
 /// Most operations that one future has under way. More would only wait inside the client.
 pub(crate) const WINDOW: usize = 4096;
@@ -32,6 +32,9 @@ pub struct Batch<T> {
     submitted: usize,
     results: Arc<Results>,
     read: fn(Reply) -> Result<T, Error>,
+    /// The key of each operation, or none at all; and how a result takes it.
+    origins: Vec<Option<Origin>>,
+    with_origin: fn(T, Option<Origin>) -> T,
 }
 
 struct Results(Mutex<State>);
@@ -63,6 +66,8 @@ impl<T> Batch<T> {
             submitted: 0,
             results,
             read,
+            origins: Vec::new(),
+            with_origin: |result, _| result,
         }
     }
 
@@ -127,6 +132,16 @@ impl<T> Batch<T> {
     }
 }
 
+impl Batch<Option<Found>> {
+    /// Keeps the keys, so that the results can name them.
+    pub(crate) fn with_keys(mut self) -> Self {
+        let operations = self.operations.as_slice().iter();
+        self.origins = operations.map(|operation| Some(Origin::of(&operation.as_ref().ok()?.address))).collect();
+        self.with_origin = |found, origin| found.map(|found| found.with_origin(origin));
+        self
+    }
+}
+
 impl<T> Future for Batch<T> {
     type Output = Vec<Result<T, Error>>;
 
@@ -139,10 +154,13 @@ impl<T> Future for Batch<T> {
             drop(state);
             self.trace = None;
             let missing = || Err(Error::internal("an operation ended without a result"));
-            let read = self.read;
-            return Poll::Ready(
-                results.into_iter().map(|result| result.unwrap_or_else(missing).and_then(read)).collect(),
-            );
+            let (read, with_origin, mut origins) =
+                (self.read, self.with_origin, std::mem::take(&mut self.origins).into_iter());
+            let finish = |result: Option<Result<Reply, Error>>| {
+                let origin = origins.next().flatten();
+                result.unwrap_or_else(missing).and_then(read).map(|result| with_origin(result, origin))
+            };
+            return Poll::Ready(results.into_iter().map(finish).collect());
         }
         state.wake_at = if more { REFILL } else { 0 };
         if state.open <= state.wake_at {

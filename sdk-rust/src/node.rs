@@ -18,9 +18,10 @@ use schema::convert::{
     JsonMethod, ReapCheck, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, Status, Transfers, Users,
     UsersRequest,
 };
+use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Client, Error, IntoBytes,
+    Client, Error, IntoBytes, deadline,
     driver::{Driver, jobs::connection_lost},
 };
 
@@ -84,7 +85,7 @@ macro_rules! admin_call {
         admin_call!($node, $method => $decode, |_wire| ())
     };
     ($node:ident, $method:ident => $decode:expr, |$wire:ident| $write:expr) => {{
-        let (id, budget) = ($node.id()?, $node.timeout);
+        let (id, budget) = ($node.id().await?, $node.timeout);
         let call = move |driver: Rc<Driver>| async move {
             let answer = driver.within(budget, async {
                 let mut request = driver.admin(id).await?.$method();
@@ -116,7 +117,7 @@ impl Node {
 
     /// Returns the node's self-reported status.
     pub async fn status(&self) -> Result<Status, Error> {
-        let (id, budget) = (self.id()?, self.timeout);
+        let (id, budget) = (self.id().await?, self.timeout);
         self.client.shared().on_thread(0, move |driver| driver.status(id, budget)).await?
     }
 
@@ -211,8 +212,8 @@ impl Node {
         admin_call!(self, commit_request => CommitResult::decode, |wire| commit.encode(wire))
     }
 
-    /// Commits new properties for one bucket, provided that no other changes are staged. Users who own the bucket may
-    /// also call this.
+    /// Commits new properties for one bucket. While ring changes are staged, it only creates buckets that they do not
+    /// concern. Users who own the bucket may also call this.
     pub async fn set_bucket(&self, change: SetBucket) -> Result<CommitResult, Error> {
         admin_call!(self, set_bucket_request => CommitResult::decode, |wire| change.encode(wire))
     }
@@ -304,8 +305,21 @@ impl Node {
         }
     }
 
-    pub(crate) fn id(&self) -> Result<NodeId, Error> {
-        let layout = self.client.ring();
+    /// The same with a request and a reply that are not JSON yet. A node of an older release fails with `unsupported`.
+    #[doc(hidden)]
+    pub async fn call_serialized<Reply: DeserializeOwned>(
+        &self,
+        method: JsonMethod,
+        request: &impl Serialize,
+    ) -> Result<Reply, Error> {
+        let malformed = |error: serde_json::Error| Error::internal(format!("{method:?}: malformed JSON ({error})"));
+        let reply = self.call_json(method, serde_json::to_vec(request).map_err(malformed)?).await?;
+        serde_json::from_slice(&reply).map_err(malformed)
+    }
+
+    pub(crate) async fn id(&self) -> Result<NodeId, Error> {
+        self.client.shared().ready(deadline::after(self.timeout)).await?;
+        let layout = self.client.cached_ring();
         let no_node = || Error::invalid(format!("the ring has no node {}", self.index.0));
         Ok(layout.member(self.index).ok_or_else(no_node)?.id)
     }

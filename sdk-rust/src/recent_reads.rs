@@ -51,6 +51,13 @@ impl RecentReads {
         self.note(key, Instant::now(), None);
     }
 
+    /// The client has deleted keys that it can't name.
+    pub(crate) fn forget_all(&self) {
+        let mut reads = self.lock();
+        let keys: Vec<StoreKey> = reads.iter().map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|key| reads.insert(key, Read { at: Instant::now(), reply: None }));
+    }
+
     fn note(&self, key: StoreKey, at: Instant, reply: Option<Reply>) {
         let mut reads = self.lock();
         if reads.peek(&key).is_none_or(|known| known.at < at) {

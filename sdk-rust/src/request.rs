@@ -8,18 +8,19 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context as TaskContext, Poll},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bytes::Bytes;
 use dynamo::{
+    hlc,
     ident::OpId,
     layout::Level,
     operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM},
 };
 use schema::convert::TraceContext;
 
-use crate::{Completer, Context, Error, Found, Lookup, Stored, deadline, handle::Handle, trace::Trace};
+use crate::{Completer, Context, Error, Found, Lookup, Stored, deadline, found::Origin, handle::Handle, trace::Trace};
 use slot::Slot;
 
 /// A read request. Resolves to the key's values, or `None` if it has none.
@@ -38,12 +39,22 @@ pub struct Delete(pub(crate) Request);
 #[must_use = "a request does nothing unless it is awaited"]
 pub struct Exists(pub(crate) Request);
 
+/// A change of a counter, set or map.
+#[must_use = "a request does nothing unless it is awaited"]
+pub struct Update(pub(crate) Request);
+
+/// Extends a key's life. Resolves to whether the key has a value.
+#[must_use = "a request does nothing unless it is awaited"]
+pub struct Touch(pub(crate) Request);
+
 /// The common part of all requests.
 pub(crate) struct Request {
     handle: Arc<Handle>,
     until: Until,
     trace: Option<TraceContext>,
     stage: Stage,
+    /// For the result of a get.
+    origin: Option<Origin>,
 }
 
 /// The time limit of a request.
@@ -77,7 +88,13 @@ pub(crate) struct Defaults {
 impl Request {
     pub(crate) fn new(handle: Arc<Handle>, defaults: Defaults, address: Address, action: Action) -> Self {
         let operation = Operation { address, consistency: defaults.consistency, action };
-        Self { handle, until: Until::After(defaults.timeout), trace: defaults.trace, stage: Stage::New(operation) }
+        Self {
+            handle,
+            until: Until::After(defaults.timeout),
+            trace: defaults.trace,
+            stage: Stage::New(operation),
+            origin: None,
+        }
     }
 
     /// An operation with a deadline.
@@ -87,7 +104,28 @@ impl Request {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> Self {
-        Self { handle, until: Until::At(deadline), trace, stage: Stage::New(operation) }
+        Self { handle, until: Until::At(deadline), trace, stage: Stage::New(operation), origin: None }
+    }
+
+    /// Keeps the bucket and key, so that the result can name them.
+    pub(crate) fn with_origin(mut self) -> Self {
+        if let Stage::New(operation) = &self.stage {
+            self.origin = Some(Origin::of(&operation.address));
+        }
+        self
+    }
+
+    /// Makes the request fail without being sent.
+    pub(crate) fn failing(mut self, error: Error) -> Self {
+        self.stage = Stage::Wrong(error);
+        self
+    }
+
+    /// What a further request for the same key needs; `None` once this one was polled.
+    pub(crate) fn source(&self) -> Option<(Arc<Handle>, Defaults, Address)> {
+        let (Stage::New(operation), Until::After(timeout)) = (&self.stage, self.until) else { return None };
+        let defaults = Defaults { consistency: operation.consistency, timeout, ttl: None, trace: self.trace };
+        Some((Arc::clone(&self.handle), defaults, operation.address.clone()))
     }
 
     fn change(mut self, change: impl FnOnce(&mut Operation)) -> Self {
@@ -180,6 +218,7 @@ options! {
     Get: r, "Sets how many replicas must answer, overriding the consistency level's count.";
     Exists: r, "Sets how many replicas must answer, overriding the consistency level's count.";
     Put: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
+    Update: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
     Delete: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
 }
 
@@ -207,7 +246,19 @@ impl Get {
 
     /// Performs the read and returns a context and receipt even if the key has no value.
     pub async fn lookup(mut self) -> Result<Lookup, Error> {
-        Lookup::from_reply((&mut self.0).await?)
+        Ok(match Lookup::from_reply((&mut self.0).await?)? {
+            Lookup::Found(found) => Lookup::Found(found.with_origin(self.0.origin.take())),
+            absent @ Lookup::Absent(_) => absent,
+        })
+    }
+}
+
+impl Future for Get {
+    type Output = Result<Option<Found>, Error>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut TaskContext<'_>) -> Poll<Self::Output> {
+        let found = Lookup::from_reply(std::task::ready!(self.0.poll_reply(context))?)?.found();
+        Poll::Ready(Ok(found.map(|found| found.with_origin(self.0.origin.take()))))
     }
 }
 
@@ -225,6 +276,12 @@ impl Put {
         Self(self.0.change(|operation| expire(&mut operation.action, ttl)))
     }
 
+    /// Sets the time at which the value expires, by the clocks of the nodes. A time in the past writes a value that has
+    /// already expired.
+    pub fn expires_at(self, time: SystemTime) -> Self {
+        Self(self.0.change(|operation| expire_at(&mut operation.action, clock_at(time))))
+    }
+
     /// Writes only if the key has no value, and fails with [`Error::Conflict`] otherwise. Exactly one of several
     /// concurrent writers succeeds. Requires a strong bucket.
     pub fn if_absent(self) -> Self {
@@ -240,6 +297,21 @@ impl Put {
     #[deprecated(note = "use `as_sibling`")]
     pub fn beside(self) -> Self {
         self.as_sibling()
+    }
+}
+
+impl Update {
+    /// Sets the TTL of the whole key. Without one, the key keeps its expiry.
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.change(|operation| expire(&mut operation.action, ttl)))
+    }
+}
+
+impl Touch {
+    /// Sets the timeout for the whole request, including retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.0.until = Until::After(timeout);
+        self
     }
 }
 
@@ -269,10 +341,15 @@ macro_rules! answers {
 }
 
 answers! {
-    Get: Option<Found> = |reply| Lookup::from_reply(reply).map(Lookup::found);
     Put: Stored = Stored::from_reply;
     Delete: Stored = Stored::from_reply;
-    Exists: bool = |reply| Lookup::from_reply(reply).map(|lookup| matches!(lookup, Lookup::Found(_)));
+    Update: Stored = Stored::from_reply;
+    Exists: bool = is_found;
+    Touch: bool = is_found;
+}
+
+pub(crate) fn is_found(reply: Reply) -> Result<bool, Error> {
+    Lookup::from_reply(reply).map(|lookup| matches!(lookup, Lookup::Found(_)))
 }
 
 /// Makes a write replace exactly the versions that `context` covers.
@@ -304,6 +381,12 @@ pub(crate) fn expire_at(action: &mut Action, clock: u64) {
     if let Action::Put { ttl_ms: expires, .. } = action {
         *expires = clock;
     }
+}
+
+/// A time as the expiry of a put. Earlier times than a clock can express are in the past all the same.
+pub(crate) fn clock_at(time: SystemTime) -> u64 {
+    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    hlc::clock_of(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)).max(TTL_IS_CLOCK_FROM)
 }
 
 /// A time to live in the form that operations have.

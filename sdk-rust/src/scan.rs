@@ -3,7 +3,9 @@
 //! A scan asks owners for their keys and merges the lists. At level `one` it asks a single owner of each partition; at
 //! stronger levels as many as a read waits for, and it then reads each key at that level, so that keys which one owner
 //! lacks are found and deleted ones are left out. When an owner fails, or has records that fail their checksums,
-//! another one continues where it stopped ([`pieces`]).
+//! another one continues where it stopped ([`listing`]).
+//!
+//! The nodes apply a prefix, so only matching keys are sent, but they still walk every record.
 //!
 //! During a rebalance, a new owner of a partition reports that it is still receiving it, and former owners that they
 //! have it no longer. The scan then asks others; where too few can answer, it waits for the newer layout or for the
@@ -14,24 +16,26 @@
 //! Fallbacks are not asked: keys that only they have are missed until they have handed their hints to the owners.
 
 mod listing;
+pub(crate) mod reading;
 
 use std::{
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use dynamo::{
-    ident::NodeId,
-    layout::{Layout, Level},
-    operation::{Action, Address, Consistency, Operation},
+    ident::{KEY_BYTES_MAX, KeyName, NameError, NodeId, StoreKey, is_bucket_name},
+    layout::Level,
+    operation::Consistency,
 };
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
 use schema::convert::{Scan as Question, ScanPage};
 
-use crate::{Bucket, Error, Found, Lookup, deadline, driver::jobs::ScanPageError};
+use crate::{Bucket, Error, Found, IntoBytes, client_level, deadline, driver::jobs::ScanPageError};
 use listing::PartitionListing;
+use reading::{ListedKey, Reading};
 
 /// How long a scan waits before it checks the layout again.
 const RING_PAUSE: Duration = Duration::from_millis(100);
@@ -46,14 +50,24 @@ pub struct Scan {
     all_buckets: bool,
     values: bool,
     deleted: bool,
+    with_groups: bool,
+    prefix: Bytes,
+    after: String,
+    limit: usize,
     first_partition: u32,
     consistency: Consistency,
+    /// Waits for the first layout of a lazy client.
+    connecting: Option<BoxFuture<'static, Result<(), Error>>>,
     running: Option<Running>,
 }
 
 type Running = Pin<Box<dyn Stream<Item = Result<Scanned, Error>> + Send>>;
 
-/// A key returned by a scan.
+/// A key returned by a scan, or an item of a [`Page`](crate::Page).
+///
+/// A scan that includes groups returns their items under the names they are stored with, which [`Scanned::name`] takes
+/// apart. [`Client::bucket`](crate::Client::bucket) and the methods for keys accept these names, so a program that
+/// copies or deletes what it has scanned does not have to know about groups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scanned {
     /// The bucket that contains the key.
@@ -68,8 +82,23 @@ pub struct Scanned {
     pub found: Option<Found>,
 }
 
+impl Scanned {
+    /// Returns the bucket, the group and the key, as the application named them.
+    pub fn name(&self) -> KeyName<'_> {
+        KeyName::of(&self.bucket, &self.key)
+    }
+
+    /// Returns the token with which [`Scan::after`] resumes a scan after this key. It is URL-safe, works in every
+    /// language and over HTTP, and stays valid when the ring changes.
+    pub fn cursor(&self) -> String {
+        format!("{:?}", StoreKey::of(self.bucket.as_bytes(), &self.key))
+    }
+}
+
 impl Bucket {
-    /// Scans the keys of this bucket, one partition at a time. Session guarantees do not apply to scans.
+    /// Scans the plain keys of this bucket, one partition at a time. Session guarantees do not apply to scans.
+    ///
+    /// A group can't be scanned; use [`Group::list`](crate::Group::list).
     pub fn scan(&self) -> Scan {
         Scan::new(self.outside())
     }
@@ -83,8 +112,13 @@ impl Scan {
             all_buckets: false,
             values: false,
             deleted: false,
+            with_groups: false,
+            prefix: Bytes::new(),
+            after: String::new(),
+            limit: usize::MAX,
             first_partition: 0,
             consistency,
+            connecting: None,
             running: None,
         }
     }
@@ -102,7 +136,32 @@ impl Scan {
         self
     }
 
-    /// Starts at this partition, to resume an earlier scan. Keys are ordered by [`Address::store_key`], regardless of
+    /// Also returns the items of the bucket's groups; see [`Scanned`]. A scan of all buckets always does.
+    pub fn with_groups(mut self) -> Self {
+        self.with_groups = true;
+        self
+    }
+
+    /// Returns only keys with this prefix. The nodes send no other keys, but they still walk every record. To list a
+    /// few keys among many, put them in a [`Group`](crate::Group).
+    pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
+        self.prefix = prefix.into_bytes();
+        self
+    }
+
+    /// Resumes an earlier scan after the key with this [`Scanned::cursor`]. An empty token starts at the beginning.
+    pub fn after(mut self, cursor: &str) -> Self {
+        cursor.clone_into(&mut self.after);
+        self
+    }
+
+    /// Ends the scan after this many keys.
+    pub fn limit(mut self, keys: usize) -> Self {
+        self.limit = keys;
+        self
+    }
+
+    /// Starts at this partition. Keys are ordered by [`Address::store_key`](crate::Address::store_key), regardless of
     /// the number of partitions.
     pub fn first_partition(mut self, partition: u32) -> Self {
         self.first_partition = partition;
@@ -139,38 +198,60 @@ impl Scan {
 
     /// Keys of every bucket.
     pub(crate) fn all_buckets(mut self) -> Self {
-        self.all_buckets = true;
-        self.consistency = Consistency { n: self.consistency.n, ..self.bucket.consistency_of_all_buckets() };
+        (self.all_buckets, self.with_groups) = (true, true);
         self
     }
 
-    fn start(&self) -> Running {
-        let (layout, name) = (self.bucket.handle().shared.layout(), String::from_utf8_lossy(self.bucket.name_bytes()));
-        let is_default = matches!(self.consistency.level, None | Some(Level::Quorum)) && self.consistency.r == 0;
-        if !self.all_buckets && layout.is_strong(&name) && !(is_default && self.consistency.n == 0) {
-            let message = "the bucket is strong and is always read from a majority of the owners, so a scan takes \
-                           no level, r or n; omit them";
-            return Box::pin(stream::iter([Err(Error::invalid(message))]));
+    /// Waits for the layout, and applies the client's level.
+    fn poll_layout(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let bucket = self.bucket.clone();
+        ready!(self.connecting.get_or_insert_with(|| async move { bucket.ready().await }.boxed()).poll_unpin(context))?;
+        let shared = &self.bucket.handle().shared;
+        let (asked, client, layout) = (self.consistency, shared.config.level, shared.layout());
+        self.consistency = match self.all_buckets {
+            true => client_level::in_all_buckets(asked, client, &layout),
+            false => client_level::in_bucket(asked, client, &layout, self.bucket.name_bytes()),
+        };
+        Poll::Ready(Ok(()))
+    }
+
+    fn plan(&self) -> Result<Plan, Error> {
+        if !self.all_buckets && self.bucket.group_name().is_some() {
+            return Err(Error::invalid("a group can't be scanned; nothing was sent. Use `list` to read its items"));
         }
-        let plan = Plan {
-            bucket: self.bucket.clone(),
-            only: (!self.all_buckets).then(|| String::from_utf8_lossy(self.bucket.name_bytes()).into_owned()),
-            values: self.values,
+        // A node would take an empty name for all buckets.
+        if !self.all_buckets && !is_bucket_name(self.bucket.name_bytes()) {
+            return Err(Error::of_names(NameError::Bucket));
+        }
+        check_bound("prefix", &self.prefix)?;
+        let only = (!self.all_buckets).then(|| self.bucket.name().to_owned());
+        Ok(Plan {
+            reading: Reading::new(self.bucket.clone(), only, self.values, self.consistency)?,
             deleted: self.deleted,
-            consistency: self.consistency,
-            layout: self.bucket.handle().shared.layout(),
+            with_groups: self.with_groups,
+            prefix: self.prefix.clone(),
+            left: self.limit,
             failed: Vec::new(),
             waits_until: None,
-        };
-        let first = self.first_partition.min(plan.layout.partitions());
-        let pieces = stream::try_unfold((plan, first, None), move |(plan, partition, open)| async move {
+        })
+    }
+
+    fn start(&self) -> Result<Running, Error> {
+        let (plan, after) = (self.plan()?, parse_cursor(&self.after)?);
+        let layout = &plan.reading.layout;
+        let first = self.first_partition.min(layout.partitions());
+        let resumed = after.filter(|after| layout.partition(&after.id()) >= first);
+        let open = resumed.map(|after| PartitionListing::after(&plan, after));
+        let first = open.as_ref().map_or(first, |open| open.number() + 1);
+        let pieces = stream::try_unfold((plan, first, open), move |(plan, partition, open)| async move {
             let mut plan: Plan = plan;
             let mut open: Option<PartitionListing> = open;
             let mut partition: u32 = partition;
             loop {
                 let mut current = match open.take() {
+                    _ if plan.left == 0 => return Ok(None),
                     Some(current) => current,
-                    None if partition == plan.layout.partitions() => return Ok(None),
+                    None if partition == plan.reading.layout.partitions() => return Ok(None),
                     None => {
                         partition += 1;
                         PartitionListing::new(&plan, partition - 1)
@@ -192,14 +273,14 @@ impl Scan {
                 }
             }
         });
-        Box::pin(
+        Ok(Box::pin(
             pieces
                 .map(|piece: Result<Vec<Scanned>, Error>| match piece {
                     Ok(keys) => stream::iter(keys.into_iter().map(Ok).collect::<Vec<_>>()),
                     Err(error) => stream::iter(vec![Err(error)]),
                 })
                 .flatten(),
-        )
+        ))
     }
 }
 
@@ -208,7 +289,8 @@ impl Stream for Scan {
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         if self.running.is_none() {
-            self.running = Some(self.start());
+            let started = ready!(self.poll_layout(context)).and_then(|()| self.start());
+            self.running = Some(started.unwrap_or_else(|error| Box::pin(stream::iter([Err(error)]))));
         }
         match &mut self.running {
             Some(running) => running.as_mut().poll_next(context),
@@ -219,12 +301,12 @@ impl Stream for Scan {
 
 /// The options and the state of a scan.
 struct Plan {
-    bucket: Bucket,
-    only: Option<String>,
-    values: bool,
+    reading: Reading,
     deleted: bool,
-    consistency: Consistency,
-    layout: std::sync::Arc<Layout>,
+    with_groups: bool,
+    prefix: Bytes,
+    /// How many more keys may be returned.
+    left: usize,
     /// Nodes that have failed to answer: they are asked last, so that not every partition waits for them again.
     failed: Vec<NodeId>,
     /// How long the scan may wait for the ring, since it found no owner for its next page.
@@ -238,108 +320,82 @@ struct Interrupted {
     error: Error,
 }
 
-/// A key in the list of one owner.
-struct ListedKey {
-    address: Address,
-    siblings: u16,
-    value_bytes: u64,
-}
-
 impl Plan {
-    /// How many owners' lists are needed.
-    fn owners_needed(&self, owners: usize) -> usize {
-        let level = self.level();
-        let by_level = match level {
-            Level::One => 1,
-            Level::Available | Level::Quorum => owners / 2 + 1,
-            Level::All => owners,
+    async fn read(&mut self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
+        let scanned = match self.deleted {
+            true => keys.into_iter().filter(|key| key.siblings == 0).map(|key| key.into_scanned(None)).collect(),
+            false => self.reading.read(keys).await?,
         };
-        match usize::from(self.consistency.r) {
-            0 => by_level,
-            _ if self.consistency.is_atomic() => by_level,
-            r => r.min(owners),
-        }
-        .max(1)
-    }
-
-    fn level(&self) -> Level {
-        if self.only.as_ref().is_some_and(|name| self.layout.is_strong(name)) {
-            return Level::Quorum;
-        }
-        let of_bucket = || self.only.as_ref().map(|name| self.layout.bucket(name).level).unwrap_or_default();
-        self.consistency.level.unwrap_or_else(of_bucket)
-    }
-
-    /// Reads the keys as far as the scan needs it: their values, or whether they are live at its level.
-    async fn read(&self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
-        if self.deleted {
-            let deleted = keys.into_iter().filter(|key| key.siblings == 0);
-            return Ok(deleted.map(|key| key.into_scanned(None)).collect());
-        }
-        let as_told = !self.values && self.level() == Level::One && self.consistency.r <= 1;
-        if as_told {
-            let live = keys.into_iter().filter(|key| key.siblings > 0);
-            return Ok(live.map(|key| key.into_scanned(None)).collect());
-        }
-        let action = Action::Get { without_values: !self.values };
-        let operations = keys.iter().map(|key| {
-            Ok(Operation {
-                address: key.address.clone(),
-                consistency: Consistency { w: 0, ..self.consistency }.in_bucket(&key.address.bucket, &self.layout),
-                action: action.clone(),
-            })
-        });
-        let answers = self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await;
-        let mut scanned = Vec::with_capacity(keys.len());
-        for (key, found) in keys.into_iter().zip(answers) {
-            if let Some(found) = found? {
-                scanned.push(key.into_scanned(Some(found)));
-            }
-        }
-        if !self.values {
-            scanned.iter_mut().for_each(|key| key.found = None);
-        }
+        self.left -= scanned.len();
         Ok(scanned)
     }
 
-    /// Whether a page may rest on fewer owners than are needed, if no more can be reached.
-    fn accepts_fewer_owners(&self) -> bool {
-        let has_strong = || self.layout.has_strong_bucket();
-        self.level() == Level::Available && self.consistency.r == 0 && (self.only.is_some() || !has_strong())
-    }
-
     async fn ask(&self, node: NodeId, partition: u32, cursor: Bytes, limit: u32) -> Result<ScanPage, ScanPageError> {
-        let bucket = self.only.clone();
-        let question = Question { bucket, partition, cursor, limit, with_tombstones: self.deleted };
-        let (budget, epoch) = (self.bucket.defaults().timeout, self.layout.epoch);
-        let shared = &self.bucket.handle().shared;
-        shared.on_thread(0, move |driver| driver.scan(node, epoch, question, budget)).await?
+        let Reading { bucket, only, layout, .. } = &self.reading;
+        let question = Question {
+            bucket: only.clone(),
+            partition,
+            cursor,
+            limit,
+            with_tombstones: self.deleted,
+            prefix: self.prefix.clone(),
+            with_groups: self.with_groups,
+        };
+        let (budget, epoch) = (bucket.defaults().timeout, layout.epoch);
+        bucket.handle().shared.on_thread(0, move |driver| driver.scan(node, epoch, question, budget)).await?
     }
 
     /// Waits a moment and takes the newest layout, if that may help. Returns the error if it can't, or has not for too
     /// long.
     async fn wait_out(&mut self, interrupted: Interrupted) -> Result<(), Error> {
         let now = Instant::now();
-        let until = *self.waits_until.get_or_insert_with(|| deadline::after(self.bucket.defaults().timeout));
+        let until = *self.waits_until.get_or_insert_with(|| deadline::after(self.reading.bucket.defaults().timeout));
         if !interrupted.may_pass || now >= until {
             return Err(interrupted.error);
         }
-        let shared = &self.bucket.handle().shared;
+        let shared = &self.reading.bucket.handle().shared;
         shared.on_thread(0, |_| tokio::time::sleep(RING_PAUSE)).await?;
-        self.layout = shared.layout();
+        self.reading.layout = shared.layout();
         Ok(())
     }
 }
 
-impl ListedKey {
-    fn into_scanned(self, found: Option<Found>) -> Scanned {
-        let (siblings, value_bytes) = match &found {
-            Some(found) => {
-                (found.siblings().len(), found.siblings().iter().map(|sibling| u64::from(sibling.value_bytes)).sum())
-            }
-            None => (self.siblings.into(), self.value_bytes),
-        };
-        let bucket = String::from_utf8_lossy(&self.address.bucket).into_owned();
-        Scanned { bucket, key: self.address.key, siblings, value_bytes, found }
+/// Refuses a prefix, or a bound of a range, that is longer than any key.
+pub(crate) fn check_bound(field: &str, bound: &[u8]) -> Result<(), Error> {
+    match bound.len() {
+        ..=KEY_BYTES_MAX => Ok(()),
+        got => Err(Error::too_large(format!(
+            "{field}: {got} bytes, but at most {KEY_BYTES_MAX} are allowed; nothing was sent"
+        ))),
+    }
+}
+
+/// The store key in a [`Scanned::cursor`]; `None` for an empty one.
+fn parse_cursor(text: &str) -> Result<Option<StoreKey>, Error> {
+    let text = text.trim();
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    let byte = |pair: &[u8]| u8::try_from(digit(&pair[0])? << 4 | digit(pair.get(1)?)?).ok();
+    let bytes: Option<Vec<u8>> = text.as_bytes().chunks(2).map(byte).collect();
+    let key = bytes.and_then(|bytes| bytes.try_into().ok()).map(StoreKey);
+    key.map(Some).ok_or_else(|| Error::invalid("after: not the cursor of a scanned key; nothing was sent"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Scanned, StoreKey, parse_cursor};
+
+    #[test]
+    fn a_cursor_names_the_store_key_and_nothing_else_passes_for_one() {
+        let scanned = Scanned { bucket: "carts".into(), key: "ann".into(), siblings: 1, value_bytes: 0, found: None };
+        for text in [scanned.cursor(), format!(" {}\n", scanned.cursor().to_uppercase())] {
+            assert_eq!(parse_cursor(&text).unwrap(), Some(StoreKey::of(b"carts", b"ann")));
+        }
+        assert_eq!(parse_cursor("").unwrap(), None);
+        for wrong in ["ann", "00", "é0", &"0".repeat(63), &"0".repeat(66), &"+1".repeat(32)] {
+            assert_eq!(parse_cursor(wrong).unwrap_err().code(), "invalid_request", "{wrong}");
+        }
     }
 }

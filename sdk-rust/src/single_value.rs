@@ -57,11 +57,11 @@ impl Bucket {
         ttl_if_new: Option<Duration>,
         magnitude_max: Option<u64>,
     ) -> Result<i64, Error> {
-        self.check_strong(&key).await?;
+        let until = deadline::after(self.defaults().timeout);
+        self.check_strong(&key, until).await?;
         let ttl = ttl_if_new.or(self.defaults().ttl);
         let resets_ttl = ttl_if_new.is_none() && ttl.is_some();
         let increment = Increment { by, magnitude_max: magnitude_max.unwrap_or(0), resets_ttl };
-        let until = deadline::after(self.defaults().timeout);
         if !self.handle().shared.may_have_increments() {
             return self.add_in_client(key, increment, ttl, until).await;
         }
@@ -145,7 +145,8 @@ impl Bucket {
     }
 
     pub(crate) async fn put_if_equal(&self, entry: PutEntry, expected: Bytes) -> Result<Stored, Error> {
-        self.check_strong(&entry.key).await?;
+        let until = deadline::after(self.defaults().timeout);
+        self.check_strong(&entry.key, until).await?;
         let put = self.put_operation(PutEntry { context: None, ..entry.clone() })?.action;
         let compare = |seen: Option<&Sibling>| match seen {
             Some(seen) if seen.value == expected => Ok(put.clone()),
@@ -156,7 +157,7 @@ impl Bucket {
                 )))
             }
         };
-        self.replace(entry.key, deadline::after(self.defaults().timeout), compare).await
+        self.replace(entry.key, until, compare).await
     }
 
     /// Reads a key and replaces that version by the put that `decide` makes of it, until no other write comes in between.
@@ -185,12 +186,12 @@ impl Bucket {
     }
 
     /// Fails if the bucket is not strong: in others a key has no single value that could be compared or counted.
-    async fn check_strong(&self, key: &Bytes) -> Result<(), Error> {
+    async fn check_strong(&self, key: &Bytes, until: Instant) -> Result<(), Error> {
+        self.handle().shared.ready(until).await?;
         if self.is_strong() {
             return Ok(());
         }
         // The bucket may be new. Every reply shows the newest epoch, and the client then fetches its layout.
-        let until = deadline::after(self.defaults().timeout);
         let look = self.operation(key.clone(), Action::Get { without_values: true });
         let epoch = self.carry_out(look, until).await?.receipt.epoch;
         let waiting = self.clone();
@@ -205,8 +206,8 @@ impl Bucket {
         }
         Err(Error::invalid(format!(
             "the bucket {} is not strong, so its keys can have concurrent values; nothing was written. Create a \
-             strong bucket with `quorate bucket create NAME --conflict-rule strong`",
-            self.name()
+             strong bucket with `ensure_bucket` or `quorate bucket create NAME --conflict-rule strong`",
+            dynamo::layout::bucket_of_str(self.name())
         )))
     }
 }

@@ -25,6 +25,13 @@ pub trait Completer: Send + Sync {
     }
 }
 
+/// The completer of an operation whose result is taken from the engine itself.
+pub(crate) struct Nobody;
+
+impl Completer for Nobody {
+    fn complete(&self, _token: u64, _result: Result<Reply, Error>) {}
+}
+
 /// An operation as it was submitted.
 pub(crate) struct Submission {
     pub(crate) operation: Operation,

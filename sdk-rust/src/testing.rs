@@ -31,7 +31,7 @@ use serde_json::{Value, json};
 
 pub use self::binary::binary;
 use self::process::Testkit;
-use crate::{Client, Error};
+use crate::{Client, ConflictRule, Error, buckets::rule_name};
 
 /// The cluster failed to start, or a command failed. The message gives the reason.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,6 +45,7 @@ pub struct LocalClusterBuilder {
     nodes: usize,
     replicas: Option<u8>,
     settings: Vec<String>,
+    buckets: Vec<String>,
     directory: Option<PathBuf>,
     binary: Option<PathBuf>,
 }
@@ -113,6 +114,12 @@ impl LocalClusterBuilder {
         self
     }
 
+    /// Founds the cluster with a bucket, so that tests need not create it.
+    pub fn bucket(mut self, name: &str, conflict_rule: ConflictRule) -> Self {
+        self.buckets.push(format!("--bucket={name}={}", rule_name(conflict_rule)));
+        self
+    }
+
     /// The data directory, which is preserved so that a later cluster can reuse it. The default is a temporary
     /// directory.
     pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
@@ -140,6 +147,7 @@ impl LocalClusterBuilder {
         for setting in self.settings {
             command.arg("--set").arg(setting);
         }
+        command.args(self.buckets);
         let (testkit, ready) = Testkit::start(command)?;
         Ok(LocalCluster { testkit: Mutex::new(testkit), nodes: nodes(&ready)? })
     }
@@ -153,7 +161,14 @@ impl LocalCluster {
 
     /// Returns a builder for a cluster, with three nodes by default.
     pub fn builder() -> LocalClusterBuilder {
-        LocalClusterBuilder { nodes: 3, replicas: None, settings: Vec::new(), directory: None, binary: None }
+        LocalClusterBuilder {
+            nodes: 3,
+            replicas: None,
+            settings: Vec::new(),
+            buckets: Vec::new(),
+            directory: None,
+            binary: None,
+        }
     }
 
     /// Connects a client to this cluster, with the defaults of [`Client::connect`].
@@ -164,6 +179,11 @@ impl LocalCluster {
     /// Returns the comma-separated addresses of all nodes, for [`Client::connect`] or `QUORATE_ENDPOINTS`.
     pub fn endpoints(&self) -> String {
         self.nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns a URL with the addresses of all nodes, for [`Client::connect`] or `QUORATE_URL`.
+    pub fn url(&self) -> String {
+        format!("quorate://{}", self.endpoints())
     }
 
     /// The address of a node.

@@ -55,7 +55,7 @@ impl<'a> Work<'a> {
             Action::Put { .. } => "put",
             Action::Delete { .. } => "delete",
         };
-        Self { action, bucket: std::str::from_utf8(&first.address.bucket).unwrap_or_default(), count }
+        Self { action, bucket: first.address.name().bucket, count }
     }
 }
 

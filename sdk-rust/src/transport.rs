@@ -87,7 +87,7 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Conn
         io::ErrorKind::InvalidInput => Error::connection(format!("{address}: {error}, expected host:port")),
         _ => Error::connection(format!("{address}: {error}")),
     };
-    let stream = wire::open(address, caller.credentials.tls.as_deref()).await.map_err(refused)?;
+    let stream = wire::open(address, caller.credentials.tls.get().map(|tls| &**tls)).await.map_err(refused)?;
     let (node, handle) = wire::connect::<node::Client>(stream, Limits::client(VALUE_BYTES_MAX), budget.clone());
     let handle = Closing(handle);
     let unusable = |error: capnp::Error| {

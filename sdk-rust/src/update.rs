@@ -96,7 +96,16 @@ impl Bucket {
         key: impl IntoBytes,
         mut merge: impl FnMut(&[Bytes]) -> V,
     ) -> Result<Stored, Error> {
-        let update = EndedOnDrop(Arc::new(Update::new(self.clone(), key.into_bytes(), self.defaults())));
+        self.try_update(key.into_bytes(), |values| Ok(merge(values).into_bytes())).await
+    }
+
+    /// The same with a merge that can fail, which ends the update.
+    pub(crate) async fn try_update(
+        &self,
+        key: Bytes,
+        mut merge: impl FnMut(&[Bytes]) -> Result<Bytes, Error>,
+    ) -> Result<Stored, Error> {
+        let update = EndedOnDrop(Arc::new(Update::new(self.clone(), key, self.defaults())));
         let update = &update.0;
         loop {
             let values = if update.has_turn() {
@@ -106,7 +115,7 @@ impl Bucket {
                 let update = Arc::clone(update);
                 self.handle().shared.on_thread(0, |_| async move { update.read_in_turn().await }).await??
             };
-            let merged = merge(&values).into_bytes();
+            let merged = merge(&values).map_err(|error| update.lock().explain(error))?;
             let ended = if let Some(result) = update.leave_to_next(&merged) {
                 let update = Arc::clone(update);
                 self.handle().shared.on_thread(0, |_| async move { update.written_by_next(result).await }).await??
@@ -123,7 +132,7 @@ impl Bucket {
 
 impl Update {
     pub(crate) fn new(bucket: Bucket, key: Bytes, defaults: Defaults) -> Self {
-        let address = Address::new(bucket.name_bytes().clone(), key);
+        let address = bucket.address(key);
         let (begun, deadline) = (Instant::now(), deadline::after(defaults.timeout));
         Self { bucket, address, defaults, begun, deadline, state: Mutex::default() }
     }

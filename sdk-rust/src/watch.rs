@@ -1,4 +1,4 @@
-//! Watches: the changes of a bucket, or of the keys with a prefix, as they happen.
+//! Watches: the changes of a bucket or a group, or of the keys with a prefix, as they happen.
 
 mod polling;
 mod resync;
@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     hlc,
-    ident::is_bucket_name,
+    ident::{KeyName, NameError, is_bucket_name},
     watch::{StoredChange, Token},
 };
 use futures_util::Stream;
@@ -33,7 +33,9 @@ const BATCHES_WAITING: usize = 2;
 pub struct Change {
     /// The bucket that contains the key.
     pub bucket: String,
-    /// The key that was written.
+    /// The group, if the key is an item of one.
+    pub group: Option<Bytes>,
+    /// The key that was written. For an item of a group, its sort key.
     pub key: Bytes,
     /// The value that was written, or `None` for a delete.
     pub value: Option<Bytes>,
@@ -105,7 +107,7 @@ struct Running {
 }
 
 impl Bucket {
-    /// Watches this bucket for changes.
+    /// Watches the plain keys of this bucket for changes. On a [`Group`](crate::Group), watches its items.
     pub fn watch(&self) -> Watch {
         Watch {
             bucket: self.clone(),
@@ -124,7 +126,7 @@ impl Client {
         self.own_bucket().watch()
     }
 
-    /// Watches all buckets for changes.
+    /// Watches all buckets for changes, including the items of their groups.
     pub fn watch_all(&self) -> Watch {
         self.watch().of_all_buckets(true)
     }
@@ -146,7 +148,7 @@ impl Watch {
     /// Recovers from a gap instead of failing with `compacted`.
     ///
     /// The watch yields [`Marker::Reset`], the current values of all watched keys and [`Marker::Synced`], and then
-    /// continues. This scans the whole bucket, regardless of the prefix.
+    /// continues. The nodes walk all their records for this, regardless of the prefix, unless the watch is of a group.
     pub fn resync(mut self, resync: bool) -> Self {
         self.resync = resync;
         self
@@ -219,8 +221,10 @@ impl Watch {
     }
 
     fn begin(&self) -> Result<Running, Error> {
-        if !is_bucket_name(self.bucket.name_bytes()) {
-            return Err(Error::invalid("bucket: a name must be 1 to 64 bytes of [A-Za-z0-9._-]; nothing was sent"));
+        match self.bucket.group_name() {
+            Some(_) => self.bucket.address("?").check().map_err(Error::of_names)?,
+            None if !is_bucket_name(self.bucket.name_bytes()) => return Err(Error::of_names(NameError::Bucket)),
+            None => {}
         }
         let (sender, batches) = mpsc::channel(BATCHES_WAITING);
         let since = if self.since.is_empty() { None } else { Some(token_text::parse(&self.since)?) };
@@ -282,13 +286,24 @@ impl Change {
 impl From<StoredChange> for Change {
     fn from(change: StoredChange) -> Self {
         let StoredChange { bucket, key, value, clock, expires, .. } = change;
-        Self { bucket: String::from_utf8_lossy(&bucket).into_owned(), key, value, clock, expires, marker: None }
+        let bucket = String::from_utf8_lossy(&bucket);
+        let name = KeyName::of(&bucket, &key);
+        let (group, key) = (name.group.map(|group| key.slice_ref(group)), key.slice_ref(name.key));
+        Self { bucket: name.bucket.to_owned(), group, key, value, clock, expires, marker: None }
     }
 }
 
 impl From<Marker> for Change {
     fn from(marker: Marker) -> Self {
-        Self { bucket: String::new(), key: Bytes::new(), value: None, clock: 0, expires: 0, marker: Some(marker) }
+        Self {
+            bucket: String::new(),
+            group: None,
+            key: Bytes::new(),
+            value: None,
+            clock: 0,
+            expires: 0,
+            marker: Some(marker),
+        }
     }
 }
 

@@ -1,5 +1,6 @@
-//! Counts and deletes the keys of buckets in this node's own replicas, one page at a time. The caller asks enough owners
-//! of each partition to cover every acknowledged write, so nodes need not exchange lists of keys.
+//! Counts and deletes the keys of buckets, including the items of their groups, in this node's own replicas, one page at
+//! a time. The caller asks enough owners of each partition to cover every acknowledged write, so nodes need not exchange
+//! lists of keys.
 
 use std::{
     collections::BTreeMap,
@@ -14,16 +15,16 @@ use dynamo::{
     access::Role,
     hlc,
     ident::{OpId, StoreKey, is_bucket_name},
-    layout::Level,
+    layout::{Level, bucket_of},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome},
     record::{self, Record},
 };
+use schema::bucket_report::{Cursor, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
 use store::Store;
 use tokio::sync::Mutex;
 
 use crate::{
     access::{Caller, audit},
-    bucket_report::{Cursor, DropPage, DropRequest, Usage, UsagePage, UsageRequest},
     clock::wall_ms,
     membership::unblocked,
     worker::{Driver, OwnOperations},
@@ -66,32 +67,33 @@ impl BucketPages {
         let is_restricted = only.is_none() && !self.may_read("*");
         let _turn = self.turn.lock().await;
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
-        let tally = move |buckets: &mut BTreeMap<String, Usage>, record: Record, stored: &Bytes| {
-            let name = String::from_utf8_lossy(&record.bucket);
-            if only.as_deref().is_some_and(|only| only != name) {
-                return ControlFlow::Continue(());
-            }
-            let versions = record.object.present(layout.bucket(&name).conflict_rule, now);
-            let sizes = versions.filter_map(|version| version.content.bytes()).map(|value| value.len() as u64);
-            let usage = buckets.entry(name.into_owned()).or_default();
-            match sizes.reduce(|sum, size| sum + size) {
-                Some(value_bytes) => {
-                    usage.keys += 1;
-                    usage.value_bytes += value_bytes;
-                    usage.live_bytes += stored.len() as u64;
+        let tally =
+            move |buckets: &mut BTreeMap<(u32, String), Usage>, partition: u32, record: Record, stored: &Bytes| {
+                let name = String::from_utf8_lossy(bucket_of(&record.bucket));
+                if only.as_deref().is_some_and(|only| only != name) {
+                    return ControlFlow::Continue(());
                 }
-                None => {
-                    usage.dead_records += 1;
-                    usage.dead_bytes += stored.len() as u64;
+                let versions = record.object.present(layout.bucket(&name).conflict_rule, now);
+                let sizes = versions.filter_map(|version| version.content.bytes()).map(|value| value.len() as u64);
+                let usage = buckets.entry((partition, name.into_owned())).or_default();
+                match sizes.reduce(|sum, size| sum + size) {
+                    Some(value_bytes) => {
+                        usage.keys += 1;
+                        usage.value_bytes += value_bytes;
+                        usage.live_bytes += stored.len() as u64;
+                    }
+                    None => {
+                        usage.dead_records += 1;
+                        usage.dead_bytes += stored.len() as u64;
+                    }
                 }
-            }
-            let latest = record.object.versions.iter().map(|version| version.clock).max();
-            usage.clock_sum += u128::from(latest.or_else(|| record::dead_since(stored)).unwrap_or(0));
-            continue_if(buckets.len() < PAGE_BUCKETS_MAX)
-        };
-        let (mut buckets, next) = self.read_page(cursor, tally).await?;
-        buckets.retain(|name, _| self.may_read(name));
-        Ok(UsagePage { buckets, is_restricted, next })
+                let latest = record.object.versions.iter().map(|version| version.clock).max();
+                usage.clock_sum += u128::from(latest.or_else(|| record::dead_since(stored)).unwrap_or(0));
+                continue_if(buckets.len() < PAGE_BUCKETS_MAX)
+            };
+        let (mut buckets, next) = self.read_page(&cursor, tally).await?;
+        buckets.retain(|(_, name), _| self.may_read(name));
+        Ok(UsagePage { buckets: buckets.into_iter().collect(), is_restricted, next })
     }
 
     /// Deletes the keys of a page that have a value here. Like a scan followed by deletes, it needs both rights.
@@ -109,15 +111,15 @@ impl BucketPages {
         let level = Some(if needs_all { Level::All } else { Level::Quorum });
         let consistency = Consistency { level, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);
         let bucket = Bytes::from(bucket);
-        let list = move |deletes: &mut Vec<Result<Operation, Failure>>, record: Record, _: &Bytes| {
-            if record.bucket == bucket && record.object.live().any(|version| !version.is_expired(now)) {
-                // A copy, so that the value is not kept in memory.
-                let address = Address::new(bucket.clone(), Bytes::copy_from_slice(&record.key));
+        let list = move |deletes: &mut Vec<Result<Operation, Failure>>, _: u32, record: Record, _: &Bytes| {
+            if bucket_of(&record.bucket) == bucket && record.object.live().any(|version| !version.is_expired(now)) {
+                // Copies, so that the value is not kept in memory.
+                let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
                 deletes.push(Ok(Operation { address, consistency, action: DELETE }));
             }
             continue_if(deletes.len() < PAGE_DELETES_MAX)
         };
-        let (deletes, next) = self.read_page(cursor, list).await?;
+        let (deletes, next) = self.read_page(&cursor, list).await?;
         let deletes = match self.admit(deletes) {
             Err(failure) if failure.code == ErrorCode::Overloaded => {
                 return Ok(DropPage { deleted: 0, pause_ms: failure.retry_after_ms.max(1), next: Some(cursor) });
@@ -157,63 +159,76 @@ impl BucketPages {
     /// Folds the records of a page on another thread. Returns the result and where the next page begins.
     async fn read_page<T: Default + Send + 'static>(
         &self,
-        cursor: Cursor,
-        fold: impl FnMut(&mut T, Record, &Bytes) -> ControlFlow<()> + Send + 'static,
+        cursor: &Cursor,
+        fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()> + Send + 'static,
     ) -> Result<(T, Option<Cursor>), Failure> {
         self.check_complete(cursor)?;
-        let store = Arc::clone(&self.driver.node.store);
-        let (folded, last) = unblocked(move || fold_page(&store, cursor, fold)).await?;
-        // The partition may have been handed off and removed during the read.
+        let (store, start) = (Arc::clone(&self.driver.node.store), cursor.clone());
+        let page = unblocked(move || fold_page(&store, start, fold)).await?;
+        // A partition may have been handed off and removed during the read.
         self.check_complete(cursor)?;
-        Ok((folded, last.map(|last| Cursor { after: last.0, ..cursor })))
+        Ok(page)
     }
 
-    /// Fails unless this node owns the partition and has received all of it.
-    fn check_complete(&self, cursor: Cursor) -> Result<(), Failure> {
+    /// Fails unless this node owns the partitions and has received all of them.
+    fn check_complete(&self, Cursor { bits, partitions, after }: &Cursor) -> Result<(), Failure> {
         let known = self.driver.ring_snapshot();
-        let layout = known.layout();
-        let partition = layout.partition(&StoreKey(cursor.after).id());
-        let problem = if cursor.bits != layout.partition_bits {
-            "has a layout with a different number of partitions"
-        } else if !layout.owners(partition).any(|owner| Some(owner) == known.me) {
-            "does not own the partition"
-        } else if !self.driver.node.membership.is_complete(&known, partition) {
-            "is still receiving the partition"
-        } else {
-            return Ok(());
-        };
-        let name = &self.driver.node.config.name;
-        Err(Failure::with_message(ErrorCode::StaleView, format!("partition {partition}: node {name} {problem}")))
+        let (layout, name) = (known.layout(), &self.driver.node.config.name);
+        if *bits != layout.partition_bits {
+            let message = format!("node {name} has a layout with a different number of partitions");
+            return Err(Failure::with_message(ErrorCode::StaleView, message));
+        }
+        if !(1..=PARTITIONS_MAX).contains(&partitions.len())
+            || partitions.iter().any(|partition| *partition >= layout.partitions())
+            || after.is_some_and(|after| layout.partition(&StoreKey(after).id()) != partitions[0])
+        {
+            let message = format!("cursor: expected 1 to {PARTITIONS_MAX} partitions, and a key in the first of them");
+            return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+        }
+        partitions.iter().try_for_each(|&partition| {
+            let problem = if !layout.owners(partition).any(|owner| Some(owner) == known.me) {
+                "does not own the partition"
+            } else if !self.driver.node.membership.is_complete(&known, partition) {
+                "is still receiving the partition"
+            } else {
+                return Ok(());
+            };
+            Err(Failure::with_message(ErrorCode::StaleView, format!("partition {partition}: node {name} {problem}")))
+        })
     }
 }
 
-/// Returns the result and the last key that was read, which is `None` at the end of the partition. A damaged record fails
-/// the page, because it may belong to any bucket.
+/// Returns the result and where the next page begins. A damaged record fails the page, because it may belong to any
+/// bucket.
 fn fold_page<T: Default>(
     store: &Store,
-    cursor: Cursor,
-    mut fold: impl FnMut(&mut T, Record, &Bytes) -> ControlFlow<()>,
-) -> Result<(T, Option<StoreKey>), Failure> {
-    let (began, mut folded, mut after) = (Instant::now(), T::default(), StoreKey(cursor.after));
-    let partition = after.id().prefix(cursor.bits);
-    let damaged = || Failure::with_message(ErrorCode::Corrupt, format!("partition {partition} has damaged records"));
-    loop {
-        let chunk = store.snapshot().scan(partition, cursor.bits, Some(after));
+    mut cursor: Cursor,
+    mut fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()>,
+) -> Result<(T, Option<Cursor>), Failure> {
+    let (began, mut folded) = (Instant::now(), T::default());
+    while let Some(&partition) = cursor.partitions.first() {
+        if began.elapsed() >= PAGE_TIME {
+            return Ok((folded, Some(cursor)));
+        }
+        let damaged =
+            || Failure::with_message(ErrorCode::Corrupt, format!("partition {partition} has damaged records"));
+        let chunk = store.snapshot().scan(partition, cursor.bits, cursor.after.map(StoreKey));
         let chunk = chunk.map_err(|error| Failure::with_message(ErrorCode::Corrupt, error.to_string()))?;
         if !chunk.unreadable.is_empty() {
             return Err(damaged());
         }
         for (key, stored) in &chunk.records {
             let record = record::decode(key, stored).map_err(|_| damaged())?;
-            if fold(&mut folded, record, stored).is_break() {
-                return Ok((folded, Some(*key)));
+            if fold(&mut folded, partition, record, stored).is_break() {
+                return Ok((folded, Some(Cursor { after: Some(key.0), ..cursor })));
             }
         }
-        match chunk.next {
-            Some(next) if began.elapsed() < PAGE_TIME => after = next,
-            next => return Ok((folded, next)),
+        cursor.after = chunk.next.map(|next| next.0);
+        if cursor.after.is_none() {
+            cursor.partitions.remove(0);
         }
     }
+    Ok((folded, None))
 }
 
 fn continue_if(has_room: bool) -> ControlFlow<()> {

@@ -56,6 +56,8 @@ pub struct Config {
     pub memory: MemoryLimit,
     /// Not a setting: `serve --compact` asks for all data files to be compacted before the node serves.
     pub compact_at_startup: bool,
+    /// Not a setting: a local cluster starts all founders from one executable.
+    pub founders_have_same_release: bool,
     /// Whether a busy worker polls for a moment before it sleeps.
     pub busy_poll: bool,
     /// Whether bulk writes wait while single writes of other clients are late.
@@ -309,6 +311,7 @@ impl Default for Config {
             watch_bytes: 32 << 20,
             memory: MemoryLimit::NONE,
             compact_at_startup: false,
+            founders_have_same_release: false,
             busy_poll: true,
             pace_bulk_writes: true,
             value_bytes_max: 1 << 20,

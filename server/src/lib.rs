@@ -10,7 +10,6 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
-pub mod bucket_report;
 mod buckets;
 pub mod certificates;
 mod clock;

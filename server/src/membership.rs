@@ -88,6 +88,8 @@ pub(crate) struct Membership {
     ring_snapshot: watch::Sender<Arc<RingSnapshot>>,
     /// Held while a layout is applied, so that layouts are applied one at a time.
     deciding: Mutex<()>,
+    /// Held while the properties of a bucket are proposed, so that concurrent requests do not preempt each other.
+    bucket_turn: tokio::sync::Mutex<()>,
     /// The longest record that is accepted from another node; recomputed when the ring changes.
     record_bytes_max: AtomicUsize,
     /// The epoch of the current ring.
@@ -140,6 +142,7 @@ impl Membership {
             epoch: AtomicU64::new(known.ring.epoch()),
             ring_snapshot: watch::Sender::new(Arc::new(known)),
             deciding: Mutex::new(()),
+            bucket_turn: tokio::sync::Mutex::default(),
             known_peers,
             peer_addresses: PeerAddresses::default(),
             secrets: Secrets::new(&config.cluster),

@@ -6,6 +6,7 @@ mod admin;
 mod changes;
 mod hello;
 mod kv;
+mod listing;
 mod other_rings;
 mod peer;
 mod rules;

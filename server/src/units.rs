@@ -1,27 +1,6 @@
 //! Quantities as people read and write them, in the same way in the command and in a node.
 
-/// The units of times, in milliseconds.
-pub const TIMES: [(&str, f64); 19] = [
-    ("ms", 1.0),
-    ("milliseconds", 1.0),
-    ("s", 1e3),
-    ("sec", 1e3),
-    ("secs", 1e3),
-    ("second", 1e3),
-    ("seconds", 1e3),
-    ("m", 60e3),
-    ("min", 60e3),
-    ("mins", 60e3),
-    ("minute", 60e3),
-    ("minutes", 60e3),
-    ("h", 3_600e3),
-    ("hour", 3_600e3),
-    ("hours", 3_600e3),
-    ("d", 86_400e3),
-    ("day", 86_400e3),
-    ("days", 86_400e3),
-    ("w", 604_800e3),
-];
+pub use wire::{TIMES, parse_seconds};
 
 /// A number of bytes in the unit that leaves one to four digits: 512 B, 3.4 MiB.
 pub fn bytes(count: u64) -> String {

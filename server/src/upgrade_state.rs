@@ -7,7 +7,7 @@ use dynamo::upgrade::{ClusterVersion, NodeVersions, Obstacle, obstacle};
 use crate::name_list::{list, subject};
 
 /// The counters in the status of a node that carry its [`NodeVersions`].
-pub const COUNTER_CLUSTER: &str = "cluster_version";
+pub use schema::convert::COUNTER_CLUSTER;
 pub const COUNTER_PREPARED: &str = "cluster_version_prepared";
 pub const COUNTER_SUPPORTED: &str = "cluster_version_supported";
 

@@ -103,6 +103,52 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized():
             assert operator.run("kv", "get", "key 1") == "value 1"
 
 
+@pytest.mark.parametrize("release", [FIRST, PREVIOUS], ids=["42c0db0", "c68df649"])
+def test_groups_are_unsupported_until_finalization_and_old_clients_do_not_skip_their_items(release):
+    with Cluster(nodes=3, program=release) as cluster:
+        operator = Operator(cluster)
+        operator.wait_until_connected()
+        operator.load()
+        # Nodes of the release ignore the prefix.
+        assert len(operator.run("kv", "scan", "--prefix", "key 19").splitlines()) == 11
+        for node in cluster.nodes:
+            for group in "abcdef":
+                for command in (["put", "k", "v", "--group"], ["list"]):
+                    assert "unsupported" in operator.run("kv", *command, group, code=None)
+            node.stop()
+            node.program = None
+            node.start()
+            operator.wait_until_connected()
+        operator.run("upgrade", "finalize")
+        assert "group" not in operator.run("kv", "dump")
+        operator.run("kv", "put", "k", "v", "--group", "a", "--level", "all")
+        assert "upgrade the client" in operator.run("kv", "scan", program=release, code=None)
+        assert len(operator.run("kv", "scan", "--bucket", "default", program=release).splitlines()) == 200
+
+
+@pytest.mark.parametrize("release", [FIRST, PREVIOUS], ids=["42c0db0", "c68df649"])
+def test_updates_and_touches_are_refused_until_finalization(release):
+    commands = (["counter", "add"], ["set", "delete"], ["touch", "--ttl", "1h"])
+    with Cluster(nodes=3, program=release) as cluster:
+        operator = Operator(cluster)
+        operator.wait_until_connected()
+        for node in [None, *cluster.nodes]:
+            if node is not None:
+                node.stop()
+                node.program = None
+                node.start()
+                operator.wait_until_connected()
+            # Several keys, so that old and new nodes coordinate.
+            for key in "abcdef":
+                for command in commands:
+                    assert "unsupported" in operator.run("kv", *command, key, code=None)
+        assert operator.run("kv", "dump", "--level", "all").count('"key"') == 0
+        operator.run("upgrade", "finalize")
+        operator.run("kv", "counter", "add", "a", "2", "--level", "all")
+        operator.run("kv", "touch", "a", "--ttl", "1h")
+        assert operator.run("kv", "counter", "get", "a").strip() == "2"
+
+
 def add_user(operator, name, *rights):
     """Returns the token when every node accepts it."""
     token, own = operator.ask("auth", "add", name, *rights)["token"], operator.token

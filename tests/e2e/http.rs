@@ -1,6 +1,9 @@
 //! A node over HTTP, as programs without a client library use it: keys and siblings, lists and batches, errors, users and certificates, and a
 //! load balancer in front of nodes that fail.
 
+#[path = "http/data_types.rs"]
+mod data_types;
+
 use std::{
     collections::BTreeSet,
     fs,
@@ -108,6 +111,34 @@ impl Nodes {
     fn url(&self, path: &str) -> String {
         format!("http://127.0.0.1:{}{path}", self.http[0])
     }
+}
+
+#[test]
+fn items_of_a_group_are_written_listed_and_watched() {
+    let nodes = Nodes::start(1, &[]);
+    let group = nodes.url("/v1/buckets/views/groups/a%2Fb");
+    let get = |path: &str| curl(&format!("{group}/{path}"), &[]);
+    let since = get("changes?timeout=1ms").expect(200).lines()[0]["next"].as_str().unwrap().to_owned();
+    curl(&format!("{group}/keys/1"), &["--request", "PUT", "--data-binary", "tea"]).expect(204);
+    // Together, these are more than is read at once.
+    let (file, large) = (nodes.folder.path().join("batch"), "v".repeat(200_000));
+    let put =
+        |key| format!("{}\n", json!({"op": "put", "bucket": "views", "group": "a/b", "key": key, "value": large}));
+    fs::write(&file, ["2", "3", "4"].map(put).concat()).unwrap();
+    curl(&nodes.url("/v1/batch"), &["--data-binary", &format!("@{}", file.display())]).expect(200);
+    curl(&format!("{group}/keys/4"), &["--request", "DELETE", "--header", "Quorate-Session;"]).expect(204);
+    assert_eq!(get("keys/1").expect(200).body, b"tea");
+    curl(&nodes.url("/v1/buckets/views/keys/1"), &[]).expect(404);
+
+    let first = get("keys?reverse&limit=2&values").expect(200).lines();
+    assert_eq!(json!([first[0]["key"], first[1]["key"], first[1]["values"][0]["value"]]), json!(["3", "2", large]));
+    let rest = get(&format!("keys?reverse&after={}", first[2]["next"].as_str().unwrap())).expect(200).lines();
+    let item = json!({"bucket": "views", "group": "a/b", "key": "1", "siblings": 1, "value_bytes": 3});
+    assert_eq!(rest, [item, json!({"next": null})]);
+    assert_eq!(get("keys?start=2&end=3").expect(200).lines().len(), 2);
+    get("keys?after=1").expect(400);
+    let change = &get(&format!("changes?since={since}&prefix=1&limit=1")).expect(200).lines()[0];
+    assert_eq!(json!([change["bucket"], change["group"], change["key"]]), json!(["views", "a/b", "1"]));
 }
 
 #[test]
@@ -326,9 +357,16 @@ fn nothing_is_served_to_a_user_without_the_right() {
         let url = nodes.url(&path.replace("{bucket}", "b").replace("{key}", "k").replace("{node}", "n0"));
         for method in methods.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let method = method.to_uppercase();
+            let url = if method == "DELETE" && path == "/v1/buckets/{bucket}" {
+                format!("{url}?confirm=b")
+            } else {
+                url.clone()
+            };
             let body = match path.as_str() {
                 "/v1/ring/changes" => r#"{"change": "replicas", "count": 2}"#,
                 "/v1/ring/commit" => r#"{"epoch": 2, "plan": "00000000000000000000000000000000"}"#,
+                // Any user may check for properties that a bucket already has.
+                "/v1/buckets/{bucket}" => r#"{"conflict_rule": "strong"}"#,
                 "/v1/batch" => r#"{"op": "get", "bucket": "b", "key": "k"}"#,
                 _ => "{}",
             };

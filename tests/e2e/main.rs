@@ -7,9 +7,11 @@ mod cli {
     mod bucket_contents;
     mod certificates;
     mod compact;
+    mod data_types;
     mod dev;
     mod dump;
     mod files;
+    mod groups;
     mod kv;
     pub(crate) mod local;
     mod lock;
@@ -22,13 +24,17 @@ mod cli {
     mod serve;
     mod status;
     mod testkit;
+    mod url;
 }
 mod consistency {
+    mod data_types;
+    mod groups;
     mod reaped_sessions;
     mod retries;
     mod scans;
     mod sessions;
     mod strong;
+    mod touch;
     mod watch;
 }
 mod faults {

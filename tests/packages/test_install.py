@@ -118,6 +118,15 @@ def test_the_node_client_installs_without_the_server(project: Project, prefix: P
     assert project.shell(f"PATH={path}; quorate --version").stdout.startswith(f"quorate {VERSION}")
 
 
+def test_the_node_package_has_its_adapters_but_installs_no_framework(project: Project) -> None:
+    project.npm(NPM_CLIENT)
+    for load in ("require", "import"):
+        print_name = f"Promise.resolve({load}('quorate/keyv')).then((module) => console.log(module.KeyvQuorate.name))"
+        assert project.shell(f'node -e "{print_name}"').stdout == "KeyvQuorate\n"
+        failure = project.shell(f"node -e \"{load}('quorate/express-session')\"", code=1)
+        assert "Cannot find module 'express-session'" in failure.stderr
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_the_npm_launcher_passes_on_signals_and_exit_codes(project: Project, number: signal.Signals) -> None:
     project.npm(NPM_ALL)

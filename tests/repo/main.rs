@@ -3,5 +3,6 @@
 mod documents;
 mod manual;
 mod markdown;
+mod published;
 mod tidy;
 mod version;

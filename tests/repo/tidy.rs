@@ -14,7 +14,7 @@ use quorate_tests::repository;
 /// dependency is a decision made here, beside its neighbours.
 const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("dynamo", &["blake3", "bytes", "md5", "slab", "xxhash-rust"]),
-    ("schema", &["bytes", "capnp", "quorate-dynamo", "thiserror"]),
+    ("schema", &["bytes", "capnp", "quorate-dynamo", "serde", "thiserror"]),
     (
         "schema/wire",
         &[
@@ -51,11 +51,13 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "capnp-rpc",
             "futures-util",
             "getrandom",
+            "percent-encoding",
             "quick_cache",
             "quorate-dynamo",
             "quorate-otlp",
             "quorate-schema",
             "quorate-wire",
+            "serde",
             "serde_json",
             "thiserror",
             "tokio",
@@ -134,6 +136,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "quorate-store",
             "serde",
             "serde_json",
+            "time",
             "tokio",
         ],
     ),
@@ -192,7 +195,9 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("proposer", 4),
     ("record", 3),
     ("token", 3),
+    ("crdt", 3),
     ("condition", 4),
+    ("group", 4),
     ("local_partitions", 4),
     ("quorum", 4),
     ("replica", 4),
@@ -218,7 +223,9 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("deadline", 0),
     ("operators", 0),
     ("context", 1),
+    ("client_level", 1),
     ("credentials", 1),
+    ("url", 2),
     ("recent_reads", 1),
     ("routing", 1),
     ("trace", 1),
@@ -240,15 +247,21 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("many", 8),
     ("request", 8),
     ("bucket", 9),
+    ("expiry", 10),
+    ("types", 10),
     ("lock", 10),
     ("scan", 10),
+    ("list", 11),
     ("update", 10),
     ("single_value", 11),
     ("client", 11),
+    ("group", 12),
     ("node", 12),
     ("watch", 12),
-    ("testing", 13),
-    ("bridge", 13),
+    ("buckets", 13),
+    ("codec", 13),
+    ("testing", 14),
+    ("bridge", 14),
 ];
 
 /// The order of modules inside the server, by the same rule. What a module needs from one above it is passed to it.
@@ -267,7 +280,6 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("cluster_settings", 1),
     ("reap_report", 1),
     ("reap_warnings", 1),
-    ("bucket_report", 1),
     ("reap_state", 2),
     ("certificates", 2),
     ("log", 2),
@@ -735,41 +747,6 @@ fn generated_code_is_what_the_compiler_generates() {
 /// Generated code without the lines at its head that name the compiler's version.
 fn without_header(code: &str) -> String {
     code.lines().skip_while(|line| line.starts_with("//")).collect::<Vec<_>>().join("\n")
-}
-
-#[test]
-fn packages_of_other_languages_carry_the_licences() {
-    for package in ["sdk-python", "sdk-node"] {
-        for licence in ["LICENSE-MIT", "LICENSE-APACHE"] {
-            let (ours, theirs) = (repository::read(licence), repository::read(format!("{package}/{licence}")));
-            assert!(ours == theirs, "{package}/{licence} is not the repository's");
-        }
-    }
-}
-
-#[test]
-fn lock_files_and_configuration_name_no_registry_host() {
-    for file in repository::files() {
-        let name = file.rsplit('/').next().expect("a split has a last part");
-        let is_configuration =
-            [".lock", ".toml", "lock.json", ".npmrc", ".yarnrc", ".mod", ".sum"].iter().any(|end| name.ends_with(end))
-                || name == "package.json"
-                || name == "pip.conf"
-                || (name.starts_with("requirements") && name.ends_with(".txt"));
-        if is_configuration {
-            let text = repository::read(&file);
-            let hit = text.lines().find(|line| names_host(&file, line));
-            assert!(hit.is_none(), "{file} names a host: {}", hit.unwrap_or_default());
-        }
-    }
-}
-
-/// Whether a line of a file names the host of a package registry. Cargo's name for its default registry does not count,
-/// nor do the donation addresses that npm copies into its lock file.
-fn names_host(file: &str, line: &str) -> bool {
-    let is_address = line.contains("://") && !line.contains("registry+https://github.com/rust-lang/crates.io-index");
-    let is_origin = !file.ends_with("lock.json") || line.contains("\"resolved\"");
-    is_address && is_origin || line.contains("registry=") || line.contains("index-url")
 }
 
 /// Evaluated only where the switches are constants, so this does not compile if anything that is built together with

@@ -55,6 +55,7 @@ fn one_command_sets_the_version_in_all_files() {
         "package.json",
         "sdk-node/package.json",
         "sdk-node/package-lock.json",
+        "examples/shop/typescript/package-lock.json",
         "deploy/compose.yaml",
     ];
     for file in files {

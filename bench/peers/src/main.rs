@@ -188,6 +188,7 @@ fn subject(opening: Opening, connections: &Handle) -> Outcome<Box<dyn Subject>> 
                 in_flight: most,
                 io_threads: 1,
                 random_node: false,
+                increments: false,
             };
             Box::new(Store::new(connections.block_on(ClusterTarget::connect(&access))?, opening))
         }

@@ -211,7 +211,7 @@ impl kv::Server for Echo {
                     stored.set_siblings(1);
                     stored.set_context(&[0; CONTEXT_BYTES]);
                 }
-                operation::Which::Delete(_) | operation::Which::Increment(_) => {
+                _ => {
                     return Err(capnp::Error::failed("only gets and puts are supported".into()));
                 }
             }

@@ -87,6 +87,16 @@ impl ResolvedConsistency {
         Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
     }
 
+    /// A touch needs a majority of the owners at every level. With fewer, the others could strip or reap what it has extended.
+    pub(super) fn of_touch(bucket: &BucketProperties, replicas: u8) -> Result<Self, Failure> {
+        let atomic = Self::resolve(&Consistency::ATOMIC, bucket, replicas)?;
+        Ok(if bug::is_on(Bug::TouchCountsFallback) {
+            Self { is_sloppy: true, is_atomic: false, ..atomic }
+        } else {
+            atomic
+        })
+    }
+
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
     fn strong(asked: &Consistency) -> Result<Self, Failure> {
         let is_plain = (asked.r == 0 || asked.is_atomic() || asked.is_settling()) && (asked.w, asked.n) == (0, 0);

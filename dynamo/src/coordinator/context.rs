@@ -16,6 +16,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    condition::Condition,
     ident::NodeId,
     layout::{Layout, NodeIndex, View},
     operation::{Action, Operation, Outcome, Receipt, Reply},
@@ -328,10 +329,12 @@ impl OperationState {
         }
     }
 
-    /// Whether it is a write without an operation id, so that replicas can't recognise a retry.
-    pub(super) fn lacks_operation_id(&self) -> bool {
+    /// Whether a node must not repeat it after an attempt that may have been applied: replicas can't recognise a write
+    /// without an operation id, and only its client can retry an update, because it must leave its lane afterwards.
+    pub(super) fn is_unrepeatable(&self) -> bool {
         match &self.operation.action {
             Action::Get { .. } => false,
+            action if Condition::is_update(action) && !bug::is_on(Bug::NodeResendsUpdate) => true,
             Action::Put { op_id, .. } | Action::Delete { op_id, .. } => op_id.is_none(),
         }
     }

@@ -197,8 +197,8 @@ pub(super) fn too_many_view_changes(state: &OperationState) -> Failure {
     )
 }
 
-/// This node minted a version without an operation id and is no longer an owner. Another node can't mint it again,
-/// because replicas would not recognise the two versions as one.
+/// This node minted an update, or a version without an operation id, and is no longer an owner. Another node can't mint it
+/// again, because replicas would not recognise the two versions as one.
 pub(super) fn lost_ownership(state: &OperationState) -> Failure {
     stale(
         state,

@@ -129,7 +129,7 @@ impl Forwarding {
             }
             Err(ForwardFailed { sent }) => {
                 let is_applied = sent && state.writes();
-                if self.can_coordinate && is_applied && !state.lacks_operation_id() {
+                if self.can_coordinate && is_applied && !state.is_unrepeatable() {
                     // The other node may have done it. Writing it again is safe: replicas recognise it by its operation
                     // id.
                     state.maybe_applied = true;

@@ -35,6 +35,8 @@ pub(super) struct Change {
 pub(super) enum Mutation {
     Set(Content, Expected),
     Add(Increment),
+    /// Moves the value's expiry to the change's, if that is later.
+    Touch,
 }
 
 /// What a register must have for a write to be applied.
@@ -107,6 +109,9 @@ impl Round {
     /// Decides a write, or returns `None` if it has to wait for another round. `is_behind_waiter`: another client has
     /// waited longer for the key.
     pub(super) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
+        if let Mutation::Touch = change.mutation {
+            return self.touch(change.expires);
+        }
         if change.op_id.is_stamped() && self.rules.may_open_lanes && !bug::is_on(Bug::StampsIgnored) {
             self.applied.open_lanes(self.clock());
         }
@@ -129,6 +134,7 @@ impl Round {
             Mutation::Set(_, expected) if is_behind_waiter || !self.has(expected) => {
                 Some(Decision::Conflict { is_certain })
             }
+            Mutation::Touch => self.touch(change.expires),
             Mutation::Set(..) if self.has_written || !self.rules.is_chosen => None,
             Mutation::Set(content, _) => {
                 self.increments_left = 0;
@@ -146,6 +152,17 @@ impl Round {
                 }
             },
         }
+    }
+
+    /// The version stays the same, so contexts and fencing tokens remain valid, and a repetition is harmless. It is answered
+    /// with the round's value, so no write may follow it in the round.
+    fn touch(&mut self, expires: u64) -> Option<Decision> {
+        if !self.rules.is_chosen {
+            return None;
+        }
+        self.value.touch(hlc::clock_of(self.rules.wall_ms), expires);
+        (self.has_written, self.increments_left) = (true, 0);
+        Some(Decision::Read)
     }
 
     /// What acceptors are to accept. Also an unchanged value needs a majority before anything relies on it, because only some

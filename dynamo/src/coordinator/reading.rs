@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    crdt::{State, siblings::Joined},
     hlc,
     ident::OpId,
     layout::ConflictRule,
@@ -27,7 +28,7 @@ use crate::{
     replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     token,
     version::{
-        Content, Object,
+        Actor, Content, Dot, Object, Version,
         put::{DuplicateCheck, ReadContext},
     },
 };
@@ -50,6 +51,10 @@ pub(super) enum Purpose {
         op_id: OpId,
         seen_clock: u64,
     },
+    /// The read before an update that removes or replaces entries of a counter, set or map.
+    Update(Box<Write>),
+    /// An atomic read that extends what it finds until `expires`, before it writes that back.
+    Touch { expires: u64, rule: ConflictRule },
 }
 
 #[derive(Debug)]
@@ -227,6 +232,15 @@ impl Reading {
             Purpose::Delete { op_id, seen_clock } => {
                 return Transition::Write(Box::new(self.tombstone(op_id, seen_clock, state)));
             }
+            Purpose::Update(ref write) => {
+                let mut write = write.clone();
+                write.update.iter_mut().for_each(|terms| terms.read = self.merged.take().map(|merged| merged.object));
+                return Transition::Write(write);
+            }
+            Purpose::Touch { expires, rule } => {
+                self.touch(expires, rule, state);
+                (true, rule)
+            }
         };
         let mut receipt = state.receipt(self.read.tally.read(), self.read.tally.quorums().need());
         receipt.repaired = self.is_any_behind(shared.may_await_late_replies(), state);
@@ -267,6 +281,25 @@ impl Reading {
             | Transition::Coordinate
             | Transition::Restart
             | Transition::Unmatched => Transition::AwaitLateReplies,
+        }
+    }
+
+    /// Extends what was read, unless a get would find nothing.
+    fn touch(&mut self, expires: u64, rule: ConflictRule, state: &OperationState) {
+        let (Some(Merged { object, encoded }), now) = (&mut self.merged, hlc::clock_of(state.now_wall_ms)) else {
+            return;
+        };
+        let is_found = object.present(rule, now).next().is_some() || bug::is_on(Bug::TouchRevivesExpired);
+        if !is_found || !object.touch(now, expires) {
+            return;
+        }
+        *encoded = None;
+        let touched = object.present(rule, now).next().filter(|_| bug::is_on(Bug::TouchMints)).cloned();
+        if let Some(version) = touched {
+            let dot = Dot { actor: Actor(expires ^ state.request.0), seq: 1 };
+            if !object.context.covers(dot) {
+                object.put(&object.seen(), Version { dot, op_id: OpId::NONE, ..version });
+            }
         }
     }
 
@@ -338,8 +371,8 @@ impl Reading {
                 }
             },
         };
-        let rule = state.consistency.rule;
-        Write { content: Content::Tombstone, basis, rule, op_id, seen_clock, wall_ms: state.now_wall_ms, expires: 0 }
+        let (rule, wall_ms) = (state.consistency.rule, state.now_wall_ms);
+        Write { content: Content::Tombstone, basis, rule, op_id, seen_clock, wall_ms, expires: 0, update: None }
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {
@@ -386,24 +419,27 @@ fn is_taken_for_absent(ask: Ask, result: &PeerCallResult) -> bool {
     ask == Ask::Whole && bug::is_on(failpoint)
 }
 
-/// The result of a get that found this object.
+/// The result of a get that found this object. Concurrent states of a counter, set or map are returned as one.
 pub(super) fn show(object: &Object, rule: ConflictRule, now: u64, without_values: bool, context: Bytes) -> Outcome {
-    let mut shown = object.present(rule, now).peekable();
-    if shown.peek().is_none() {
-        return Outcome::NotFound { context };
-    }
+    let shown = object.present(rule, now);
     // Counted first, so that the list is allocated once: nearly always there is one value.
     let mut siblings = Vec::with_capacity(shown.clone().count());
+    let is_joined = object.versions.len() > 1 && rule == ConflictRule::Siblings && object.has_state();
     for version in shown {
         let Content::Value { bytes, hash } = &version.content else { continue };
-        let value = if without_values { Bytes::new() } else { bytes.clone() };
+        if is_joined && State::decode(bytes).is_some() {
+            continue;
+        }
         siblings.push(Sibling {
-            value,
+            value: if without_values { Bytes::new() } else { bytes.clone() },
             value_bytes: bytes.len() as u32,
             clock: version.clock,
             hash: *hash,
             expires: version.expires,
         });
     }
-    Outcome::Found { siblings, context }
+    if is_joined && let Some(joined) = Joined::of(object, now).sibling() {
+        siblings.push(if without_values { Sibling { value: Bytes::new(), ..joined } } else { joined });
+    }
+    if siblings.is_empty() { Outcome::NotFound { context } } else { Outcome::Found { siblings, context } }
 }

@@ -9,6 +9,8 @@
 //! A view names configurations only by their epochs. Their owners are in the decided layouts, and if this node lacks one
 //! of those, the operation waits for it.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -30,11 +32,11 @@ use crate::{
     bug::{self, Bug},
     condition::Condition,
     hlc,
-    ident::{KEY_BYTES_MAX, OpId, StoreKey, is_bucket_name},
-    layout::BucketProperties,
+    ident::{OpId, StoreKey},
+    layout::{BucketProperties, ConflictRule},
     operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     quorum::CONFIGURATIONS_MAX,
-    replica::{MintBasis, Write},
+    replica::{MintBasis, UpdateTerms, Write, decode_update},
     ring::LookupError,
     tick::Tick,
     token,
@@ -67,7 +69,13 @@ pub(super) fn begin(
     check(&request, waiting, shared)?;
     let Request { id, operation, hops, is_unrouted, deadline, now_wall_ms } = request;
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
-    let consistency = ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?;
+    let consistency = match Condition::of(&operation.action) {
+        Some(Condition::Touch) => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,
+        Some(Condition::Update { .. }) if bucket.conflict_rule != ConflictRule::Siblings => {
+            return Err(merges_nothing());
+        }
+        Some(_) | None => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
+    };
     let view = layout.view(layout.partition(&operation.address.store_key.id()));
     let mut state = OperationState {
         route: Route::nowhere(layout.epoch, view),
@@ -107,14 +115,7 @@ fn check(request: &Request, waiting: usize, shared: &mut Shared) -> Result<(), F
 /// Names were checked when they were decoded. They are checked again because a record written under an invalid name
 /// could not be read back.
 fn check_names(address: &Address) -> Result<(), Failure> {
-    if !is_bucket_name(&address.bucket) {
-        let message = "a bucket name must be 1 to 64 characters from A-Z, a-z, 0-9, '.', '_' and '-'; nothing was done";
-        return Err(Failure::new(ErrorCode::InvalidRequest, message));
-    }
-    if !(1..=KEY_BYTES_MAX).contains(&address.key.len()) {
-        return Err(Failure::new(ErrorCode::InvalidRequest, "a key must be 1 to 1,024 bytes long; nothing was done"));
-    }
-    Ok(())
+    address.check().map_err(|error| Failure { code: ErrorCode::InvalidRequest, ..error.into() })
 }
 
 /// Starts an operation under the newest known view, or lets it wait until the layouts of that view are here.
@@ -211,15 +212,24 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             Reading::begin(purpose, state, shared).map(Stage::Reading)
         }
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
-            let write = Write {
-                content: content_of(value, hash, shared)?,
-                basis: open_basis(basis, &address.store_key, shared)?,
-                op_id,
-                seen_clock,
-                wall_ms: state.now_wall_ms,
-                expires: expiry(state.now_wall_ms, ttl_ms),
-                rule: state.consistency.rule,
+            let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
+            let (basis, update) = match Condition::of(action) {
+                Some(Condition::Touch) => {
+                    return Reading::begin(Purpose::Touch { expires, rule }, state, shared).map(Stage::Reading);
+                }
+                Some(Condition::Update { is_retry }) => {
+                    let terms = UpdateTerms { is_retry, read: None, bounds: shared.config.update_bounds };
+                    (MintBasis::Local, Some(Box::new(terms)))
+                }
+                Some(Condition::Absent(_) | Condition::Increment(_)) | None => {
+                    (open_basis(basis, &address.store_key, shared)?, None)
+                }
             };
+            let content = content_of(value, hash, shared)?;
+            let write = Write { content, basis, op_id, seen_clock, wall_ms: state.now_wall_ms, expires, rule, update };
+            if write.update.is_some() && decode_update(value)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
+                return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
+            }
             if write.basis == MintBasis::Local
                 && state.route.must_catch_up(&state.consistency, may_have_missed_writes(state, shared))
                 && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
@@ -244,6 +254,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
                 wall_ms: state.now_wall_ms,
                 expires: 0,
                 rule: state.consistency.rule,
+                update: None,
             };
             Writing::begin(write, state, shared).map(Stage::Writing)
         }
@@ -269,6 +280,8 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
                 Some(Condition::Absent(waiter)) => {
                     Mutation::Set(content_of(value, hash, shared)?, Expected::NoValue(waiter))
                 }
+                Some(Condition::Touch) => Mutation::Touch,
+                Some(Condition::Update { .. }) => return Err(merges_nothing()),
                 None => Mutation::Set(content_of(value, hash, shared)?, expected(basis, store_key, shared)?),
             };
             Some(Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) })
@@ -318,6 +331,14 @@ fn content_of(value: &Bytes, hash: Option<u128>, shared: &Shared) -> Result<Cont
     Ok(Content::Value { bytes: value.clone(), hash })
 }
 
+fn merges_nothing() -> Failure {
+    Failure::new(
+        ErrorCode::InvalidRequest,
+        "counters, sets and maps need a bucket with the conflict rule siblings; nothing was done. Use another bucket, \
+         or `increment` to count in a strong one",
+    )
+}
+
 fn deletes_nothing() -> Failure {
     Failure::new(
         ErrorCode::InvalidRequest,
@@ -364,7 +385,7 @@ pub(super) fn resume(
             Writing::resume(minted, state, shared).map(Stage::Writing)
         }
         // Another node mints it again, and every replica recognises the two versions as one by their operation id.
-        (RouteStatus::Found, _) if state.lacks_operation_id() => Err(failure::lost_ownership(state)),
+        (RouteStatus::Found, _) if state.is_unrepeatable() => Err(failure::lost_ownership(state)),
         (RouteStatus::Found, _) => first_stage(state, shared),
     }
 }

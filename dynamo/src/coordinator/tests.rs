@@ -88,6 +88,7 @@ fn minted(object: &Object, is_sole: bool) -> Minted {
         clock: newest.clock,
         siblings: object.versions.len() as u16,
         seen: is_sole.then(|| object.seen()),
+        is_held: false,
     }
 }
 

@@ -25,7 +25,8 @@ use crate::{
     operation::Address,
     record,
     replica::{
-        Actors, Limits, Minted, Minting, Nonce, PartitionId, Received, ReplicaReply, StoredRecord, Write, mint, receive,
+        Actors, Limits, Minted, Minter, Minting, Nonce, PartitionId, Received, ReplicaReply, StoredRecord, Write, mint,
+        receive,
     },
     version::{CausalContext, Object},
 };
@@ -167,7 +168,8 @@ impl<R: HintRows> Work<'_, R> {
             Err(failure) => return Ok(ReplicaReply::Failed(failure)),
         };
         let partition = self.partition();
-        let minted = match mint(&mut self.table.actors, partition, &self.table.limits, stored, address, write) {
+        let minter = Minter { actors: &mut self.table.actors, partition, writer: None };
+        let minted = match mint(minter, &self.table.limits, stored, address, write) {
             Minting::Ended(outcome) => return Ok(outcome),
             Minting::New { minted, .. } => minted,
         };
@@ -319,7 +321,7 @@ impl<'b> HintBatch<'b> {
     pub fn apply<R: HintRows>(&mut self, rows: &mut R, operation: HintOperation) -> Result<Option<&Minted>, R::Error> {
         let outcome = self.guard.table.apply(rows, operation, &mut self.guard.changed)?;
         self.outcomes.push(outcome);
-        Ok(if let Some(ReplicaReply::Minted(minted)) = self.outcomes.last() { Some(minted) } else { None })
+        Ok(self.outcomes.last().and_then(ReplicaReply::early))
     }
 
     /// Writes the usage of the changed targets. The transaction is then ready to be committed.

@@ -8,6 +8,7 @@ use crate::{
     bug::{self, Bug},
     hlc,
     ident::StoreKey,
+    layout::bucket_of,
     record,
     replica::ReplicaReply,
 };
@@ -80,7 +81,7 @@ impl Filter {
     pub fn select(&self, store_key: &StoreKey, bytes: &[u8]) -> Option<Candidate> {
         let is_in_scope = match &self.scope {
             Scope::All => true,
-            Scope::Bucket(name) => record::bucket(bytes) == Some(name.as_bytes()),
+            Scope::Bucket(name) => record::bucket(bytes).map(bucket_of) == Some(name.as_bytes()),
             Scope::Key(only) => only == store_key,
         };
         if !is_in_scope || record::dead_since(bytes)? > self.horizon.latest() {
@@ -94,7 +95,9 @@ impl Filter {
             Purpose::Remove => (object.is_settled(), bytes.len() as u64),
             // The copies of a register are compared by ballot, so a stripped one would never converge with a full one.
             Purpose::Strip => {
-                (object.register.is_none() && object.value_bytes() >= STRIP_BYTES_MIN, object.value_bytes())
+                let values = object.live().filter(|version| !version.is_emptied());
+                let bytes = values.map(|version| version.content.len()).sum();
+                (object.register.is_none() && bytes >= STRIP_BYTES_MIN, bytes)
             }
         };
         is_selected.then_some(Candidate { store_key: *store_key, digest, bytes })

@@ -37,7 +37,7 @@ impl<'r> WriteBatch<'r> {
     pub fn apply<R: Rows>(&mut self, rows: &mut R, operation: WriteOperation) -> Result<Option<&Minted>, R::Error> {
         let outcome = self.guard.replica.apply(rows, operation, &mut self.guard.changed)?;
         self.outcomes.push(outcome);
-        Ok(if let Some(ReplicaReply::Minted(minted)) = self.outcomes.last() { Some(minted) } else { None })
+        Ok(self.outcomes.last().and_then(ReplicaReply::early))
     }
 
     /// Corrects a row whose sums are unreliable, with the counts of a scan of the whole partition as it is at this

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    ident::{KEY_BYTES_MAX, StoreKey, is_bucket_name},
+    ident::StoreKey,
     layout::View,
     operation::{Address, ErrorCode, Failure},
     record::{self, Record, RecordError},
@@ -59,8 +59,7 @@ fn check_names(address: &Address, stored: Option<&StoredRecord>) -> Result<(), F
         Some(_) => return Err(RecordError::OtherKey.failure()),
         None => {}
     }
-    let are_sound = is_bucket_name(&address.bucket) && (1..=KEY_BYTES_MAX).contains(&address.key.len());
-    if are_sound && StoreKey::of(&address.bucket, &address.key) == address.store_key {
+    if address.check().is_ok() && StoreKey::of(&address.bucket, &address.key) == address.store_key {
         Ok(())
     } else {
         Err(refuse(RecordError::Malformed))
@@ -95,7 +94,7 @@ impl StoredRecord {
 impl<R: Rows> Work<'_, R> {
     /// Replaces an unreadable record by another, or removes it.
     ///
-    /// The partition gets a new actor, because the damaged record may have had dots of the current one, and the context of
+    /// The partition gets a new actor and writer, because the damaged record may have had dots of the current one, and the context of
     /// the next dot would then delete their versions at the peers. The number of records is exact at once, and the tree
     /// recomputes the range from its keys. Recomputing the row's sums needs every record of the partition, so the row marks
     /// them as unreliable until a scan has read all records.
@@ -120,6 +119,7 @@ impl<R: Rows> Work<'_, R> {
         self.changed.insert(self.partition);
         if let Some(row) = self.replica.partitions.get_mut(&self.partition) {
             row.inexact = row.inexact.saturating_add(1);
+            row.writer = row.writer.filter(|_| bug::is_on(Bug::RebuildKeepsWriter));
             match after {
                 Some((digest, is_deleted)) => {
                     row.sum = row.sum.wrapping_add(digest);

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{
-    Limits, MintBasis, Minted, OBJECT_BYTES_MAX, PartitionId, ReplicaReply, Rows, Write,
-    actors::Actors,
+    Limits, MintBasis, Minted, OBJECT_BYTES_MAX, ReplicaReply, Rows, Write,
     apply::{Before, Work},
     merge::StoredRecord,
+    update::{self, Minter},
 };
 use crate::{
     bug::{self, Bug},
@@ -29,15 +29,16 @@ impl<R: Rows> Work<'_, R> {
         write: Write,
     ) -> Result<ReplicaReply, R::Error> {
         let before = stored.as_ref().map(Before::of);
-        let (actors, limits) = (&mut self.replica.actors, &self.replica.limits);
-        let (object, minted) = match mint(actors, self.partition, limits, stored, address, write) {
+        let mut writer = self.replica.partitions.get(&self.partition).and_then(|row| row.writer);
+        let minter = Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer) };
+        let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
             Minting::Ended(outcome) => return Ok(outcome),
             Minting::New { object, minted } => (object, minted),
         };
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.insert(self.partition);
         if let Some(row) = self.replica.partitions.get_mut(&self.partition) {
-            row.last = minted.dot;
+            (row.last, row.writer) = (minted.dot, writer);
         }
         self.store(before, &object, minted.record.clone())?;
         Ok(ReplicaReply::Minted(minted))
@@ -59,12 +60,11 @@ pub(crate) enum Minting {
 /// Mints a version on the object that this node stores of a key, under the current actor of the partition, unless the
 /// write is a retry or is refused. All dots are minted here, for owners and for fallbacks.
 pub(crate) fn mint(
-    actors: &mut Actors,
-    partition: PartitionId,
+    minter: Minter<'_>,
     limits: &Limits,
     stored: Option<StoredRecord>,
     address: &Address,
-    write: Write,
+    mut write: Write,
 ) -> Minting {
     let now = hlc::clock_of(write.wall_ms);
     if let Some(stored) = &stored
@@ -73,6 +73,11 @@ pub(crate) fn mint(
         return Minting::Ended(outcome);
     }
     let mut object = stored.map_or_else(Object::new, |stored| stored.record.object);
+    if let Some(terms) = write.update.take() {
+        let minting = update::mint(minter, limits, object, address, (write, *terms));
+        return minting.unwrap_or_else(|failure| Minting::Ended(ReplicaReply::Failed(failure)));
+    }
+    let Minter { actors, partition, .. } = minter;
     let seen = match write.basis {
         MintBasis::Local => object.seen(),
         MintBasis::Beside => ReadContext::default(),
@@ -115,6 +120,7 @@ impl Minted {
             clock: version.map_or(highest, |version| version.clock),
             siblings: u16::try_from(object.present(ConflictRule::Siblings, now).count()).unwrap_or(u16::MAX),
             seen: is_sole.then(|| object.seen()),
+            is_held: object.has_state(),
         }
     }
 }
@@ -129,6 +135,9 @@ fn answer_without_minting(stored: &StoredRecord, address: &Address, write: &Writ
         let message = "the key's bucket is strong, but the coordinator of this write does not know that yet; nothing was \
              done. Try again";
         return Some(ReplicaReply::Failed(Failure::new(ErrorCode::StaleView, message)));
+    }
+    if write.update.is_some() {
+        return None;
     }
     let version = match object.recognise(&write.op_id, &write.content) {
         DuplicateCheck::New => return None,

@@ -9,9 +9,13 @@ use crate::{
 };
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+/// With a writer. Like the next two it is written only where it is needed, so that older releases can read other rows.
+const FORMAT: u8 = 5;
+const FORMAT_BYTES: usize = FORMAT_4_BYTES + 8 + 8;
+
 /// With a floor.
-const FORMAT: u8 = 4;
-const FORMAT_BYTES: usize = FORMAT_3_BYTES + 8 + 8;
+const FORMAT_4: u8 = 4;
+const FORMAT_4_BYTES: usize = FORMAT_3_BYTES + 8 + 8;
 
 /// Without a floor: the removed records of the partition have promised nothing.
 const FORMAT_3: u8 = 3;
@@ -53,6 +57,8 @@ pub struct PartitionRow {
     pub is_moved: bool,
     /// What the removed records of registers have promised.
     pub floor: Floor,
+    /// The last dot of this replica's writer of counters, sets and maps; `None` if the next update takes a new writer.
+    pub writer: Option<Dot>,
 }
 
 /// Why an encoded row can't be used. Unknown data is lost then, and the shard must stop.
@@ -77,18 +83,24 @@ impl PartitionRow {
             owned: 0,
             is_moved: false,
             floor: Floor::default(),
+            writer: None,
         }
     }
 
-    /// The row as bytes: `version u8 = 4 | xxh3-128 over the rest, seeded by bits and prefix | bits u8 | prefix u32 |
+    /// The row as bytes: `version u8 = 5 | xxh3-128 over the rest, seeded by bits and prefix | bits u8 | prefix u32 |
     /// lo u64 | hi u64 | actor u64 | seq u64 | records u64 | deleted u64 | sum u128 | forgotten u64 | full u64 | copied
-    /// u64 | owned u64 | is_moved u8 | floor's counter u64 | floor's clock u64`, integers little-endian. A `seq` of 0 means no
-    /// dot. Without a floor the version is 3, and the last two are left out.
+    /// u64 | owned u64 | is_moved u8 | floor's counter u64 | floor's clock u64 | writer u64 | its seq u64`, integers
+    /// little-endian. A `seq` of 0 means no dot. Without a writer the version is 4 and ends with the floor; without a floor
+    /// either it is 3.
     pub fn encode(&self) -> Vec<u8> {
         let last = self.last.unwrap_or(Dot { actor: Actor(0), seq: 0 });
-        let has_floor = self.floor != Floor::default();
-        let mut bytes = vec![0; if has_floor { FORMAT_BYTES } else { FORMAT_3_BYTES }];
-        bytes[0] = if has_floor { FORMAT } else { FORMAT_3 };
+        let (format, length) = match self.writer {
+            Some(_) => (FORMAT, FORMAT_BYTES),
+            None if self.floor != Floor::default() => (FORMAT_4, FORMAT_4_BYTES),
+            None => (FORMAT_3, FORMAT_3_BYTES),
+        };
+        let mut bytes = vec![0; length];
+        bytes[0] = format;
         bytes[17] = self.view.bits;
         bytes[18..22].copy_from_slice(&self.view.prefix.to_le_bytes());
         let words = [self.view.lo, self.view.hi, last.actor.0, last.seq, self.records, self.deleted];
@@ -101,9 +113,10 @@ impl PartitionRow {
         bytes[102..110].copy_from_slice(&self.copied.to_le_bytes());
         bytes[110..118].copy_from_slice(&self.owned.to_le_bytes());
         bytes[118] = u8::from(self.is_moved);
-        if has_floor {
-            bytes[119..127].copy_from_slice(&self.floor.counter.to_le_bytes());
-            bytes[127..].copy_from_slice(&self.floor.clock.to_le_bytes());
+        let writer = self.writer.map_or([0; 2], |writer| [writer.actor.0, writer.seq]);
+        let optional = [self.floor.counter, self.floor.clock].into_iter().chain(writer);
+        for (place, word) in bytes[FORMAT_3_BYTES..].chunks_exact_mut(8).zip(optional) {
+            place.copy_from_slice(&word.to_le_bytes());
         }
         let checksum = xxh3_128_with_seed(&bytes[17..], seed(self.view.prefix, self.view.bits));
         bytes[1..17].copy_from_slice(&checksum.to_le_bytes());
@@ -113,6 +126,7 @@ impl PartitionRow {
     pub fn decode(prefix: u32, bits: u8, bytes: &[u8]) -> Result<Self, RowError> {
         match (bytes.first(), bytes.len()) {
             (Some(&FORMAT), FORMAT_BYTES)
+            | (Some(&FORMAT_4), FORMAT_4_BYTES)
             | (Some(&FORMAT_3), FORMAT_3_BYTES)
             | (Some(&FORMAT_2), FORMAT_2_BYTES)
             | (Some(&FORMAT_1), FORMAT_1_BYTES) => {}
@@ -136,7 +150,7 @@ impl PartitionRow {
         sum.copy_from_slice(&bytes[70..86]);
         let forgotten = if bytes[0] == FORMAT_1 { 0 } else { word(8) };
         let moving = (bytes[0] >= FORMAT_3).then(|| (word(9), word(10), word(11), bytes[118]));
-        let floor = (bytes[0] == FORMAT).then(|| Floor { counter: word_at(119), clock: word_at(127) });
+        let floor = (bytes[0] >= FORMAT_4).then(|| Floor { counter: word_at(119), clock: word_at(127) });
         // The older formats were only written by owners.
         let (full, copied, owned, is_moved) = moving.unwrap_or((0, 0, word(1), 0));
         let last = Dot { actor: Actor(word(2)), seq: word(3) };
@@ -152,6 +166,7 @@ impl PartitionRow {
             owned,
             is_moved: is_moved != 0,
             floor: floor.unwrap_or_default(),
+            writer: (bytes[0] == FORMAT).then(|| Dot { actor: Actor(word_at(135)), seq: word_at(143) }),
         })
     }
 }

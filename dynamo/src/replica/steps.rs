@@ -110,7 +110,8 @@ impl Replica {
         let most = records_max.clamp(1, DELETIONS_MAX) as usize;
         let listed = rows.listed(&range.first_key(), &range.last_key(), most)?;
         // The replica is no longer complete, and a later copy starts from the beginning.
-        let mut after = PartitionRow { full_epoch: 0, copied: 0, ..before };
+        let writer = before.writer.filter(|_| bug::is_on(Bug::HandoverKeepsWriter));
+        let mut after = PartitionRow { full_epoch: 0, copied: 0, writer, ..before };
         for listed in &listed {
             remove(rows, &mut after, listed)?;
         }

@@ -45,12 +45,13 @@ impl Object {
     }
 
     /// Drops the bytes of the values that have expired at `clock`. Their versions remain, as tombstones with an expiry:
-    /// they cover and hide what they did before, and replace the full ones in a merge.
+    /// they cover and hide what they did before, and replace the full ones in a merge. An emptied counter, set or map
+    /// is not stripped, or a concurrent version would bring back what it has removed.
     pub fn strip(&mut self, clock: u64) {
         if bug::is_on(Bug::StripLeavesNoTombstone) {
             self.versions.retain(|version| !version.is_expired(clock));
         }
-        for version in self.versions.iter_mut().filter(|version| version.is_expired(clock)) {
+        for version in self.versions.iter_mut().filter(|version| version.is_expired(clock) && !version.is_emptied()) {
             version.content = Content::Tombstone;
             if bug::is_on(Bug::StripTakesNewClock) {
                 version.clock = clock;

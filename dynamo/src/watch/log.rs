@@ -166,9 +166,9 @@ impl LoggedWrite {
         Some(StoredChange {
             bucket: record.bucket.clone(),
             key: record.key.clone(),
-            value: newest.content.bytes().cloned(),
+            value: newest.content.bytes().cloned().filter(|_| !newest.is_emptied()),
             clock: newest.clock,
-            expires: newest.expires,
+            expires: if newest.is_emptied() { 0 } else { newest.expires },
             id: hash_of(newest.dot) ^ xxh3_64(&self.store_key.0),
             ballot: if is_register { hash_of(record.object.ballot().dot()) } else { 0 },
             position: 0,

@@ -153,6 +153,7 @@ fn a_retry_mints_nothing_whatever_target_it_names() {
             wall_ms: 1_000,
             expires: 0,
             rule: Default::default(),
+            update: None,
         };
         HintOperation::Mint { view: view(&address), target, address: address.clone(), write }
     };

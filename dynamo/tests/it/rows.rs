@@ -22,6 +22,7 @@ fn full_row() -> PartitionRow {
         owned: 1 << 50,
         is_moved: true,
         floor: Floor { counter: 1 << 50, clock: 3 << 40 },
+        writer: Some(Dot { actor: Actor(11), seq: 1 << 33 }),
         view: VIEW,
     }
 }
@@ -38,7 +39,9 @@ fn in_format(format: u8, row: &PartitionRow, body_bytes: usize) -> Vec<u8> {
 #[test]
 fn a_row_survives_its_encoding_and_no_flipped_bit_does() {
     let without_floor = PartitionRow { floor: Floor::default(), ..full_row() };
-    for row in [PartitionRow::new(VIEW), without_floor, full_row()] {
+    let without_writer = PartitionRow { writer: None, ..full_row() };
+    assert_eq!([PartitionRow::new(VIEW), without_writer, without_floor].map(|row| row.encode()[0]), [3, 4, 5]);
+    for row in [PartitionRow::new(VIEW), without_floor, without_writer, full_row()] {
         let bytes = row.encode();
         assert_eq!(PartitionRow::decode(5, 4, &bytes), Ok(row));
         assert_eq!(PartitionRow::decode(6, 4, &bytes), Err(RowError::Damaged));
@@ -52,13 +55,14 @@ fn a_row_survives_its_encoding_and_no_flipped_bit_does() {
             assert_eq!(PartitionRow::decode(5, 4, &bytes[..length]), Err(RowError::Damaged));
         }
     }
-    assert_eq!(PartitionRow::decode(5, 4, &[5]), Err(RowError::UnknownFormat(5)));
+    assert_eq!(PartitionRow::decode(5, 4, &[6]), Err(RowError::UnknownFormat(6)));
 }
 
 #[test]
 fn rows_of_the_formats_before_are_read_as_those_of_owners_of_their_newest_configuration() {
     let floor = Floor::default();
-    let settled = PartitionRow { full_epoch: 0, copied: 0, owned: VIEW.hi, is_moved: false, floor, ..full_row() };
+    let settled =
+        PartitionRow { full_epoch: 0, copied: 0, owned: VIEW.hi, is_moved: false, floor, writer: None, ..full_row() };
     let body_bytes = 5 + 16 + 16 + 16 + 16;
     let second = in_format(2, &full_row(), body_bytes + 8);
     assert_eq!(PartitionRow::decode(5, 4, &second), Ok(settled));

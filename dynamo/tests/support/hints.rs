@@ -147,6 +147,7 @@ pub(crate) fn put(target: NodeId, address: &Address, text: &str, basis: MintBasi
         wall_ms: 1_000,
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     HintOperation::Mint { view: view(address), target, address: address.clone(), write }
 }

@@ -163,7 +163,16 @@ pub(crate) fn value(text: &str) -> Content {
 
 /// A write of `content` at second one, without an operation id.
 pub(crate) fn write(content: Content, basis: MintBasis) -> Write {
-    Write { content, basis, op_id: OpId::NONE, seen_clock: 0, wall_ms: 1_000, expires: 0, rule: Default::default() }
+    Write {
+        content,
+        basis,
+        op_id: OpId::NONE,
+        seen_clock: 0,
+        wall_ms: 1_000,
+        expires: 0,
+        rule: Default::default(),
+        update: None,
+    }
 }
 
 pub(crate) fn mint(address: &Address, write: Write) -> WriteOperation {

@@ -15,7 +15,7 @@ mod transfers;
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{KEY_BYTES_MAX, NodeId, is_bucket_name},
+    ident::{KEY_BYTES_MAX, NodeId, is_stored_name},
     layout::NodeIndex,
     operation::{Address, Failure},
 };
@@ -354,7 +354,7 @@ fn address(
     if bucket.is_empty() {
         dynamo::ident::BUCKET_DEFAULT.clone_into(&mut bucket);
     }
-    if !is_bucket_name(bucket.as_bytes()) {
+    if !is_stored_name(bucket.as_bytes()) {
         return Err(invalid("bucket", "a name must be 1 to 64 bytes from [A-Za-z0-9._-]"));
     }
     let key = super::bounded_data("key", key, KEY_BYTES_MAX)?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{KEY_BYTES_MAX, is_bucket_name},
+    ident::{KEY_BYTES_MAX, is_stored_name},
     operation::Failure,
     watch::Page,
 };
@@ -29,7 +29,7 @@ const CHANGES_MAX: usize = 65_536;
 /// Asks a node for what it has stored lately.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangesRequest {
-    /// `None` for all buckets.
+    /// A stored name, or `None` for all buckets.
     pub bucket: Option<String>,
     /// Only keys that begin with it.
     pub prefix: Bytes,
@@ -39,6 +39,8 @@ pub struct ChangesRequest {
     /// At first: begin with what was stored from this time on; 0 to begin now.
     pub since_ms: u64,
     pub wait_ms: u32,
+    /// Whether a watch of all buckets understands the items of groups.
+    pub with_groups: bool,
 }
 
 /// What a node has stored since a position of its log: a [`Page`] with the rest of the reply.
@@ -105,11 +107,12 @@ impl ChangesRequest {
         wire.set_after(self.after);
         wire.set_since_ms(self.since_ms);
         wire.set_wait_ms(self.wait_ms);
+        wire.set_with_groups(self.with_groups);
     }
 
     pub fn decode(wire: wire::changes_request::Reader<'_>) -> Result<Self, Failure> {
         let bucket = strict_text("bucket", wire.get_bucket())?;
-        if !bucket.is_empty() && !is_bucket_name(bucket.as_bytes()) {
+        if !bucket.is_empty() && !is_stored_name(bucket.as_bytes()) {
             return Err(invalid("bucket", "a name must be 1 to 64 bytes from [A-Za-z0-9._-]"));
         }
         Ok(Self {
@@ -119,6 +122,7 @@ impl ChangesRequest {
             after: wire.get_after(),
             since_ms: wire.get_since_ms(),
             wait_ms: wire.get_wait_ms().min(CHANGES_WAIT_MS_MAX),
+            with_groups: wire.get_with_groups(),
         })
     }
 }

@@ -1,4 +1,5 @@
-//! Administrative calls whose requests and replies are JSON. Their types are in the node's crate.
+//! Administrative calls whose requests and replies are JSON. Their types are in the node's crate, except those that
+//! the client uses too ([`crate::bucket_report`]).
 
 use dynamo::operation::Failure;
 

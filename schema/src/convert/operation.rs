@@ -1,9 +1,9 @@
-//! Client operations: get, put, delete and increment, single and in batches.
+//! Client operations: get, put, delete, increment, update and touch, single and in batches.
 
 use bytes::Bytes;
 use dynamo::{
     condition::{Condition, Increment, Waiter},
-    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_bucket_name},
+    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_stored_name},
     operation::{Action, Address, Basis, Consistency, Failure, Operation},
     token,
 };
@@ -86,6 +86,24 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             increment.set_seen_clock(*seen_clock);
             increment.set_ttl_ms(*ttl_ms);
             encode_consistency(increment.init_consistency(), &operation.consistency);
+        }
+        (Action::Put { value, op_id, seen_clock, ttl_ms, .. }, Some(Condition::Update { is_retry })) => {
+            let mut update = wire.init_update();
+            update.set_bucket(bucket);
+            update.set_key(key);
+            update.set_changes(value);
+            update.set_op_client(op_id.client);
+            update.set_op_sequence(op_id.sequence);
+            update.set_is_retry(is_retry);
+            update.set_seen_clock(*seen_clock);
+            update.set_ttl_ms(*ttl_ms);
+            encode_consistency(update.init_consistency(), &operation.consistency);
+        }
+        (Action::Put { ttl_ms, .. }, Some(Condition::Touch)) => {
+            let mut touch = wire.init_touch();
+            touch.set_bucket(bucket);
+            touch.set_key(key);
+            touch.set_ttl_ms(*ttl_ms);
         }
         (Action::Get { without_values }, _) => {
             let mut get = wire.init_get();
@@ -230,6 +248,8 @@ impl Reading {
             Ok(wire::operation::Increment(increment)) => {
                 self.increment(increment.map_err(|error| malformed("increment", error))?)
             }
+            Ok(wire::operation::Update(update)) => self.update(update.map_err(|error| malformed("update", error))?),
+            Ok(wire::operation::Touch(touch)) => self.touch(touch.map_err(|error| malformed("touch", error))?),
             Err(unknown) => {
                 Err(invalid("operation", format_args!("kind {} is unknown to this node", unknown.0)).into())
             }
@@ -305,6 +325,34 @@ impl Reading {
         })
     }
 
+    fn update(&mut self, wire: wire::update::Reader<'_>) -> Result<Draft, Refusal> {
+        let condition = Condition::Update { is_retry: wire.get_is_retry() };
+        Ok(Draft {
+            bucket: self.bucket(wire.get_bucket())?,
+            key: self.key(wire.get_key())?,
+            consistency: decode_consistency(wire.get_consistency())?,
+            action: DraftAction::Put {
+                value: self.bytes("changes", wire.get_changes(), self.value_bytes_max)?,
+                hash: None,
+                basis: Basis::Context(self.add(&condition.context())?),
+                op_id: OpId { client: wire.get_op_client(), sequence: wire.get_op_sequence() },
+                seen_clock: wire.get_seen_clock(),
+                ttl_ms: wire.get_ttl_ms(),
+            },
+        })
+    }
+
+    fn touch(&mut self, wire: wire::touch::Reader<'_>) -> Result<Draft, Refusal> {
+        let (value, basis) = (self.add(&[])?, Basis::Context(self.add(&Condition::Touch.context())?));
+        let ttl_ms = wire.get_ttl_ms();
+        Ok(Draft {
+            bucket: self.bucket(wire.get_bucket())?,
+            key: self.key(wire.get_key())?,
+            consistency: Consistency::default(),
+            action: DraftAction::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms },
+        })
+    }
+
     fn delete(&mut self, delete: wire::delete::Reader<'_>) -> Result<Draft, Refusal> {
         let basis = self.context(delete.get_context())?.map_or(Basis::Local, Basis::Context);
         Ok(Draft {
@@ -330,7 +378,7 @@ impl Reading {
         {
             return Ok(Some(last));
         }
-        if !is_bucket_name(name) {
+        if !is_stored_name(name) {
             let problem =
                 format_args!("a name must be 1 to 64 bytes from [A-Za-z0-9._-]; this one has {} bytes", name.len());
             return Err(invalid("bucket", problem).into());

@@ -13,6 +13,9 @@ use super::{
 };
 use crate::kv_capnp as wire;
 
+/// The counter in a status that has the node's cluster version. Nodes of release 0.1.0 lack it.
+pub const COUNTER_CLUSTER: &str = "cluster_version";
+
 /// Most keys of one page: with the longest keys they take 1 MiB.
 pub const SCAN_LIMIT_MAX: u32 = 1000;
 
@@ -34,6 +37,10 @@ pub struct Scan {
     pub limit: u32,
     /// Whether to include keys that have only tombstones.
     pub with_tombstones: bool,
+    /// Only keys, or sort keys, that begin with it.
+    pub prefix: Bytes,
+    /// Whether to include the items of groups.
+    pub with_groups: bool,
 }
 
 /// A key that a node stores.
@@ -121,6 +128,8 @@ pub fn encode_scan(mut wire: wire::scan_request::Builder<'_>, scan: &Scan) {
     wire.set_cursor(&scan.cursor);
     wire.set_limit(scan.limit);
     wire.set_with_tombstones(scan.with_tombstones);
+    wire.set_prefix(&scan.prefix);
+    wire.set_with_groups(scan.with_groups);
 }
 
 /// Whether the partition exists is not checked here, because that needs the layout.
@@ -140,6 +149,8 @@ pub fn decode_scan(wire: wire::scan_request::Reader<'_>) -> Result<Scan, Failure
         cursor: bounded_data("cursor", wire.get_cursor(), CURSOR_BYTES_MAX)?,
         limit,
         with_tombstones: wire.get_with_tombstones(),
+        prefix: bounded_data("prefix", wire.get_prefix(), KEY_BYTES_MAX)?,
+        with_groups: wire.get_with_groups(),
     })
 }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     condition::{Condition, Increment, Waiter},
+    group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling},
@@ -67,6 +68,12 @@ fn action() -> impl Strategy<Value = Action> {
             }),
         (prop_oneof![Just(Basis::Local), context()], op_id(), any::<u64>())
             .prop_map(|(basis, op_id, seen_clock)| Action::Delete { basis, op_id, seen_clock }),
+        (bytes(0..100), any::<bool>(), op_id(), any::<(u64, u64)>()).prop_map(
+            |(value, is_retry, op_id, (seen_clock, ttl_ms))| {
+                let basis = Basis::Context(Condition::Update { is_retry }.context());
+                Action::Put { value, hash: None, basis, op_id, seen_clock, ttl_ms }
+            }
+        ),
         (any::<(i64, u64, bool)>(), op_id(), any::<(u64, u64)>()).prop_map(
             |((by, magnitude_max, resets_ttl), op_id, (seen_clock, ttl_ms))| {
                 let basis = Basis::Context(Condition::Increment(Increment { by, magnitude_max, resets_ttl }).context());
@@ -228,8 +235,8 @@ proptest! {
             kv_capnp::operation::Get(get) => convert::decode_get(get.unwrap()),
             kv_capnp::operation::Put(put) => convert::decode_put(put.unwrap(), VALUE_BYTES_MAX),
             kv_capnp::operation::Delete(delete) => convert::decode_delete(delete.unwrap()),
-            // It has no call of its own.
-            kv_capnp::operation::Increment(_) => return Ok(()),
+            // They have no calls of their own.
+            kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => return Ok(()),
         };
         prop_assert_eq!(decoded, Ok(operation));
     }
@@ -281,16 +288,39 @@ proptest! {
     }
 
     #[test]
+    fn lists_of_groups_survive_the_wire_up_to_their_limit(
+        (bucket, group) in ("[a-z]{1,63}", "[a-z]{1,99}"),
+        (start, end) in (bytes(0..40), bytes(0..40)),
+        (reverse, is_cut, unreadable) in any::<(bool, bool, u32)>(),
+        limit in 1..=PAGE_ITEMS_MAX,
+        items in vec((bytes(1..100), any::<(u16, u64)>()), 1..20),
+    ) {
+        let mut message = message();
+        let query = Query { bucket, group: group.into(), start, end, reverse, limit };
+        let mut wire: kv_capnp::list_request::Builder<'_> = message.init_root();
+        convert::encode_list_query(wire.reborrow(), &query);
+        prop_assert_eq!(convert::decode_list_query(wire.reborrow_as_reader()), Ok(query));
+        wire.set_limit(PAGE_ITEMS_MAX as u32 + 1);
+        prop_assert_eq!(convert::decode_list_query(wire.into_reader()).unwrap_err().code, ErrorCode::TooLarge);
+        let item = |(sort_key, (siblings, value_bytes))| Item { sort_key, siblings, value_bytes };
+        let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable });
+        let mut wire: kv_capnp::list_reply::Builder<'_> = message.init_root();
+        convert::encode_owner_list(wire.reborrow(), &list);
+        prop_assert_eq!(convert::decode_owner_list(wire.into_reader()), list);
+    }
+
+    #[test]
     fn scans_survive_the_wire(
         bucket in option::of("[a-z]{1,64}"),
-        (partition, with_tombstones) in any::<(u32, bool)>(),
+        (partition, with_tombstones, with_groups) in any::<(u32, bool, bool)>(),
+        prefix in bytes(0..100),
         limit in 1..=convert::SCAN_LIMIT_MAX,
         cursor in bytes(0..40),
         keys in vec(("[a-z]{1,64}", bytes(1..100), any::<(u16, u64)>()), 0..20),
         unreadable in any::<u32>(),
     ) {
         let mut message = message();
-        let scan = Scan { bucket, partition, cursor: cursor.clone(), limit, with_tombstones };
+        let scan = Scan { bucket, partition, cursor: cursor.clone(), limit, with_tombstones, prefix, with_groups };
         let mut wire: kv_capnp::scan_request::Builder<'_> = message.init_root();
         convert::encode_scan(wire.reborrow(), &scan);
         prop_assert_eq!(convert::decode_scan(wire.into_reader()), Ok(scan));
@@ -386,8 +416,9 @@ proptest! {
         prefix in bytes(0..100),
         [log, after, since_ms] in any::<[u64; 3]>(),
         wait_ms in 0..=convert::CHANGES_WAIT_MS_MAX,
+        with_groups in any::<bool>(),
     ) {
-        let request = convert::ChangesRequest { bucket, prefix, log, after, since_ms, wait_ms };
+        let request = convert::ChangesRequest { bucket, prefix, log, after, since_ms, wait_ms, with_groups };
         let mut message = Builder::new_default();
         request.encode(message.init_root());
         let wire = message.get_root_as_reader::<kv_capnp::changes_request::Reader<'_>>().unwrap();

@@ -17,7 +17,11 @@ pub fn bare_address(text: &str) -> Result<&str, String> {
     let text = text.trim();
     let rest = match text.split_once("://") {
         Some((scheme, rest)) if OURS.iter().any(|ours| ours.eq_ignore_ascii_case(scheme)) => rest,
-        Some((scheme, _)) => return Err(format!("{scheme}:// is not a Quorate scheme; {FORM}")),
+        Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'+') => {
+            return Err(format!("{scheme}:// is not a Quorate scheme; {FORM}"));
+        }
+        // What precedes the scheme may be a token.
+        Some(_) => return Err(FORM.to_owned()),
         None => text,
     };
     let rest = rest.strip_suffix('/').unwrap_or(rest);

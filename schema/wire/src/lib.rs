@@ -40,6 +40,7 @@ mod outgoing;
 mod pool;
 mod reader;
 mod socket;
+mod time;
 mod tls;
 mod writer;
 
@@ -51,4 +52,5 @@ pub use connection::{ConnectionHandle, connect, connect_over, serve, serve_over}
 pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
 pub use socket::{listen_reuseport, tune};
+pub use time::{TIMES, parse_seconds};
 pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open};

@@ -15,15 +15,20 @@
 from __future__ import annotations
 
 from quorate import _interpreter as _interpreter  # isort: skip (first: it raises an error where the native module must not be loaded)
-from quorate import errors, resolvers, values
-from quorate._async import AsyncBucket, AsyncClient, AsyncLock, AsyncWatch, connect_async
+from quorate import codecs, errors, resolvers, values
+from quorate._async import AsyncBucket, AsyncClient, AsyncGroup, AsyncLock, AsyncWatch
+from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
+from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored, __version__
-from quorate._sync import Bucket, Client, Lock, Watch, connect
-from quorate._types import AsyncMerge, Data, Level, Merge, Resolver
+from quorate._sync import Bucket, Client, Group, Lock, Watch
+from quorate._sync_datatypes import Counter, Map, Set
+from quorate._types import AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver
+from quorate.codecs import Codec
 from quorate.errors import (
     ClientClosedError,
     ConnectionError,
     CorruptError,
+    DecodeError,
     ForbiddenError,
     ForkedClientError,
     InternalError,
@@ -39,35 +44,49 @@ from quorate.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from quorate.values import Change, Explanation, Node, NodeStats, Receipt, Ring, Sibling, Stats
+from quorate.values import BucketInfo, Change, Explanation, Node, NodeStats, Page, Receipt, Ring, Sibling, Stats
 
 __all__ = [
     "Absent",
     "AsyncBucket",
     "AsyncClient",
+    "AsyncCounter",
+    "AsyncGroup",
     "AsyncLock",
+    "AsyncMap",
     "AsyncMerge",
+    "AsyncSet",
     "AsyncWatch",
     "Bucket",
+    "BucketInfo",
     "Change",
     "Client",
     "ClientClosedError",
+    "Codec",
+    "ConflictRule",
+    "ConnectOptions",
     "ConnectionError",
     "Context",
+    "Counter",
     "CorruptError",
+    "DecodeError",
     "Data",
+    "Duration",
     "Explanation",
     "ForbiddenError",
     "ForkedClientError",
     "Found",
+    "Group",
     "InternalError",
     "InvalidRequestError",
     "Level",
     "Lock",
+    "Map",
     "Merge",
     "Node",
     "NodeStats",
     "OverloadedError",
+    "Page",
     "QuorateError",
     "QuorumTimeoutError",
     "Receipt",
@@ -75,6 +94,7 @@ __all__ = [
     "Ring",
     "Scanned",
     "Session",
+    "Set",
     "Sibling",
     "SiblingsError",
     "Stats",
@@ -87,9 +107,12 @@ __all__ = [
     "UnavailableError",
     "Watch",
     "__version__",
+    "codecs",
     "connect",
     "connect_async",
     "errors",
+    "from_env",
+    "from_env_async",
     "resolvers",
     "values",
 ]

@@ -1,13 +1,14 @@
 """The native extension, which converts types and waits. Private, except for the types that `quorate` exports."""
 
 from asyncio import Future
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
-from typing import Any, ClassVar, Self, final
+from types import GenericAlias
+from typing import Any, ClassVar, Generic, Self, final
 
-from quorate._types import Data, Entries, Identity, Level, Resolver
+from quorate._types import ConflictRule, Data, Duration, Level, T
 from quorate.errors import QuorateError
-from quorate.values import Explanation, Receipt, Ring, Sibling, Stats
+from quorate.values import Explanation, Page, Receipt, Ring, Sibling, Stats
 
 __all__ = [
     "Absent",
@@ -15,6 +16,7 @@ __all__ = [
     "Bucket",
     "Context",
     "Found",
+    "Inbox",
     "LockHandle",
     "Mailbox",
     "ScanPages",
@@ -26,6 +28,8 @@ __all__ = [
     "connect",
     "connect_async",
     "forked",
+    "lazy_async",
+    "view",
 ]
 
 __version__: str
@@ -82,14 +86,21 @@ class Session:
         """The session's state, as a string that is safe to use in a cookie or URL."""
 
 @final
-class Found:
+class Found(Generic[T]):
     """The values of a key."""
 
     @property
-    def value(self) -> bytes:
-        """The value. Siblings are merged by the bucket's resolver; without one, this raises `SiblingsError`."""
+    def value(self) -> T:
+        """The value, decoded by the bucket's codec. Siblings are merged by the bucket's resolver; without one, this raises
+        `SiblingsError`.
+        """
     @property
-    def values(self) -> tuple[bytes, ...]:
+    def text(self) -> str:
+        """The value as UTF-8 text. Raises `DecodeError` if it is not."""
+    def json(self) -> Any:
+        """Parses the value as JSON. Raises `DecodeError` if it is not."""
+    @property
+    def values(self) -> tuple[T, ...]:
         """All concurrent values, oldest first. There is always at least one."""
     @property
     def siblings(self) -> tuple[Sibling, ...]:
@@ -108,6 +119,8 @@ class Found:
     @property
     def receipt(self) -> Receipt:
         """The receipt, which lists the nodes that responded."""
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
     def __hash__(self) -> int: ...
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
@@ -150,15 +163,18 @@ class Stored:
     def __ne__(self, other: object, /) -> bool: ...
 
 @final
-class Scanned:
-    """A key returned by a scan."""
+class Scanned(Generic[T]):
+    """A key returned by a scan, or an item of a group."""
 
     @property
     def bucket(self) -> str:
         """The bucket that contains the key."""
     @property
+    def group(self) -> bytes | None:
+        """The item's group, or `None` for a plain key."""
+    @property
     def key(self) -> bytes:
-        """The key."""
+        """The key. For an item of a group, its sort key."""
     @property
     def siblings(self) -> int:
         """The number of live versions."""
@@ -166,8 +182,16 @@ class Scanned:
     def value_bytes(self) -> int:
         """The total size of the live values, in bytes."""
     @property
-    def found(self) -> Found | None:
+    def found(self) -> Found[T] | None:
         """The values, if the scan requested them."""
+    @property
+    def value(self) -> T:
+        """The same as `found.value`. Raises `InvalidRequestError` unless the values were requested."""
+    @property
+    def cursor(self) -> str:
+        """The token with which `scan(after=...)` resumes after this key, in any process or language."""
+    @classmethod
+    def __class_getitem__(cls, key: Any) -> GenericAlias: ...
     def __hash__(self) -> int: ...
     def __eq__(self, other: object, /) -> bool: ...
     def __ne__(self, other: object, /) -> bool: ...
@@ -210,39 +234,48 @@ class _AnyBucket:
         level: Level | None,
         r: int | None,
         w: int | None,
-        timeout: float | None,
-        ttl: float | None,
-        resolver: Resolver | None,
+        timeout: Duration | None,
+        ttl: Duration | None,
+        codec: object,
+        resolver: object,
         traceparent: str | None,
         session: Session | None,
-        max_staleness: float | None,
+        max_staleness: Duration | None,
         /,
     ) -> Self: ...
+    def group(self, name: Data, /) -> Self: ...
+    @property
+    def group_name(self) -> bytes: ...
+    @property
+    def has_codec(self) -> bool: ...
     def ring(self) -> Ring: ...
-    def begin_lock(self, key: Data, ttl: float, wait: float, holder: Data | None, auto_renew: bool, /) -> LockHandle: ...
+    def begin_lock(self, key: Data, ttl: Duration, wait: Duration, holder: Data | None, auto_renew: bool, /) -> LockHandle: ...
     def begin_update(
         self,
         key: Data,
-        ttl: float | None,
+        ttl: Duration | None,
         level: Level | None,
         r: int | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Update: ...
     def scan_pages(
         self,
+        prefix: Data | None,
+        after: str | None,
+        limit: int | None,
         values: bool,
         all_buckets: bool,
         level: Level | None,
         r: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> ScanPages: ...
     def watch_pages(
-        self, prefix: Data | None, since: str | None, resync: bool, all_buckets: bool, timeout: float | None, /
+        self, prefix: Data | None, since: str | None, resync: bool, all_buckets: bool, timeout: Duration | None, /
     ) -> ScanPages: ...
 
 @final
@@ -250,30 +283,31 @@ class Bucket(_AnyBucket):
     """A bucket whose calls block until they have ended."""
 
     def get(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> Found | None: ...
+        self, key: Data, renew: Duration | None, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> Found[Any] | None: ...
     def lookup(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> Found | Absent: ...
+        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> Found[Any] | Absent: ...
     def exists(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
+        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
     ) -> bool: ...
     def put(
         self,
         key: Data,
-        value: Data,
+        value: object,
         context: Context | None,
-        ttl: float | None,
+        ttl: Duration | None,
+        expires_at: datetime | None,
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Stored: ...
     def compare_and_set(
-        self, key: Data, expected: Data, value: Data, ttl: float | None, timeout: float | None, /
+        self, key: Data, expected: object, value: object, ttl: Duration | None, timeout: Duration | None, /
     ) -> Stored: ...
-    def increment(self, key: Data, by: int, ttl: float | None, timeout: float | None, /) -> list[bytes]: ...
+    def increment(self, key: Data, by: int, ttl: Duration | None, timeout: Duration | None, /) -> list[bytes]: ...
     def acquire(self, lock: LockHandle, /) -> Stored: ...
     def renew(self, lock: LockHandle, /) -> list[bytes]: ...
     def release(self, lock: LockHandle, /) -> list[bytes]: ...
@@ -285,28 +319,59 @@ class Bucket(_AnyBucket):
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Stored: ...
     def get_many(
-        self, keys: Iterable[Data], level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> list[Found | None | QuorateError]: ...
+        self, keys: Iterable[Data], level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> list[Found[Any] | None | QuorateError]: ...
     def put_many(
         self,
-        entries: Entries,
-        ttl: float | None,
+        entries: object,
+        ttl: Duration | None,
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> list[Stored | QuorateError]: ...
     def delete_many(
-        self, keys: Iterable[Data], level: Level | None, w: int | None, n: int | None, timeout: float | None, /
+        self, keys: Iterable[Data], level: Level | None, w: int | None, n: int | None, timeout: Duration | None, /
     ) -> list[Stored | QuorateError]: ...
-    def update_read(self, update: Update, /) -> list[bytes]: ...
-    def update_write(self, update: Update, value: Data, /) -> Stored | None: ...
-    def scan_page(self, pages: ScanPages, /) -> list[Scanned]: ...
+    def update_read(self, update: Update, /) -> list[Any]: ...
+    def update_write(self, update: Update, value: object, /) -> Stored | None: ...
+    def scan_page(self, pages: ScanPages, /) -> list[Scanned[Any]]: ...
+    def list_page(
+        self,
+        prefix: Data | None,
+        start: Data | None,
+        end: Data | None,
+        after: str | None,
+        limit: int,
+        reverse: bool,
+        values: bool,
+        level: Level | None,
+        r: int | None,
+        timeout: Duration | None,
+        /,
+    ) -> Page[Any]: ...
+    def touch(self, key: Data, ttl: Duration, timeout: Duration | None, /) -> bool: ...
+    def edit(
+        self,
+        key: Data,
+        kind: str,
+        edits: Sequence[tuple[str, Data, object]],
+        ttl: Duration | None,
+        level: Level | None,
+        timeout: Duration | None,
+        /,
+    ) -> Stored: ...
+    def view(self, key: Data, kind: str, level: Level | None, timeout: Duration | None, /) -> list[bytes]: ...
+    def top(self, key: Data, count: int, level: Level | None, timeout: Duration | None, /) -> list[bytes]: ...
+    def ensure_bucket(self, conflict_rule: ConflictRule | None, level: Level | None, /) -> list[bytes]: ...
+    def buckets(self, timeout: Duration | None, /) -> list[bytes]: ...
+    def empty_bucket(self, timeout: Duration | None, /) -> list[bytes]: ...
+    def drop_bucket(self, timeout: Duration | None, /) -> list[bytes]: ...
     def explain(self, key: Data, /) -> Explanation: ...
     def stats(self) -> Stats: ...
     def ping(self) -> dict[str, float | QuorateError]: ...
@@ -319,30 +384,31 @@ class AsyncBucket(_AnyBucket):
     def withdraw(self, call: Future[Any], /) -> None:
         """Cancels a call: if it was not sent yet, it is not sent."""
     def get(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> Future[Found | None]: ...
+        self, key: Data, renew: Duration | None, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> Future[Found[Any] | None]: ...
     def lookup(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> Future[Found | Absent]: ...
+        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> Future[Found[Any] | Absent]: ...
     def exists(
-        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: float | None, /
+        self, key: Data, level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
     ) -> Future[bool]: ...
     def put(
         self,
         key: Data,
-        value: Data,
+        value: object,
         context: Context | None,
-        ttl: float | None,
+        ttl: Duration | None,
+        expires_at: datetime | None,
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Future[Stored]: ...
     def compare_and_set(
-        self, key: Data, expected: Data, value: Data, ttl: float | None, timeout: float | None, /
+        self, key: Data, expected: object, value: object, ttl: Duration | None, timeout: Duration | None, /
     ) -> Future[Stored]: ...
-    def increment(self, key: Data, by: int, ttl: float | None, timeout: float | None, /) -> Future[list[bytes]]: ...
+    def increment(self, key: Data, by: int, ttl: Duration | None, timeout: Duration | None, /) -> Future[list[bytes]]: ...
     def acquire(self, lock: LockHandle, /) -> Future[Stored]: ...
     def renew(self, lock: LockHandle, /) -> Future[list[bytes]]: ...
     def release(self, lock: LockHandle, /) -> Future[list[bytes]]: ...
@@ -354,28 +420,59 @@ class AsyncBucket(_AnyBucket):
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Future[Stored]: ...
     def get_many(
-        self, keys: Iterable[Data], level: Level | None, r: int | None, n: int | None, timeout: float | None, /
-    ) -> Future[list[Found | None | QuorateError]]: ...
+        self, keys: Iterable[Data], level: Level | None, r: int | None, n: int | None, timeout: Duration | None, /
+    ) -> Future[list[Found[Any] | None | QuorateError]]: ...
     def put_many(
         self,
-        entries: Entries,
-        ttl: float | None,
+        entries: object,
+        ttl: Duration | None,
         level: Level | None,
         w: int | None,
         n: int | None,
-        timeout: float | None,
+        timeout: Duration | None,
         /,
     ) -> Future[list[Stored | QuorateError]]: ...
     def delete_many(
-        self, keys: Iterable[Data], level: Level | None, w: int | None, n: int | None, timeout: float | None, /
+        self, keys: Iterable[Data], level: Level | None, w: int | None, n: int | None, timeout: Duration | None, /
     ) -> Future[list[Stored | QuorateError]]: ...
-    def update_read(self, update: Update, /) -> Future[list[bytes]]: ...
-    def update_write(self, update: Update, value: Data, /) -> Future[Stored | None]: ...
-    def scan_page(self, pages: ScanPages, /) -> Future[list[Scanned]]: ...
+    def update_read(self, update: Update, /) -> Future[list[Any]]: ...
+    def update_write(self, update: Update, value: object, /) -> Future[Stored | None]: ...
+    def scan_page(self, pages: ScanPages, /) -> Future[list[Scanned[Any]]]: ...
+    def list_page(
+        self,
+        prefix: Data | None,
+        start: Data | None,
+        end: Data | None,
+        after: str | None,
+        limit: int,
+        reverse: bool,
+        values: bool,
+        level: Level | None,
+        r: int | None,
+        timeout: Duration | None,
+        /,
+    ) -> Future[Page[Any]]: ...
+    def touch(self, key: Data, ttl: Duration, timeout: Duration | None, /) -> Future[bool]: ...
+    def edit(
+        self,
+        key: Data,
+        kind: str,
+        edits: Sequence[tuple[str, Data, object]],
+        ttl: Duration | None,
+        level: Level | None,
+        timeout: Duration | None,
+        /,
+    ) -> Future[Stored]: ...
+    def view(self, key: Data, kind: str, level: Level | None, timeout: Duration | None, /) -> Future[list[bytes]]: ...
+    def top(self, key: Data, count: int, level: Level | None, timeout: Duration | None, /) -> Future[list[bytes]]: ...
+    def ensure_bucket(self, conflict_rule: ConflictRule | None, level: Level | None, /) -> Future[list[bytes]]: ...
+    def buckets(self, timeout: Duration | None, /) -> Future[list[bytes]]: ...
+    def empty_bucket(self, timeout: Duration | None, /) -> Future[list[bytes]]: ...
+    def drop_bucket(self, timeout: Duration | None, /) -> Future[list[bytes]]: ...
     def explain(self, key: Data, /) -> Future[Explanation]: ...
     def stats(self) -> Future[Stats]: ...
     def ping(self) -> Future[dict[str, float | QuorateError]]: ...
@@ -388,39 +485,18 @@ class Mailbox:
     def drain(self) -> None:
         """Resolves the futures of all calls that have ended. Called by the loop."""
 
-def connect(
-    endpoints: str | Iterable[str],
-    level: Level | None,
-    timeout: float,
-    attempt_timeout: float,
-    connect_timeout: float,
-    attempts: int | None,
-    fail_fast: bool,
-    in_flight: int,
-    waiting: int,
-    io_threads: int,
-    zone: str | None,
-    name: str | None,
-    identity: Identity,
-    traces_endpoint: str | None,
-    /,
-) -> Bucket: ...
-def connect_async(
-    endpoints: str | Iterable[str],
-    level: Level | None,
-    timeout: float,
-    attempt_timeout: float,
-    connect_timeout: float,
-    attempts: int | None,
-    fail_fast: bool,
-    in_flight: int,
-    waiting: int,
-    io_threads: int,
-    zone: str | None,
-    name: str | None,
-    identity: Identity,
-    traces_endpoint: str | None,
-    /,
-) -> Future[AsyncBucket]: ...
+@final
+class Inbox:
+    """Receives the answers for one gevent hub."""
+
+    def __new__(cls) -> Inbox: ...
+    def is_inherited(self) -> bool: ...
+    def fileno(self) -> int: ...
+    def drain(self) -> list[tuple[int, object]]: ...
+
+def connect(options: dict[str, object], lazy: bool, /) -> Bucket: ...
+def connect_async(options: dict[str, object], /) -> Future[AsyncBucket]: ...
+def lazy_async(options: dict[str, object], /) -> AsyncBucket: ...
+def view(data: bytes, /) -> tuple[str, list[bytes]] | None: ...
 def forked() -> None:
     """Records that this process is a child of `fork`, in which earlier clients can't be used. Called by the interpreter."""

@@ -1,34 +1,28 @@
-"""The blocking client. Generated from `_async.py` by `tools/sync_twin.py`: change that file and run the tool."""
+"""The blocking client. Generated from `_async.py` by `tools/sync_twin.py`: change that file."""
 
 from __future__ import annotations
 
+import json
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from os import PathLike
+from datetime import datetime
 from types import TracebackType
-from typing import Self
+from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
-from quorate import _native
+from quorate import _contents, _native
+from quorate._sync_datatypes import Counter, Map, Set
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored
-from quorate._types import Data, Entries, Level, Merge, Resolver
+from quorate._types import BucketDefaults, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T
+from quorate.codecs import Codec
 from quorate.errors import ForkedClientError, InvalidRequestError, QuorateError
-from quorate.values import Change, Explanation, Ring, Stats
+from quorate.values import BucketInfo, Change, Explanation, Page, Ring, Stats
+
+_V = TypeVar("_V")
 
 
-class Bucket:
-    """A namespace of keys, with default options for its calls. Created by `Client.bucket`.
-
-    Keys and values are `str` (encoded as UTF-8) or bytes-like objects. Results are `bytes`. Options that a call omits
-    come from the bucket:
-
-    * `level`: the consistency level. One of `"one"`, `"available"` (the default: a majority, counting fallback nodes
-      for unreachable owners), `"quorum"` (a majority of the owners), `"atomic"` (like quorum, and no later read returns
-      an older value) or `"all"`.
-    * `r`, `w`: the exact number of replicas for a read or a write.
-    * `n`: use only the first `n` owners.
-    * `timeout`: in seconds, including retries.
-    """
+class _Keyspace(Generic[T]):
+    """The methods that buckets and groups share."""
 
     __slots__ = ("__weakref__", "_calls")
 
@@ -37,21 +31,20 @@ class Bucket:
     def __init__(self, calls: _native.Bucket) -> None:
         self._calls = calls
 
-    @property
-    def name(self) -> str:
-        """The bucket's name."""
-        return self._calls.name
-
     def get(
         self,
         key: Data,
         *,
+        renew: Duration | None = None,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
-    ) -> Found | None:
+        timeout: Duration | None = None,
+    ) -> Found[T] | None:
         """Reads a key. Returns its values and their context, or `None` if it has no value.
+
+        `renew` gives a sliding expiry: once less than half of it is left, the read also performs a `touch`. A renewal
+        that fails does not fail the read.
 
         >>> stored = db.put("greeting", "hello")
         >>> found = db.get("greeting")
@@ -60,7 +53,41 @@ class Bucket:
         >>> db.get("no such key") is None
         True
         """
-        return self._calls.get(key, level, r, n, timeout)
+        return self._calls.get(key, renew, level, r, n, timeout)
+
+    @overload
+    def get_value(
+        self, key: Data, default: None = None, *, renew: Duration | None = None, level: Level | None = None,
+        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> T | None: ...
+    @overload
+    def get_value(
+        self, key: Data, default: T, *, renew: Duration | None = None, level: Level | None = None,
+        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> T: ...
+    @overload
+    def get_value(
+        self, key: Data, default: _V, *, renew: Duration | None = None, level: Level | None = None,
+        r: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> T | _V: ...
+    def get_value(
+        self,
+        key: Data,
+        default: object = None,
+        *,
+        renew: Duration | None = None,
+        level: Level | None = None,
+        r: int | None = None,
+        n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> object:
+        """Like `get`, but returns only the value, or `default` if there is none.
+
+        >>> db.bucket("settings", codec=quorate.codecs.json).get_value("limit", 10)
+        10
+        """
+        found = self._calls.get(key, renew, level, r, n, timeout)
+        return default if found is None else found.value
 
     def lookup(
         self,
@@ -69,8 +96,8 @@ class Bucket:
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
-    ) -> Found | Absent:
+        timeout: Duration | None = None,
+    ) -> Found[T] | Absent:
         """Reads a key and returns a context even if it has no value. A put with that context replaces exactly what was
         read.
 
@@ -88,7 +115,7 @@ class Bucket:
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Checks whether a key has a value, without transferring the value.
 
@@ -97,19 +124,32 @@ class Bucket:
         """
         return self._calls.exists(key, level, r, n, timeout)
 
+    @overload
+    def put(
+        self: _Keyspace[bytes], key: Data, value: Data, *, context: Context | None = None,
+        ttl: Duration | None = None, expires_at: datetime | None = None, level: Level | None = None,
+        w: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> Stored: ...
+    @overload
+    def put(
+        self, key: Data, value: T, *, context: Context | None = None, ttl: Duration | None = None,
+        expires_at: datetime | None = None, level: Level | None = None, w: int | None = None, n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored: ...
     def put(
         self,
         key: Data,
-        value: Data,
+        value: object,
         *,
         context: Context | None = None,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
+        expires_at: datetime | None = None,
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Stored:
-        """Writes a value, which expires after `ttl` seconds if given.
+        """Writes a value, which expires after `ttl` or at `expires_at` if one is given. `expires_at` needs a time zone.
 
         With the `context` of a read or an earlier put, it replaces exactly the versions that the context covers.
         Without one, it replaces the versions that the coordinator currently holds. With `Context.EMPTY`, it replaces
@@ -120,7 +160,20 @@ class Bucket:
         >>> stored.siblings
         1
         """
-        return self._calls.put(key, value, context, ttl, level, w, n, timeout)
+        return self._calls.put(key, value, context, ttl, expires_at, level, w, n, timeout)
+
+    def touch(self, key: Data, ttl: Duration, *, timeout: Duration | None = None) -> bool:
+        """Extends a key's life to at least `ttl` from now. Returns whether the key has a value.
+
+        It never shortens a TTL or gives one to a value that has none; use `put` for that. It writes no new version, so
+        contexts stay valid, watches see no change, and a concurrent delete or put wins. It needs a majority of the
+        key's owners at every consistency level.
+
+        >>> stored = db.put("login", "ann", ttl=60)
+        >>> db.touch("login", 1800)
+        True
+        """
+        return self._calls.touch(key, ttl, timeout)
 
     def delete(
         self,
@@ -130,7 +183,7 @@ class Bucket:
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Stored:
         """Deletes a key.
 
@@ -144,33 +197,60 @@ class Bucket:
         """
         return self._calls.delete(key, context, level, w, n, timeout)
 
+    @overload
+    def get_many(  # pyright: ignore[reportOverlappingOverload] (lists are invariant)
+        self, keys: Iterable[Data], *, raise_errors: Literal[True], level: Level | None = None, r: int | None = None,
+        n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Found[T] | None]: ...
+    @overload
+    def get_many(
+        self, keys: Iterable[Data], *, raise_errors: bool = False, level: Level | None = None, r: int | None = None,
+        n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Found[T] | None | QuorateError]: ...
     def get_many(
         self,
         keys: Iterable[Data],
         *,
+        raise_errors: bool = False,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
-    ) -> list[Found | None | QuorateError]:
+        timeout: Duration | None = None,
+    ) -> list[Any]:
         """Reads multiple keys. Returns one result per key, in input order: the values, `None`, or the error.
+
+        With `raise_errors`, the first error is raised instead.
 
         >>> stored = db.put("one", "1")
         >>> one, two = db.get_many(["one", "no such key"])
         >>> one.value, two
         (b'1', None)
         """
-        return self._calls.get_many(keys, level, r, n, timeout)
+        results = self._calls.get_many(keys, level, r, n, timeout)
+        for result in results if raise_errors else ():
+            if isinstance(result, QuorateError):
+                raise result
+        return results
 
+    @overload
+    def put_many(
+        self: _Keyspace[bytes], entries: Entries, *, ttl: Duration | None = None, level: Level | None = None,
+        w: int | None = None, n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Stored | QuorateError]: ...
+    @overload
+    def put_many(
+        self, entries: EntriesOf[T], *, ttl: Duration | None = None, level: Level | None = None, w: int | None = None,
+        n: int | None = None, timeout: Duration | None = None,
+    ) -> list[Stored | QuorateError]: ...
     def put_many(
         self,
-        entries: Entries,
+        entries: object,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> list[Stored | QuorateError]:
         """Writes multiple values and returns one result per entry.
 
@@ -189,7 +269,7 @@ class Bucket:
         level: Level | None = None,
         w: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> list[Stored | QuorateError]:
         """Deletes multiple keys. Returns one result per key, in input order.
 
@@ -199,17 +279,29 @@ class Bucket:
         """
         return self._calls.delete_many(keys, level, w, n, timeout)
 
+    @overload
+    def update(
+        self: _Keyspace[bytes], key: Data, merge: Merge, *, ttl: Duration | None = None,
+        level: Level | None = None, r: int | None = None, w: int | None = None, n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored: ...
+    @overload
+    def update(
+        self, key: Data, merge: Callable[[list[T]], T], *, ttl: Duration | None = None,
+        level: Level | None = None, r: int | None = None, w: int | None = None, n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored: ...
     def update(
         self,
         key: Data,
-        merge: Merge,
+        merge: Callable[[list[Any]], object],
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         level: Level | None = None,
         r: int | None = None,
         w: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Stored:
         """Performs a read-modify-write: reads the key, calls `merge`, and replaces the values with its result.
 
@@ -218,7 +310,7 @@ class Bucket:
         includes the time spent in `merge`, but a regular function is not interrupted. A client serializes its own
         updates to the same key.
 
-        The new value expires after `ttl` seconds if given, and otherwise inherits the expiry time of the values it
+        The new value expires after `ttl` if given, and otherwise inherits the expiry time of the values it
         replaces.
 
         >>> def add_milk(carts):
@@ -237,7 +329,7 @@ class Bucket:
         finally:
             update.end()
 
-    def increment(self, key: Data, by: int = 1, *, ttl: float | None = None, timeout: float | None = None) -> int:
+    def increment(self, key: Data, by: int = 1, *, ttl: Duration | None = None, timeout: Duration | None = None) -> int:
         """Atomically adds `by` to a counter and returns the new value. Requires a strong bucket.
 
         A missing key counts as 0. The counter is stored as decimal text, so `put` can set it and `get` can read it.
@@ -255,8 +347,23 @@ class Bucket:
         total = self._calls.increment(key, by, ttl, timeout)
         return int(total[0])
 
+    @overload
     def compare_and_set(
-        self, key: Data, expected: Data, value: Data, *, ttl: float | None = None, timeout: float | None = None
+        self: _Keyspace[bytes], key: Data, expected: Data, value: Data, *, ttl: Duration | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored: ...
+    @overload
+    def compare_and_set(
+        self, key: Data, expected: T, value: T, *, ttl: Duration | None = None, timeout: Duration | None = None,
+    ) -> Stored: ...
+    def compare_and_set(
+        self,
+        key: Data,
+        expected: object,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        timeout: Duration | None = None,
     ) -> Stored:
         """Writes a value if the current value equals `expected`, and fails with `ConflictError` otherwise.
 
@@ -270,8 +377,38 @@ class Bucket:
         """
         return self._calls.compare_and_set(key, expected, value, ttl, timeout)
 
+    def counter(self, key: Data) -> Counter:
+        """Returns a handle to a counter that merges by itself.
+
+        Counters, sets and maps need a bucket with siblings, which is the default. They stay writable during a network
+        partition. A write's `ttl` applies to the whole key. A key of another type raises `InvalidRequestError`.
+
+        >>> stored = db.counter("visitors").add(2)
+        >>> db.counter("visitors").get()
+        2
+        """
+        return Counter(self._calls, key)
+
+    def set(self, key: Data) -> Set:
+        """Returns a handle to a set of strings that merges by itself. See `counter`.
+
+        >>> stored = db.set("tags").add("green", "loose")
+        >>> sorted(db.set("tags").get())
+        ['green', 'loose']
+        """
+        return Set(self._calls, key)
+
+    def map(self, key: Data) -> Map:
+        """Returns a handle to a map of JSON values and counters that merges by itself. See `counter`.
+
+        >>> stored = db.map("sold").increment("tea", 2)
+        >>> db.map("sold").top(10)
+        [('tea', 2)]
+        """
+        return Map(self._calls, key)
+
     def lock(
-        self, key: Data, *, ttl: float, wait: float = 0, holder: Data | None = None, auto_renew: bool = False
+        self, key: Data, *, ttl: Duration, wait: Duration = 0, holder: Data | None = None, auto_renew: bool = False
     ) -> Lock:
         """Acquires an exclusive lock on a key, held until it is released or `ttl` seconds have passed.
 
@@ -304,30 +441,13 @@ class Bucket:
     def _wait_lost(self, handle: _native.LockHandle) -> bool:
         return self._calls.wait_lost(handle)
 
-    def scan(
-        self,
-        *,
-        values: bool = False,
-        level: Level | None = None,
-        r: int | None = None,
-        n: int | None = None,
-        timeout: float | None = None,
-    ) -> Iterator[Scanned]:
-        """Iterates over this bucket's keys in ring order, optionally with their values. `timeout` applies per page.
-
-        >>> stored = db.bucket("planets").put("mars", "red")
-        >>> [each.key for each in db.bucket("planets").scan()]
-        [b'mars']
-        """
-        return self._pages(self._calls.scan_pages(values, False, level, r, n, timeout))
-
     def watch(
-        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: float | None = None
-    ) -> Watch:
-        """Watches this bucket for changes, optionally only for keys that start with `prefix`.
+        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: Duration | None = None
+    ) -> Watch[T]:
+        """Watches this bucket or group for changes, optionally only for keys that start with `prefix`.
 
         To resume an earlier watch, pass its `token` as `since`. With `resync`, the watch recovers from a gap by listing
-        all current values; see `Change.marker`.
+        all current values; see `Change.marker`. A `with` block starts the watch and closes it.
 
         >>> moons = db.bucket("moons").watch()
         >>> moons.start()
@@ -346,15 +466,115 @@ class Bucket:
         """
         return self._calls.explain(key)
 
+    def _page(self, pages: _native.ScanPages) -> list[Scanned[T]]:
+        return self._calls.scan_page(pages)
+
+    def _pages(self, pages: _native.ScanPages) -> Iterator[Scanned[T]]:
+        while page := self._calls.scan_page(pages):
+            yield from page
+
+
+class Bucket(_Keyspace[T]):
+    """A namespace of keys, with default options for its calls. Created by `Client.bucket`.
+
+    Keys and values are `str` (encoded as UTF-8) or bytes-like objects, and results are `bytes`. With a codec, values are
+    of its type instead: `Bucket[Product]`. Times are seconds or a `timedelta`. Options that a call omits come from
+    the bucket:
+
+    * `level`: the consistency level. One of `"one"`, `"available"` (the default: a majority, counting fallback nodes
+      for unreachable owners), `"quorum"` (a majority of the owners), `"atomic"` (like quorum, and no later read returns
+      an older value) or `"all"`.
+    * `r`, `w`: the exact number of replicas for a read or a write.
+    * `n`: use only the first `n` owners.
+    * `timeout`: for the whole call, including retries.
+    """
+
+    __slots__ = ()
+
+    @property
+    def name(self) -> str:
+        """The bucket's name."""
+        return self._calls.name
+
+    def group(self, name: Data) -> Group[T]:
+        """Returns a handle to an ordered group, with this bucket's defaults and codec. It does not have to be created.
+
+        >>> views = db.bucket("views", codec=quorate.codecs.text).group("ann")
+        >>> results = views.put_many({"10:00": "tea", "10:05": "jam"})
+        >>> page = views.list(reverse=True, values=True)
+        >>> [item.value for item in page.items]
+        ['jam', 'tea']
+        """
+        return Group(self._calls.group(name))
+
+    def scan(
+        self,
+        *,
+        prefix: Data | None = None,
+        after: str | None = None,
+        limit: int | None = None,
+        values: bool = False,
+        level: Level | None = None,
+        r: int | None = None,
+        n: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Iterator[Scanned[T]]:
+        """Iterates over this bucket's keys in ring order, optionally with their values. `timeout` applies per page.
+
+        The nodes send only keys that start with `prefix`, but still walk all of them; to list a few keys among many, use
+        a `group`. The scan ends after `limit` keys. To resume it, pass the `cursor` of its last key as `after`.
+
+        >>> stored = db.bucket("planets").put("mars", "red")
+        >>> [each.key for each in db.bucket("planets").scan()]
+        [b'mars']
+        """
+        return self._pages(self._calls.scan_pages(prefix, after, limit, values, False, level, r, n, timeout))
+
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
 
-    def _page(self, pages: _native.ScanPages) -> list[Scanned]:
-        return self._calls.scan_page(pages)
 
-    def _pages(self, pages: _native.ScanPages) -> Iterator[Scanned]:
-        while page := self._calls.scan_page(pages):
-            yield from page
+class Group(_Keyspace[T]):
+    """Items that share a partition and can be listed in byte order of their sort keys. Created by `Bucket.group`.
+
+    A group has the methods of a bucket, whose keys are the sort keys. Its items are separate from the bucket's plain keys.
+    """
+
+    __slots__ = ()
+
+    @property
+    def name(self) -> bytes:
+        """The group's name."""
+        return self._calls.group_name
+
+    @property
+    def bucket_name(self) -> str:
+        """The name of the group's bucket."""
+        return self._calls.name
+
+    def list(
+        self,
+        *,
+        prefix: Data | None = None,
+        start: Data | None = None,
+        end: Data | None = None,
+        after: str | None = None,
+        limit: int = 100,
+        reverse: bool = False,
+        values: bool = False,
+        level: Level | None = None,
+        r: int | None = None,
+        timeout: Duration | None = None,
+    ) -> Page[T]:
+        """Lists up to `limit` items (at most 1,000) in the order of their sort keys, optionally with their values.
+
+        `start` is the lowest sort key that is included and `end` the lowest that is not, in either direction. For the
+        next page, repeat the call with the page's `next` as `after`. Only `next` says whether a page is the last.
+        """
+        return self._calls.list_page(prefix, start, end, after, limit, reverse, values, level, r, timeout)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.bucket_name!r}, {self.name!r})"
 
 
 class Lock:
@@ -368,7 +588,7 @@ class Lock:
 
     __slots__ = ("__weakref__", "_bucket", "_handle", "_key", "_token")
 
-    def __init__(self, bucket: Bucket, handle: _native.LockHandle, key: Data, token: int) -> None:
+    def __init__(self, bucket: _Keyspace[Any], handle: _native.LockHandle, key: Data, token: int) -> None:
         self._bucket, self._handle, self._key, self._token = bucket, handle, key, token
 
     @property
@@ -427,7 +647,7 @@ class Lock:
                 raise
 
 
-class Watch:
+class Watch(Generic[T]):
     """An endless iterator over changes, created by `Bucket.watch`.
 
     A watch delivers every write that a majority of the key's owners acknowledged after the watch started. Delivery is
@@ -435,14 +655,14 @@ class Watch:
     are reachable.
 
     It never skips changes silently. After a gap it raises `UnavailableError` with the code `compacted`, unless `resync`
-    is enabled.
+    is enabled. A value that the bucket's codec rejects raises `DecodeError`; iterating again continues after it.
     """
 
     __slots__ = ("__weakref__", "_bucket", "_changes", "_has_begun", "_is_closed", "_pages", "_token")
 
-    def __init__(self, bucket: Bucket, pages: _native.ScanPages, since: str | None) -> None:
+    def __init__(self, bucket: _Keyspace[T], pages: _native.ScanPages, since: str | None) -> None:
         self._bucket, self._pages, self._token = bucket, pages, since or ""
-        self._changes: deque[Change] = deque()
+        self._changes: deque[Scanned[T]] = deque()
         self._has_begun = self._is_closed = False
 
     @property
@@ -464,20 +684,14 @@ class Watch:
     def _read(self) -> None:
         page = self._bucket._page(self._pages)  # pyright: ignore[reportPrivateUsage] (it is for watches alone)
         self._pages.taken()
-        for scanned in page:
-            for written in scanned.found.siblings if scanned.found else ():
-                if scanned.key:
-                    value = written.value if scanned.siblings else None
-                    self._changes.append(Change(scanned.bucket, scanned.key, value, written.clock, written.expires))
-                else:
-                    self._changes.append(Change("", b"", None, 0, marker="reset" if written.value == b"reset" else "synced"))
+        self._changes.extend(page)
         if not page and not self._is_closed:
             self._token = self._pages.token()
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Change:
+    def __next__(self) -> Change[T]:
         self.start()
         while not self._changes and not self._is_closed:
             self._read()
@@ -486,20 +700,43 @@ class Watch:
         change = self._changes.popleft()
         if not self._changes:
             self._token = self._pages.token()
-        return change
+        return _contents.change(change, self._bucket._calls.has_codec)  # pyright: ignore[reportPrivateUsage]
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
 
 
-class Client(Bucket):
-    """A client for one cluster, created by `quorate.connect`. Its own methods use the `default` bucket.
+class Client(Bucket[bytes]):
+    """A client for one cluster, created by `quorate.connect`. Its own methods use the URL's bucket, or `default`.
 
-    The client sends each operation directly to an owner of its key and batches concurrent operations. It cannot be used
-    in a child process after `fork`; connect again in the child.
+    The client sends each operation directly to an owner of its key and batches concurrent operations. Only a lazy client
+    can be used in a child process after `fork`.
 
     One client per process is enough. It is safe to share between threads.
     """
 
     __slots__ = ()
 
+    @overload
+    def bucket(
+        self, name: str, *, level: Level | None = None, r: int | None = None, w: int | None = None,
+        timeout: Duration | None = None, ttl: Duration | None = None, codec: None = None,
+        resolver: Resolver | None = None, traceparent: str | None = None, session: Session | None = None,
+        max_staleness: Duration | None = None,
+    ) -> Bucket[bytes]: ...
+    @overload
+    def bucket(
+        self, name: str, *, level: Level | None = None, r: int | None = None, w: int | None = None,
+        timeout: Duration | None = None, ttl: Duration | None = None, codec: Codec[_V],
+        resolver: Callable[[list[_V]], _V] | None = None, traceparent: str | None = None,
+        session: Session | None = None, max_staleness: Duration | None = None,
+    ) -> Bucket[_V]: ...
     def bucket(
         self,
         name: str,
@@ -507,19 +744,21 @@ class Client(Bucket):
         level: Level | None = None,
         r: int | None = None,
         w: int | None = None,
-        timeout: float | None = None,
-        ttl: float | None = None,
-        resolver: Resolver | None = None,
+        timeout: Duration | None = None,
+        ttl: Duration | None = None,
+        codec: Codec[Any] | None = None,
+        resolver: Callable[[list[Any]], Any] | None = None,
         traceparent: str | None = None,
         session: Session | None = None,
-        max_staleness: float | None = None,
-    ) -> Bucket:
+        max_staleness: Duration | None = None,
+    ) -> Bucket[Any]:
         """Returns a handle to the named bucket, with default options for its calls.
 
+        * `codec` converts values, also for `update`, the resolver, scans and watches; see `quorate.codecs`.
         * `resolver` merges concurrent values when `found.value` is accessed.
         * `traceparent` attaches the calls to an application trace (a W3C header value).
         * `session` provides read-your-writes and monotonic reads; see `Session`.
-        * `max_staleness` serves reads from the client's cache if the entry is at most this many seconds old. Use it for
+        * `max_staleness` serves reads from the client's cache if the entry is at most this old. Use it for
           hot keys that rarely change.
 
         >>> from quorate.resolvers import union_of_lines
@@ -529,29 +768,81 @@ class Client(Bucket):
         >>> carts.get("ann").value
         b'bread\\nmilk'
         """
-        return Bucket(self._calls.bucket(name, level, r, w, timeout, ttl, resolver, traceparent, session, max_staleness))
+        calls = self._calls.bucket(name, level, r, w, timeout, ttl, codec, resolver, traceparent, session, max_staleness)
+        return Bucket(calls)
+
+    @overload
+    def ensure_bucket(
+        self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: None = None,
+        resolver: Resolver | None = None, **defaults: Unpack[BucketDefaults],
+    ) -> Bucket[bytes]: ...
+    @overload
+    def ensure_bucket(
+        self, name: str, *, conflict_rule: ConflictRule | None = None, level: Level | None = None, codec: Codec[_V],
+        resolver: Callable[[list[_V]], _V] | None = None, **defaults: Unpack[BucketDefaults],
+    ) -> Bucket[_V]: ...
+    def ensure_bucket(
+        self,
+        name: str,
+        *,
+        conflict_rule: ConflictRule | None = None,
+        level: Level | None = None,
+        codec: Codec[Any] | None = None,
+        resolver: Callable[[list[Any]], Any] | None = None,
+        **defaults: Unpack[BucketDefaults],
+    ) -> Bucket[Any]:
+        """Creates a bucket unless it exists, and returns a handle like `bucket`. Every worker may call it at its start.
+
+        `conflict_rule` and `level` are stored in the cluster, and only those that are given are compared. If the bucket
+        has other properties, this raises `ConflictError`. Creating a bucket needs the `owner` permission.
+
+        >>> names = db.ensure_bucket("strong", conflict_rule="strong")
+        """
+        bucket: Bucket[Any] = self.bucket(name, level=level, codec=codec, resolver=resolver, **defaults)
+        bucket._calls.ensure_bucket(conflict_rule, level)
+        return bucket
+
+    def buckets(self, *, timeout: Duration | None = None) -> list[BucketInfo]:
+        """Lists the buckets that have properties of their own. It reads no keys, so it omits all other buckets."""
+        (listed,) = self._calls.buckets(timeout)
+        return [BucketInfo(each["name"], each["conflict_rule"], each["level"], each["r"], each["w"]) for each in json.loads(listed)]
+
+    def empty_bucket(self, name: str, *, timeout: Duration | None = None) -> int:
+        """Deletes all keys and groups of a bucket, and returns the number of keys and items.
+
+        It is not atomic, and is safe to repeat. `timeout` limits the whole call; the client's applies to each step.
+        """
+        (count,) = self.bucket(name)._calls.empty_bucket(timeout)
+        return int(count)
+
+    def drop_bucket(self, name: str, *, timeout: Duration | None = None) -> None:
+        """Like `empty_bucket`, and then resets the bucket's properties. A strong bucket stays strong."""
+        self.bucket(name)._calls.drop_bucket(timeout)
 
     def scan_all(
         self,
         *,
+        prefix: Data | None = None,
+        after: str | None = None,
+        limit: int | None = None,
         values: bool = False,
         level: Level | None = None,
         r: int | None = None,
         n: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Iterator[Scanned]:
-        """Iterates over the keys of all buckets."""
-        return self._pages(self._calls.scan_pages(values, True, level, r, n, timeout))
+        """Iterates over the keys of all buckets, and the items of their groups."""
+        return self._pages(self._calls.scan_pages(prefix, after, limit, values, True, level, r, n, timeout))
 
     def watch_all(
-        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: float | None = None
+        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: Duration | None = None
     ) -> Watch:
         """Watches all buckets for changes."""
         return Watch(self, self._calls.watch_pages(prefix, since, resync, True, timeout), since)
 
     @property
     def ring(self) -> Ring:
-        """The client's current ring layout.
+        """The client's current ring layout. A lazy client has one after its first call.
 
         >>> len(db.ring.nodes)
         3
@@ -585,68 +876,3 @@ class Client(Bucket):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
-
-
-def connect(
-    endpoints: str | Iterable[str] = "127.0.0.1:7601",
-    *,
-    level: Level | None = None,
-    timeout: float = 2.0,
-    attempt_timeout: float = 0.5,
-    connect_timeout: float = 1.0,
-    attempts: int | None = None,
-    fail_fast: bool = False,
-    in_flight: int = 1024,
-    waiting: int = 65_536,
-    io_threads: int = 1,
-    zone: str | None = None,
-    name: str | None = None,
-    tls_ca: str | PathLike[str] | None = None,
-    tls_certificate: str | PathLike[str] | None = None,
-    tls_key: str | PathLike[str] | None = None,
-    tls_server_name: str | None = None,
-    token: str | None = None,
-    token_file: str | PathLike[str] | None = None,
-    traces_endpoint: str | None = None,
-) -> Client:
-    """Connects to a cluster.
-
-    `endpoints` lists `host:port` seed addresses, as a comma-separated string or an iterable. One address is enough, but
-    listing several lets the client connect while a node is down. Times are in seconds.
-
-    * `level`: the consistency level for buckets that have none configured in the cluster.
-    * `timeout`, `attempt_timeout`, `connect_timeout`: the timeouts for a call including retries, for one attempt, and
-      for establishing a connection.
-    * `attempts`, `fail_fast`: while no owner of a key can serve a call, the client retries until the timeout or until
-      it has made `attempts` attempts. With `fail_fast`, it fails immediately.
-    * `in_flight`, `waiting`: operations beyond `in_flight` are queued, and those beyond `waiting` are rejected.
-    * `zone`: reads prefer nodes in this zone.
-    * `name`: identifies this client in the nodes' logs.
-    * `tls_ca`: enables TLS, trusting the CA certificate in this PEM file.
-    * `tls_server_name`: the name to verify in the nodes' certificates, in place of their host names.
-    * `token`, `token_file`: authenticates with a user's token. The file may change while the client is running.
-    * `tls_certificate`, `tls_key`: authenticates as the user named in a client certificate.
-    * `traces_endpoint`: an OpenTelemetry collector, such as `http://127.0.0.1:4318`. Calls on a bucket with a
-      `traceparent` are exported as spans. Closing the client flushes the remaining spans.
-
-    >>> db = quorate.connect(endpoints)
-    >>> stored = db.put("greeting", "hello")
-    >>> db.close()
-    """
-    native = _native.connect(
-        endpoints,
-        level,
-        timeout,
-        attempt_timeout,
-        connect_timeout,
-        attempts,
-        fail_fast,
-        in_flight,
-        waiting,
-        io_threads,
-        zone,
-        name,
-        (tls_ca, tls_certificate, tls_key, tls_server_name, token, token_file),
-        traces_endpoint,
-    )
-    return Client(native)

@@ -3,28 +3,37 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from os import PathLike
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from datetime import timedelta
+from typing import TYPE_CHECKING, Literal, TypeAlias, TypedDict
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from typing_extensions import Buffer, TypeVar
 
-    from quorate._native import Context
+    from quorate._native import Context, Session
 
+    T = TypeVar("T", default=bytes)
     Data: TypeAlias = str | Buffer
     Pair: TypeAlias = tuple[Data, Data] | tuple[Data, Data, Context | None]
     # Mappings are invariant in their keys: one with `str` keys is not one with `str | bytes` keys.
     Entries: TypeAlias = Mapping[str, Data] | Mapping[bytes, Data] | Iterable[Pair]
-    File: TypeAlias = str | PathLike[str] | None
-    Identity: TypeAlias = tuple[File, File, File, str | None, str | None, File]
+    EntriesOf: TypeAlias = Mapping[str, T] | Mapping[bytes, T] | Iterable[tuple[Data, T] | tuple[Data, T, Context | None]]
 else:
+    from typing import TypeVar
+
+    # Before Python 3.13, only type checkers know defaults.
+    T = TypeVar("T")
     Data = str | bytes | bytearray | memoryview
     Pair = tuple[Data, Data] | tuple[Data, Data, None]
     Entries = Mapping | Iterable
-    File = str | PathLike | None
-    Identity = tuple[File, File, File, str | None, str | None, File]
+    EntriesOf = Mapping[str, T] | Iterable[tuple[Data, T]]
 
-__all__ = ["AsyncMerge", "Data", "Entries", "Level", "Merge", "Resolver"]
+__all__ = ["AsyncMerge", "BucketDefaults", "ConflictRule", "Data", "Duration", "Entries", "EntriesOf", "Level", "Merge", "Resolver", "T"]
+
+Duration: TypeAlias = float | timedelta
+"""A number of seconds, or a `timedelta`."""
+
+ConflictRule: TypeAlias = Literal["siblings"] | Literal["last-writer-wins"] | Literal["strong"]
+"""What a bucket does with concurrent writes."""
 
 Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["all"]
 """The consistency level of a call, which determines how many replicas must respond."""
@@ -37,3 +46,15 @@ AsyncMerge: TypeAlias = Callable[[list[bytes]], Data | Awaitable[Data]]
 
 Resolver: TypeAlias = Callable[[list[bytes]], Data]
 """Merges concurrent values into one. The list is ordered oldest first and has at least two values."""
+
+
+class BucketDefaults(TypedDict, total=False):
+    """The options that `ensure_bucket` passes on to `bucket`."""
+
+    r: int | None
+    w: int | None
+    timeout: Duration | None
+    ttl: Duration | None
+    traceparent: str | None
+    session: Session | None
+    max_staleness: Duration | None

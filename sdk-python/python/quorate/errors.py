@@ -12,6 +12,7 @@ __all__ = [
     "ClientClosedError",
     "ConnectionError",
     "CorruptError",
+    "DecodeError",
     "ForbiddenError",
     "ForkedClientError",
     "InternalError",
@@ -79,9 +80,9 @@ class QuorateError(Exception):
     def __str__(self) -> str:
         return str(self.args[0]) if self.args else ""
 
-    def __reduce__(self) -> tuple[type[QuorateError], tuple[object, ...]]:
+    def __reduce__(self) -> tuple[type[QuorateError], tuple[object, ...], dict[str, object]]:
         parts = (str(self), self.code, self.message, self.retryable, self.maybe_applied)
-        return type(self), (*parts, self.node, self.attempts, self.elapsed_ms, self.need, self.got)
+        return type(self), (*parts, self.node, self.attempts, self.elapsed_ms, self.need, self.got), vars(self)
 
 
 class TimeoutError(QuorateError, builtins.TimeoutError):
@@ -142,11 +143,24 @@ class ClientClosedError(QuorateError):
 
 
 class ForkedClientError(ClientClosedError):
-    """The client was created before `fork` and used in the child process. Connect again in the child."""
+    """The client was created before `fork` and used in the child process. Connect again there, or use `lazy`."""
 
 
 class CorruptError(QuorateError):
     """The replicas' records for the key failed checksum verification."""
+
+
+class DecodeError(QuorateError, ValueError):
+    """A stored value is not valid text or JSON, or its codec rejected it. The codec's exception is the cause."""
+
+    bucket: str = ""
+    """The bucket that contains the value."""
+    group: bytes | None = None
+    """The group, if the key is the sort key of an item."""
+    key: bytes = b""
+    """The value's key."""
+    data: bytes = b""
+    """The stored bytes."""
 
 
 class InternalError(QuorateError):
@@ -160,3 +174,14 @@ _CLASSES: dict[str, type[QuorateError]] = {name.removesuffix("Error"): globals()
 def _build(kind: str, *parts: object) -> QuorateError:  # pyright: ignore[reportUnusedFunction]
     """Creates the exception of a kind. Called by the native module."""
     return _CLASSES.get(kind, InternalError)(*parts)  # type: ignore[arg-type]
+
+
+def _undecodable(  # pyright: ignore[reportUnusedFunction]
+    bucket: str, group: bytes | None, key: bytes, data: bytes, cause: Exception
+) -> DecodeError:
+    """Creates the exception for a value that a codec rejected. Called by the native module."""
+    place = f"bucket {bucket!r}" if group is None else f"group {group!r} of bucket {bucket!r}"
+    message = f"the value of key {key!r} in {place} cannot be decoded: {type(cause).__name__}: {cause}"
+    error = DecodeError(f"decode: {message}", "decode", message)
+    error.bucket, error.group, error.key, error.data, error.__cause__ = bucket, group, key, data, cause
+    return error

@@ -10,12 +10,7 @@ The nodes are real server processes, managed by ``quorate testkit``. Three of th
             cluster.kill(0)
             assert db.get("key").value == b"value"
 
-As a pytest fixture that starts once per module::
-
-    @pytest.fixture(scope="module")
-    def cluster():
-        with LocalCluster(nodes=3) as cluster:
-            yield cluster
+For pytest, the fixtures ``quorate_cluster`` and ``quorate_db`` are ready to use; see ``quorate.pytest_plugin``.
 
 When the test process exits, even on SIGKILL, the nodes stop and their data is deleted. The methods block, but most take
 only milliseconds (a restart takes slightly longer), so asyncio tests can call them directly.
@@ -103,6 +98,7 @@ class LocalCluster:
         nodes: int = 3,
         *,
         replicas: int | None = None,
+        buckets: Mapping[str, str] | None = None,
         settings: Mapping[str, str | float] | None = None,
         directory: str | os.PathLike[str] | None = None,
         executable: str | os.PathLike[str] | None = None,
@@ -112,6 +108,7 @@ class LocalCluster:
         ``replicas`` is the replication factor (3 by default). ``settings`` apply to every node and use the keys of the
         configuration file, as in ``{"deadlines.default_ms": 500}``. With ``directory``, the data is kept there for the
         next cluster that uses it. ``executable`` is the server binary, which ``binary`` locates by default.
+        ``buckets`` are created with their conflict rules, as in ``{"names": "strong"}``.
         """
         command = [str(executable or binary()), "testkit", "--nodes", str(nodes)]
         if replicas is not None:
@@ -120,6 +117,8 @@ class LocalCluster:
             command += ["--dir", os.fspath(directory)]
         for key, value in (settings or {}).items():
             command += ["--set", f"{key}={_written(value)}"]
+        command += [f"--bucket={name}={rule}" for name, rule in (buckets or {}).items()]
+        self._retired: set[int] = set()
         self._lock = threading.Lock()
         self._owner = os.getpid()
         self._number = 0
@@ -139,6 +138,11 @@ class LocalCluster:
     def endpoints(self) -> str:
         """The addresses of all nodes, in the format of ``quorate.connect`` and ``QUORATE_ENDPOINTS``."""
         return ",".join(self.addresses)
+
+    @property
+    def url(self) -> str:
+        """A URL with the addresses of all nodes, for ``quorate.connect`` and ``QUORATE_URL``."""
+        return f"quorate://{self.endpoints}"
 
     @property
     def addresses(self) -> tuple[str, ...]:
@@ -183,13 +187,16 @@ class LocalCluster:
     def remove_node(self, node: int) -> None:
         """Decommissions a node: it hands off its data, leaves the ring and stops. Its number is not reused."""
         self._command("remove", node=node)
+        self._retired.add(node)
 
     def replace_node(self, node: int) -> int:
         """Simulates the loss of a machine: kills a node, deletes its data and replaces it with a new node.
 
         Returns the number of the new node.
         """
-        return self._change("replace", node=node)
+        number = self._change("replace", node=node)
+        self._retired.add(node)
+        return number
 
     def partition(self, groups: Iterable[Iterable[int]], *, clients: int = 0) -> None:
         """Partitions the network into groups of nodes until the next ``heal`` or ``partition``.
@@ -216,6 +223,14 @@ class LocalCluster:
             groups=None if groups is None else tuple(tuple(group) for group in groups),
             clients=answer.get("clients"),
         )
+
+    def _recover(self) -> None:
+        """Undoes all faults."""
+        self.heal()
+        states = {number: node.state for number, node in enumerate(self.status().nodes) if number not in self._retired}
+        for state, undo in (("paused", self.resume), ("ended", self.restart)):
+            if nodes := [number for number in states if states[number] == state]:
+                undo(*nodes)
 
     def _change(self, verb: str, **fields: Any) -> int:
         answer = self._command(verb, **fields)

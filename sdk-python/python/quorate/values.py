@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
-from typing import Literal
+from typing import TYPE_CHECKING, Any, Generic, Literal
 
-__all__ = ["Change", "Explanation", "Node", "NodeStats", "Receipt", "Ring", "Sibling", "Stats"]
+from quorate._types import ConflictRule, Level, T
+
+if TYPE_CHECKING:
+    from quorate._native import Scanned
+
+__all__ = ["BucketInfo", "Change", "Explanation", "Node", "NodeStats", "Page", "Receipt", "Ring", "Sibling", "Stats"]
 
 _CLOCK_COUNTER_BITS = 16
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -59,12 +65,12 @@ class Sibling:
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class Change(Generic[T]):
     """A write reported by a watch, or a marker."""
 
     bucket: str
     key: bytes
-    value: bytes | None
+    value: T | None
     """The value that was written, or `None` for a delete."""
     clock: int
     """The write's hybrid logical clock timestamp: Unix milliseconds in the upper 48 bits, a counter in the lower 16."""
@@ -76,11 +82,43 @@ class Change:
     `reset` is followed by the current values of all watched keys and then by `synced`. Any key that did not appear in
     between no longer exists.
     """
+    group: bytes | None = None
+    """The group, if the key is the sort key of an item."""
+    content: int | frozenset[str] | dict[str, Any] | None = field(default=None, hash=False)
+    """What a counter, set or map contains after the write, or `None` for any other value. It may lack concurrent changes.
+
+    For such a key, `value` is the stored state, or `None` if the bucket has a codec.
+    """
 
     @property
     def expires_at(self) -> datetime | None:
         """The expiry time according to the nodes' clocks, or `None` if the value has no TTL."""
         return _EPOCH + timedelta(milliseconds=self.expires >> _CLOCK_COUNTER_BITS) if self.expires else None
+
+
+@dataclass(frozen=True, slots=True)
+class Page(Generic[T]):
+    """Consecutive items of a group."""
+
+    items: Sequence[Scanned[T]]
+    """The items. A page may be short, or even empty, without being the last."""
+    next: str | None
+    """The token to pass as `after` for the next page, or `None` on the last page."""
+
+
+@dataclass(frozen=True, slots=True)
+class BucketInfo:
+    """A bucket and its properties."""
+
+    name: str
+    conflict_rule: ConflictRule
+    """What happens to concurrent writes."""
+    level: Level
+    """The default consistency level."""
+    r: int = 0
+    """How many replicas a read waits for, or 0 for the level's count."""
+    w: int = 0
+    """How many replicas a write waits for, or 0 for the level's count."""
 
 
 @dataclass(frozen=True, slots=True)

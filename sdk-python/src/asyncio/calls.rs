@@ -10,7 +10,7 @@ use pyo3::{Bound, Py, PyAny, PyTraverseError, PyVisit};
 use quorate::bridge::{Ended, Ticket};
 
 use super::lookout::Habit;
-use crate::{answer::Absence, bucket::AsyncBucket};
+use crate::{answer::Shape, bucket::AsyncBucket};
 
 /// A call that has not ended.
 pub(super) struct Open {
@@ -20,7 +20,7 @@ pub(super) struct Open {
 
 /// How an answer is to be converted.
 pub(super) enum Purpose {
-    Call { caller: Py<AsyncBucket>, ticket: Ticket, absence: Absence },
+    Call { caller: Py<AsyncBucket>, ticket: Ticket, shape: Shape },
     Connection,
 }
 

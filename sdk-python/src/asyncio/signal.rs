@@ -4,7 +4,7 @@
 use std::io;
 
 /// A signal that is raised or lowered, however often it was raised.
-pub(super) enum Signal {
+pub(crate) enum Signal {
     /// Raised while readable.
     Descriptor(Descriptor),
     /// Called whenever the signal is raised.
@@ -12,7 +12,7 @@ pub(super) enum Signal {
 }
 
 impl Signal {
-    pub(super) fn descriptor() -> io::Result<Self> {
+    pub(crate) fn descriptor() -> io::Result<Self> {
         Descriptor::new().map(Self::Descriptor)
     }
 
@@ -21,7 +21,7 @@ impl Signal {
     }
 
     /// Called on an I/O thread.
-    pub(super) fn raise(&self) {
+    pub(crate) fn raise(&self) {
         match self {
             Self::Descriptor(descriptor) => descriptor.raise(),
             Self::Calls(call) => call(),
@@ -29,7 +29,7 @@ impl Signal {
     }
 
     /// Called by the loop before it drains answers.
-    pub(super) fn lower(&self) {
+    pub(crate) fn lower(&self) {
         match self {
             Self::Descriptor(descriptor) => descriptor.lower(),
             Self::Calls(_) => {}
@@ -37,7 +37,7 @@ impl Signal {
     }
 
     /// The descriptor for the loop to watch; -1 if there is none.
-    pub(super) fn raw_descriptor(&self) -> i32 {
+    pub(crate) fn raw_descriptor(&self) -> i32 {
         match self {
             Self::Descriptor(descriptor) => descriptor.raw(),
             Self::Calls(_) => -1,
@@ -45,7 +45,7 @@ impl Signal {
     }
 }
 
-pub(super) use platform::Descriptor;
+use platform::Descriptor;
 
 #[cfg(target_os = "linux")]
 mod platform {
@@ -57,7 +57,7 @@ mod platform {
     use rustix::event::{EventfdFlags, eventfd};
 
     /// A counter in the kernel, readable while it is above zero.
-    pub(in super::super) struct Descriptor(OwnedFd);
+    pub(crate) struct Descriptor(OwnedFd);
 
     impl Descriptor {
         pub(super) fn new() -> io::Result<Self> {
@@ -88,7 +88,7 @@ mod platform {
     };
 
     /// A pair of sockets: one is written to, the other is watched.
-    pub(in super::super) struct Descriptor {
+    pub(crate) struct Descriptor {
         watched: UnixStream,
         written: UnixStream,
     }
@@ -123,7 +123,7 @@ mod platform {
     use std::io;
 
     /// Loops of this system can't watch our descriptors.
-    pub(in super::super) struct Descriptor(std::convert::Infallible);
+    pub(crate) struct Descriptor(std::convert::Infallible);
 
     impl Descriptor {
         pub(super) fn new() -> io::Result<Self> {

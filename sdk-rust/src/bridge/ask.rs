@@ -7,14 +7,21 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::operation::{Action, Operation, Reply};
+use dynamo::{
+    crdt,
+    operation::{Action, Operation, Reply},
+};
 
 use super::{
-    Answer, Ask, CallOptions, DeleteEntry, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages, Sink, Ticket,
-    WatchOptions, batch, tasks,
+    Answer, Ask, CallOptions, DeleteEntry, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages, ScanRange,
+    Sink, Ticket, WatchOptions, batch, tasks,
 };
 use crate::{
-    Bucket, Client, Completer, Error, Lookup, Stored, deadline, handle::Handle, request::Defaults, trace::Trace,
+    Bucket, Client, Completer, Error, Get, List, Lookup, Stored, deadline, expiry,
+    handle::Handle,
+    request::{self, Defaults},
+    trace::Trace,
+    types::{self, Kind},
     update::Update,
 };
 
@@ -35,10 +42,7 @@ impl Bucket {
         let call = CallBuilder { bucket: self, defaults, deadline, token, sink, update: None };
         match ask {
             Ask::Get { key, without_values } => call.one(call.operation(key, Action::Get { without_values })),
-            Ask::Exists { key } => call
-                .translated(call.operation(key, Action::Get { without_values: true }), |reply| {
-                    Ok(Answer::Exists(matches!(Lookup::from_reply(reply?)?, Lookup::Found(_))))
-                }),
+            Ask::Exists { key } => call.exists(key, Action::Get { without_values: true }),
             Ask::Put(entry) => call.one(call.put(entry)?),
             Ask::Hold(entry, wait) => tasks::begin(&call.of_several(wait), move |bucket| async move {
                 bucket.timeout(defaults.timeout).hold(entry, wait).await.map(Answer::Stored)
@@ -89,13 +93,24 @@ impl Bucket {
             }
             Ask::ScanPage(pages) => {
                 let call = call.until(deadline::after(pages.timeout()));
-                tasks::begin(&call, move |_| async move { pages.next().await.map(Answer::Page) })
+                let deadline = call.deadline;
+                tasks::begin(&call, move |bucket| async move {
+                    // A scan itself would wait for only a part of the page's timeout.
+                    if !pages.is_watch() {
+                        bucket.handle().shared.ready(deadline).await?;
+                    }
+                    pages.next().await.map(Answer::Page)
+                })
             }
-            Ask::Explain { key } => tasks::begin(&call, |bucket| async move {
-                bucket.explain(key).await.map(|explanation| Answer::Explanation(Box::new(explanation)))
+            Ask::Explain { key } => tasks::begin(&call, move |bucket| async move {
+                bucket
+                    .timeout(defaults.timeout)
+                    .explain(key)
+                    .await
+                    .map(|explanation| Answer::Explanation(Box::new(explanation)))
             }),
-            Ask::Stats => tasks::begin(&call, |bucket| async move {
-                crate::view::stats(&bucket.handle().shared).await.map(|stats| Answer::Stats(Box::new(stats)))
+            Ask::Stats => tasks::begin(&call, move |bucket| async move {
+                Client::of(&bucket.timeout(defaults.timeout)).stats().await.map(|stats| Answer::Stats(Box::new(stats)))
             }),
             Ask::Ping => tasks::begin(&call, move |bucket| ping(bucket, defaults)),
             Ask::Close => Ok(tasks::close(&call)),
@@ -136,6 +151,22 @@ impl Bucket {
                 let answer = call.start(lock);
                 tasks::begin(&builder().of_several(Duration::MAX), move |_| answer)
             }
+            Request::List(options) => {
+                let call = builder().of_several(Duration::ZERO);
+                let list = List::with(self, call.defaults, options);
+                tasks::begin(&call, |_| async move { list.stored().await.map(Answer::from) })
+            }
+            Request::Ready => {
+                let call = builder();
+                let deadline = call.deadline;
+                tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
+                    bucket.handle().shared.ready(deadline).await.map(|()| Answer::Values(Vec::new()))
+                })
+            }
+            Request::Bucket(call) => {
+                let limit = options.timeout;
+                tasks::begin(&builder().of_several(Duration::MAX), move |bucket| call.run(bucket, limit))
+            }
             Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max } => {
                 let call = builder().of_several(Duration::ZERO);
                 let timeout = call.defaults.timeout;
@@ -145,6 +176,28 @@ impl Bucket {
                     Ok(Answer::Values(vec![total.to_string().into()]))
                 })
             }
+            Request::PutUntil(entry, time) => {
+                let call = builder();
+                let mut put = call.put(entry)?;
+                request::expire_at(&mut put.action, request::clock_at(time));
+                call.one(put)
+            }
+            Request::Touch(key, ttl) => builder().exists(key, expiry::touch(ttl)),
+            Request::GetAndRenew(key, ttl) => {
+                let call = builder().of_several(Duration::ZERO);
+                let Operation { address, action, .. } = call.operation(key, Action::Get { without_values: false });
+                let get = Get(request::Request::new(Arc::clone(self.handle()), call.defaults, address, action));
+                tasks::begin(&call, move |_| async move { get.lookup_and_renew(ttl).await.map(Answer::Read) })
+            }
+            Request::Edit { key, kind, edits, ttl } => {
+                let call = builder();
+                call.one(call.operation(key, types::action(kind, edits, ttl.or(call.defaults.ttl))?))
+            }
+            Request::View(key, kind) => builder().view(key, kind, |value| Ok(types::flatten(value))),
+            Request::Top(key, count) => builder().view(key, Kind::Map, move |value| {
+                let top = types::top(value, count)?.into_iter();
+                Ok(top.flat_map(|(name, number)| [name.into(), number.to_string().into()]).collect())
+            }),
         }
     }
 
@@ -160,7 +213,13 @@ impl Bucket {
     /// Starts a scan on behalf of a language binding. Send [`Ask::ScanPage`] until a page is empty. The timeout applies
     /// to each page.
     pub fn scan_pages(&self, options: &ScanOptions) -> Arc<ScanPages> {
-        Arc::new(ScanPages::new(self, options))
+        self.scan_pages_in(options, ScanRange::default())
+    }
+
+    /// Like [`Bucket::scan_pages`], for a part of the keys. With a prefix, the timeout applies to each request to a
+    /// node, because the search for the next matching key may take many of them.
+    pub fn scan_pages_in(&self, options: &ScanOptions, range: ScanRange) -> Arc<ScanPages> {
+        Arc::new(ScanPages::new(self, options, range))
     }
 
     /// Starts a watch on behalf of a language binding. Send [`Ask::ScanPage`] repeatedly to receive changes.
@@ -258,6 +317,20 @@ impl<S: Sink + 'static> CallBuilder<'_, S> {
         self.submit(operation, Arc::clone(self.sink) as Arc<dyn Completer>)
     }
 
+    fn exists(&self, key: Bytes, action: Action) -> Result<Ticket, Error> {
+        self.translated(self.operation(key, action), |reply| request::is_found(reply?).map(Answer::Exists))
+    }
+
+    /// Reads a counter, set or map.
+    fn view<F>(&self, key: Bytes, kind: Kind, convert: F) -> Result<Ticket, Error>
+    where
+        F: Fn(crdt::Value) -> Result<Vec<Bytes>, Error> + Send + Sync + 'static,
+    {
+        self.translated(self.operation(key, Action::Get { without_values: false }), move |reply| {
+            types::read(Lookup::from_reply(reply?)?.siblings(), kind).and_then(&convert).map(Answer::Values)
+        })
+    }
+
     fn translated<F>(&self, operation: Operation, translate: F) -> Result<Ticket, Error>
     where
         F: Fn(Result<Reply, Error>) -> Result<Answer, Error> + Send + Sync + 'static,
@@ -309,8 +382,10 @@ fn writes(replies: batch::Replies) -> Answer {
 /// Pings every node. A tenth of the timeout is kept back, so that nodes that do not answer are reported before the call
 /// itself times out.
 async fn ping(bucket: Bucket, defaults: Defaults) -> Result<Answer, Error> {
-    let timeout = defaults.timeout - defaults.timeout / 10;
+    let until = deadline::after(defaults.timeout - defaults.timeout / 10);
     let shared = &bucket.handle().shared;
+    shared.ready(until).await?;
+    let timeout = until.saturating_duration_since(Instant::now());
     let layout = shared.layout();
     let ping = |(at, member): (u16, &dynamo::layout::Member)| {
         let (id, name) = (member.id, member.name.clone());

@@ -1,16 +1,12 @@
 //! Calls of more than one operation: each delivers exactly one result, however it ends, and can be withdrawn by its
 //! ticket.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use dynamo::ident::OpId;
 
 use super::{Answer, Sink};
-use crate::{
-    Builder, Client, Error, deadline,
-    driver::{Shared, bootstrap},
-    open_calls::OpenCall,
-};
+use crate::{Builder, Error, deadline, driver::Shared, open_calls::OpenCall};
 
 /// Identifies an in-flight call. It consists of two integers, so any language can store it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -23,16 +19,17 @@ pub struct Ticket {
 
 /// Connects to a cluster and delivers [`Answer::Connected`] or an error within [`Builder::connect_within`]. If this
 /// function itself returns an error, nothing was started and the sink receives nothing.
+///
+/// A client from [`Builder::lazy`] needs no such call: it accepts every request at once.
 pub fn connect<S: Sink + 'static>(builder: Builder, token: u64, sink: &Arc<S>) -> Result<(), Error> {
     let deadline = deadline::after(builder.connect_within());
-    let level = builder.client_level();
-    let config = builder.into_config()?;
+    let client = builder.loaded()?;
     sink.expect(token, deadline, false);
-    let sink = Arc::clone(sink);
-    bootstrap::start(config, move |shared| {
-        let client = shared.map(|shared| Client::new(shared).with_level(level));
+    let (sink, connected) = (Arc::clone(sink), client.clone());
+    // The attempt has timeouts of its own.
+    client.shared().when_connected(deadline::after(Duration::MAX), move |result| {
         if sink.is_wanted(token) {
-            sink.deliver(token, client.map(Answer::Connected));
+            sink.deliver(token, result.map(|()| Answer::Connected(connected)));
             sink.flush();
         }
     });

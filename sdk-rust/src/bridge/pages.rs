@@ -1,4 +1,4 @@
-//! Scans and watches that are read page by page.
+//! Scans and watches that are read page by page, and the pages of groups.
 
 use std::{
     sync::{Mutex, MutexGuard, PoisonError},
@@ -7,13 +7,15 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    ident::{KeyName, item_key, items_name},
     layout::Level,
     operation::{Receipt, Sibling, value_hash},
 };
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
-use crate::{Bucket, Change, Context, Error, Found, Scan, Scanned, Watch};
+use super::Answer;
+use crate::{Bucket, Change, Context, Error, Found, Page, Scan, Scanned, Watch, deadline};
 
 /// Keys in a page at most: as many as a scan reads together.
 const PAGE_KEYS_MAX: usize = 256;
@@ -41,6 +43,18 @@ pub struct ScanOptions {
     pub timeout: Option<Duration>,
     /// Starts at this partition.
     pub first_partition: u32,
+}
+
+/// The part of the keys that a scan returns. See the methods of [`Scan`] with the same names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScanRange {
+    /// Only keys with this prefix.
+    pub prefix: Bytes,
+    /// The [`Scanned::cursor`] of the last key of an earlier scan; empty to start at the beginning.
+    pub after: String,
+    /// The maximum number of keys.
+    pub limit: Option<usize>,
 }
 
 /// How long a page of a watch waits for changes.
@@ -91,7 +105,7 @@ enum State {
 }
 
 impl ScanPages {
-    pub(super) fn new(bucket: &Bucket, options: &ScanOptions) -> Self {
+    pub(super) fn new(bucket: &Bucket, options: &ScanOptions, range: ScanRange) -> Self {
         let timeout = options.timeout.unwrap_or(bucket.defaults().timeout);
         let mut scan =
             bucket.clone().timeout(timeout / STEPS).scan().first_partition(options.first_partition).n(options.n);
@@ -100,6 +114,8 @@ impl ScanPages {
         scan = if options.deleted { scan.deleted() } else { scan };
         scan = options.level.into_iter().fold(scan, Scan::level);
         scan = if options.r > 0 { scan.r(options.r) } else { scan };
+        let timeout = if range.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
+        scan = range.limit.into_iter().fold(scan.prefix(range.prefix).after(&range.after), Scan::limit);
         Self::new_in(State::Open(Box::new(scan)), timeout, String::new())
     }
 
@@ -146,6 +162,10 @@ impl ScanPages {
 
     fn shown(&self) -> MutexGuard<'_, (String, Vec<Scanned>)> {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn is_watch(&self) -> bool {
+        self.is_watch
     }
 
     pub(super) fn timeout(&self) -> Duration {
@@ -256,7 +276,43 @@ impl Change {
         let (value_bytes, hash) = (value.len() as u32, value_hash(&value));
         let sibling = Sibling { value, value_bytes, clock: self.clock, hash, expires: self.expires };
         let found = Some(Found::new(vec![sibling], Context::EMPTY, Receipt::default()));
-        Scanned { bucket: self.bucket, key: self.key, siblings, value_bytes: value_bytes.into(), found }
+        let (bucket, key) = match &self.group {
+            Some(group) => (items_name(&self.bucket), item_key(group, &self.key)),
+            None => (self.bucket, self.key),
+        };
+        Scanned { bucket, key, siblings, value_bytes: value_bytes.into(), found }
+    }
+}
+
+/// Returns the [`Scanned::cursor`] of the key with this [`Scanned::name`], for a binding that keeps only the name.
+pub fn cursor(KeyName { bucket, group, key }: KeyName<'_>) -> String {
+    let (bucket, key) = match group {
+        Some(group) => (items_name(bucket), item_key(group, key)),
+        None => (bucket.to_owned(), Bytes::copy_from_slice(key)),
+    };
+    Scanned { bucket, key, siblings: 0, value_bytes: 0, found: None }.cursor()
+}
+
+/// [`Answer`] can't grow, so the token of the next page follows the items, as a key without a bucket.
+impl From<Page> for Answer {
+    fn from(Page { mut items, next }: Page) -> Self {
+        let token = |next: String| Scanned {
+            bucket: String::new(),
+            key: next.into(),
+            siblings: 0,
+            value_bytes: 0,
+            found: None,
+        };
+        items.extend(next.map(token));
+        Self::Page(items)
+    }
+}
+
+/// Converts the content of any [`Answer::Page`]. Only the page of a group has a `next` token.
+impl From<Vec<Scanned>> for Page {
+    fn from(mut items: Vec<Scanned>) -> Self {
+        let token = items.pop_if(|last| last.bucket.is_empty() && !last.key.is_empty());
+        Self { items, next: token.map(|token| String::from_utf8_lossy(&token.key).into_owned()) }
     }
 }
 

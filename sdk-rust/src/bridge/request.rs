@@ -1,12 +1,15 @@
 //! The calls that [`Ask`] has no variant for. Released programs match on [`Ask`] and [`Answer`], so those can't grow.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::{TryFutureExt, future::BoxFuture};
 
-use super::{Answer, Ask, LockHandle};
-use crate::Error;
+use super::{Answer, Ask, BucketCall, ListOptions, LockHandle, PutEntry};
+use crate::{
+    Error,
+    types::{Edit, Kind},
+};
 
 /// A call to make with [`Bucket::call`](crate::Bucket::call).
 #[derive(Clone)]
@@ -16,6 +19,14 @@ pub enum Request {
     Ask(Ask),
     /// A call on a lock created with `LockRequest::begin`. Canceling it only stops waiting for the answer.
     Lock(LockHandle, LockCall),
+    /// List a page of the group that the handle belongs to: [`Answer::Page`], which [`Page::from`](crate::Page) turns into
+    /// the items and the token of the next page.
+    List(ListOptions),
+    /// Wait until a lazy client is connected, so that [`Client::ring`](crate::Client::ring) does not block: an empty
+    /// [`Answer::Values`]. Other requests connect by themselves.
+    Ready,
+    /// Create, list, empty or drop buckets.
+    Bucket(BucketCall),
     /// Increment a counter in a strong bucket: [`Answer::Values`], with the result as decimal text.
     Increment {
         /// The key.
@@ -29,6 +40,28 @@ pub enum Request {
         /// The maximum absolute value of the result. If it is exceeded, the call fails and writes nothing.
         magnitude_max: Option<u64>,
     },
+    /// Write a value that expires at this time, whatever TTL the entry has: [`Answer::Stored`].
+    PutUntil(PutEntry, SystemTime),
+    /// Extend a key's life to at least this TTL: [`Answer::Exists`]. See [`Bucket::touch`](crate::Bucket::touch).
+    Touch(Bytes, Duration),
+    /// Read a key with a sliding expiry: [`Answer::Read`]. See [`Get::renew`](crate::Get::renew).
+    GetAndRenew(Bytes, Duration),
+    /// Change a counter, set or map: [`Answer::Stored`].
+    Edit {
+        /// The key.
+        key: Bytes,
+        /// Its type.
+        kind: Kind,
+        /// The changes, applied in order and atomically.
+        edits: Vec<Edit>,
+        /// Overrides the bucket's TTL. Without either, the key keeps its expiry.
+        ttl: Option<Duration>,
+    },
+    /// Read a counter, set or map: [`Answer::Values`], with UTF-8 texts. They are a counter's decimal total, a set's
+    /// members, or a map's names and JSON values in turn.
+    View(Bytes, Kind),
+    /// Read so many of the highest integer fields of a map: [`Answer::Values`], with names and decimal numbers in turn.
+    Top(Bytes, usize),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).

@@ -1,116 +1,105 @@
-//! Starts the I/O threads. The first finds the cluster ([`super::endpoints`]) and fetches the layout; then all of them
-//! drive their engines until the client is closed.
+//! Starts the I/O threads when the first of their queues is used. They drive their engines until the client is closed;
+//! the first one also finds the cluster ([`super::connecting`]).
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
-    sync::{Arc, mpsc},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
+    task::{Wake, Waker},
     thread,
     time::Duration,
 };
 
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-use super::{Config, Driver, Shared, endpoints::find_cluster};
+use super::{Config, Driver, Shared};
 use crate::Error;
 
 /// How long connections may take to close when the client closes.
 const FAREWELL: Duration = Duration::from_millis(100);
 
-/// The callback for the new client, or for the error why there is none. Called once.
-struct Ready(Option<Tell>);
+/// Listens on the queues until their threads do, so that no call has to check whether the threads are running.
+struct Starter {
+    shared: Weak<Shared>,
+    has_started: AtomicBool,
+}
 
-type Tell = Box<dyn FnOnce(Result<Arc<Shared>, Error>) + Send>;
+/// The place of one I/O thread. Dropping it reports the end of the thread, even one that never ran.
+struct Seat {
+    shared: Arc<Shared>,
+    at: usize,
+}
 
-impl Ready {
-    fn tell(mut self, result: Result<Arc<Shared>, Error>) {
-        if let Some(tell) = self.0.take() {
-            tell(result);
+/// Creates a client, without I/O or threads.
+pub(crate) fn prepare(config: Config) -> Arc<Shared> {
+    let shared = Arc::new(Shared::unconnected(config));
+    let starter =
+        Waker::from(Arc::new(Starter { shared: Arc::downgrade(&shared), has_started: AtomicBool::new(false) }));
+    shared.queues.iter().for_each(|queue| queue.listen(&starter));
+    shared
+}
+
+impl Wake for Starter {
+    fn wake(self: Arc<Self>) {
+        if !self.has_started.swap(true, Ordering::AcqRel)
+            && let Some(shared) = self.shared.upgrade()
+        {
+            start(&shared, make_runtime);
         }
     }
 }
 
-impl Drop for Ready {
+impl Drop for Seat {
     fn drop(&mut self) {
-        // The thread could not be started, or has panicked.
-        if let Some(tell) = self.0.take() {
-            tell(Err(Error::internal("no I/O thread could be started")));
-        }
+        self.shared.abandon(&Error::internal("an I/O thread could not be started or has panicked; nothing was sent"));
+        drop(self.shared.queues[self.at].close());
+        self.shared.thread_ended();
     }
-}
-
-/// Starts a client. `ready` is called once, usually on the I/O thread: with the client when the layout is known, or
-/// with an error. Dropping the client that it receives closes it.
-pub(crate) fn start(config: Config, ready: impl FnOnce(Result<Arc<Shared>, Error>) + Send + 'static) {
-    let ready = Ready(Some(Box::new(ready)));
-    let spawned = thread::Builder::new().name("quorate-io-0".to_owned()).spawn(move || first_thread(config, ready));
-    if let Err(error) = spawned {
-        tracing::error!(%error, "no I/O thread could be started");
-    }
-}
-
-fn first_thread(config: Config, ready: Ready) {
-    let runtime = match make_runtime(0) {
-        Ok(runtime) => runtime,
-        Err(error) => return ready.tell(Err(error)),
-    };
-    let found = match runtime.block_on(find_cluster(&config, None)) {
-        Ok(found) => found,
-        Err(error) => return ready.tell(Err(error)),
-    };
-    let client = match getrandom::u64() {
-        Ok(client) => client,
-        Err(error) => {
-            return ready.tell(Err(Error::internal(format!("the system's random number generator failed: {error}"))));
-        }
-    };
-    let shared = Arc::new(Shared::new(config, client, found.layout));
-    shared.record_addresses(found.observed_addresses);
-    // Before the first operation: a value larger than any frame would break the connection, and the client could not
-    // tell whether it was stored.
-    shared.saw_value_limit(found.value_bytes_max);
-    if let Err(error) = start_others(&shared, make_runtime) {
-        return ready.tell(Err(error));
-    }
-    ready.tell(Ok(Arc::clone(&shared)));
-    drive(runtime, &shared, 0);
 }
 
 /// Creates the runtime of the I/O thread with this number.
 type MakeRuntime = fn(usize) -> Result<LocalRuntime, Error>;
 
-/// Starts the other I/O threads, and waits until each has its runtime. A client has all of its threads or none: on an
-/// error it is closed, and the threads that have started end.
-fn start_others(shared: &Arc<Shared>, make: MakeRuntime) -> Result<(), Error> {
-    let (begun, others_begun) = mpsc::channel();
-    let mut others = 1..shared.config.io_threads;
-    let started = others.clone().try_for_each(|at| {
-        let (also, begun) = (Arc::clone(shared), begun.clone());
-        let further = move || further_thread(&also, at, make, begun);
-        let spawned = thread::Builder::new().name(format!("quorate-io-{at}")).spawn(further);
-        spawned.map(drop).map_err(|error| Error::internal(format!("no I/O thread could be started: {error}")))
-    });
-    // From here on only threads that have not started keep the channel open, so one that panics ends the wait.
-    drop(begun);
-    let panicked = |_| Err(Error::internal("an I/O thread panicked during startup"));
-    let all = started.and_then(|()| others.try_for_each(|_| others_begun.recv().unwrap_or_else(panicked)));
-    if all.is_err() {
-        shared.close();
+fn start(shared: &Arc<Shared>, make: MakeRuntime) {
+    let seat = |at| Seat { shared: Arc::clone(shared), at };
+    let (first, others) = (seat(0), (1..shared.config.io_threads).map(seat).collect::<Vec<_>>());
+    if shared.is_closed() {
+        return;
     }
-    all
+    // The client has all of its threads or none: the first connects only when the others have their runtimes.
+    spawn(first, make, move || {
+        let (begun, others_begun) = mpsc::channel::<()>();
+        for seat in others {
+            let begun = begun.clone();
+            spawn(seat, make, move || drop(begun));
+        }
+        // Each thread drops its sender when it has begun or failed.
+        drop(begun);
+        _ = others_begun.recv();
+    });
 }
 
-fn further_thread(shared: &Arc<Shared>, at: usize, make: MakeRuntime, begun: mpsc::Sender<Result<(), Error>>) {
-    let (runtime, result) = match make(at) {
-        Ok(runtime) => (Some(runtime), Ok(())),
-        Err(error) => (None, Err(error)),
+/// Starts a thread, which calls `begun` once it has its runtime.
+fn spawn(seat: Seat, make: MakeRuntime, begun: impl FnOnce() + Send + 'static) {
+    let name = format!("quorate-io-{}", seat.at);
+    let run = move || {
+        // Dropped after the seat, so that a client which fails here is closed before the first thread goes on.
+        let begun = begun;
+        let seat = seat;
+        match make(seat.at) {
+            Ok(runtime) => {
+                begun();
+                drive(runtime, &seat.shared, seat.at);
+            }
+            Err(error) => seat.shared.abandon(&error),
+        }
     };
-    // The receiver is gone if another thread could not start; then the client is closed, and driving it ends at once.
-    _ = begun.send(result);
-    drop(begun);
-    match runtime {
-        Some(runtime) => drive(runtime, shared, at),
-        None => shared.thread_ended(),
+    if let Err(error) = thread::Builder::new().name(name).spawn(run) {
+        tracing::error!(%error, "no I/O thread could be started");
     }
 }
 
@@ -125,7 +114,6 @@ fn drive(runtime: LocalRuntime, shared: &Arc<Shared>, at: usize) {
     drop(driver);
     // Ends the other tasks, scans and the like, so that nothing is open when the end of the client is announced.
     runtime.shutdown_timeout(FAREWELL);
-    shared.thread_ended();
 }
 
 fn make_runtime(_thread: usize) -> Result<LocalRuntime, Error> {
@@ -139,12 +127,20 @@ fn make_runtime(_thread: usize) -> Result<LocalRuntime, Error> {
 mod tests {
     use std::time::Instant;
 
-    use super::{Arc, Duration, Error, LocalRuntime, Shared, make_runtime, mpsc, start_others, thread};
+    use super::{Arc, Duration, Error, LocalRuntime, Shared, make_runtime, mpsc, start, thread};
     use crate::Client;
 
     fn shared() -> Arc<Shared> {
         let config = Client::builder().endpoints("127.0.0.1:1").io_threads(4).into_config().unwrap();
-        Arc::new(Shared::new(config, 1, stage::layout(&["127.0.0.1:1".to_owned()], 1)))
+        Arc::new(Shared::unconnected(config))
+    }
+
+    /// The error of the first call.
+    fn first_error(shared: &Arc<Shared>, make: super::MakeRuntime) -> Error {
+        let (sender, result) = mpsc::channel();
+        shared.when_connected(Instant::now() + Duration::from_secs(20), move |result| sender.send(result).unwrap());
+        start(shared, make);
+        result.recv_timeout(Duration::from_secs(20)).expect("the call ends").unwrap_err()
     }
 
     /// Waits until no I/O thread has a reference to the client.
@@ -162,10 +158,10 @@ mod tests {
             if thread == 2 { Err(Error::internal("too many open files")) } else { make_runtime(thread) }
         }
         let shared = shared();
-        let error = start_others(&shared, scarce).unwrap_err();
+        let error = first_error(&shared, scarce);
         assert!(error.to_string().contains("too many open files"), "{error}");
-        assert!(shared.is_closed());
         all_end(&shared);
+        assert!(shared.is_closed());
     }
 
     #[test]
@@ -175,7 +171,7 @@ mod tests {
             make_runtime(thread)
         }
         let shared = shared();
-        let error = start_others(&shared, broken).unwrap_err();
+        let error = first_error(&shared, broken);
         assert!(error.to_string().contains("panicked"), "{error}");
         all_end(&shared);
     }
@@ -183,7 +179,7 @@ mod tests {
     #[test]
     fn threads_that_have_all_begun_go_on_until_the_client_is_closed() {
         let shared = shared();
-        start_others(&shared, make_runtime).unwrap();
+        start(&shared, make_runtime);
         assert!(!shared.is_closed());
         let (done, jobs) = mpsc::channel();
         for at in 1..4 {

@@ -1,4 +1,4 @@
-//! Rare work on an I/O thread, apart from operations: scans, status, pings, and the state of the engine.
+//! Work on an I/O thread apart from operations: scans, lists of groups, status, pings, and the state of the engine.
 
 use std::{
     rc::Rc,
@@ -7,6 +7,7 @@ use std::{
 };
 
 use dynamo::{
+    group::{OwnerList, Query},
     ident::{Id, NodeId},
     layout::{Layout, NodeIndex},
     operation::{ErrorCode, Failure},
@@ -70,7 +71,7 @@ pub(super) struct Capabilities {
     pub(super) admin: Option<admin::Client>,
 }
 
-/// Why a node returned no page of a scan.
+/// Why a node returned no page of a scan or of a group.
 #[derive(Debug)]
 pub(crate) struct ScanPageError {
     pub(crate) reason: ScanPageErrorReason,
@@ -145,20 +146,51 @@ impl Driver {
             convert::encode_scan(wire, &scan);
             let response = request.send().promise.await.map_err(connection_lost)?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
-            let known = ReplyHeader::decode(reply.get_header()).epoch;
-            if let Some(link) = self.engine.borrow().find(node) {
-                self.refresh_from(link, known);
-            }
-            Ok(convert::decode_scan_page(reply))
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_scan_page(reply)))
         });
-        match piece.await {
+        self.page_of(node, piece.await)
+    }
+
+    /// One owner's list of a group. The owners are those of the layout of `epoch`.
+    pub(crate) async fn list(
+        self: &Rc<Self>,
+        node: NodeId,
+        epoch: u64,
+        query: &Query,
+        budget: Duration,
+    ) -> Result<OwnerList, ScanPageError> {
+        let list = self.within(budget, async {
+            let kv = self.capabilities(node).await?.kv;
+            let mut request = kv.list_request();
+            let mut wire = request.get().init_request();
+            RequestHeader { epoch, ..self.header(budget) }.encode(wire.reborrow().init_header());
+            convert::encode_list_query(wire, query);
+            let response = request.send().promise.await.map_err(|error| match error.kind {
+                capnp::ErrorKind::Unimplemented => Error::no_groups(),
+                _ => connection_lost(error),
+            })?;
+            let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_owner_list(reply)))
+        });
+        self.page_of(node, list.await)
+    }
+
+    /// Follows the layout that a node's reply shows, and classifies its error.
+    fn page_of<T>(
+        self: &Rc<Self>,
+        node: NodeId,
+        reply: Result<(ReplyHeader, Result<T, Failure>), Error>,
+    ) -> Result<T, ScanPageError> {
+        let link = self.engine.borrow().find(node);
+        if let (Some(link), Ok((header, _))) = (link, &reply) {
+            self.refresh_from(link, header.epoch);
+        }
+        match reply.map(|(_, page)| page) {
             Ok(Ok(page)) => Ok(page),
             Ok(Err(failure)) => {
                 Err(ScanPageError { reason: ScanPageErrorReason::of(&failure), error: Error::from_failure(failure) })
             }
-            Err(error) if self.engine.borrow().find(node).is_none() => {
-                Err(ScanPageError { reason: ScanPageErrorReason::StaleLayout, error })
-            }
+            Err(error) if link.is_none() => Err(ScanPageError { reason: ScanPageErrorReason::StaleLayout, error }),
             Err(error) => Err(ScanPageError { reason: ScanPageErrorReason::Other, error }),
         }
     }
@@ -190,6 +222,11 @@ impl Driver {
             self.refresh_from(link, page.header.epoch);
         }
         Ok(page)
+    }
+
+    /// Whether a node has not failed recently.
+    pub(crate) fn is_usable(&self, node: NodeId) -> bool {
+        self.engine.borrow().is_usable(node)
     }
 
     pub(crate) fn newest_layout(&self) -> Arc<Layout> {

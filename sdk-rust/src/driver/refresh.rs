@@ -8,6 +8,7 @@ use std::{
 };
 
 use dynamo::{
+    ident::NodeId,
     layout::{Layout, delta::Delta},
     operation::Failure,
 };
@@ -74,6 +75,18 @@ impl Driver {
             // Finding no newer layout is normal here, and must not lengthen the pause.
             self.end_refresh(true);
         }
+    }
+
+    /// Fetches a node's layout without delay, for a caller that is about to use it.
+    pub(crate) async fn refresh_now(self: Rc<Self>, node: NodeId, budget: Duration) -> Result<(), Error> {
+        self.shared.refreshes.fetch_add(1, Ordering::Relaxed);
+        let have = self.shared.layout();
+        let fetching = async { fetch(&self.capabilities(node).await?.kv, Some(&have), budget).await };
+        if let Some(layout) = self.within(budget, fetching).await? {
+            self.follow(layout, have.epoch);
+            self.input(|engine, now| self.follow_layouts(engine, now));
+        }
+        Ok(())
     }
 
     /// Fetches a node's layout if it is newer than the client's. Returns whether it was.

@@ -3,23 +3,24 @@
 //! it in batches, too.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
+    hash::{BuildHasher, RandomState},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock, RwLockWriteGuard,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use dynamo::{
-    ident::{KEY_BYTES_MAX, NodeId, OpId, StoreKey, is_bucket_name},
-    layout::Layout,
-    operation::{Action, Operation, value_hash},
+    ident::{NodeId, OpId, StoreKey},
+    layout::{Layout, spans::Spans},
+    operation::{Action, Consistency, Operation, value_hash},
 };
 use tokio::sync::oneshot;
 use wire::Budget;
 
-use super::queue::Queue;
+use super::{connecting::Gate, queue::Queue};
 use crate::{
     Completer, Error,
     credentials::Credentials,
@@ -41,8 +42,11 @@ const UPGRADE_POLL: Duration = Duration::from_secs(30);
 /// What all handles and all I/O threads of a client share.
 pub(crate) struct Shared {
     pub(crate) config: Config,
-    /// 64 random bits: the upper half of every operation id.
-    client: u64,
+    /// 64 random bits: the upper half of every operation id. Drawn at the first call, so that processes which inherit
+    /// an unused client through `fork` do not share them.
+    client: LazyLock<u64>,
+    /// Holds calls until the client has its first layout.
+    pub(super) gate: Gate,
     sequence: AtomicU64,
     seen_clock: AtomicU64,
     admitted: AtomicUsize,
@@ -74,6 +78,10 @@ pub(crate) struct Shared {
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub(crate) endpoints: Vec<String>,
+    /// The bucket of the client's own methods.
+    pub(crate) bucket: String,
+    /// See [`crate::client_level`].
+    pub(crate) level: Consistency,
     pub(crate) name: String,
     pub(crate) zone: Option<String>,
     pub(crate) timeout: Duration,
@@ -90,11 +98,21 @@ pub(crate) struct Config {
     /// Where the client's own parts of traces go.
     #[cfg(feature = "traces")]
     pub(crate) traces_endpoint: Option<String>,
-    /// Sends them.
-    pub(crate) tracer: Option<Arc<dyn Tracer>>,
+    /// Sends them, once it is loaded.
+    pub(crate) tracer: OnceLock<Arc<dyn Tracer>>,
 }
 
 impl Config {
+    /// Reads the TLS files and starts the exporter of traces, unless that has been done.
+    pub(crate) fn load(&self) -> Result<(), Error> {
+        self.credentials.load()?;
+        #[cfg(feature = "traces")]
+        if let Some(endpoint) = self.traces_endpoint.as_ref().filter(|_| self.tracer.get().is_none()) {
+            _ = self.tracer.set(Arc::new(crate::trace::sending::Sender::new(endpoint, &self.name)?));
+        }
+        Ok(())
+    }
+
     pub(crate) fn caller(&self) -> Caller<'_> {
         let Self { name, credentials, connect_timeout, .. } = self;
         Caller { name, credentials, connect_timeout: *connect_timeout }
@@ -119,18 +137,30 @@ struct Running {
 }
 
 impl Shared {
-    pub(crate) fn new(config: Config, client: u64, layout: Layout) -> Self {
+    /// A connected client without I/O threads.
+    #[cfg(test)]
+    pub(crate) fn new(config: Config, first_sequence: u64, layout: Layout) -> Self {
+        let shared = Self::unconnected(config);
+        shared.sequence.store(first_sequence, Ordering::Relaxed);
+        shared.adopt(layout);
+        shared.open_gate();
+        shared
+    }
+
+    /// Its layout has no members until [`Shared::adopt`].
+    pub(super) fn unconnected(config: Config) -> Self {
         let threads = config.io_threads;
         Self {
             config,
-            client,
+            client: LazyLock::new(client_id),
+            gate: Gate::default(),
             sequence: AtomicU64::new(1),
             seen_clock: AtomicU64::new(0),
             admitted: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             value_bytes_max: AtomicU32::new(u32::MAX),
             lacked_increments_at: Mutex::default(),
-            layout: RwLock::new(Arc::new(layout)),
+            layout: RwLock::new(Arc::new(empty_layout())),
             observed_addresses: Mutex::default(),
             layouts: AtomicU64::new(0),
             refresh: Mutex::default(),
@@ -155,15 +185,10 @@ impl Shared {
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
-        if self.closed.load(Ordering::Acquire) {
-            return Err(Error::closed());
-        }
-        check(&operation, self.value_bytes_max.load(Ordering::Relaxed))?;
+        self.check(&operation)?;
         if self.admitted.fetch_add(1, Ordering::Relaxed) >= self.config.waiting_max {
             self.release(1);
-            let message =
-                format!("{} operations are already waiting in this client; nothing was sent", self.config.waiting_max);
-            return Err(Error::overloaded(message));
+            return Err(self.overloaded());
         }
         let id = self.next_id();
         let sequence = id.sequence;
@@ -189,10 +214,22 @@ impl Shared {
         Err(Error::closed())
     }
 
+    pub(super) fn check(&self, operation: &Operation) -> Result<(), Error> {
+        if self.is_closed() {
+            return Err(Error::closed());
+        }
+        check(operation, self.value_bytes_max.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn overloaded(&self) -> Error {
+        let waiting = self.config.waiting_max;
+        Error::overloaded(format!("{waiting} operations are already waiting in this client; nothing was sent"))
+    }
+
     /// A trace with the client's own part in it for some operations, if it sends traces.
     pub(crate) fn with_part(&self, trace: Option<Trace>, first: &Operation, count: usize) -> Option<Trace> {
         let trace = trace?;
-        Some(match &self.config.tracer {
+        Some(match self.config.tracer.get() {
             Some(tracer) => trace.with_part(&**tracer, &Work::new(first, count)),
             None => trace,
         })
@@ -220,14 +257,16 @@ impl Shared {
 
     /// Cancels an operation without calling its completer, unless it has ended already.
     pub(crate) fn cancel(&self, id: OpId) {
-        if id.client == self.client {
-            self.queues.iter().for_each(|queue| queue.cancel(id.sequence));
+        if id.client == *self.client
+            && let Some(sequence) = self.gate.cancel(id.sequence)
+        {
+            self.queues.iter().for_each(|queue| queue.cancel(sequence));
         }
     }
 
     /// The next operation id. Calls of more than one operation have an id, too.
     pub(crate) fn next_id(&self) -> OpId {
-        OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) }
+        OpId { client: *self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) }
     }
 
     /// The I/O thread that carries out the operations on a key: always the same one.
@@ -289,18 +328,27 @@ impl Shared {
 
     /// Publishes a layout, if it is of this cluster and newer than the published one.
     pub(crate) fn publish(&self, layout: Layout) -> bool {
-        let mut current = self.layout.write().unwrap_or_else(PoisonError::into_inner);
+        let current = self.layout.write().unwrap_or_else(PoisonError::into_inner);
         let newer = (layout.generation, layout.epoch) > (current.generation, current.epoch);
         if layout.cluster != current.cluster || !newer {
             return false;
         }
+        self.replace_layout(current, layout);
+        true
+    }
+
+    /// Publishes the first layout, which decides the client's cluster.
+    pub(super) fn adopt(&self, layout: Layout) {
+        self.replace_layout(self.layout.write().unwrap_or_else(PoisonError::into_inner), layout);
+    }
+
+    fn replace_layout(&self, mut current: RwLockWriteGuard<'_, Arc<Layout>>, layout: Layout) {
         let event = Event::Topology { epoch: layout.epoch, generation: layout.generation };
         *current = Arc::new(layout);
         self.layouts.fetch_add(1, Ordering::Release);
         drop(current);
         self.queues.iter().for_each(Queue::wake);
         self.subscribers.notify(&event);
-        true
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -309,6 +357,13 @@ impl Shared {
 
     /// Accepts no more operations. The I/O threads end when those they have taken have ended.
     pub(crate) fn close(&self) {
+        if self.gate.close() {
+            self.close_now();
+        }
+    }
+
+    /// The same without regard to calls that wait for the first connection.
+    pub(super) fn close_now(&self) {
         self.closed.store(true, Ordering::Release);
         self.queues.iter().for_each(Queue::wake);
     }
@@ -337,28 +392,37 @@ impl Shared {
         let is_last = running.threads == 0;
         let callbacks = if is_last { std::mem::take(&mut running.waiting) } else { Vec::new() };
         drop(running);
-        if is_last && let Some(tracer) = &self.config.tracer {
+        if is_last && let Some(tracer) = self.config.tracer.get() {
             tracer.end();
         }
         callbacks.into_iter().for_each(|then| then());
     }
 }
 
+fn client_id() -> u64 {
+    // The keys of a hash table are the standard library's own source of randomness.
+    getrandom::u64().unwrap_or_else(|_| RandomState::new().hash_one((std::process::id(), Instant::now())))
+}
+
+fn empty_layout() -> Layout {
+    Layout {
+        cluster: 0,
+        generation: 0,
+        epoch: 0,
+        parent_hash: [0; 16],
+        electors: Vec::new(),
+        members: Vec::new(),
+        partition_bits: 0,
+        replicas: 0,
+        slots: Vec::new(),
+        buckets: BTreeMap::new(),
+        spans: Spans::stable(0),
+    }
+}
+
 /// Rejects what every node would reject, before it is sent.
 fn check(operation: &Operation, value_bytes_max: u32) -> Result<(), Error> {
-    let address = &operation.address;
-    if !is_bucket_name(&address.bucket) {
-        return Err(Error::invalid("bucket: a name must be 1 to 64 bytes of [A-Za-z0-9._-]; nothing was sent"));
-    }
-    if address.key.is_empty() {
-        return Err(Error::invalid("key: 0 bytes, but a key must be 1 to 1024 bytes; nothing was sent"));
-    }
-    if address.key.len() > KEY_BYTES_MAX {
-        let got = address.key.len();
-        return Err(Error::too_large(format!(
-            "key: {got} bytes, but at most {KEY_BYTES_MAX} are allowed; nothing was sent"
-        )));
-    }
+    operation.address.check().map_err(Error::of_names)?;
     if let Action::Put { value, .. } = &operation.action
         && value.len() > value_bytes_max as usize
     {

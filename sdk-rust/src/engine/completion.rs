@@ -16,6 +16,7 @@ use super::{
     link::{LinkId, average},
     paced::PACED_FOR,
     table::{Entry, OperationTicket, Stage},
+    updates::Turn,
 };
 use crate::{
     Error,
@@ -77,7 +78,7 @@ impl Engine {
 
     /// Removes an operation without completing it.
     pub(super) fn forget(&mut self, now: Instant, ticket: OperationTicket) {
-        if self.remove(ticket).is_some() {
+        if self.remove(ticket, false).is_some() {
             self.counts.cancelled += 1;
             self.start_waiting(now);
         }
@@ -157,12 +158,15 @@ impl Engine {
 
     /// Completes an operation with its error.
     pub(super) fn fail(&mut self, now: Instant, ticket: OperationTicket, out_of_time: bool) {
-        let Some(entry) = self.table.get(ticket) else { return };
+        let Some(own) = self.table.get(ticket) else { return };
+        // A rider's attempts are those of its carrier, which may go on without it.
+        let carrier = if let Turn::Rider { carrier } = own.turn { self.table.get(carrier) } else { None };
+        let entry = carrier.unwrap_or(own);
         let sent_and_open = matches!(entry.stage, Stage::Sent { .. });
-        let maybe_applied = entry.is_doubtful();
+        let maybe_applied = entry.is_doubtful() || carrier.is_some_and(|carrier| now < carrier.submission.deadline);
         let name = |link: &LinkId| self.links[link.0].name.clone();
         let (node, asked) = (entry.last.as_ref().map(name), entry.asked.iter().map(name).collect());
-        let elapsed = now.saturating_duration_since(entry.submission.started);
+        let elapsed = now.saturating_duration_since(own.submission.started);
         let error = match &entry.last_error {
             Some(AttemptError::Refused(failure)) if !sent_and_open => Error::from_failure(failure.clone()),
             // An earlier answer of a node explains more than that the last one had no time left or can't be reached any
@@ -198,8 +202,8 @@ impl Engine {
             _ if out_of_time => Error::timeout("the operation timed out before a node responded"),
             _ => Error::timeout("every attempt timed out"),
         };
+        let error = if entry.submission.operation.address.is_item() { error.for_group() } else { error };
         let error = error.with_story(maybe_applied, node, entry.sent, elapsed).with_asked(asked);
-        self.counts.failed += 1;
         self.complete(now, ticket, Err(error));
     }
 
@@ -228,26 +232,37 @@ impl Engine {
             _ if !has_sound_values(entry, &reply) => self.attempt_failed(now, ticket, AttemptError::Refused(damaged())),
             _ => {
                 self.budget.refund(entry.paid);
-                self.counts.succeeded += 1;
                 self.complete(now, ticket, Ok(reply));
             }
         }
     }
 
     fn complete(&mut self, now: Instant, ticket: OperationTicket, result: Result<Reply, Error>) {
-        let Some(entry) = self.remove(ticket) else { return };
+        self.deliver(ticket, result);
+        self.start_waiting(now);
+    }
+
+    /// Ends an operation with its result.
+    pub(super) fn deliver(&mut self, ticket: OperationTicket, result: Result<Reply, Error>) {
+        let Some(entry) = self.remove(ticket, result.is_ok()) else { return };
+        if let Turn::Carrier { riders, .. } = &entry.turn {
+            return self.end_ride(&entry, riders, &result);
+        }
+        *(if result.is_ok() { &mut self.counts.succeeded } else { &mut self.counts.failed }) += 1;
         if let Some((trace, error)) = entry.submission.trace.as_ref().zip(result.as_ref().err()) {
             trace.failed(error);
         }
         let (completer, token) = (entry.submission.completer, entry.submission.token);
         self.effects.push(Effect::Complete { completer, token, result });
-        self.start_waiting(now);
     }
 
-    fn remove(&mut self, ticket: OperationTicket) -> Option<Entry> {
+    pub(super) fn remove(&mut self, ticket: OperationTicket, has_succeeded: bool) -> Option<Entry> {
+        let entry = self.table.get(ticket)?;
+        let is_in_doubt = if has_succeeded { entry.maybe_applied } else { entry.is_doubtful() };
         self.leave_link(ticket);
         let entry = self.table.remove(ticket)?;
-        self.released += 1;
+        self.released += usize::from(!entry.is_carrier());
+        self.end_turn(&entry, is_in_doubt);
         if let Some(lane) = entry.lane {
             self.stamps.free_lane(&entry.submission.operation.address.store_key, lane);
         }
@@ -257,7 +272,8 @@ impl Engine {
         Some(entry)
     }
 
-    fn start_waiting(&mut self, now: Instant) {
+    pub(super) fn start_waiting(&mut self, now: Instant) {
+        self.pass_turns(now);
         while self.in_flight < self.settings.in_flight_max {
             let Some(ticket) = self.backlog.pop_front() else { return };
             if self.table.get(ticket).is_some_and(|entry| entry.stage == Stage::Waiting) {
@@ -348,8 +364,9 @@ impl Engine {
 
 /// Whether a reply is of the kind that was asked for.
 fn answers(entry: &Entry, reply: &Reply) -> bool {
-    let writes = entry.kind == Kind::Write;
-    let adds = matches!(Condition::of(&entry.submission.operation.action), Some(Condition::Increment(_)));
+    let condition = Condition::of(&entry.submission.operation.action);
+    let writes = entry.kind == Kind::Write && condition != Some(Condition::Touch);
+    let adds = matches!(condition, Some(Condition::Increment(_)));
     match &reply.outcome {
         Outcome::Found { .. } if adds => true,
         Outcome::Found { .. } | Outcome::NotFound { .. } => !writes,

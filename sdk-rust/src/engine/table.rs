@@ -10,7 +10,10 @@ use dynamo::{
     token,
 };
 
-use super::stamps::{Lane, Stamps};
+use super::{
+    stamps::{Lane, Stamps},
+    updates::Turn,
+};
 use crate::{
     Completer, engine::link::LinkId, random::Random, retry::AttemptError, routing::Kind, submission::Submission,
 };
@@ -26,7 +29,7 @@ pub(crate) struct OperationTicket {
 /// The stage of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Not started: `in_flight_max` others are under way.
+    /// Not started: `in_flight_max` others are in flight, or it is an update that waits for another or rides in one.
     Waiting,
     /// Waiting on a link for the next call.
     Gathered { link: LinkId },
@@ -72,6 +75,7 @@ pub(crate) struct Entry {
     pub(super) last_error: Option<AttemptError>,
     /// Of a write in a strong bucket, from its first attempt on.
     pub(super) lane: Option<Lane>,
+    pub(super) turn: Turn,
 }
 
 #[derive(Default)]
@@ -108,6 +112,7 @@ impl Entry {
             prefer: None,
             last_error: None,
             lane: None,
+            turn: Turn::None,
         }
     }
 }
@@ -218,7 +223,7 @@ impl Table {
     pub(super) fn drain(&mut self) -> impl Iterator<Item = (Arc<dyn Completer>, u64, bool)> {
         self.free.clear();
         let entries = std::mem::take(&mut self.entries).into_iter().flatten();
-        entries.map(|entry| {
+        entries.filter(|entry| !entry.is_carrier()).map(|entry| {
             let is_doubtful = entry.is_doubtful();
             (entry.submission.completer, entry.submission.token, is_doubtful)
         })

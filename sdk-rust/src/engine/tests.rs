@@ -200,6 +200,7 @@ impl Bench {
 
 mod paced;
 mod ring;
+mod updates;
 mod waiting;
 
 #[test]

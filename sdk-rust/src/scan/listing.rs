@@ -8,7 +8,7 @@ use std::{collections::VecDeque, mem};
 
 use bytes::Bytes;
 use dynamo::{
-    ident::{NodeId, StoreKey},
+    ident::{NodeId, StoreKey, user_key},
     layout::View,
     operation::Address,
 };
@@ -64,25 +64,30 @@ struct NoOwner {
 impl PartitionListing {
     /// The listing of a partition from its first key on.
     pub(super) fn new(plan: &Plan, number: u32) -> Self {
-        let owners = plan.layout.owners(number);
-        let owners = owners.filter_map(|node| plan.layout.member(node)).map(|member| member.id);
+        let owners = plan.reading.layout.owners(number);
+        let owners = owners.filter_map(|node| plan.reading.layout.member(node)).map(|member| member.id);
         let (failed, sound): (Vec<NodeId>, Vec<NodeId>) = owners.partition(|node| plan.failed.contains(node));
         let mut owners: VecDeque<NodeId> = sound.into_iter().chain(failed).collect();
         let count = owners.len();
-        let needed = plan.owners_needed(count).min(count);
+        let needed = plan.reading.owners_needed(count).min(count);
         let lists = owners.drain(..needed).map(OwnerList::new).collect();
-        Self { number, bits: plan.layout.partition_bits, owners: count, lists, spare: owners, after: None }
+        Self { number, bits: plan.reading.layout.partition_bits, owners: count, lists, spare: owners, after: None }
+    }
+
+    /// The listing of a key's partition after that key.
+    pub(super) fn after(plan: &Plan, key: StoreKey) -> Self {
+        let mut listing = Self { after: Some(key), ..Self::new(plan, plan.reading.layout.partition(&key.id())) };
+        listing.lists.iter_mut().for_each(|list| list.cursor = Bytes::copy_from_slice(&key.0));
+        listing
     }
 
     /// The same listing after the last key that was returned, with the plan's current layout.
     pub(super) fn again(&self, plan: &Plan) -> Self {
-        let view = View { prefix: self.number, bits: self.bits, lo: 0, hi: 0 };
-        let number = plan.layout.partition(&self.after.unwrap_or_else(|| view.first_key()).id());
-        let mut again = Self { after: self.after, ..Self::new(plan, number) };
-        if let Some(after) = self.after {
-            again.lists.iter_mut().for_each(|list| list.cursor = Bytes::copy_from_slice(&after.0));
+        let first = View { prefix: self.number, bits: self.bits, lo: 0, hi: 0 }.first_key();
+        match self.after {
+            Some(key) => Self::after(plan, key),
+            None => Self::new(plan, plan.reading.layout.partition(&first.id())),
         }
-        again
     }
 
     pub(super) fn number(&self) -> u32 {
@@ -92,7 +97,7 @@ impl PartitionListing {
     /// The next keys of the partition, merged; none at its end.
     pub(super) async fn next(&mut self, plan: &mut Plan) -> Result<Vec<ListedKey>, Interrupted> {
         let mut keys: Vec<ListedKey> = Vec::new();
-        while keys.len() < READ_TOGETHER {
+        while keys.len() < READ_TOGETHER.min(plan.left) {
             self.refill(plan).await?;
             let first = self.lists.iter().filter_map(OwnerList::next_key).min();
             let Some(first) = first else { break };
@@ -111,7 +116,7 @@ impl PartitionListing {
         Ok(keys)
     }
 
-    /// Fetches the next page of every list that is empty.
+    /// Fetches pages until every list has a key or is finished. A page may be empty without being the last.
     async fn refill(&mut self, plan: &mut Plan) -> Result<(), Interrupted> {
         let mut at = 0;
         while at < self.lists.len() {
@@ -121,8 +126,8 @@ impl PartitionListing {
                 continue;
             }
             match self.fetch_page(plan, at).await {
-                Ok(page) => self.lists[at].take(page),
-                Err(_) if plan.accepts_fewer_owners() && self.lists.len() > 1 => drop(self.lists.remove(at)),
+                Ok(page) => self.lists[at].take(page, &plan.prefix),
+                Err(_) if plan.reading.accepts_fewer_owners() && self.lists.len() > 1 => drop(self.lists.remove(at)),
                 // With two owners, a majority is both, so each of them has every write that a majority has
                 // acknowledged. While one of them still receives the partition it does not count, and the other has
                 // been an owner all along.
@@ -191,7 +196,7 @@ impl NoOwner {
 
     fn error(self, plan: &Plan, partition: u32) -> Error {
         let name = |node: &NodeId| {
-            let member = plan.layout.members.iter().find(|member| member.id == *node);
+            let member = plan.reading.layout.members.iter().find(|member| member.id == *node);
             member.map_or("?", |member| &member.name)
         };
         match (&self.with_gaps[..], self.error) {
@@ -216,7 +221,9 @@ impl OwnerList {
         self.keys.front().map(|key| key.address.store_key)
     }
 
-    fn take(&mut self, page: ScanPage) {
+    fn take(&mut self, mut page: ScanPage, prefix: &[u8]) {
+        // Nodes before release 0.2.0 ignore the prefix.
+        page.keys.retain(|key| user_key(&key.bucket, &key.key).starts_with(prefix));
         self.finished = page.cursor.is_empty();
         self.cursor = page.cursor;
         self.keys.extend(page.keys.into_iter().map(|key| ListedKey {

@@ -69,7 +69,7 @@ impl Session {
         if bucket.conflict_rule == ConflictRule::Strong {
             return outlet.submit(operation, until, token, completer);
         }
-        let key = ShortId::of(&address.store_key);
+        let key = ShortId::of(&address);
         let mut seen = self.lock();
         seen.enter(layout.cluster)?;
         let what = match operation.action {
@@ -96,7 +96,7 @@ impl Session {
 impl Following {
     fn submit(mut self, operation: Operation, token: u64) -> Result<OpId, Error> {
         if matches!(self.what, What::Read { asked: Asked::Majority | Asked::All, .. }) {
-            self.before = self.session.lock().keys.get(&ShortId::of(&self.address.store_key)).cloned();
+            self.before = self.session.lock().keys.get(&ShortId::of(&self.address)).cloned();
         }
         let (outlet, until) = (self.outlet.clone(), self.until.clone());
         outlet.submit(operation, until, token, Arc::new(self))
@@ -125,7 +125,7 @@ impl Following {
             receipt.epoch == layout.epoch && receipt.answered.len() >= layout.members.len()
         };
         let answer = Answer { context, clocks, now_s, evidence, is_from_every_node };
-        match self.session.lock().read(ShortId::of(&self.address.store_key), answer, asked, self.before.as_ref()) {
+        match self.session.lock().read(ShortId::of(&self.address), answer, asked, self.before.as_ref()) {
             Verdict::Shown => Next::Answer(Ok(reply)),
             Verdict::Unsettled => Next::Again { asked: Asked::Majority, is_behind },
             Verdict::Behind if asked == Asked::All => Next::Answer(Err(Error::session_behind(""))),
@@ -146,11 +146,11 @@ impl Following {
     }
 
     fn remember(&self, reply: &Reply, is_safe: bool, is_delete: bool) {
-        if let Outcome::Stored { context, clock, .. } = &reply.outcome {
+        if let Outcome::Stored { context, clock, siblings } = &reply.outcome {
             let context = context.as_ref().and_then(|context| covered(context).ok());
             let holders = if is_safe { Holders::Majority } else { Holders::of(&reply.receipt) };
-            let evidence = Evidence { holders, is_absent: is_delete, is_one_record: true };
-            self.session.lock().wrote(ShortId::of(&self.address.store_key), context, *clock, is_safe, evidence);
+            let evidence = Evidence { holders, is_absent: is_delete || *siblings == 0, is_one_record: true };
+            self.session.lock().wrote(ShortId::of(&self.address), context, *clock, is_safe, evidence);
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dynamo::{hlc, ident::StoreKey, version::CausalContext};
+use dynamo::{group::short_id, hlc, operation::Address, version::CausalContext};
 
 use super::evidence::{Evidence, Holders};
 use crate::Error;
@@ -17,7 +17,7 @@ const SIZE_OF_WRITES_MAX: usize = 488;
 /// How long the session waits for versions that no owner has and that it cannot prove were reaped: they may be hints.
 const UNDER_WAY_S: u64 = 600;
 
-/// The first 48 bits of a key's identifier. Two keys of a session share them once in billions of sessions.
+/// 48 bits of a key's hashes. Two keys of a session share them once in billions of sessions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ShortId(pub(super) u64);
 
@@ -78,8 +78,8 @@ pub(super) enum Verdict {
 }
 
 impl ShortId {
-    pub(super) fn of(store_key: &StoreKey) -> Self {
-        Self(store_key.0[..6].iter().fold(0, |id, byte| id << 8 | u64::from(*byte)))
+    pub(super) fn of(address: &Address) -> Self {
+        Self(short_id(address))
     }
 }
 

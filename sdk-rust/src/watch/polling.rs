@@ -110,6 +110,9 @@ type Probed = (Probe, Option<Vec<u64>>);
 /// Watches until the application drops the receiver, or until an error.
 pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
     let watch = async {
+        if let Err(error) = plan.bucket.ready().await {
+            return drop(sender.send(Err(error)).await);
+        }
         let mut error = Watching::new(&driver, plan.clone()).run(&sender, false).await;
         let mut has_gap = false;
         while plan.resync && (error.code() == "compacted" || has_gap && error.retryable()) {
@@ -280,10 +283,15 @@ impl Watching {
     fn ask(&mut self, node: NodeId, hold: Duration, now: Instant) {
         let Request { turn, log, after } = self.merger.ask(node);
         let Plan { bucket, all_buckets, prefix, timeout, .. } = &self.plan;
-        let bucket = (!all_buckets).then(|| bucket.name().to_owned());
+        let (bucket, prefix) = match all_buckets {
+            true => (None, prefix.clone()),
+            false => {
+                (Some(String::from_utf8_lossy(bucket.name_bytes()).into_owned()), bucket.stored_key(prefix.clone()))
+            }
+        };
         let hold = if log == 0 { Duration::ZERO } else { hold };
         let wait_ms = hold.as_millis() as u32;
-        let request = ChangesRequest { bucket, prefix: prefix.clone(), log, after, since_ms: 0, wait_ms };
+        let request = ChangesRequest { bucket, prefix, log, after, since_ms: 0, wait_ms, with_groups: true };
         // A watch can begin without a node that does not answer, but only once that is known.
         let budget = if self.told.1 == Token::default() { hold + *timeout / 2 } else { hold + *timeout };
         let (driver, nudge) = (Rc::clone(&self.driver), Rc::new(Notify::new()));
@@ -314,7 +322,9 @@ impl Watching {
                 self.problem = None;
                 self.merger.answered(node, turn, page.into());
             }
-            Some(Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_)))) => return Err(error),
+            Some(Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_)))) => {
+                return Err(if self.plan.bucket.group_name().is_some() { error.for_group() } else { error });
+            }
             Some(Err(error)) => {
                 (pace.due, pace.retry) = (now + pace.retry, (pace.retry * 2).min(RETRY_MAX));
                 self.merger.failed(node);

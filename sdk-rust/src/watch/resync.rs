@@ -10,10 +10,13 @@ use dynamo::{
     layout::Level,
     watch::{Merger, StoredChange},
 };
-use futures_util::{Stream, StreamExt};
+use futures_util::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
 
 use super::Change;
-use crate::{Bucket, Error, Scanned};
+use crate::{Bucket, Error, List, Scanned};
 
 /// Keys in one batch of the listing: as many as a scan reads together.
 const BATCH_KEYS: usize = 256;
@@ -32,21 +35,35 @@ pub(super) fn listing(
     bucket: &Bucket,
     all_buckets: bool,
     prefix: Bytes,
-) -> impl Stream<Item = Result<Vec<Change>, Error>> + Unpin + use<> {
-    let scan = bucket.scan().values().level(Level::Quorum);
-    let scan = if all_buckets { scan.all_buckets() } else { scan };
-    scan.ready_chunks(BATCH_KEYS).map(move |keys| -> Result<Vec<Change>, Error> {
-        let keys = keys.into_iter().collect::<Result<Vec<Scanned>, Error>>()?;
-        Ok(keys.iter().filter(|scanned| scanned.key.starts_with(&prefix)).flat_map(changes_of).collect())
-    })
+) -> BoxStream<'static, Result<Vec<Change>, Error>> {
+    let batches = if bucket.group_name().is_some() && !all_buckets {
+        pages(List::new(bucket).prefix(prefix).values().level(Level::Quorum).limit(BATCH_KEYS))
+    } else {
+        let scan = bucket.scan().prefix(prefix).values().level(Level::Quorum);
+        let scan = if all_buckets { scan.all_buckets() } else { scan };
+        scan.ready_chunks(BATCH_KEYS).map(|keys| keys.into_iter().collect()).boxed()
+    };
+    batches.map_ok(|keys| keys.iter().flat_map(changes_of).collect()).boxed()
+}
+
+/// All pages of a group.
+fn pages(first: List) -> BoxStream<'static, Result<Vec<Scanned>, Error>> {
+    let pages = stream::try_unfold(Some(first), |list| async move {
+        let Some(list) = list else { return Ok(None) };
+        let page = list.clone().stored().await?;
+        Ok(Some((page.items, page.next.map(|next| list.after(&next)))))
+    });
+    pages.boxed()
 }
 
 /// One change for each sibling, in the order of their clocks.
 fn changes_of(scanned: &Scanned) -> Vec<Change> {
     let siblings = scanned.found.iter().flat_map(|found| found.siblings());
+    let name = scanned.name();
     let changes = siblings.map(|sibling| Change {
-        bucket: scanned.bucket.clone(),
-        key: scanned.key.clone(),
+        bucket: name.bucket.to_owned(),
+        group: name.group.map(|group| scanned.key.slice_ref(group)),
+        key: scanned.key.slice_ref(name.key),
         value: Some(sibling.value.clone()),
         clock: sibling.clock,
         expires: sibling.expires,

@@ -5,6 +5,7 @@ mod batching;
 mod bridge;
 mod close;
 mod endpoints;
+mod lazy;
 mod operations;
 mod retries;
 mod ring;

@@ -3,19 +3,17 @@
 pub mod create;
 pub mod empty;
 pub mod old_clients;
-mod tour;
-pub mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use dynamo::{
     access::{Role, User},
-    layout::{BucketProperties, ConflictRule, Layout, Level},
-    operation::Consistency,
+    layout::{BucketProperties, ConflictRule, Layout},
 };
+use quorate::buckets::{Contents, Usage, count};
+pub use quorate::buckets::{effective as properties, level_name as level_word};
 use serde_json::{Value, json};
 
-use self::usage::{Contents, Usage, count};
 use crate::{
     AdminError,
     client::{ClusterConnection, Limits, Users, UsersRequest},
@@ -38,7 +36,7 @@ pub async fn list(
     name: Option<&str>,
     on_progress: impl FnMut(u32, u64),
 ) -> Result<Listing, AdminError> {
-    let counted = count(connection, name, Consistency::default(), on_progress).await;
+    let counted = count(connection.client(), name, on_progress).await.map_err(AdminError::from);
     // Only operators and a bucket's owners may see its limits.
     let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await).await.ok();
     let layout = connection.layout();
@@ -77,7 +75,7 @@ fn readable_names(users: &Users, layout: &Layout) -> BTreeSet<String> {
 async fn count_each(connection: &ClusterConnection, names: &BTreeSet<String>) -> Result<Contents, AdminError> {
     let mut all = Contents { is_restricted: true, is_keys_only: true, ..Contents::default() };
     for name in names {
-        all.buckets.extend(count(connection, Some(name), Consistency::default(), |_, _| ()).await?.buckets);
+        all.buckets.extend(count(connection.client(), Some(name), |_, _| ()).await?.buckets);
     }
     Ok(all)
 }
@@ -95,25 +93,6 @@ pub fn list_as_json(listing: &Listing, layout: &Layout, name: Option<&str>) -> V
     };
     let mut buckets: Vec<Value> = listing.buckets.iter().map(as_json).collect();
     if name.is_some() { buckets.pop().unwrap_or_default() } else { Value::Array(buckets) }
-}
-
-/// How a bucket works. A strong one has one level, whatever was set.
-pub fn properties(layout: &Layout, name: &str) -> BucketProperties {
-    match layout.bucket(name) {
-        BucketProperties { conflict_rule: ConflictRule::Strong, .. } => {
-            BucketProperties { level: Level::Quorum, r: 0, w: 0, conflict_rule: ConflictRule::Strong }
-        }
-        other => other,
-    }
-}
-
-pub fn level_word(level: Level) -> &'static str {
-    match level {
-        Level::One => "one",
-        Level::Available => "available",
-        Level::Quorum => "quorum",
-        Level::All => "all",
-    }
 }
 
 pub fn rule_word(rule: ConflictRule) -> &'static str {

@@ -6,13 +6,13 @@ use std::{
     fmt,
     path::PathBuf,
     sync::{Arc, Mutex},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use bytes::Bytes;
 use dynamo::{
     layout::{Layout, NodeIndex},
-    operation::{Consistency, Receipt},
+    operation::{Address, Consistency, Receipt},
 };
 use futures_util::future::join_all;
 use quorate::{Builder, Client, Delete, Put};
@@ -22,14 +22,16 @@ use crate::{AdminError, ErrorKind};
 
 pub use nodes::{NodeReply, RingRequestError, clock_now, wall_ms};
 pub use quorate::{
-    Bucket, Change as ChangeOfKey, Content, Context, Error, Held, Hint, Inspection, Lock, Lookup, Marker, Node, Object,
-    PeerStatus, RepairRun, RepairStatus, RepairTask, Scan, Scanned, Session as UserSession, Status as StatusAnswer,
-    Stored, Version, Watch,
+    Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, Inspection, List, Lock, Lookup, Marker,
+    Node, Object, Page, PeerStatus, RepairRun, RepairStatus, RepairTask, Scan, Scanned, Session as UserSession,
+    Status as StatusAnswer, Stored, Url, Version, Watch,
+    bridge::parse_conflict_rule,
     operators::{
         Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,
         HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right, Role, SetBucket,
         StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users, UsersRequest,
     },
+    types::{Edit, Kind, Update},
 };
 pub use tokio::time::sleep;
 
@@ -85,10 +87,17 @@ pub async fn connect_for_http(
     Ok(ClusterConnection::new(client, HTTP_TIMEOUT, endpoints.to_vec()))
 }
 
+/// The names that a key is stored under. The client accepts them for the items of groups, too.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     pub bucket: &'a str,
     pub key: &'a Bytes,
+}
+
+impl<'a> From<&'a Address> for Key<'a> {
+    fn from(address: &'a Address) -> Self {
+        Self { bucket: std::str::from_utf8(&address.bucket).unwrap_or_default(), key: &address.key }
+    }
 }
 
 /// A node with its status, or the reason why it did not answer.
@@ -143,6 +152,10 @@ impl ClusterConnection {
         Self { user, ..self }
     }
 
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     pub fn is_traced(&self) -> bool {
         self.is_traced
     }
@@ -195,6 +208,11 @@ impl ClusterConnection {
         self.bucket(key, consistency).get(key.key.clone()).n(consistency.n).lookup().await
     }
 
+    /// A read with a sliding expiry.
+    pub async fn get_and_renew(&self, key: Key<'_>, consistency: Consistency, ttl: Duration) -> Result<Lookup, Error> {
+        self.bucket(key, consistency).get(key.key.clone()).n(consistency.n).lookup_and_renew(ttl).await
+    }
+
     /// Writes a value over the versions that `context` names: none if it is empty, and those that the coordinator has if
     /// there is no context.
     pub async fn put(
@@ -208,6 +226,19 @@ impl ClusterConnection {
         let put = self.bucket(key, consistency).put(key.key.clone(), value).n(consistency.n);
         let put = context.into_iter().fold(put, Put::context);
         ttl.into_iter().fold(put, Put::ttl).await
+    }
+
+    /// Like [`ClusterConnection::put`], for a value that expires at a time.
+    pub async fn put_until(
+        &self,
+        key: Key<'_>,
+        value: Bytes,
+        context: Option<Context>,
+        consistency: Consistency,
+        time: SystemTime,
+    ) -> Result<Stored, Error> {
+        let put = self.bucket(key, consistency).put(key.key.clone(), value).n(consistency.n);
+        context.into_iter().fold(put, Put::context).expires_at(time).await
     }
 
     pub async fn delete(
@@ -235,10 +266,15 @@ impl ClusterConnection {
         consistency.level.into_iter().fold(scan.r(consistency.r), Scan::level)
     }
 
-    /// The changes of a bucket, or of all, from now on or since another watch.
-    pub fn watch(&self, bucket: Option<&str>, prefix: &[u8], since: &str) -> Watch {
-        let watch = bucket.map_or_else(|| self.client.watch_all(), |bucket| self.client.bucket(bucket).watch());
-        watch.prefix(prefix.to_vec()).since(since)
+    /// The changes of a bucket, or of all.
+    pub fn watch(&self, bucket: Option<&str>) -> Watch {
+        bucket.map_or_else(|| self.client.watch_all(), |bucket| self.client.bucket(bucket).watch())
+    }
+
+    /// A request for a page of a group.
+    pub fn list(&self, bucket: &str, group: Bytes, consistency: Consistency) -> List {
+        let list = self.client.bucket(bucket).group(group).list().r(consistency.r);
+        consistency.level.into_iter().fold(list, List::level)
     }
 
     pub async fn status(&self, nodes: &[NodeIndex]) -> Vec<NodeStatus> {

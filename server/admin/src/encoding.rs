@@ -1,7 +1,9 @@
-//! Bytes and clocks in JSON, without loss.
+//! Bytes, names and clocks in JSON, without loss.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use serde_json::{Value, json};
+use bytes::Bytes;
+use dynamo::ident::KeyName;
+use serde_json::Value;
 
 /// Adds bytes to a JSON object: under `name` when they are UTF-8 text, under `name_base64` when they are not.
 pub fn insert_json(object: &mut Value, name: &str, bytes: &[u8]) {
@@ -11,10 +13,28 @@ pub fn insert_json(object: &mut Value, name: &str, bytes: &[u8]) {
     }
 }
 
+/// Adds a stored value to a JSON object: a counter, set or map under the name of its type, anything else as `value`.
+pub fn insert_value(object: &mut Value, bytes: &Bytes) {
+    let Some(typed) = quorate::types::Value::decode(bytes) else { return insert_json(object, "value", bytes) };
+    object[typed.kind().name()] = typed.to_json();
+    if let quorate::types::Value::Counter(total) = typed {
+        object["as_text"]["counter"] = total.to_string().into();
+    }
+}
+
+/// Adds the bucket, the group if there is one, and the key to a JSON object.
+pub fn insert_name(object: &mut Value, name: KeyName<'_>) {
+    object["bucket"] = name.bucket.into();
+    if let Some(group) = name.group {
+        insert_json(object, "group", group);
+    }
+    insert_json(object, "key", name.key);
+}
+
 /// Adds a hybrid logical clock to a JSON object: as a number, and as text under `as_text`, because programs that read
 /// numbers as JavaScript does round those above 2^53.
 pub fn insert_clock(object: &mut Value, clock: u64) {
-    object["as_text"] = json!({"clock": clock.to_string()});
+    object["as_text"]["clock"] = clock.to_string().into();
     object["clock"] = clock.into();
 }
 

@@ -1,10 +1,16 @@
 //! Numbers, durations and clocks as text, as reports and messages show them.
 
-use std::time::Duration;
+use std::{
+    ops::Range,
+    time::{Duration, SystemTime},
+};
 
-use server::units::TIMES;
+use time::{
+    OffsetDateTime,
+    format_description::well_known::{Rfc2822, Rfc3339},
+};
 
-pub use server::units::bytes;
+pub use server::units::{bytes, parse_seconds};
 
 /// A number with its thousands separated: 1,234,567.
 pub fn grouped(number: impl Into<u64>) -> String {
@@ -66,25 +72,18 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_secs_f64(seconds))
 }
 
-/// Parses the same as [`parse_duration`], without its bounds.
-pub fn parse_seconds(text: &str) -> Result<f64, String> {
-    const FORM: &str = "expected a number followed by ms, s, m, h or d, such as 90s, 7d or 1h30m";
-    let is_digit = |character: char| character.is_ascii_digit() || character == '.';
-    let number = |digits: &str| digits.parse::<f64>().map_err(|_| FORM.to_owned());
-    let (mut rest, mut seconds) = (text.trim(), 0.0);
-    if rest.chars().all(is_digit) {
-        seconds = number(rest)?;
-        rest = "";
+/// Parses a point in time: RFC 3339, an HTTP date, or seconds or milliseconds since 1970.
+pub fn parse_time(text: &str) -> Result<SystemTime, String> {
+    const FORM: &str = "expected a time with its offset, such as 2030-01-31T12:00:00Z, or seconds since 1970";
+    /// From 2001 to 5138. A smaller number is probably a TTL, and would expire the value at once.
+    const SECONDS: Range<f64> = 1e9..1e11;
+    let text = text.trim();
+    if let Ok(number) = text.parse::<f64>() {
+        let seconds = [number, number / 1e3].into_iter().find(|seconds| SECONDS.contains(seconds)).ok_or(FORM)?;
+        return Ok(SystemTime::UNIX_EPOCH + Duration::from_millis((seconds * 1e3).round() as u64));
     }
-    while !rest.is_empty() {
-        let unit_at = rest.find(|character| !is_digit(character)).unwrap_or(rest.len());
-        let next_at = rest[unit_at..].find(is_digit).map_or(rest.len(), |at| unit_at + at);
-        let unit = rest[unit_at..next_at].trim();
-        let (_, milliseconds) = TIMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit)).ok_or(FORM)?;
-        seconds += number(&rest[..unit_at])? * milliseconds / 1e3;
-        rest = &rest[next_at..];
-    }
-    Ok(seconds)
+    let time = OffsetDateTime::parse(text, &Rfc3339).or_else(|_| OffsetDateTime::parse(text, &Rfc2822));
+    time.map(SystemTime::from).map_err(|_| FORM.to_owned())
 }
 
 #[cfg(test)]
@@ -133,6 +132,23 @@ mod tests {
         }
         for wrong in ["", "s", "0s", "1y", "-1s", "1e9h", "99999999h", "1.2.3s", "1h30", "1,5h", "."] {
             assert!(parse_duration(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn a_time_is_the_same_in_every_notation() {
+        let expected = Ok(std::time::UNIX_EPOCH + Duration::from_secs(1_896_091_200));
+        for text in [
+            "2030-01-31T12:00:00Z",
+            "2030-01-31 14:00:00+02:00",
+            "Thu, 31 Jan 2030 12:00:00 GMT",
+            "1896091200",
+            "1896091200000",
+        ] {
+            assert_eq!(super::parse_time(text), expected, "{text}");
+        }
+        for text in ["3600", "30m", "2030-01-31T12:00:00", "1e14", "NaN", ""] {
+            assert!(super::parse_time(text).is_err(), "{text}");
         }
     }
 }

@@ -7,14 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::operation::Consistency;
+use dynamo::{ident::KeyName, operation::Consistency};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
 use crate::{
     AdminError,
     client::{ClusterConnection, Error, HotKey, HotKeys, sleep},
-    encoding::insert_json,
+    encoding::insert_name,
 };
 
 /// Nodes stop counting a minute after the last request.
@@ -43,7 +43,7 @@ pub struct LargestReport {
 pub struct Size {
     pub value_bytes: u64,
     pub bucket: String,
-    /// Empty for a bucket.
+    /// Empty for a bucket. An item of a group has its stored names.
     pub key: Bytes,
     /// Of a bucket; 0 for a key.
     pub keys: u64,
@@ -108,7 +108,7 @@ pub async fn largest(connection: &ClusterConnection, count: usize) -> Result<Lar
     let (mut keys, mut buckets) = (BTreeSet::new(), BTreeMap::<String, Size>::new());
     while let Some(scanned) = scan.next().await {
         let scanned = scanned?;
-        let bucket = buckets.entry(scanned.bucket.clone()).or_default();
+        let bucket = buckets.entry(scanned.name().bucket.to_owned()).or_default();
         bucket.value_bytes += scanned.value_bytes;
         bucket.keys += 1;
         keys.insert(Size { value_bytes: scanned.value_bytes, bucket: scanned.bucket, key: scanned.key, keys: 0 });
@@ -127,7 +127,7 @@ impl HotKeysReport {
         let entry = |hot: &HotKey| {
             let mut entry = json!({"bucket": hot.bucket, "reads": hot.reads, "writes": hot.writes});
             if !hot.key.is_empty() {
-                insert_json(&mut entry, "key", &hot.key);
+                insert_name(&mut entry, KeyName::of(&hot.bucket, &hot.key));
             }
             entry
         };
@@ -140,7 +140,7 @@ impl LargestReport {
     pub fn as_json(&self) -> Value {
         let key = |size: &Size| {
             let mut entry = json!({"bucket": size.bucket, "value_bytes": size.value_bytes});
-            insert_json(&mut entry, "key", &size.key);
+            insert_name(&mut entry, KeyName::of(&size.bucket, &size.key));
             entry
         };
         let bucket = |size: &Size| json!({"bucket": size.bucket, "keys": size.keys, "value_bytes": size.value_bytes});

@@ -1,25 +1,33 @@
 //! The results of reads, writes, scans and watches as JSON, the same from the command and over HTTP.
 
-use dynamo::operation::Sibling;
+use dynamo::{ident::KeyName, operation::Sibling};
 use serde_json::{Value, json};
 
 use crate::{
     client::{ChangeOfKey, Lookup, ReceiptText, Scanned, Stored},
-    encoding::{insert_clock, insert_json},
+    encoding::{insert_clock, insert_json, insert_name, insert_value},
     format,
 };
 
 /// What a read has found, as JSON.
-pub fn as_json(bucket: &str, key: &[u8], got: &Lookup, receipt: &ReceiptText) -> Value {
+pub fn as_json(name: KeyName<'_>, got: &Lookup, receipt: &ReceiptText) -> Value {
     let siblings = got.siblings();
     let mut answer = json!({
-        "bucket": bucket,
+        "bucket": name.bucket,
         "found": !siblings.is_empty(),
         "siblings": siblings.iter().map(sibling_as_json).collect::<Vec<_>>(),
         "context": got.context().to_string(),
         "receipt": receipt.json(),
     });
-    insert_json(&mut answer, "key", key);
+    insert_name(&mut answer, name);
+    answer
+}
+
+/// What the read of a counter, set or map has found, without the value itself.
+pub fn typed_as_json(name: KeyName<'_>, got: &Lookup, receipt: &ReceiptText) -> Value {
+    let expires = got.siblings().first().filter(|state| state.expires != 0).map(|state| format::clock(state.expires));
+    let mut answer = json!({"found": !got.siblings().is_empty(), "expires": expires, "receipt": receipt.json()});
+    insert_name(&mut answer, name);
     answer
 }
 
@@ -30,15 +38,27 @@ fn sibling_as_json(sibling: &Sibling) -> Value {
         "expires": (sibling.expires != 0).then(|| format::clock(sibling.expires)),
         "xxh3_128": format!("{:032x}", sibling.hash),
     });
-    insert_json(&mut object, "value", &sibling.value);
+    insert_value(&mut object, &sibling.value);
     insert_clock(&mut object, sibling.clock);
     object
 }
 
-/// A key of a list, as JSON.
+/// A key of a list, as JSON, with its values if they were read.
 pub fn scanned_as_json(key: &Scanned) -> Value {
     let mut object = json!({"bucket": key.bucket, "siblings": key.siblings, "value_bytes": key.value_bytes});
-    insert_json(&mut object, "key", &key.key);
+    insert_name(&mut object, key.name());
+    if let Some(found) = &key.found {
+        object["values"] = found.siblings().iter().map(sibling_as_json).collect();
+        object["context"] = found.context().to_string().into();
+    }
+    object
+}
+
+/// An item of a group's page, as JSON, with its values if they were read.
+pub fn item_as_json(group: &[u8], item: &Scanned) -> Value {
+    let mut object = scanned_as_json(item);
+    insert_json(&mut object, "group", group);
+
     object
 }
 
@@ -67,10 +87,15 @@ pub fn change_as_json(change: &ChangeOfKey, token: &str) -> Value {
         "expires": expires,
         "token": token,
     });
-    insert_json(&mut object, "key", &change.key);
+    insert_name(&mut object, name_of(change));
     if let Some(value) = &change.value {
-        insert_json(&mut object, "value", value);
+        insert_value(&mut object, value);
     }
     insert_clock(&mut object, change.clock);
     object
+}
+
+/// The key that has changed.
+pub fn name_of(change: &ChangeOfKey) -> KeyName<'_> {
+    KeyName { bucket: &change.bucket, group: change.group.as_deref(), key: &change.key }
 }

@@ -7,13 +7,13 @@ use clap::{
     builder::{EnumValueParser, OsStringValueParser, TypedValueParser},
 };
 use dynamo::{
-    ident::is_bucket_name,
+    ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
     operation::Consistency,
 };
 use server::config::parse_bytes;
 
-use super::output::Output;
+use super::{client::Url, output::Output, url::UrlParser};
 
 pub use admin::format::parse_duration as duration;
 
@@ -23,17 +23,19 @@ pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:7601";
 /// Arguments of every command that talks to a cluster.
 #[derive(Clone, Debug, Args)]
 pub struct Cluster {
-    /// Comma-separated node addresses (host:port). One reachable node is enough to discover the rest.
+    /// Comma-separated node addresses (host:port), or a quorate:// URL. One reachable node is enough to discover the
+    /// rest. QUORATE_URL takes precedence over QUORATE_ENDPOINTS.
     #[arg(
         long,
+        alias = "url",
         value_name = "HOST:PORT,…",
         env = "QUORATE_ENDPOINTS",
         default_value = ENDPOINT_DEFAULT,
-        value_delimiter = ',',
-        value_parser = endpoint,
+        hide_env_values = true,
+        value_parser = UrlParser,
         help_heading = "Connection"
     )]
-    pub endpoints: Vec<String>,
+    pub endpoints: Vec<Url>,
 
     #[command(flatten)]
     pub identity: Identity,
@@ -49,6 +51,13 @@ pub struct Cluster {
     /// Output format.
     #[arg(long, value_name = "FORMAT", env = "QUORATE_OUTPUT", default_value = "table", ignore_case = true)]
     pub output: Output,
+}
+
+impl Cluster {
+    /// All of `--endpoints` as one URL.
+    pub fn url(&self) -> Url {
+        super::url::joined(&self.endpoints)
+    }
 }
 
 /// What a command shows the nodes, and how it checks them.
@@ -168,6 +177,12 @@ pub fn bucket(text: &str) -> Result<String, String> {
     name("bucket", text)
 }
 
+/// Parses the name of a group.
+pub fn group(text: &str) -> Result<String, String> {
+    let fits = (1..KEY_BYTES_MAX - 1).contains(&text.len());
+    fits.then(|| text.to_owned()).ok_or_else(|| format!("a group name must be 1 to {} bytes long", KEY_BYTES_MAX - 2))
+}
+
 /// Parses the name of a user.
 pub fn user(text: &str) -> Result<String, String> {
     name("user", text)
@@ -182,18 +197,6 @@ fn name(kind: &str, text: &str) -> Result<String, String> {
     is_bucket_name(text.as_bytes())
         .then(|| text.to_owned())
         .ok_or_else(|| format!("a {kind} name must be 1 to 64 characters from A-Z a-z 0-9 . _ -"))
-}
-
-/// Parses `host:port`; the port is optional. Nothing stays nothing: the client leaves it out, as behind a comma at the end of
-/// a list, and refuses a list without any endpoint.
-pub fn endpoint(text: &str) -> Result<String, String> {
-    const TLS: &str = "quorates://";
-    let is_encrypted = text.trim().get(..TLS.len()).is_some_and(|start| start.eq_ignore_ascii_case(TLS));
-    match text.trim().is_empty() {
-        true => Ok(String::new()),
-        // The client checks that it has what TLS needs.
-        false => Ok(format!("{}{}", if is_encrypted { TLS } else { "" }, wire::endpoint(text)?)),
-    }
 }
 
 /// Parses a number of bytes, with or without a unit: 10MB.

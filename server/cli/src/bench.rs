@@ -80,6 +80,10 @@ pub struct Bench {
     #[arg(long, value_name = "PERCENT", default_value = "90", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: u8,
 
+    /// Increment counters instead of putting values. Needs --reads 0, and a bucket without plain values.
+    #[arg(long)]
+    increments: bool,
+
     /// Maximum number of operations in flight.
     #[arg(long, value_name = "COUNT", default_value = "1024", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     in_flight: u32,
@@ -153,6 +157,9 @@ impl Bench {
     }
 
     async fn bench(self) -> Result<Exit, CommandError> {
+        if self.increments && self.reads > 0 {
+            return Err(CommandError::new(Exit::Usage, "--increments needs --reads 0"));
+        }
         let mut endings = TerminationSignals::listen()?;
         // Dropping the work ends the nodes that it started and removes their temporary directory.
         select! {
@@ -163,8 +170,8 @@ impl Bench {
 
     async fn work(&self) -> Result<Exit, CommandError> {
         let local = self.start_nodes().await?;
-        let endpoints = local.as_ref().map_or_else(|| self.cluster.endpoints.clone(), LocalCluster::endpoints);
-        let target = Arc::new(ClusterTarget::connect(&self.access(endpoints)).await?);
+        let url = local.as_ref().map_or_else(|| self.cluster.url(), LocalCluster::url);
+        let target = Arc::new(ClusterTarget::connect(&self.access(url)).await?);
         let nodes = local.as_ref().map_or_else(Vec::new, LocalCluster::processes);
         let report = self.measure(&target, &nodes).await?;
         let stores = target.stores();
@@ -201,16 +208,17 @@ impl Bench {
         Ok(Some(cluster))
     }
 
-    fn access(&self, endpoints: Vec<String>) -> Access {
+    fn access(&self, url: client::Url) -> Access {
         Access {
-            builder: client::builder(&self.cluster.identity),
-            endpoints,
+            endpoints: url.endpoints.clone(),
+            builder: client::builder(url, &self.cluster.identity),
             bucket: self.bucket.clone(),
             consistency: self.replicas.consistency(),
             timeout: self.cluster.timeout,
             in_flight: self.in_flight as usize,
             io_threads: usize::from(self.io_threads),
             random_node: self.random_node,
+            increments: self.increments,
         }
     }
 

@@ -31,6 +31,7 @@ pub enum Bucket {
     List(List),
     Describe(Describe),
     Create(Create),
+    Ensure(create::Ensure),
     Set(Set),
     Limit(Limit),
     Empty(Empty),
@@ -98,6 +99,7 @@ impl Bucket {
                 Ok(Exit::Done)
             }
             Self::Create(command) => command.run(),
+            Self::Ensure(command) => command.run(),
             Self::Set(command) => command.run(),
             Self::Empty(command) => command.run(),
             Self::Drop(command) => command.run(),

@@ -15,34 +15,35 @@ pub use admin::client::*;
 /// The shortest timeout for one attempt of an operation; a third of the operation's timeout if that is longer.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// The settings of a client with the credentials of a command.
-pub fn builder(identity: &Identity) -> Builder {
+/// The settings of a client with the URL and the credentials of a command.
+pub fn builder(url: Url, identity: &Identity) -> Builder {
     let tls = TlsOptions {
         tls_ca: identity.tls_ca.clone(),
         tls_certificate: identity.tls_certificate.clone(),
         tls_key: identity.tls_key.clone(),
         tls_server_name: identity.tls_server_name.clone(),
     };
-    let builder = tls.builder();
+    let token = variable("QUORATE_TOKEN").filter(|_| !url.has_token());
+    let builder = tls.builder().parsed_url(url);
     match identity.token_file.as_ref().filter(|path| !path.as_os_str().is_empty()).cloned() {
         Some(path) => builder.token_file(path),
-        None => variable("QUORATE_TOKEN").into_iter().fold(builder, Builder::token),
+        None => token.into_iter().fold(builder, Builder::token),
     }
 }
 
 /// A variable, unless it is empty, which is the same as not set.
-fn variable(name: &str) -> Option<String> {
+pub fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.trim().is_empty())
 }
 
 /// Connects to the cluster that the arguments name.
 pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandError> {
     let traceparent = variable("TRACEPARENT");
-    let plain = builder(&cluster.identity)
-        .endpoints(&cluster.endpoints.join(","))
+    let url = cluster.url();
+    let plain = builder(url.clone(), &cluster.identity)
         .name(concat!("quorate-cli/", env!("CARGO_PKG_VERSION")))
         .timeout(cluster.timeout)
-        .attempt_timeout(ATTEMPT_TIMEOUT_MIN.max(cluster.timeout / 3))
+        .attempt_timeout(url.attempt_timeout.unwrap_or(ATTEMPT_TIMEOUT_MIN.max(cluster.timeout / 3)))
         .fail_fast(cluster.fail_fast)
         .in_flight(IN_FLIGHT_MAX)
         .refresh_interval(REFRESH_INTERVAL);
@@ -64,7 +65,7 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
         None => plain.connect().await,
     };
     let client = connected.map_err(unconnected)?;
-    Ok(ClusterConnection::new(client, cluster.timeout, cluster.endpoints.clone()).with_trace(traceparent, is_traced))
+    Ok(ClusterConnection::new(client, cluster.timeout, url.endpoints).with_trace(traceparent, is_traced))
 }
 
 pub fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {

@@ -165,7 +165,7 @@ async fn serve(
 
 /// Writes, reads, creates and resolves a conflict, kills a node, and shows the ring.
 async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
-    let connection = client::connect(&arguments_for(cluster.endpoints(), cluster.identity())).await?;
+    let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
     show_put_and_get(&connection).await?;
     show_conflict(&connection).await?;
     show_a_death(cluster, &connection).await?;
@@ -177,8 +177,8 @@ async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
 }
 
 /// The arguments of a command that asks these nodes.
-fn arguments_for(endpoints: Vec<String>, identity: Identity) -> Cluster {
-    Cluster { endpoints, identity, timeout: TIMEOUT, fail_fast: false, output: Output::Table }
+pub(crate) fn arguments_for(url: client::Url, identity: Identity) -> Cluster {
+    Cluster { endpoints: vec![url], identity, timeout: TIMEOUT, fail_fast: false, output: Output::Table }
 }
 
 async fn show_put_and_get(connection: &ClusterConnection) -> Result<(), CommandError> {
@@ -278,7 +278,10 @@ fn show_next(cluster: &LocalCluster) -> Result<(), CommandError> {
         output::say!("curl {authority}{scheme}://{address}/v1/buckets/default/keys/greeting")?;
     }
     output::print_line("\n# next, in another terminal")?;
-    if first != super::arguments::ENDPOINT_DEFAULT {
+    // It would take precedence over the other variable.
+    if client::variable("QUORATE_URL").is_some() {
+        output::say!("export QUORATE_URL=quorate://{first}")?;
+    } else if first != super::arguments::ENDPOINT_DEFAULT {
         output::say!("export QUORATE_ENDPOINTS={first}")?;
     }
     let Identity { tls_ca, tls_certificate, tls_key, .. } = cluster.identity();

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use dynamo::ident::KeyName;
 
 use super::exit::{CommandError, Exit};
 
@@ -84,6 +85,27 @@ pub fn cell(bytes: &[u8]) -> String {
         text.push(character);
     }
     text
+}
+
+/// Bytes as one whole line of text, with unprintable parts escaped.
+pub fn escaped(bytes: &[u8]) -> String {
+    bytes.utf8_chunks().flat_map(escape_chunk).collect()
+}
+
+/// A stored value for a cell of a table. A counter, set or map is shown as its type and content.
+pub fn value_cell(value: &Bytes) -> String {
+    match import::readable::decode(value) {
+        Some((kind, content)) => cell(format!("{kind} {content}").as_bytes()),
+        None => cell(value),
+    }
+}
+
+/// A key for a cell of a table, with its group if it has one.
+pub fn key_cell(name: KeyName<'_>) -> String {
+    match name.group {
+        Some(group) => format!("{} (group {})", cell(name.key), cell(group)),
+        None => cell(name.key),
+    }
 }
 
 fn escape_chunk(chunk: std::str::Utf8Chunk<'_>) -> impl Iterator<Item = char> {

@@ -29,6 +29,7 @@ pub mod status;
 pub mod testkit;
 pub mod top;
 pub mod upgrade;
+pub mod url;
 mod user_session;
 
 use std::{process::ExitCode, sync::LazyLock};

@@ -25,7 +25,7 @@ use links::Links;
 pub use process::{Node, ProcessState};
 pub(super) use process::{own_executable, own_path};
 
-use super::{arguments::Identity, exit::CommandError};
+use super::{arguments::Identity, client::Url, exit::CommandError, url};
 
 /// Most nodes on one machine: each has its threads, store and ports.
 pub const NODES_MAX: u16 = 99;
@@ -37,6 +37,7 @@ pub struct LocalCluster {
     links: Option<Links>,
     serve_arguments: Vec<String>,
     has_http: bool,
+    is_new: bool,
     directory: Directory,
 }
 
@@ -63,10 +64,11 @@ impl LocalCluster {
         let has_http = setup.has_http;
         // The nodes of a new cluster need not ask each other for users, so a test may cut their links at once. Later nodes must.
         let lasting_arguments = serve_arguments.len();
-        if directory.nodes.iter().all(|files| !files.data.exists()) {
-            serve_arguments.push("--found".to_owned());
+        let is_new = directory.nodes.iter().all(|files| !files.data.exists());
+        if is_new {
+            serve_arguments.extend(["--found".to_owned(), "--same-release".to_owned()]);
         }
-        let mut cluster = Self { nodes: Vec::new(), links, serve_arguments, has_http, directory };
+        let mut cluster = Self { nodes: Vec::new(), links, serve_arguments, has_http, is_new, directory };
         for (at, files) in cluster.directory.nodes.clone().into_iter().enumerate() {
             let process = cluster.spawn(at, &files)?;
             cluster.nodes.push(Node::new(files, process));
@@ -145,6 +147,15 @@ impl LocalCluster {
 
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.files.address.to_string()).collect()
+    }
+
+    pub fn url(&self) -> Url {
+        url::with_endpoints(Url::default(), self.endpoints())
+    }
+
+    /// Whether this start has founded the ring.
+    pub fn is_new(&self) -> bool {
+        self.is_new
     }
 
     /// What a client needs to connect.

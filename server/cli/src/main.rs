@@ -2,13 +2,10 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use cli::Cli;
-
 /// The system's allocator would return the large buffers of every batch to the kernel and fault them in again for the next one.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    Cli::parse().run()
+    cli::url::parse_arguments().run()
 }

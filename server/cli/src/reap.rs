@@ -1,7 +1,9 @@
 //! `quorate reap`: removes tombstones and expired values now, instead of after the grace period of automatic reaping.
 
+use std::collections::BTreeMap;
+
 use admin::{
-    encoding::insert_json,
+    encoding::insert_name,
     reap::{
         self, ReapRun,
         keys::{self, Verdict},
@@ -9,7 +11,10 @@ use admin::{
 };
 use bytes::Bytes;
 use clap::Args;
-use dynamo::{ident::BUCKET_DEFAULT, operation::Consistency};
+use dynamo::{
+    ident::{BUCKET_DEFAULT, KeyName, item_key, items_name},
+    operation::Consistency,
+};
 use futures_util::{
     StreamExt, TryStreamExt,
     stream::{self, LocalBoxStream},
@@ -19,7 +24,7 @@ use serde_json::json;
 use super::{
     arguments::{self, Cluster},
     client::{self, ClusterConnection},
-    encoding::{cell, in_shell},
+    encoding::{in_shell, key_cell},
     exit::{CommandError, Exit},
     output::{self, Output},
     progress::{Progress, Unit},
@@ -55,9 +60,13 @@ pub struct Reap {
     #[arg(value_name = "KEY")]
     key: Option<String>,
 
-    /// Reap only this bucket. Default: all buckets, or `default` with KEY.
+    /// Reap only this bucket, with its groups. Default: all buckets, or `default` with KEY.
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
     bucket: Option<String>,
+
+    /// KEY is the sort key of an item in this ordered group.
+    #[arg(long, value_name = "NAME", requires = "key", value_parser = arguments::group)]
+    group: Option<String>,
 
     /// Only show what would be removed. This is the default.
     #[arg(long, conflicts_with = "yes")]
@@ -71,7 +80,10 @@ pub struct Reap {
     cluster: Cluster,
 }
 
-type Batches<'a> = LocalBoxStream<'a, Result<Vec<Bytes>, CommandError>>;
+/// Keys that are stored under the same bucket name.
+type Batch = (String, Vec<Bytes>);
+
+type Batches<'a> = LocalBoxStream<'a, Result<Batch, CommandError>>;
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -109,35 +121,35 @@ impl Reap {
 
     async fn reap_in(&self, connection: &ClusterConnection, bucket: &str) -> Result<Exit, CommandError> {
         let (mut batches, mut counts) = (self.batches(connection, bucket), Counts::default());
-        if let (Some(key), true) = (self.key_bytes(), self.yes) {
+        if let (Some((name, key)), true) = (self.stored_key(), self.yes) {
             // The check gives better reasons than an audit, and tells an absent key from a removed one.
-            let verdicts = keys::check(connection, bucket, vec![key]).await;
+            let verdicts = keys::check(connection, &name, vec![key]).await;
             if verdicts.iter().any(|verdict| !verdict.reasons.is_empty()) {
-                verdicts.iter().try_for_each(|verdict| self.report(bucket, verdict, &mut counts))?;
+                verdicts.iter().try_for_each(|verdict| self.report(&name, verdict, &mut counts))?;
                 return self.conclude(&counts);
             }
         }
         let is_by_key = self.key.is_some() || self.cluster.output == Output::Json;
         if self.yes && is_by_key {
             // The keys can't be listed once they are gone.
-            let listed: Vec<Vec<Bytes>> = batches.try_collect().await?;
+            let listed: Vec<Batch> = batches.try_collect().await?;
             batches = stream::iter(listed).map(Ok).boxed_local();
         }
         let run = if self.yes { self.audit(connection).await? } else { None };
         if let (Some(run), false) = (&run, is_by_key) {
             return self.summarize(run);
         }
-        while let Some(batch) = batches.try_next().await? {
+        while let Some((name, batch)) = batches.try_next().await? {
             let verdicts = match &run {
-                Some(run) => keys::after_audit(connection, bucket, batch, run).await,
+                Some(run) => keys::after_audit(connection, &name, batch, run).await,
                 None if self.yes => {
                     // The ring may have changed since the last batch.
                     reap::replaced_nodes(connection, true).await?;
-                    keys::remove_without_audit(connection, bucket, batch).await
+                    keys::remove_without_audit(connection, &name, batch).await
                 }
-                None => keys::check(connection, bucket, batch).await,
+                None => keys::check(connection, &name, batch).await,
             };
-            verdicts.iter().try_for_each(|verdict| self.report(bucket, verdict, &mut counts))?;
+            verdicts.iter().try_for_each(|verdict| self.report(&name, verdict, &mut counts))?;
         }
         let exit = self.conclude(&counts)?;
         // Nodes may have dead keys that the listing did not show.
@@ -147,19 +159,30 @@ impl Reap {
         }
     }
 
-    fn key_bytes(&self) -> Option<Bytes> {
-        self.key.clone().map(Bytes::from)
+    /// The stored names of the given key.
+    fn stored_key(&self) -> Option<(String, Bytes)> {
+        let (bucket, key) = self.bucket().zip(self.key.as_ref())?;
+        Some(match &self.group {
+            Some(group) => (items_name(bucket), item_key(group.as_bytes(), key.as_bytes())),
+            None => (bucket.to_owned(), key.clone().into()),
+        })
     }
 
-    /// The given key, or the deleted and expired keys of the bucket.
+    /// The given key, or the deleted and expired keys of the bucket and its groups.
     fn batches<'a>(&self, connection: &'a ClusterConnection, bucket: &'a str) -> Batches<'a> {
-        if let Some(key) = self.key_bytes() {
-            return stream::iter([Ok(vec![key])]).boxed_local();
+        if let Some((name, key)) = self.stored_key() {
+            return stream::iter([Ok((name, vec![key]))]).boxed_local();
         }
-        let dead = connection.scan(Some(bucket), Consistency::default()).deleted();
+        let dead = connection.scan(Some(bucket), Consistency::default()).with_groups().deleted();
         // A copy, so that a key does not keep its whole page in memory.
-        let dead = dead.map_ok(|scanned| Bytes::copy_from_slice(&scanned.key)).map_err(CommandError::from);
-        dead.try_chunks(KEYS_PER_BATCH).map_err(|error| error.1).boxed_local()
+        let dead = dead.map_ok(|scanned| (scanned.bucket, Bytes::copy_from_slice(&scanned.key)));
+        let by_name = |keys: Vec<(String, Bytes)>| {
+            let mut batches = BTreeMap::<String, Vec<Bytes>>::new();
+            keys.into_iter().for_each(|(name, key)| batches.entry(name).or_default().push(key));
+            stream::iter(batches).map(Ok)
+        };
+        let chunks = dead.try_chunks(KEYS_PER_BATCH).map_err(|error| CommandError::from(error.1));
+        chunks.map_ok(by_name).try_flatten().boxed_local()
     }
 
     async fn lock_out_replaced(&self, connection: &ClusterConnection) -> Result<(), CommandError> {
@@ -176,7 +199,8 @@ impl Reap {
     async fn audit(&self, connection: &ClusterConnection) -> Result<Option<ReapRun>, CommandError> {
         let mut progress = Progress::new(if self.yes { "reaping" } else { "counting" }, Unit::Bytes, None, 0);
         let show = |run: &ReapRun| progress.show(run.removed_bytes, run.removed);
-        let run = reap::audit(connection, self.bucket(), self.key.as_deref().map(str::as_bytes), !self.yes, show).await;
+        let (name, key) = self.stored_key().unzip();
+        let run = reap::audit(connection, name.as_deref().or(self.bucket()), key.as_deref(), !self.yes, show).await;
         progress.finish();
         Ok(run?)
     }
@@ -214,13 +238,13 @@ impl Reap {
         let result = if is_kept { "kept" } else { self.verb() };
         match self.cluster.output {
             Output::Table if self.key.is_some() || (is_kept && counts.kept <= KEPT_SHOWN_MAX) => {
-                output::say!("{result}: {}", cell(&verdict.key))?;
+                output::say!("{result}: {}", key_cell(KeyName::of(bucket, &verdict.key)))?;
                 verdict.reasons.iter().try_for_each(|reason| output::say!("  {reason}"))?;
             }
             Output::Table => {}
             Output::Json => {
                 let mut object = json!({"bucket": bucket, "result": result, "reasons": verdict.reasons});
-                insert_json(&mut object, "key", &verdict.key);
+                insert_name(&mut object, KeyName::of(bucket, &verdict.key));
                 output::print_line(object)?;
             }
         }
@@ -250,8 +274,9 @@ impl Reap {
     fn suggest_yes(&self, removable: u64) {
         if removable > 0 && !self.yes {
             let bucket = self.bucket.as_ref().map(|name| format!(" --bucket {name}")).unwrap_or_default();
+            let group = self.group.as_ref().map(|name| format!(" --group={}", in_shell(name))).unwrap_or_default();
             let key = self.key.as_ref().map(|key| format!(" {}", in_shell(key))).unwrap_or_default();
-            eprintln!("quorate: nothing was removed\n  next: quorate reap{bucket}{key} --yes");
+            eprintln!("quorate: nothing was removed\n  next: quorate reap{bucket}{group}{key} --yes");
         }
     }
 }

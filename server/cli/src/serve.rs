@@ -69,6 +69,9 @@ pub struct Serve {
     /// first node. With cluster.members, it declares the cluster new, so the node does not wait for a majority.
     #[arg(long)]
     pub found: bool,
+    /// Declare that all founders run this release, so that a new ring has its cluster version before they have met.
+    #[arg(long, hide = true, requires = "found")]
+    pub same_release: bool,
     /// With --join: replace the named node, which is permanently lost.
     #[arg(long, value_name = "NODE", requires = "join")]
     pub replace: Option<String>,
@@ -101,10 +104,11 @@ pub struct Serve {
 impl Serve {
     pub fn run(self) -> ExitCode {
         let (until_stdin_closes, compact_at_startup) = (self.until_stdin_closes, self.compact);
+        let founders_have_same_release = self.same_release;
         let source = self.source();
         let mut notes = source.misspelt_variables();
         let config = match source.load_with(&mut notes) {
-            Ok(config) => server::config::Config { compact_at_startup, ..config },
+            Ok(config) => server::config::Config { compact_at_startup, founders_have_same_release, ..config },
             Err(error) => {
                 notes.iter().for_each(|note| eprintln!("quorate: warning: {note}"));
                 eprintln!("quorate: {error}");

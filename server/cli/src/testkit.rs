@@ -11,12 +11,15 @@ mod shutdown;
 mod watchdog;
 
 use std::{
+    collections::BTreeMap,
     env,
     io::{self, Write},
     path::{Path, PathBuf},
 };
 
+use admin::bucket::{create::ensure, rule_word};
 use clap::Args;
+use dynamo::layout::ConflictRule;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{select, sync::mpsc, task::spawn_blocking};
@@ -26,7 +29,8 @@ use self::{
     watchdog::Watchdog,
 };
 use super::{
-    client,
+    arguments, client,
+    dev::arguments_for,
     exit::{CommandError, Exit},
     local::{
         ANY_FILESYSTEM, LocalCluster, NODES_MAX, Node, ProcessState, Setup,
@@ -50,7 +54,7 @@ const LOG_BYTES_MAX: u64 = 1 << 20;
         process exits, or you press Ctrl-C.
 
 Examples:
-  quorate testkit
+  quorate testkit --bucket names=strong
   {\"id\": 1, \"do\": \"kill\", \"node\": 0}
   {\"id\": 2, \"do\": \"partition\", \"groups\": [[1], [2]], \"clients\": 0}")]
 pub struct Testkit {
@@ -70,6 +74,10 @@ pub struct Testkit {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
 
+    /// Bucket that exists when the cluster is ready, with its conflict rule: siblings, last-writer-wins or strong.
+    #[arg(long = "bucket", value_name = "NAME=RULE")]
+    buckets: Vec<String>,
+
     /// Remove a test cluster's directory after its process exits.
     #[arg(long, value_name = "DIRECTORY", hide = true, exclusive = true)]
     guard: Option<PathBuf>,
@@ -86,9 +94,8 @@ impl Testkit {
     async fn testkit(self) -> Result<Exit, CommandError> {
         let (mut ending, mut lines) = shutdown::watch()?;
         let temporary = if self.dir.is_none() { Some(temporary()?) } else { None };
-        let setup = self.setup(temporary.as_ref().map(|(folder, _)| folder.path()));
         let started = select! {
-            started = LocalCluster::start(&setup, |_, _, _| {}) => started,
+            started = self.start(temporary.as_ref().map(|(folder, _)| folder.path())) => started,
             reason = ending.wait() => return Err(CommandError::new(Exit::Interrupted, reason)),
         };
         let cluster = match started {
@@ -110,10 +117,33 @@ impl Testkit {
         Ok(Exit::Done)
     }
 
-    fn setup(&self, temporary: Option<&Path>) -> Setup {
+    async fn start(&self, temporary: Option<&Path>) -> Result<LocalCluster, CommandError> {
+        // Parsed here, so that a test library gets the error in the first line.
+        let parse =
+            |text: &String| bucket_with_rule(text).map_err(|why| CommandError::usage(format!("bucket {text}: {why}")));
+        let buckets = self.buckets.iter().map(parse).collect::<Result<BTreeMap<_, _>, _>>()?;
+        let cluster = LocalCluster::start(&self.setup(temporary, &buckets), |_, _, _| {}).await?;
+        // A ring that existed, or was founded with a `buckets` setting of the caller's, may lack them.
+        let is_overridden = self.settings.iter().any(|setting| setting.trim_start().starts_with("buckets"));
+        if !buckets.is_empty() && (!cluster.is_new() || is_overridden) {
+            let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
+            for (name, rule) in &buckets {
+                ensure(&connection, name, Some(*rule), None).await?;
+            }
+        }
+        Ok(cluster)
+    }
+
+    fn setup(&self, temporary: Option<&Path>, buckets: &BTreeMap<String, ConflictRule>) -> Setup {
+        // As in any ring, a bucket with the default rule has no entry.
+        let rules = buckets.iter().filter(|(_, rule)| **rule != ConflictRule::default());
+        let entries: Vec<String> =
+            rules.map(|(name, rule)| format!("'{name}'={{conflict_rule='{}'}}", rule_word(*rule))).collect();
+        let buckets = (!entries.is_empty()).then(|| format!("buckets={{{}}}", entries.join(",")));
         let settings = SETTINGS
             .into_iter()
             .chain(temporary.map(|_| ANY_FILESYSTEM))
+            .chain(buckets.as_deref())
             .chain(self.settings.iter().map(String::as_str));
         Setup {
             port: None,
@@ -126,6 +156,12 @@ impl Testkit {
             has_http: false,
         }
     }
+}
+
+fn bucket_with_rule(text: &str) -> Result<(String, ConflictRule), String> {
+    let (name, rule) = text.rsplit_once('=').ok_or("expected NAME=RULE, such as names=strong")?;
+    let rule = client::parse_conflict_rule(rule).map_err(|error| error.message().to_owned())?;
+    Ok((arguments::bucket(name.trim())?, rule))
 }
 
 /// A folder that is removed with its cluster, whatever happens. Its watchdog is dropped after it.
@@ -275,6 +311,7 @@ impl Session {
         line["ready"] = true.into();
         line["version"] = env!("CARGO_PKG_VERSION").into();
         line["endpoints"] = json!(self.cluster.endpoints());
+        line["url"] = format!("quorate://{}", self.cluster.endpoints().join(",")).into();
         line["directory"] = json!(self.cluster.directory());
         Ok(line)
     }

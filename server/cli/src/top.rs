@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use admin::hot_keys::{self, HotKeysReport};
 use clap::Args;
+use dynamo::ident::KeyName;
 
 use super::{
     arguments::{self, Cluster},
     bucket::warn_if_partial,
     client::{self, ClusterConnection, HotKey},
-    encoding::cell,
+    encoding::key_cell,
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -66,7 +67,8 @@ impl Top {
             let mut rows = Rows::new("BUCKET | >PER SECOND | >READS | >WRITES | KEY");
             for hot in keys {
                 let [rate, reads, writes] = numbers(hot);
-                rows.push([hot.bucket.clone(), rate, reads, writes, cell(&hot.key)]);
+                let name = KeyName::of(&hot.bucket, &hot.key);
+                rows.push([name.bucket.to_owned(), rate, reads, writes, key_cell(name)]);
             }
             rows.print()?;
             output::say!("")?;
@@ -89,7 +91,8 @@ impl Top {
         }
         let mut rows = Rows::new("BUCKET | >VALUES | KEY");
         for size in &report.keys {
-            rows.push([size.bucket.clone(), output::bytes(size.value_bytes), cell(&size.key)]);
+            let name = KeyName::of(&size.bucket, &size.key);
+            rows.push([name.bucket.to_owned(), output::bytes(size.value_bytes), key_cell(name)]);
         }
         rows.print()?;
         output::say!("")?;

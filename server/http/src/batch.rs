@@ -11,7 +11,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
     layout::Layout,
-    operation::{Action, Operation},
+    operation::{Action, Address, Failure, Operation},
 };
 use serde::Deserialize;
 use tokio::task::yield_now;
@@ -53,6 +53,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 struct Line {
     op: Kind,
     bucket: Option<String>,
+    group: Option<String>,
+    group_base64: Option<String>,
     key: Option<String>,
     key_base64: Option<String>,
     value: Option<String>,
@@ -216,18 +218,21 @@ fn parse(execution: &Execution<'_>, line: &[u8], value_bytes_max: usize) -> Resu
     }
     let action = match line.op {
         Kind::Get => Action::Get { without_values: false },
-        Kind::Put => execution::put(value, context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(), ttl)?,
+        Kind::Put => execution::put(
+            value,
+            context.or(line.as_sibling.then_some(Context::EMPTY)).as_ref(),
+            execution::ttl_ms(ttl),
+        )?,
         Kind::Delete => execution::delete(context.as_ref())?,
     };
-    Ok(execution.operation(&bucket, key, action))
+    let address = Address::named(&bucket, bytes("group", line.group, line.group_base64)?.as_deref(), key);
+    address.check().map_err(Failure::from)?;
+    Ok(execution.operation(address, action))
 }
 
 fn result_line(operation: &Operation, executed: &Executed, layout: &Layout) -> String {
     let result = match executed {
-        Executed::Read(found) => {
-            let bucket = String::from_utf8_lossy(&operation.address.bucket);
-            as_json(&bucket, &operation.address.key, found, &ReceiptText::new(found.receipt(), layout))
-        }
+        Executed::Read(found) => as_json(operation.address.name(), found, &ReceiptText::new(found.receipt(), layout)),
         Executed::Written(stored) => {
             let done = if matches!(operation.action, Action::Delete { .. }) { "deleted" } else { "stored" };
             stored_as_json(done, stored, &ReceiptText::new(&stored.receipt, layout))

@@ -1,5 +1,5 @@
-//! `/v1/buckets/BUCKET/changes`: the changes of a bucket as JSON lines, as they happen. The last line says where to
-//! continue; a list without it was cut off.
+//! `/v1/buckets/BUCKET/changes`: the changes of a bucket, or the same for a group, as JSON lines, as they happen. The last line
+//! says where to continue; a list without it was cut off.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -19,7 +19,7 @@ use tokio::{
 
 use super::{
     Gateway,
-    parameters::{Parameters, bucket_of},
+    parameters::{Parameters, Scope},
     problem::Problem,
     sessions::Origin,
     streaming::{error_line, lines_response},
@@ -53,11 +53,13 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
     let parameters = Parameters::of(&uri, &["prefix", "since", "resync", "limit", "timeout"])?;
-    let path = uri.path().strip_prefix("/v1/buckets/").and_then(|path| path.strip_suffix("/changes"));
-    let name = bucket_of(path.unwrap_or_default())?;
+    let scope = Scope::routed(&uri)?;
+    let name = scope.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
     let since = parameters.since.unwrap_or_default();
-    let mut watch = session.watch(Some(&name), &parameters.prefix, &since).resync(parameters.resync);
+    let bucket = session.whole_bucket(&name);
+    let watch = scope.group().map_or_else(|| bucket.watch(), |group| bucket.group(group).watch());
+    let mut watch = watch.prefix(parameters.prefix).since(&since).resync(parameters.resync);
     // An error before the first change has a status of its own.
     watch.start().await.map_err(|error| match error.code() {
         // The token is of another cluster, and will never work.

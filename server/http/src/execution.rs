@@ -1,21 +1,26 @@
 //! Executes reads and writes. They enter this node directly. A client takes over only where this node can't help (it is drained, overloaded
 //! or lacks a quorum) and nothing may have been applied, and for requests in a session, whose rules are the client's.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use dynamo::{
     access::Role,
     condition::Condition,
+    crdt::{
+        self,
+        update::{Change, Update},
+    },
+    hlc,
     ident::OpId,
-    operation::{Action, Address, Basis, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
+    operation::{Action, Address, Basis, Consistency, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
     token::ABSENT,
 };
 use futures_util::future::join_all;
 
 use super::{parameters::Parameters, problem::Problem, router::Connection};
-use admin::client::{Bucket, Context, Error, HTTP_TIMEOUT, Lookup, Stored};
+use admin::client::{Bucket, Context, Edit, Error, HTTP_TIMEOUT, Kind, Lookup, Stored};
 use server::LocalCall;
 
 /// What the operations of one HTTP request share.
@@ -32,8 +37,7 @@ pub(super) enum Executed {
 }
 
 impl Execution<'_> {
-    pub(super) fn operation(&self, bucket: &str, key: Bytes, action: Action) -> Operation {
-        let address = Address::new(Bytes::copy_from_slice(bucket.as_bytes()), key);
+    pub(super) fn operation(&self, address: Address, action: Action) -> Operation {
         Operation { address, consistency: self.parameters.consistency, action }
     }
 
@@ -49,6 +53,39 @@ impl Execution<'_> {
             Executed::Written(stored) => Ok(stored),
             Executed::Read(_) => Err(mismatch()),
         }
+    }
+
+    /// Extends a key's life, and returns whether it has a value.
+    pub(super) async fn touch(&self, address: &Address, ttl: Duration) -> Result<bool, Problem> {
+        let basis = Basis::Context(Condition::Touch.context());
+        let action = Action::Put {
+            value: Bytes::new(),
+            hash: None,
+            basis,
+            op_id: OpId::NONE,
+            seen_clock: 0,
+            ttl_ms: ttl_ms(Some(ttl)),
+        };
+        let operation = Operation { address: address.clone(), consistency: Consistency::default(), action };
+        let began = Instant::now();
+        let reply = self.connection.caller.execute(self.call(), &[operation]).await.pop().ok_or_else(mismatch)?;
+        if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable)
+            && let Some(left) = self.time_left(began)
+        {
+            return self
+                .with_client(address, Role::Write, left, async |bucket| bucket.touch(address.key.clone(), ttl).await)
+                .await;
+        }
+        Ok(matches!(Lookup::from_reply(reply)?, Lookup::Found(_)))
+    }
+
+    /// Adds to a number in a strong bucket. A client does that, because it also knows how to in a cluster that is not upgraded yet.
+    pub(super) async fn increment(&self, address: &Address, by: i64) -> Result<i64, Problem> {
+        let add = async |bucket: Bucket| match self.parameters.ttl {
+            Some(ttl) => bucket.increment_with_ttl(address.key.clone(), by, ttl).await,
+            None => bucket.increment(address.key.clone(), by).await,
+        };
+        self.with_client(address, Role::Write, self.call().timeout, add).await
     }
 
     /// Executes operations concurrently, and returns their results in the same order. They belong to no session.
@@ -77,12 +114,19 @@ impl Execution<'_> {
         LocalCall { token: self.token.as_bytes(), timeout, traceparent }
     }
 
+    fn time_left(&self, began: Instant) -> Option<Duration> {
+        self.call().timeout.checked_sub(began.elapsed()).filter(|left| !left.is_zero())
+    }
+
     /// Converts this node's reply, or fails over to other nodes in the time that is left.
     async fn settle(&self, operation: &Operation, reply: Reply, began: Instant) -> Result<Executed, Problem> {
         let is_read = matches!(operation.action, Action::Get { .. });
-        // The client gives a write a new id, so a write in doubt could be applied twice.
+        // The client gives a write a new id, so a write in doubt could be applied twice, and so could an update with
+        // an id of its caller.
+        let has_id = matches!(operation.action, Action::Put { op_id, .. } if !op_id.is_none());
         if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable && (is_read || !failure.maybe_applied))
-            && let Some(left) = self.call().timeout.checked_sub(began.elapsed()).filter(|left| !left.is_zero())
+            && !has_id
+            && let Some(left) = self.time_left(began)
         {
             return Box::pin(self.through_client(operation, left)).await;
         }
@@ -100,26 +144,45 @@ impl Execution<'_> {
     }
 
     async fn through_client(&self, operation: &Operation, timeout: Duration) -> Result<Executed, Problem> {
-        let (began, Connection { gateway, origin, caller, .. }) = (Instant::now(), self.connection);
-        let name = String::from_utf8_lossy(&operation.address.bucket);
-        // Checked here as well, where the audit log gets the caller's own address.
         let role = if matches!(operation.action, Action::Get { .. }) { Role::Read } else { Role::Write };
-        caller.check(self.token.as_bytes(), role, &name)?;
+        self.with_client(&operation.address, role, timeout, async |bucket| send(&bucket, operation).await).await
+    }
+
+    async fn with_client<T>(
+        &self,
+        address: &Address,
+        role: Role,
+        timeout: Duration,
+        work: impl AsyncFnOnce(Bucket) -> Result<T, Error>,
+    ) -> Result<T, Problem> {
+        let (began, Connection { gateway, origin, caller, .. }) = (Instant::now(), self.connection);
+        let name = String::from_utf8_lossy(&address.bucket);
+        // Checked here as well, where the audit log gets the caller's own address.
+        caller.check(self.token.as_bytes(), role, address.name().bucket)?;
         let session = gateway.session(origin, self.headers).await?;
         let Parameters { consistency, traceparent, user, .. } = self.parameters;
         let bucket = session.whole_bucket(&name).replicas(consistency.r, consistency.w);
         let bucket = consistency.level.into_iter().fold(bucket, Bucket::level);
         let bucket = traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
         let bucket = user.iter().fold(bucket, |bucket, user| bucket.session(user));
-        Ok(send(&bucket.timeout(timeout.saturating_sub(began.elapsed())), operation).await?)
+        Ok(work(bucket.timeout(timeout.saturating_sub(began.elapsed()))).await?)
     }
 }
 
 /// A put that replaces what its context names: nothing if that is empty, and what the coordinator has if there is none.
-pub(super) fn put(value: Bytes, context: Option<&Context>, ttl: Option<Duration>) -> Result<Action, Problem> {
-    let ttl_ms =
-        ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, TTL_IS_CLOCK_FROM - 1));
+pub(super) fn put(value: Bytes, context: Option<&Context>, ttl_ms: u64) -> Result<Action, Problem> {
     Ok(Action::Put { value, hash: None, basis: basis(context)?, op_id: OpId::NONE, seen_clock: 0, ttl_ms })
+}
+
+/// A TTL in the form that operations have.
+pub(super) fn ttl_ms(ttl: Option<Duration>) -> u64 {
+    ttl.map_or(0, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).clamp(1, TTL_IS_CLOCK_FROM - 1))
+}
+
+/// An absolute expiry in that form. Earlier times than it can express are in the past all the same.
+pub(super) fn expiry(time: SystemTime) -> u64 {
+    let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    hlc::clock_of(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)).max(TTL_IS_CLOCK_FROM)
 }
 
 pub(super) fn delete(context: Option<&Context>) -> Result<Action, Problem> {
@@ -158,10 +221,22 @@ async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error>
             let get = if *without_values { get.without_values() } else { get };
             get.lookup().await.map(Executed::Read)
         }
+        action @ Action::Put { value, ttl_ms, .. } if Condition::is_update(action) => {
+            let (kind, edits) = edits(Update::decode(value).expect("this node has encoded the update"));
+            let update = bucket.edit(key, kind, edits).n(n);
+            let update = if *ttl_ms > 0 { update.ttl(Duration::from_millis(*ttl_ms)) } else { update };
+            update.await.map(Executed::Written)
+        }
         Action::Put { value, basis, ttl_ms, .. } => {
             let put = bucket.put(key, value.clone()).n(n);
             let put = context(basis)?.into_iter().fold(put, |put, context| put.context(context));
-            let put = if *ttl_ms > 0 { put.ttl(Duration::from_millis(*ttl_ms)) } else { put };
+            let put = match *ttl_ms {
+                0 => put,
+                clock @ TTL_IS_CLOCK_FROM.. => {
+                    put.expires_at(SystemTime::UNIX_EPOCH + Duration::from_millis(hlc::wall_ms_of(clock)))
+                }
+                ttl_ms => put.ttl(Duration::from_millis(ttl_ms)),
+            };
             put.await.map(Executed::Written)
         }
         Action::Delete { basis, .. } => {
@@ -170,6 +245,24 @@ async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error>
             delete.await.map(Executed::Written)
         }
     }
+}
+
+/// An update in the client's terms.
+fn edits(update: Update) -> (Kind, Vec<Edit>) {
+    let text = |bytes: Bytes| String::from_utf8_lossy(&bytes).into_owned();
+    let edit = |change| match change {
+        Change::Add(member) => Edit::Add(text(member)),
+        Change::Put(field, json) => Edit::Put(text(field), text(json)),
+        Change::Increment(field, by) => Edit::Increment(text(field), by),
+        Change::Remove(name) => Edit::Remove(text(name)),
+        Change::Clear => Edit::Clear,
+    };
+    let kind = match update.kind {
+        crdt::Kind::Counter => Kind::Counter,
+        crdt::Kind::Set => Kind::Set,
+        crdt::Kind::Map => Kind::Map,
+    };
+    (kind, update.changes.into_iter().map(edit).collect())
 }
 
 fn mismatch() -> Problem {

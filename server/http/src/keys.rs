@@ -1,4 +1,5 @@
-//! `/v1/buckets/BUCKET/keys/KEY`: one key, with its value as it is. Siblings come as a list, for the caller to merge.
+//! `/v1/buckets/BUCKET/keys/KEY`, and the same in a group: one key, with its value as it is. Siblings come as a list, for the caller to
+//! merge. Also `touch/KEY` and `increment/KEY`, which change such a value without sending it.
 
 use std::{
     fmt::Write,
@@ -7,7 +8,7 @@ use std::{
 
 use axum::{
     body::Body,
-    http::{HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts},
 };
 use bytes::Bytes;
 use dynamo::{
@@ -17,12 +18,14 @@ use dynamo::{
     operation::{Action, Receipt, Sibling},
     token::TokenError,
 };
+use serde_json::json;
+use tokio::time::timeout;
 
 use super::{
     conditions::{Precondition, Tag, is_not_modified, not_matched, precondition, prefers_json, tags},
     execution::{self, Execution},
     memory::exact_bytes,
-    parameters::{CONTEXT, KeyPath, Parameters, READ, SESSION, WRITE, context, user_session},
+    parameters::{CONTEXT, IDEMPOTENCY_KEY, KeyPath, Parameters, READ, WRITE, context},
     problem::Problem,
     received::read_body,
     router::Connection,
@@ -32,56 +35,47 @@ use admin::{
     kv::as_json,
 };
 
-const RECEIPT: HeaderName = HeaderName::from_static("quorate-receipt");
+pub(super) const RECEIPT: HeaderName = HeaderName::from_static("quorate-receipt");
 const SIBLINGS: HeaderName = HeaderName::from_static("quorate-siblings");
 const EXPIRES: HeaderName = HeaderName::from_static("quorate-expires");
 
 /// How many headers the answer to a read has.
 const HEADERS: usize = 11;
 
-/// The methods of a key.
-#[cfg(test)]
-pub(super) const METHODS: [&str; 3] = ["get", "put", "delete"];
+/// How long a read waits for its renewal, as in clients. A renewal needs a majority of the owners, and must not stall reads that need fewer.
+const RENEWAL_WAIT: Duration = Duration::from_millis(250);
 
-/// Whether an address is that of a key.
-pub(super) fn is_key(path: &str) -> bool {
-    KeyPath::split(path).is_some()
-}
-
-/// Answers a request for a key.
-pub(super) async fn serve(connection: &Connection, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
-    let user = user_session(&head.headers)?;
-    let answer = match head.method {
-        Method::GET | Method::HEAD => get(connection, head, user.as_ref()).await,
-        // Boxed, like all that a usual read does not wait for: the state of a request is copied several times, with space for all of it.
-        Method::PUT => Box::pin(put(connection, head, body, user.as_ref())).await,
-        Method::DELETE => Box::pin(delete(connection, head, user.as_ref())).await,
-        _ => Err(Problem::new(
-            "method_not_allowed",
-            format!("{}: keys support only GET, HEAD, PUT and DELETE; nothing was done", head.method),
-        )
-        .with_header(header::ALLOW, HeaderValue::from_static("GET, HEAD, PUT, DELETE"))),
-    };
-    let Some(token) = user.and_then(|user| HeaderValue::try_from(user.token()).ok()) else { return answer };
-    match answer {
-        Ok(mut response) => {
-            response.headers_mut().insert(SESSION, token);
-            Ok(response)
-        }
-        Err(problem) => Err(problem.with_header(SESSION, token)),
-    }
-}
-
-async fn get(connection: &Connection, head: &Parts, user: Option<&UserSession>) -> Result<Response<Body>, Problem> {
-    let Parts { uri, headers, method, version, .. } = head;
-    let (path, parameters) = (KeyPath::of(uri.path())?, Parameters::of(uri, READ)?.traced(headers).for_user(user));
-    let token = connection.token(headers)?;
-    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let (wants_json, memory) = (prefers_json(headers), &connection.memory);
+pub(super) async fn get(
+    connection: &Connection,
+    head: &Parts,
+    path: &KeyPath,
+    user: Option<&UserSession>,
+) -> Result<Response<Body>, Problem> {
+    let parameters = Parameters::of(&head.uri, READ)?.traced(&head.headers).for_user(user);
+    let wants_json = prefers_json(&head.headers);
     // The length of JSON depends on the values, also for HEAD.
-    let (mut without_values, mut reserved) = (*method == Method::HEAD && !wants_json, None);
+    let without_values = head.method == Method::HEAD && !wants_json;
+    read(connection, head, path, &parameters, without_values, |found| {
+        represent(connection, head, path, found, wants_json)
+    })
+    .await
+}
+
+/// Reads a key, renews it if that is due, and answers with its representation once there is memory for that.
+pub(super) async fn read(
+    connection: &Connection,
+    head: &Parts,
+    path: &KeyPath,
+    parameters: &Parameters,
+    mut without_values: bool,
+    represent: impl Fn(&Lookup) -> Result<Response<Bytes>, Problem>,
+) -> Result<Response<Body>, Problem> {
+    let Parts { headers, method, version, .. } = head;
+    let token = connection.token(headers)?;
+    let execution = Execution { connection, headers, token: &token, parameters };
+    let (memory, mut reserved, mut renewal) = (&connection.memory, None, parameters.renew);
     loop {
-        let read = execution.operation(&path.bucket, path.key.clone(), Action::Get { without_values });
+        let read = execution.operation(path.address.clone(), Action::Get { without_values });
         let budgets = &connection.gateway.memory;
         let admitted = match budgets.expected_read_bytes() {
             Some(bytes) if reserved.is_none() && !without_values => Some(Box::pin(budgets.admit_reads(bytes)).await?),
@@ -94,7 +88,16 @@ async fn get(connection: &Connection, head: &Parts, user: Option<&UserSession>) 
             without_values = false;
             continue;
         }
-        let response = represent(connection, head, &path, &found, wants_json)?;
+        let response = represent(&found)?;
+        if let Some(ttl) = renewal.take().filter(|ttl| is_due(&found, *ttl))
+            && connection.caller.may(token.as_bytes(), Role::Write, &path.bucket)
+        {
+            let touch = Box::pin(timeout(RENEWAL_WAIT, execution.touch(&path.address, ttl)));
+            // The next read shows the new expiry.
+            if matches!(touch.await, Ok(Ok(_))) {
+                continue;
+            }
+        }
         let bytes = response.body().len();
         if *method == Method::HEAD || bytes <= Connection::uncounted_bytes(*version) {
             return Ok(response.map(Body::from));
@@ -109,6 +112,12 @@ async fn get(connection: &Connection, head: &Parts, user: Option<&UserSession>) 
     }
 }
 
+/// Whether less than half of `ttl` is left until the key expires.
+fn is_due(found: &Lookup, ttl: Duration) -> bool {
+    let Lookup::Found(found) = found else { return false };
+    found.expires_at().is_some_and(|end| end <= SystemTime::now() + ttl / 2)
+}
+
 /// The response to a read.
 fn represent(
     connection: &Connection,
@@ -120,8 +129,7 @@ fn represent(
     let receipt = receipt(connection, found.receipt());
     let (tag, context) = tags(found.context(), found.siblings().iter().filter(|sibling| sibling.expires > 0).count());
     if found.siblings().is_empty() {
-        let problem = Problem::new("not_found", format!("key not found in bucket {}", path.bucket));
-        return Err(problem.with_header(CONTEXT, context).with_header(RECEIPT, receipt));
+        return Err(not_found(path).with_header(CONTEXT, context).with_header(RECEIPT, receipt));
     }
     let is_known = is_not_modified(&head.headers, &tag)?;
     let mut response = match found.siblings() {
@@ -130,9 +138,9 @@ fn represent(
         siblings => {
             let status = if siblings.len() > 1 { StatusCode::MULTIPLE_CHOICES } else { StatusCode::OK };
             let receipt = ReceiptText::new(found.receipt(), &connection.gateway.node.layout());
-            let text = as_json(&path.bucket, &path.key, found, &receipt).to_string();
-            let mut response = with_status(status, exact_bytes(text));
-            response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+            let text = as_json(path.address.name(), found, &receipt).to_string();
+            let mut response = json_response(text);
+            *response.status_mut() = status;
             response
         }
     };
@@ -145,14 +153,21 @@ fn represent(
     Ok(response)
 }
 
-async fn put(
+pub(super) async fn put(
     connection: &Connection,
-    head: &Parts,
-    body: Body,
+    (head, body): (&Parts, Body),
+    path: &KeyPath,
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let (path, parameters) = (KeyPath::of(uri.path())?, Parameters::of(uri, WRITE)?.traced(headers).for_user(user));
+    let parameters = Parameters::of(uri, WRITE)?.traced(headers).for_user(user);
+    let ttl_ms = match (parameters.ttl, parameters.expires_at) {
+        (Some(_), Some(_)) => {
+            return Err(Problem::invalid("a put cannot have both ttl and expires_at; nothing was done"));
+        }
+        (None, Some(time)) => execution::expiry(time),
+        (ttl, None) => execution::ttl_ms(ttl),
+    };
     if headers.contains_key(header::CONTENT_RANGE) {
         return Err(Problem::invalid(
             "Content-Range: partial updates are not supported; nothing was done. Send the whole value",
@@ -167,7 +182,7 @@ async fn put(
     let token = connection.authenticate(headers)?;
     // Before the body, which counts against everybody's budget.
     connection.caller.check(token.as_bytes(), Role::Write, &path.bucket)?;
-    let condition = condition(connection, head, &path, context.as_ref())?;
+    let condition = condition(connection, head, path, context.as_ref())?;
     let bytes_max = connection.gateway.node.config().value_bytes_max as usize;
     let too_large = || {
         let message = format!(
@@ -178,21 +193,87 @@ async fn put(
     };
     let (value, _upload) = read_body(&connection.gateway.memory, headers, body, bytes_max, too_large).await?;
     let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let action = |context: Option<&Context>| execution::put(value.clone(), context, parameters.ttl);
-    let stored = write(&execution, &path, condition, context, action).await?;
-    Ok(written(connection, &stored, parameters.ttl.is_some()))
+    let action = |context: Option<&Context>| execution::put(value.clone(), context, ttl_ms);
+    let stored = write(&execution, path, condition, context, action).await?;
+    Ok(written(connection, &stored, ttl_ms > 0))
 }
 
-async fn delete(connection: &Connection, head: &Parts, user: Option<&UserSession>) -> Result<Response<Body>, Problem> {
+pub(super) async fn delete(
+    connection: &Connection,
+    head: &Parts,
+    path: &KeyPath,
+    user: Option<&UserSession>,
+) -> Result<Response<Body>, Problem> {
     let Parts { uri, headers, .. } = head;
-    let path = KeyPath::of(uri.path())?;
+
     let parameters = Parameters::of(uri, &["level", "w", "n", "timeout"])?.traced(headers).for_user(user);
     let context = context(headers)?;
     let token = connection.authenticate(headers)?;
-    let condition = condition(connection, head, &path, context.as_ref())?;
+    let condition = condition(connection, head, path, context.as_ref())?;
     let execution = Execution { connection, headers, token: &token, parameters: &parameters };
-    let stored = write(&execution, &path, condition, context, execution::delete).await?;
+    let stored = write(&execution, path, condition, context, execution::delete).await?;
     Ok(written(connection, &stored, false))
+}
+
+/// Extends the life of a key.
+pub(super) async fn touch(
+    connection: &Connection,
+    (head, body): (&Parts, Body),
+    path: &KeyPath,
+) -> Result<Response<Body>, Problem> {
+    let Parts { uri, headers, .. } = head;
+    let parameters = Parameters::of(uri, &["ttl", "timeout"])?.traced(headers);
+    let ttl =
+        parameters.ttl.ok_or_else(|| Problem::invalid("ttl: missing; nothing was done. Add ?ttl=30m, for example"))?;
+    refuse_conditions(headers)?;
+    let token = connection.authenticate(headers)?;
+    refuse_body(connection, headers, body).await?;
+    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
+    match execution.touch(&path.address, ttl).await? {
+        true => Ok(with_status(StatusCode::NO_CONTENT, Body::empty())),
+        false => Err(not_found(path)),
+    }
+}
+
+/// Adds to a number in a strong bucket, and answers with the sum.
+pub(super) async fn increment(
+    connection: &Connection,
+    (head, body): (&Parts, Body),
+    path: &KeyPath,
+    user: Option<&UserSession>,
+) -> Result<Response<Body>, Problem> {
+    let Parts { uri, headers, .. } = head;
+    let parameters = Parameters::of(uri, &["by", "ttl", "timeout"])?.traced(headers).for_user(user);
+    refuse_conditions(headers)?;
+    if headers.contains_key(IDEMPOTENCY_KEY) {
+        return Err(Problem::invalid("Idempotency-Key: only counters, sets and maps support it; nothing was done"));
+    }
+    let token = connection.authenticate(headers)?;
+    refuse_body(connection, headers, body).await?;
+    let execution = Execution { connection, headers, token: &token, parameters: &parameters };
+    let sum = execution.increment(&path.address, parameters.by.unwrap_or(1)).await?;
+    Ok(json_response(json!({ "number": sum }).to_string()).map(Body::from))
+}
+
+/// For requests whose arguments are in the query: those in a body would be ignored.
+async fn refuse_body(connection: &Connection, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
+    let unexpected = || Problem::invalid("this request takes query parameters, not a body; nothing was done");
+    read_body(&connection.gateway.memory, headers, body, 0, unexpected).await.map(drop)
+}
+
+/// For writes that apply to whatever the key has: the caller would rely on a condition that nothing checks.
+pub(super) fn refuse_conditions(headers: &HeaderMap) -> Result<(), Problem> {
+    let names = [header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE, CONTEXT];
+    match names.iter().find(|name| headers.contains_key(*name)) {
+        Some(name) => {
+            Err(Problem::invalid(format!("{name}: this request takes no condition or context; nothing was done")))
+        }
+        None => Ok(()),
+    }
+}
+
+fn not_found(path: &KeyPath) -> Problem {
+    Problem::new("not_found", format!("key not found in bucket {}", path.bucket))
 }
 
 fn condition(
@@ -216,7 +297,7 @@ async fn write(
     context: Option<Context>,
     action: impl Fn(Option<&Context>) -> Result<Action, Problem>,
 ) -> Result<Stored, Problem> {
-    let operation = |action| execution.operation(&path.bucket, path.key.clone(), action);
+    let operation = |action| execution.operation(path.address.clone(), action);
     let candidates = match condition {
         None => return execution.write(operation(action(context.as_ref())?)).await,
         Some(Precondition::NoValue) => vec![Tag { context: Context::ABSENT, can_expire: false }],
@@ -271,6 +352,21 @@ fn written(connection: &Connection, stored: &Stored, can_expire: bool) -> Respon
     response
 }
 
+/// Adds the headers of a read that has no entity tag.
+pub(super) fn describe_read(connection: &Connection, headers: &mut HeaderMap, found: &Lookup) {
+    headers.insert(RECEIPT, receipt(connection, found.receipt()));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    if let Some(expiring) = found.siblings().first().filter(|value| value.expires > 0) {
+        headers.insert(EXPIRES, date(expiring.expires));
+    }
+}
+
+pub(super) fn json_response(text: String) -> Response<Bytes> {
+    let mut response = with_status(StatusCode::OK, exact_bytes(text));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
 pub(super) fn with_status<B>(status: StatusCode, body: B) -> Response<B> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -286,7 +382,7 @@ fn date(clock: u64) -> HeaderValue {
     HeaderValue::try_from(httpdate::fmt_http_date(time)).unwrap_or(HeaderValue::from_static(""))
 }
 
-fn receipt(connection: &Connection, receipt: &Receipt) -> HeaderValue {
+pub(super) fn receipt(connection: &Connection, receipt: &Receipt) -> HeaderValue {
     connection.origin.receipt_text(receipt, || {
         let layout = connection.gateway.node.layout();
         // Until this node has the coordinator's layout, names are missing.

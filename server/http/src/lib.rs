@@ -18,11 +18,13 @@ mod operators;
 mod parameters;
 mod problem;
 mod received;
+mod resources;
 mod router;
 mod sessions;
 mod slots;
 mod socket;
 mod streaming;
+mod types;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 

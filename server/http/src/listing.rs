@@ -1,7 +1,7 @@
-//! `/v1/buckets/BUCKET/keys`: the keys of a bucket as JSON lines, as they are found. The last line says where to continue, or that there are no
-//! more: a list without it was cut off.
+//! `/v1/buckets/BUCKET/keys` and `/v1/buckets/BUCKET/groups/GROUP/keys`: the keys of a bucket, or a page of a group, as JSON lines. The last
+//! line says where to continue, or that there are no more: a list without it was cut off.
 
-use std::{convert::Infallible, pin::Pin, sync::Arc};
+use std::{convert::Infallible, future::ready, sync::Arc};
 
 use axum::{
     Extension,
@@ -10,24 +10,26 @@ use axum::{
     http::{HeaderMap, Response, Uri},
 };
 use bytes::Bytes;
-use dynamo::{ident::StoreKey, layout::Level, operation::Address};
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
 use super::{
     Gateway,
-    parameters::{Parameters, bucket_of},
+    parameters::{Parameters, Scope},
     problem::Problem,
     sessions::Origin,
     streaming::{error_line, lines_response},
 };
 use admin::{
-    client::{ClusterConnection, Scan},
-    kv::scanned_as_json,
+    client::{Bucket, ClusterConnection, Error, Group, List, Page, Scan, Scanned},
+    kv::{item_as_json, scanned_as_json},
 };
 
 /// Lines that are sent together while they come fast.
 const LINES_AT_ONCE: usize = 64;
+
+/// Bytes of values that are read together, unless one item has more. A whole page may have a gigabyte, and its reader may be slow.
+const VALUE_BYTES_AT_ONCE: u64 = 256 << 10;
 
 pub(super) async fn list(
     State(gateway): State<Arc<Gateway>>,
@@ -35,99 +37,98 @@ pub(super) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
-    let parameters = Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after"])?;
-    let path = uri.path().strip_prefix("/v1/buckets/").and_then(|path| path.strip_suffix("/keys"));
-    let name = bucket_of(path.unwrap_or_default())?;
-    let after = parameters.after.as_deref().map(position).transpose()?;
+    let Parameters { consistency, prefix, limit, after, timeout, .. } =
+        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after"])?;
+    let name = Scope::routed(&uri)?.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
-    let mut lines = Box::pin(keys(session, name, parameters, after));
-    // An error before the first key has a status of its own.
-    let first = match lines.next().await {
-        Some(Err(problem)) => return Err(problem),
-        first => first,
-    };
-    let lines = stream::iter(first).chain(lines).ready_chunks(LINES_AT_ONCE).map(|lines| {
-        let lines = lines.into_iter().map(|line| line.unwrap_or_else(|problem| error_line(&problem)));
-        Ok::<_, Infallible>(Bytes::from(lines.collect::<String>()))
+    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout);
+    let scan = consistency.level.into_iter().fold(bucket.scan().r(consistency.r), Scan::level);
+    let limit = limit.unwrap_or(usize::MAX);
+    // One more key shows whether the list goes on.
+    let scan = scan.prefix(prefix).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));
+    let lines = stream::try_unfold(Some((scan, limit, None::<Scanned>)), |listing| async move {
+        let Some((mut scan, left, last)) = listing else { return Ok(None) };
+        Ok(Some(match scan.try_next().await? {
+            None => (last_line(None), None),
+            Some(_) if left == 0 => (last_line(last.map(|last| last.cursor())), None),
+            Some(key) => (format!("{}\n", scanned_as_json(&key)), Some((scan, left - 1, Some(key)))),
+        }))
     });
-    Ok(lines_response(Body::from_stream(lines)))
+    respond(lines, LINES_AT_ONCE, session).await
 }
 
-fn keys(
-    session: Arc<ClusterConnection>,
-    name: String,
-    parameters: Parameters,
-    after: Option<StoreKey>,
-) -> impl Stream<Item = Result<String, Problem>> + Send {
-    /// What is left to do for a list.
-    struct Listing {
-        scan: Pin<Box<Scan>>,
-        left: usize,
-        last: Option<StoreKey>,
-        /// Keeps the client from counting as idle.
-        _session: Arc<ClusterConnection>,
-    }
-    let Parameters { consistency, prefix, limit, timeout, .. } = parameters;
-    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), admin::client::Bucket::timeout);
-    let scan = bucket.scan().r(consistency.r);
-    let scan = consistency.level.into_iter().fold(scan, |scan: Scan, level: Level| scan.level(level));
-    let scan =
-        after.into_iter().fold(scan, |scan, after| scan.first_partition(session.layout().partition(&after.id())));
-    let begin = Listing { scan: Box::pin(scan), left: limit.unwrap_or(usize::MAX), last: after, _session: session };
-    stream::unfold(Some(begin), move |listing| {
-        let prefix = prefix.clone();
-        async move {
-            let mut listing = listing?;
-            loop {
-                let Some(found) = listing.scan.next().await else {
-                    return Some((Ok(format!("{}\n", json!({"next": null}))), None));
-                };
-                let key = match found {
-                    Ok(key) => key,
-                    Err(error) => return Some((Err(Problem::of(&error)), None)),
-                };
-                let address = Address::new(Bytes::copy_from_slice(key.bucket.as_bytes()), key.key.clone());
-                if after.is_some_and(|after| address.store_key <= after) || !key.key.starts_with(&prefix) {
-                    continue;
-                }
-                if listing.left == 0 {
-                    let next = listing.last.map(|last| text(&last));
-                    return Some((Ok(format!("{}\n", json!({"next": next}))), None));
-                }
-                listing.left -= 1;
-                listing.last = Some(address.store_key);
-                return Some((Ok(format!("{}\n", scanned_as_json(&key))), Some(listing)));
+pub(super) async fn list_group(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(origin): Extension<Arc<Origin>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response<Body>, Problem> {
+    let known = ["level", "r", "timeout", "prefix", "start", "end", "limit", "after", "reverse", "values"];
+    let Parameters { consistency, timeout, prefix, start, end, limit, after, reverse, values, .. } =
+        Parameters::of(&uri, &known)?;
+    let scope = Scope::routed(&uri)?;
+    let name = scope.bucket()?;
+    let session = gateway.session(&origin, &headers).await?;
+    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).replicas(consistency.r, 0);
+    let group = consistency.level.into_iter().fold(bucket, Bucket::level).group(scope.group().unwrap_or_default());
+    let list = group.list().prefix(prefix).start(start).end(end).after(&after.unwrap_or_default());
+    let Page { items, next, .. } =
+        limit.into_iter().fold(if reverse { list.reverse() } else { list }, List::limit).await?;
+    let lines = stream::iter(runs(items)).then(move |items| item_lines(group.clone(), items, values));
+    respond(lines.chain(stream::once(ready(Ok(last_line(next))))), 1, session).await
+}
+
+/// Divides items into runs whose values can be read together.
+fn runs(items: Vec<Scanned>) -> Vec<Vec<Scanned>> {
+    let (mut runs, mut bytes) = (Vec::<Vec<Scanned>>::new(), 0);
+    for item in items {
+        bytes += item.value_bytes;
+        match runs.last_mut().filter(|_| bytes <= VALUE_BYTES_AT_ONCE) {
+            Some(run) => run.push(item),
+            None => {
+                bytes = item.value_bytes;
+                runs.push(vec![item]);
             }
         }
-    })
-}
-
-/// Where a list continues, as callers have it.
-fn text(position: &StoreKey) -> String {
-    position.0.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn position(text: &str) -> Result<StoreKey, Problem> {
-    let wrong = || {
-        Problem::invalid("after: expected the `next` value from the last line of a previous response; nothing was done")
-    };
-    let digit = |at: usize| text.get(at..at + 2).and_then(|pair| u8::from_str_radix(pair, 16).ok());
-    let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(digit).collect();
-    bytes.and_then(|bytes| bytes.try_into().ok()).map(StoreKey).ok_or_else(wrong)
-}
-
-#[cfg(test)]
-mod tests {
-    use dynamo::ident::StoreKey;
-
-    use super::{position, text};
-
-    #[test]
-    fn a_position_survives_its_text_form() {
-        let key = StoreKey::of(b"carts", b"ann");
-        assert_eq!(position(&text(&key)).unwrap(), key);
-        for wrong in ["", "00", "zz", "é0", &"0".repeat(63), &"0".repeat(66)] {
-            assert!(position(wrong).is_err(), "{wrong}");
-        }
     }
+    runs
+}
+
+async fn item_lines(group: Group, mut items: Vec<Scanned>, with_values: bool) -> Result<String, Error> {
+    if with_values {
+        let read = group.get_many(items.iter().map(|item| item.key.clone())).await;
+        for (item, found) in items.iter_mut().zip(read) {
+            item.found = found?;
+            let siblings = item.found.as_ref().map_or(&[][..], |found| found.siblings());
+            item.siblings = siblings.len();
+            item.value_bytes = siblings.iter().map(|sibling| u64::from(sibling.value_bytes)).sum();
+        }
+        // Some may have been deleted since they were listed.
+        items.retain(|item| item.found.is_some());
+    }
+    Ok(items.iter().map(|item| format!("{}\n", item_as_json(group.name(), item))).collect())
+}
+
+fn last_line(next: Option<String>) -> String {
+    format!("{}\n", json!({"next": next}))
+}
+
+/// Sends lines up to the first error, `at_once` together if they are ready. An error before the first line has a status of its own.
+async fn respond(
+    lines: impl Stream<Item = Result<String, Error>> + Send + 'static,
+    at_once: usize,
+    session: Arc<ClusterConnection>,
+) -> Result<Response<Body>, Problem> {
+    let mut lines = Box::pin(lines);
+    let first = lines.try_next().await?;
+    // The session keeps the client from counting as idle.
+    let rest = stream::unfold(Some((lines, session)), |open| async {
+        let (mut lines, session) = open?;
+        Some(match lines.next().await? {
+            Ok(line) => (line, Some((lines, session))),
+            Err(error) => (error_line(&Problem::of(&error)), None),
+        })
+    });
+    let chunks = stream::iter(first).chain(rest).ready_chunks(at_once);
+    Ok(lines_response(Body::from_stream(chunks.map(|lines| Ok::<_, Infallible>(Bytes::from(lines.concat()))))))
 }

@@ -5,7 +5,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use admin::{
     AdminError, ErrorKind, bucket,
-    client::{ClientsRequest, ClusterConnection, CommitRequest},
+    client::{ClientsRequest, ClusterConnection, CommitRequest, parse_conflict_rule},
     clients,
     drain::DrainRequest,
     repair::{self, RepairReport, RepairRequest},
@@ -29,7 +29,7 @@ use tokio::{runtime::Handle, sync::oneshot, task::spawn_blocking, time::timeout}
 use super::{
     Gateway,
     keys::with_status,
-    parameters::{Parameters, bucket_of},
+    parameters::{self, Parameters, bucket_of},
     problem::Problem,
     sessions::Origin,
 };
@@ -278,6 +278,56 @@ pub(super) async fn one_bucket(
     let name = bucket_of(&name)?;
     let bucket = |connection: Arc<ClusterConnection>| async move { bucket_report(&connection, Some(&name)).await };
     query(&gateway, &origin, (&uri, &headers), bucket).await
+}
+
+/// The properties that a bucket must have; any if they are left out.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Properties {
+    conflict_rule: Option<String>,
+    level: Option<String>,
+}
+
+/// Creates a bucket unless it exists.
+pub(super) async fn ensure_bucket(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    request: Request<Body>,
+) -> Answer {
+    let name = bucket_of(&name)?;
+    let (head, Properties { conflict_rule, level }) = read(&gateway, &origin, request).await?;
+    let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
+    let level = level.as_deref().map(parameters::level).transpose();
+    let level =
+        level.map_err(|_| Problem::invalid("level: expected one, available, quorum or all; nothing was done"))?;
+    let ensure = move |connection: Arc<ClusterConnection>| async move {
+        bucket::create::ensure(&connection, &name, rule, level).await
+    };
+    ask(&gateway, &origin, (&head.uri, &head.headers), ensure).await
+}
+
+/// Deletes all keys of a bucket, and resets its properties. The name is given twice, since a path of a key may be cut short by mistake.
+pub(super) async fn drop_bucket(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Answer {
+    let name = bucket_of(&name)?;
+    if Parameters::of(&uri, &["confirm"])?.confirm.as_ref() != Some(&name) {
+        return Err(Problem::invalid(format!(
+            "this would delete all keys of {name}; nothing was done. Add ?confirm={name}"
+        )));
+    }
+    let drop = move |connection: Arc<ClusterConnection>| async move {
+        let keys = bucket::empty::delete_keys(&connection, &name, true, |_, _| ()).await?;
+        bucket::empty::remove_limits(&connection, &name).await?;
+        Ok(json!({"bucket": name, "keys": keys, "deleted": true}))
+    };
+    // The query has been checked.
+    ask(&gateway, &origin, (&Uri::default(), &headers), drop).await
 }
 
 async fn bucket_report(connection: &ClusterConnection, name: Option<&str>) -> Result<Value, AdminError> {

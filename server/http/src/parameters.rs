@@ -1,14 +1,14 @@
 //! What a request says besides its body: the key in its path, and the parameters behind the question mark. Unknown parameters are refused:
 //! one that is misspelt would change nothing, and nobody would notice.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use axum::http::{HeaderMap, HeaderName, Uri};
 use bytes::Bytes;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
-    operation::Consistency,
+    operation::{Address, Consistency, Failure},
 };
 use percent_encoding::percent_decode_str;
 
@@ -23,6 +23,9 @@ pub(super) const CONTEXT: HeaderName = HeaderName::from_static("quorate-context"
 /// The token of a session; empty to begin one.
 pub(super) const SESSION: HeaderName = HeaderName::from_static("quorate-session");
 
+/// Names an update, so that it counts once however often it is sent.
+pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
 /// The trace that a request belongs to (W3C Trace Context).
 pub(super) const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
@@ -32,8 +35,17 @@ pub(super) struct Parameters {
     pub(super) consistency: Consistency,
     pub(super) timeout: Option<Duration>,
     pub(super) ttl: Option<Duration>,
+    pub(super) expires_at: Option<SystemTime>,
+    pub(super) renew: Option<Duration>,
+    pub(super) top: Option<usize>,
+    pub(super) by: Option<i64>,
+    pub(super) confirm: Option<String>,
     pub(super) is_sibling: bool,
     pub(super) prefix: Bytes,
+    pub(super) start: Bytes,
+    pub(super) end: Bytes,
+    pub(super) reverse: bool,
+    pub(super) values: bool,
     pub(super) limit: Option<usize>,
     pub(super) after: Option<String>,
     pub(super) since: Option<String>,
@@ -44,10 +56,10 @@ pub(super) struct Parameters {
 }
 
 /// The parameters of reads.
-pub(super) const READ: &[&str] = &["level", "r", "n", "timeout"];
+pub(super) const READ: &[&str] = &["level", "r", "n", "timeout", "renew"];
 
 /// The parameters of writes.
-pub(super) const WRITE: &[&str] = &["level", "w", "n", "timeout", "ttl", "as_sibling"];
+pub(super) const WRITE: &[&str] = &["level", "w", "n", "timeout", "ttl", "expires_at", "as_sibling"];
 
 impl Parameters {
     /// Reads the parameters of a request; `known` are those of its route.
@@ -93,8 +105,21 @@ impl Parameters {
             "n" => self.consistency.n = replicas(text)?,
             "timeout" => self.timeout = time(text)?,
             "ttl" => self.ttl = time(text)?,
+            // Here a plus sign is more likely that of an offset.
+            "expires_at" => {
+                let unchanged = String::from_utf8_lossy(&decode(value)).into_owned();
+                self.expires_at = Some(format::parse_time(&unchanged).or_else(|_| format::parse_time(text))?);
+            }
+            "renew" => self.renew = time(text)?,
+            "top" => self.top = Some(text.trim().parse().map_err(|_| "expected a number of fields")?),
+            "by" => self.by = Some(text.trim().parse().map_err(|_| "expected a 64-bit integer")?),
+            "confirm" => self.confirm = Some(text.to_owned()),
             "as_sibling" => self.is_sibling = truth(text)?,
             "prefix" => self.prefix = bytes,
+            "start" => self.start = bytes,
+            "end" => self.end = bytes,
+            "reverse" => self.reverse = truth(text)?,
+            "values" => self.values = truth(text)?,
             "limit" => {
                 self.limit = Some(text.parse().ok().filter(|limit| *limit > 0).ok_or("expected a positive integer")?)
             }
@@ -113,7 +138,7 @@ pub(super) fn user_session(headers: &HeaderMap) -> Result<Option<UserSession>, P
     UserSession::from_token(token.to_str().unwrap_or("?")).map(Some).map_err(|error| Problem::of(&error))
 }
 
-fn level(text: &str) -> Result<Level, String> {
+pub(super) fn level(text: &str) -> Result<Level, String> {
     match text.trim().to_ascii_lowercase().as_str() {
         "one" => Ok(Level::One),
         "available" => Ok(Level::Available),
@@ -136,32 +161,59 @@ fn truth(text: &str) -> Result<bool, String> {
     }
 }
 
-/// A key with its bucket.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KeyPath {
-    pub(super) bucket: String,
-    pub(super) key: Bytes,
+/// A path below `/v1/buckets/BUCKET/` or `/v1/buckets/BUCKET/groups/GROUP/`, still percent-encoded. What a bucket has there, a group has, too.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scope<'p> {
+    bucket: &'p str,
+    group: Option<&'p str>,
+    /// What follows, such as `changes` or `keys/KEY`.
+    pub(super) rest: &'p str,
 }
 
-impl KeyPath {
-    /// Reads `/v1/buckets/BUCKET/keys/KEY`. A key may have any bytes, percent-encoded, and slashes as they are.
-    pub(super) fn of(path: &str) -> Result<Self, Problem> {
-        let (bucket, key) =
-            Self::split(path).ok_or_else(|| Problem::invalid("expected the path /v1/buckets/BUCKET/keys/KEY"))?;
-        let key = decode(key);
+impl<'p> Scope<'p> {
+    pub(super) fn of(path: &'p str) -> Option<Self> {
+        let (bucket, rest) = path.strip_prefix("/v1/buckets/")?.split_once('/')?;
+        Some(match rest.strip_prefix("groups/").and_then(|rest| rest.split_once('/')) {
+            Some((group, rest)) => Self { bucket, group: Some(group), rest },
+            None => Self { bucket, group: None, rest },
+        })
+    }
+
+    /// The same for a request that was routed by its path.
+    pub(super) fn routed(uri: &'p Uri) -> Result<Self, Problem> {
+        Self::of(uri.path()).ok_or_else(|| Problem::invalid("expected a path below /v1/buckets/BUCKET"))
+    }
+
+    pub(super) fn bucket(&self) -> Result<String, Problem> {
+        bucket_of(self.bucket)
+    }
+
+    pub(super) fn group(&self) -> Option<Bytes> {
+        self.group.map(decode)
+    }
+
+    /// The key in a path that continues with `collection`, such as `keys/`. It may have any bytes, percent-encoded, and slashes as they are.
+    pub(super) fn key_in(&self, collection: &str) -> Result<KeyPath, Problem> {
+        let expected = || Problem::invalid(format!("expected the path /v1/buckets/BUCKET/{collection}KEY"));
+        let key = decode(self.rest.strip_prefix(collection).ok_or_else(expected)?);
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             let message =
                 format!("a key must be 1 to {KEY_BYTES_MAX} bytes long; this one has {}; nothing was done", key.len());
             return Err(if key.is_empty() { Problem::invalid(message) } else { Problem::new("too_large", message) });
         }
-        Ok(Self { bucket: bucket_of(bucket)?, key })
+        let bucket = self.bucket()?;
+        let address = Address::named(&bucket, self.group().as_deref(), key);
+        address.check().map_err(Failure::from)?;
+        Ok(KeyPath { bucket, address })
     }
+}
 
-    /// The bucket and the key as they stand in a path.
-    pub(super) fn split(path: &str) -> Option<(&str, &str)> {
-        let rest = path.strip_prefix("/v1/buckets/")?;
-        rest.match_indices('/').find_map(|(at, _)| Some((&rest[..at], rest[at..].strip_prefix("/keys/")?)))
-    }
+/// A key, or an item of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct KeyPath {
+    /// The bucket whose properties and rights apply.
+    pub(super) bucket: String,
+    pub(super) address: Address,
 }
 
 /// The bucket in a part of a path.
@@ -200,13 +252,25 @@ mod tests {
 
     use super::{KeyPath, Level, Parameters, READ, WRITE};
 
+    fn key_path(uri: &Uri) -> Result<KeyPath, super::Problem> {
+        super::Scope::routed(uri)?.key_in("keys/")
+    }
+
     #[test]
     fn keys_have_any_bytes_and_slashes() {
-        let key = |path: &str| KeyPath::of(path).map(|path| (path.bucket, path.key.to_vec())).ok();
+        let key =
+            |path: &str| key_path(&path.parse().unwrap()).map(|path| (path.bucket, path.address.key.to_vec())).ok();
         let found = |bucket: &str, key: &[u8]| Some((bucket.to_owned(), key.to_vec()));
         assert_eq!(key("/v1/buckets/carts/keys/ann"), found("carts", b"ann"));
         assert_eq!(key("/v1/buckets/carts/keys/a/b%2Fc%20+%ff"), found("carts", b"a/b/c +\xff"));
         assert_eq!(key("/v1/buckets/c/keys/x/keys/y"), found("c", b"x/keys/y"));
+        assert_eq!(key("/v1/buckets/c/keys/groups/g/keys/k"), found("c", b"groups/g/keys/k"));
+        assert_eq!(key("/v1/buckets/c/groups/keys/keys/a/b"), found("c", b"keys\0a/b"));
+        assert_eq!(key("/v1/buckets/c/groups/a%2Fb/keys/k"), found("c", b"a/b\0k"));
+        for wrong in ["/v1/buckets/c/groups//keys/k", "/v1/buckets/c/groups/a%00b/keys/k", "/v1/buckets/c+/keys/g%00k"]
+        {
+            assert_eq!(key(wrong), None, "{wrong}");
+        }
         for wrong in ["/v1/buckets/a%20b/keys/k", "/v1/buckets/a/keys/", "/v1/buckets/%ff/keys/k"] {
             assert_eq!(key(wrong), None, "{wrong}");
         }

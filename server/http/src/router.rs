@@ -21,12 +21,13 @@ use tokio::task::JoinSet;
 use tower_service::Service;
 
 use super::{
-    Gateway, batch, changes, console, health, keys, listing,
+    Gateway, batch, changes, console, health, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics, operators,
-    parameters::{TRACEPARENT, bucket_of},
+    parameters::{Scope, TRACEPARENT},
     problem::Problem,
     received::received,
+    resources::Resource,
     sessions::{Origin, token_of},
     slots::Kind,
     socket::SocketState,
@@ -57,8 +58,12 @@ fn routes() -> Vec<Route> {
     vec![
         ("get", "/v1/buckets/{bucket}/keys", get(listing::list)),
         ("get", "/v1/buckets/{bucket}/changes", get(changes::watch)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/keys", get(listing::list_group)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/changes", get(changes::watch)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
+        ("put", "/v1/buckets/{bucket}", put(operators::ensure_bucket)),
+        ("delete", "/v1/buckets/{bucket}", delete(operators::drop_bucket)),
         ("get", "/v1/status", get(operators::status)),
         ("get", "/v1/ring", get(operators::ring)),
         ("get", "/v1/ring/transfers", get(operators::transfers)),
@@ -163,10 +168,10 @@ async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Res
         slot = (head.version >= Version::HTTP_2).then(|| gateway.slots.take(kind(head.uri.path()))).transpose()?;
         Ok(())
     });
-    let answered = match admitted {
+    let answered = match admitted.map(|()| Resource::of(head.uri.path())) {
         Err(problem) => Err(problem),
-        Ok(()) if keys::is_key(head.uri.path()) => keys::serve(connection, &head, body).await,
-        Ok(()) => Box::pin(dispatch(connection, &head, body)).await,
+        Ok(Some(resource)) => resource.serve(connection, &head, body).await,
+        Ok(None) => Box::pin(dispatch(connection, &head, body)).await,
     };
     let mut response = answered.unwrap_or_else(IntoResponse::into_response);
     if response.status() == StatusCode::UNAUTHORIZED && !head.headers.contains_key(REQUESTED_WITH) {
@@ -198,9 +203,9 @@ async fn answer(connection: &Rc<Connection>, mut head: Parts, body: Body) -> Res
 }
 
 fn kind(path: &str) -> Kind {
-    match streamed_bucket(path) {
+    match streamed(path) {
         Some(_) => Kind::WatchOrList,
-        None if keys::is_key(path) => Kind::Key,
+        None if Resource::of(path).is_some() => Kind::Key,
         None => Kind::Other,
     }
 }
@@ -232,8 +237,8 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Resu
         _ => {}
     }
     let token = connection.authenticate(headers)?;
-    if let Some(bucket) = streamed_bucket(path).filter(|_| is_read) {
-        let bucket = bucket_of(bucket)?;
+    if let Some(scope) = streamed(path).filter(|_| is_read) {
+        let bucket = scope.bucket()?;
         caller.check(token.as_bytes(), Role::Read, &bucket)?;
         let response = route(connection, head, body).await;
         let is_whole = response.body().size_hint().exact().is_some();
@@ -251,10 +256,9 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Resu
     if is_read { count(connection, head, response).await } else { Ok(response) }
 }
 
-/// The bucket in the path of a list or a watch.
-fn streamed_bucket(path: &str) -> Option<&str> {
-    let (bucket, rest) = path.strip_prefix("/v1/buckets/")?.split_once('/')?;
-    matches!(rest, "keys" | "changes").then_some(bucket)
+/// The path of a list or a watch.
+fn streamed(path: &str) -> Option<Scope<'_>> {
+    Scope::of(path).filter(|scope| matches!(scope.rest, "keys" | "changes"))
 }
 
 /// Counts a complete response until it is sent. Over HTTP/2 it does not wait for memory: hundreds could wait on one connection.
@@ -294,9 +298,8 @@ async fn route(connection: &Connection, head: &Parts, body: Body) -> Response<Bo
 fn trace(gateway: &Gateway, head: &mut Parts) -> Option<TraceSpan> {
     let given = head.headers.get(TRACEPARENT).and_then(|given| given.to_str().ok())?;
     let route = match head.uri.path() {
-        path if keys::is_key(path) => "/v1/buckets/{bucket}/keys/{key}",
-        BATCH => BATCH,
-        _ => return None,
+        BATCH => BATCH.to_owned(),
+        path => Resource::of(path)?.route(Scope::of(path)?.group().is_some()),
     };
     let span = gateway.node.trace(&format!("{} {route}", head.method), given)?;
     let context = HeaderValue::try_from(span.context().to_string()).ok()?;
@@ -360,8 +363,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderName, HeaderValue};
     use serde_json::Value;
 
-    use super::{BATCH, METRICS, OPENAPI, is_from_another_site, is_own_name, routes};
-    use crate::keys::METHODS;
+    use super::{BATCH, METRICS, OPENAPI, Resource, is_from_another_site, is_own_name, routes};
 
     #[test]
     fn every_route_is_described_and_no_other() {
@@ -374,12 +376,16 @@ mod tests {
             })
             .filter(|(method, _)| method != "parameters" && method != "head")
             .collect();
-        let keys = METHODS.map(|method| (method, "/v1/buckets/{bucket}/keys/{key}"));
+        let keys = Resource::ALL.into_iter().flat_map(|resource| {
+            let methods = resource.methods().split(", ").filter(|method| *method != "HEAD");
+            methods
+                .flat_map(move |method| [false, true].map(|in_group| (method.to_lowercase(), resource.route(in_group))))
+        });
         let others = routes().into_iter().map(|(method, path, _)| (method, path));
         let served = others
-            .chain(keys)
             .chain([("post", BATCH), ("get", METRICS)])
             .map(|(method, path)| (method.to_owned(), path.to_owned()))
+            .chain(keys)
             .collect();
         assert_eq!(described, served);
     }

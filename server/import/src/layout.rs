@@ -127,8 +127,6 @@ fn elements(text: &[u8], at: usize, container: Container) -> Recognised {
 fn object(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
     let text = &seen.text[at..];
     let outline = Outline::of(text);
-    // Lines within a record that is written over several must not be taken for records.
-    let usual = &Options::default();
     let is_open = outline.end.is_none() && !seen.is_all && !seen.is_enough;
     // `etcdctl` and the AWS command line write the records into a field.
     let list = outline.fields.iter().find(|(name, _)| name == "kvs" && outline.has("header") || name == "Items");
@@ -173,15 +171,15 @@ fn object(seen: &TextHead<'_>, at: usize, options: &Options) -> Recognised {
                 lines_like(&text[..end], seen, text, options)
             }
             (Some(_), None) if !outline.has_lines => Ok(None),
-            (Some(_), _) if !has_record_line(text, usual) => elements(seen.text, at, Container::Sequence),
+            (Some(_), _) if !has_plain_record_line(text) => elements(seen.text, at, Container::Sequence),
             (None, _) if is_open => Ok(None),
-            (None, _) if outline.has_lines && !has_record_line(text, usual) => {
+            (None, _) if outline.has_lines && !has_plain_record_line(text) => {
                 elements(seen.text, at, Container::Sequence)
             }
             _ => lines(),
         };
     }
-    if has_record_line(text, usual) {
+    if has_plain_record_line(text) {
         return lines();
     }
     let is_header_of_etcd = |name: &str, value: usize| name == "header" && Outline::of(&text[value..]).has("revision");
@@ -297,6 +295,13 @@ fn check_item(text: &[u8], options: &Options) -> Result<(), Refusal> {
 fn has_record_line(text: &[u8], options: &Options) -> bool {
     let mut lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED);
     lines.any(|line| Record::read(line.trim_ascii(), options).is_ok())
+}
+
+/// The same without the user's options, since lines within a record that is written over several must not be taken for
+/// records. For that reason the common field names `counter`, `set` and `map` do not count either.
+fn has_plain_record_line(text: &[u8]) -> bool {
+    let mut lines = text.split(|byte| *byte == b'\n').take(LINES_TRIED);
+    lines.any(|line| Record::parse(line.trim_ascii()).is_ok_and(|record| !record.is_readable))
 }
 
 /// One object per line. If neither the first line nor the next ones are records, they all have the same problem, which

@@ -17,6 +17,7 @@ mod input;
 mod json;
 mod layout;
 mod lines;
+pub mod readable;
 mod record;
 mod table;
 mod windows_1252;

@@ -2,8 +2,10 @@
 //! ```text
 //! {"key":"ann","value":"text"}
 //! {"bucket":"carts","key_base64":"AP8=","value_base64":"AAEC"}
+//! {"bucket":"views","group":"ann","key":"10:00","value":"tea"}   an item of a group; also "group_base64"
 //! {"key":"bob","values":["one","two"]}                       concurrent values; also "values_base64"
 //! {"key":"session","value":"open","expires_unix_ms":1766102400000}
+//! {"key":"tea","counter":3}                                  the content of a counter; also "set" and "map"
 //! ```
 //! Concurrent values share one line, so that a line can be retried and resumed as a whole: its first value replaces
 //! what an interrupted load left behind, and the others are then added as siblings. Bytes that are not UTF-8 are
@@ -20,13 +22,18 @@ use base64::{
     engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT},
 };
 use bytes::Bytes;
-use dynamo::ident::{BUCKET_BYTES_MAX, KEY_BYTES_MAX, is_bucket_name};
+use dynamo::{
+    crdt::Kind,
+    ident::{BUCKET_BYTES_MAX, BUCKET_DEFAULT, KEY_BYTES_MAX, is_bucket_name},
+    operation::Address,
+};
 use serde::{Serializer, ser::SerializeMap};
 use serde_json::value::RawValue;
 
 use crate::{
     Options, exports,
     json::{self, Members},
+    readable,
 };
 
 /// Fields that only a record has: an object with one of them is a record, or an attempt at one.
@@ -46,9 +53,13 @@ const SECONDS: Range<u64> = 1_000_000_000..100_000_000_000;
 pub struct Record {
     /// The bucket, if the file names one.
     pub bucket: Option<String>,
+    /// The group, if the key is the sort key of an item.
+    pub group: Option<Bytes>,
     pub key: Bytes,
     /// At least one; several when they are concurrent.
     pub values: Vec<Value>,
+    /// Whether a counter, set or map stands for its content, and not for the bytes of its state.
+    pub is_readable: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,12 +109,31 @@ impl Record {
         if let Some(seconds) = values.iter().filter_map(|value| value.expires_unix_ms).find(|at| SECONDS.contains(at)) {
             return Err(format!("{EXPIRES} {seconds} appears to be in seconds; use milliseconds: {seconds}000"));
         }
-        Ok(Self { bucket, key, values })
+        Ok(Self { bucket, group: None, key, values, is_readable: false })
+    }
+
+    /// The same record as an item of a group, if there is one and its name is allowed.
+    pub(crate) fn in_group(self, group: Option<Bytes>) -> Result<Self, String> {
+        let record = Self { group, ..self };
+        if record.group.is_some() {
+            record.address().check().map_err(|error| error.to_string())?;
+        }
+        Ok(record)
+    }
+
+    /// Where the record is stored.
+    pub fn address(&self) -> Address {
+        Address::named(self.bucket.as_deref().unwrap_or(BUCKET_DEFAULT), self.group.as_deref(), self.key.clone())
     }
 
     /// Reads an object with the fields of a record.
     fn of(members: &Members<'_>) -> Result<Self, String> {
-        let (mut bucket, mut key, mut values, mut expires) = (None, None, None, None);
+        let (mut bucket, mut group, mut key, mut values, mut expires) = (None, None, None, None, None);
+        let mut is_readable = false;
+        let mut state = |kind, raw| {
+            is_readable = true;
+            readable::encode(kind, raw).map(|state| vec![state])
+        };
         for (name, raw) in members {
             // Spreadsheets and other languages begin names with capitals.
             let name = name.to_ascii_lowercase();
@@ -112,25 +142,34 @@ impl Record {
             }
             let twice = match name.as_str() {
                 "bucket" => bucket.replace(json::string(raw).ok_or("the bucket name is not a string")?).is_some(),
+                "group" => group.replace(json::string(raw).ok_or("the group name is not a string")?.into()).is_some(),
+                "group_base64" => group.replace(decode(&name, raw)?).is_some(),
                 "key" => key.replace(key_text(raw)?).is_some(),
                 "key_base64" => key.replace(decode(&name, raw)?).is_some(),
                 "value" => values.replace(vec![Bytes::from(json::text(raw)?)]).is_some(),
                 "value_base64" => values.replace(vec![decode(&name, raw)?]).is_some(),
                 "values" => values.replace(list(raw, |one| json::text(one).map(Bytes::from))?).is_some(),
                 "values_base64" => values.replace(list(raw, |one| decode(&name, one))?).is_some(),
+                "counter" => values.replace(state(Kind::Counter, raw)?).is_some(),
+                "set" => values.replace(state(Kind::Set, raw)?).is_some(),
+                "map" => values.replace(state(Kind::Map, raw)?).is_some(),
                 EXPIRES => expires.replace(*raw).is_some(),
                 _ => {
                     return Err(format!(
-                        "not a record: unknown field `{name}`; expected bucket, key, key_base64, value, \
-                         value_base64, values, values_base64, {EXPIRES}"
+                        "not a record: unknown field `{name}`; expected bucket, group, group_base64, key, key_base64, \
+                         value, value_base64, values, values_base64, counter, set, map, {EXPIRES}"
                     ));
                 }
             };
             if twice {
                 return Err(match name.as_str() {
                     "key" | "key_base64" => "the record has two keys".into(),
+                    "group" | "group_base64" => "the record has two groups".into(),
                     "bucket" | EXPIRES => format!("{name} appears twice"),
-                    _ => "the record has more than one of value, value_base64, values, values_base64".into(),
+                    _ => {
+                        "the record has more than one of value, value_base64, values, values_base64, counter, set, map"
+                            .into()
+                    }
                 });
             }
         }
@@ -138,7 +177,7 @@ impl Record {
         let values = values.ok_or("the value is missing")?;
         let expiries = expires.map_or(Ok(vec![None; values.len()]), |raw| expiries(raw, values.len()))?;
         let values = values.into_iter().zip(expiries).map(|(bytes, expires_unix_ms)| Value { bytes, expires_unix_ms });
-        Self::checked(bucket, key, values.collect())
+        Self { is_readable, ..Self::checked(bucket, key, values.collect())? }.in_group(group)
     }
 
     /// Reads an object of another format; the user has named the field with its key.
@@ -175,23 +214,36 @@ impl Record {
         Self::checked(bucket, key.into(), vec![Value { bytes: value.into(), expires_unix_ms }])
     }
 
+    /// The kind and the JSON text of a readable counter, set or map.
+    pub fn content(&self) -> Option<(Kind, String)> {
+        match self.values.as_slice() {
+            [only] if self.is_readable => readable::decode(&only.bytes),
+            _ => None,
+        }
+    }
+
     pub fn write(&self, out: &mut impl Write) -> io::Result<()> {
         let mut writer = serde_json::Serializer::new(&mut *out);
         let mut fields = writer.serialize_map(None)?;
         if let Some(bucket) = &self.bucket {
             fields.serialize_entry("bucket", bucket)?;
         }
-        match std::str::from_utf8(&self.key) {
-            Ok(text) => fields.serialize_entry("key", text)?,
-            Err(_) => fields.serialize_entry("key_base64", &STANDARD.encode(&self.key))?,
+        for (name, bytes) in self.group.iter().map(|group| ("group", group)).chain([("key", &self.key)]) {
+            match std::str::from_utf8(bytes) {
+                Ok(text) => fields.serialize_entry(name, text)?,
+                Err(_) => fields.serialize_entry(&format!("{name}_base64"), &STANDARD.encode(bytes))?,
+            }
         }
         let texts: Result<Vec<&str>, _> = self.values.iter().map(|value| std::str::from_utf8(&value.bytes)).collect();
         let encoded = || self.values.iter().map(|value| STANDARD.encode(&value.bytes)).collect::<Vec<_>>();
-        match texts {
-            Ok(texts) if texts.len() == 1 => fields.serialize_entry("value", texts[0])?,
-            Ok(texts) => fields.serialize_entry("values", &texts)?,
-            Err(_) if self.values.len() == 1 => fields.serialize_entry("value_base64", &encoded()[0])?,
-            Err(_) => fields.serialize_entry("values_base64", &encoded())?,
+        match (self.content(), texts) {
+            (Some((kind, content)), _) => {
+                fields.serialize_entry(&kind.to_string(), &RawValue::from_string(content)?)?
+            }
+            (None, Ok(texts)) if texts.len() == 1 => fields.serialize_entry("value", texts[0])?,
+            (None, Ok(texts)) => fields.serialize_entry("values", &texts)?,
+            (None, Err(_)) if self.values.len() == 1 => fields.serialize_entry("value_base64", &encoded()[0])?,
+            (None, Err(_)) => fields.serialize_entry("values_base64", &encoded())?,
         }
         let expiries: Vec<Option<u64>> = self.values.iter().map(|value| value.expires_unix_ms).collect();
         match expiries.as_slice() {
@@ -215,7 +267,7 @@ fn is_left_out(name: &str, raw: &RawValue, members: &Members<'_>) -> bool {
         let is_other = |other: &str| other.len() > name.len() && other.to_ascii_lowercase().starts_with(name);
         members.iter().any(|(other, raw)| is_other(other) && raw.get() != NULL)
     };
-    let is_known = RECORD_FIELDS.contains(&name) || matches!(name, "bucket" | EXPIRES);
+    let is_known = RECORD_FIELDS.contains(&name) || matches!(name, "bucket" | "group" | "group_base64" | EXPIRES);
     raw.get() == NULL && is_known && (!matches!(name, "key" | "value") || has_other_form())
 }
 

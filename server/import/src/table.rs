@@ -34,6 +34,7 @@ pub(crate) struct Columns {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Role {
     Bucket,
+    Group,
     Key,
     KeyBase64,
     Value,
@@ -150,6 +151,7 @@ fn roles(names: &[String], options: &Options) -> Result<Option<Vec<Role>>, Refus
     }
     let known = |name: &String| match name.to_ascii_lowercase().as_str() {
         "bucket" => Some(Role::Bucket),
+        "group" => Some(Role::Group),
         "key" => Some(Role::Key),
         "key_base64" => Some(Role::KeyBase64),
         "value" => Some(Role::Value),
@@ -248,6 +250,7 @@ impl Columns {
 
     fn filled(&self, fields: &[&[u8]]) -> Result<Record, String> {
         let (mut bucket, mut key, mut value, mut expires, mut parts) = (None, None, None, None, Vec::new());
+        let mut group = None;
         let named = self.roles.iter().rposition(|role| *role != Role::Empty).map_or(0, |last| last + 1);
         if fields.len() < named || fields[self.roles.len().min(fields.len())..].iter().any(|field| !field.is_empty()) {
             let (has, names) = (fields.len(), self.roles.len());
@@ -260,6 +263,7 @@ impl Columns {
             let text = || std::str::from_utf8(field).map_err(|_| record::not_utf8(field));
             match role {
                 Role::Bucket => bucket = Some(text()?.to_owned()).filter(|name| !name.is_empty()),
+                Role::Group => group = Some(unrounded(text()?)?).filter(|name| !name.is_empty()),
                 Role::Key => key = Some(unrounded(text()?)?),
                 Role::KeyBase64 => key = Some(record::decode_text("key_base64", text()?)?),
                 Role::Value => value = Some(Bytes::from(text()?.to_owned())),
@@ -277,7 +281,8 @@ impl Columns {
             }
         }
         let bytes = value.unwrap_or_else(|| format!("{{{}}}", parts.join(",")).into());
-        Record::checked(bucket, key.unwrap_or_default(), vec![Value { bytes, expires_unix_ms: expires }])
+        Record::checked(bucket, key.unwrap_or_default(), vec![Value { bytes, expires_unix_ms: expires }])?
+            .in_group(group)
     }
 }
 

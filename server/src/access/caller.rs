@@ -13,7 +13,7 @@ use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
     condition::Condition,
     ident::is_bucket_name,
-    layout::Layout,
+    layout::{Layout, bucket_of, bucket_of_str},
     operation::{Action, ErrorCode, Failure, Operation},
 };
 use schema::convert::{UsersRequest, operation_bytes};
@@ -193,19 +193,26 @@ impl Caller {
     /// Refuses a page of keys or changes of a bucket, or of all, if the caller may not read them. Limits do not refuse it: a scan
     /// would miss keys, and a watch changes.
     pub(crate) fn admit_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.check(Role::Read, bucket.unwrap_or("*"))?;
+        self.check_page(bucket)?;
         self.registration.client().count(1, 0);
         Ok(())
     }
 
-    /// Counts the bytes of the values that the caller receives, with their buckets if they count for limits.
+    /// Whether the caller may read what is stored under a name, or under all.
+    pub(crate) fn check_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
+        self.check(Role::Read, bucket.map_or("*", bucket_of_str))
+    }
+
+    /// Counts the bytes of the values that the caller receives, with their stored bucket names if they count for limits.
     pub(crate) fn note_read(&self, buckets: &[Bytes], bytes: impl Iterator<Item = u64> + Clone) {
         self.registration.client().count(0, bytes.clone().sum());
         if !buckets.is_empty() {
             let snapshot = Arc::clone(&self.snapshot.borrow());
-            let mut read: BTreeMap<&Bytes, u64> = BTreeMap::new();
-            buckets.iter().zip(bytes).for_each(|(bucket, bytes)| *read.entry(bucket).or_default() += bytes);
-            let read: Vec<(Bytes, u64)> = read.into_iter().map(|(bucket, bytes)| (bucket.clone(), bytes)).collect();
+            let mut read: BTreeMap<Bytes, u64> = BTreeMap::new();
+            for (name, bytes) in buckets.iter().zip(bytes) {
+                *read.entry(name.slice_ref(bucket_of(name))).or_default() += bytes;
+            }
+            let read: Vec<(Bytes, u64)> = read.into_iter().collect();
             self.access.rates.owe(&snapshot.table, self.table_name(&snapshot), &read);
         }
     }
@@ -215,14 +222,14 @@ impl Caller {
             Action::Get { .. } => Role::Read,
             Action::Put { .. } | Action::Delete { .. } => Role::Write,
         };
-        // An increment returns the number.
-        if let Some(Condition::Increment(_)) = Condition::of(&operation.action) {
-            self.check_role(snapshot, Role::Read, &operation.address.bucket)?;
+        // An increment returns the number, and a touch what a read without values does.
+        if let Some(Condition::Increment(_) | Condition::Touch) = Condition::of(&operation.action) {
+            self.check_role(snapshot, Role::Read, operation.address.bucket_name())?;
         }
-        self.check_role(snapshot, role, &operation.address.bucket)
+        self.check_role(snapshot, role, operation.address.bucket_name())
     }
 
-    fn check_role(&self, snapshot: &Snapshot, role: Role, bucket: &Bytes) -> Result<(), Failure> {
+    fn check_role(&self, snapshot: &Snapshot, role: Role, bucket: &[u8]) -> Result<(), Failure> {
         let mut last = self.last.borrow_mut();
         let known = last.as_ref().filter(|(of, name, _)| *of == role && name == bucket).map(|(_, _, may)| *may);
         let may = known.unwrap_or_else(|| {

@@ -9,6 +9,8 @@ use std::{
 
 use dynamo::{
     access::{AccessTable, ENTRIES_MAX, User},
+    condition::Condition,
+    crdt::update::Update,
     ident::StoreKey,
     layout::View,
     operation::{Action, ErrorCode, Failure, Operation},
@@ -46,7 +48,8 @@ pub(crate) struct Stored {
 
 impl Access {
     /// Refuses writes that would grow a bucket that stores as much here as it may, if this node is an owner of their keys. Deletes
-    /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone.
+    /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone. An update that
+    /// only removes counts as a delete. So does a touch, which in a strong bucket stores a record even for an absent key.
     pub(crate) fn refuse_for_full_buckets(&self, operations: &mut [Result<Operation, Failure>], known: &RingSnapshot) {
         let snapshot = self.snapshot();
         if !snapshot.limits_storage {
@@ -57,12 +60,11 @@ impl Access {
             if let Ok(Operation { address, action: action @ (Action::Put { .. } | Action::Delete { .. }), .. }) =
                 operation
             {
-                let name = String::from_utf8_lossy(&address.bucket);
+                let name = String::from_utf8_lossy(address.bucket_name());
                 let partition = layout.partition(&address.store_key.id());
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
                     && let Some(full) = self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name))
-                    && (matches!(action, Action::Put { .. })
-                        || self.is_absent(address.store_key, layout.view(partition)))
+                    && (!adds_nothing(action) || self.is_absent(address.store_key, layout.view(partition)))
                 {
                     *operation = Err(full);
                 }
@@ -146,6 +148,17 @@ impl<T: Clone> Recent<T> {
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, (Instant, T)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn adds_nothing(action: &Action) -> bool {
+    match action {
+        Action::Put { value, .. } => {
+            Condition::of(action) == Some(Condition::Touch)
+                || Condition::is_update(action) && Update::decode(value).is_some_and(|update| update.only_removes())
+        }
+        Action::Delete { .. } => true,
+        Action::Get { .. } => false,
     }
 }
 

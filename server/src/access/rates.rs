@@ -50,16 +50,15 @@ impl Rates {
             return Ok(());
         }
         let mut buckets: HashMap<Bytes, (u64, u64)> = HashMap::new();
-        for operation in operations.iter().flatten() {
-            let (count, bytes) = buckets.entry(operation.address.bucket.clone()).or_default();
+        for operation @ Operation { address, .. } in operations.iter().flatten() {
+            let (count, bytes) = buckets.entry(address.bucket.slice_ref(address.bucket_name())).or_default();
             (*count, *bytes) = (*count + 1, *bytes + operation_bytes(operation) as u64);
         }
         for (bucket, used) in buckets {
             let name = String::from_utf8_lossy(&bucket).into_owned();
             let limits = table.bucket_limits(&name);
             if let Err(failure) = self.charge(Subject::Bucket(name), &limits, used, now) {
-                let is_refused =
-                    |one: &&mut Result<Operation, Failure>| matches!(one, Ok(one) if one.address.bucket == bucket);
+                let is_refused = |one: &&mut Result<Operation, Failure>| matches!(one, Ok(one) if one.address.bucket_name() == bucket);
                 operations.iter_mut().filter(is_refused).for_each(|one| *one = Err(failure.clone()));
             }
         }

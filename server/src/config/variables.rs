@@ -9,9 +9,11 @@ use super::{
 const PREFIX: &str = "QUORATE_";
 
 /// Variables with this prefix that are not settings of a node: those of commands and of this repository's tests.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 8] = [
     "QUORATE_CONFIG",
     "QUORATE_ENDPOINTS",
+    "QUORATE_URL",
+    "QUORATE_TOKEN",
     "QUORATE_OUTPUT",
     "QUORATE_LOCK_TOKEN",
     "QUORATE_BINARY",

@@ -143,14 +143,10 @@ impl Membership {
         known.me.map_or(Ok(()), |me| self.store.adopt(&known.ring, me).map(drop))
     }
 
-    /// Whether this node has all data of a partition, so that a single replica may answer for it: it has received everything since it
-    /// became an owner, or was an owner all along.
+    /// Whether this node has all data of a partition, so that a single replica may answer for it: see [`PartitionStatus::is_complete`].
     pub(crate) fn is_complete(&self, known: &RingSnapshot, partition: u32) -> bool {
-        let bits = known.layout().partition_bits;
-        let Some(row) = self.store.partition_status(bits, partition).filter(|row| !row.is_moved) else { return false };
-        let configurations = known.ring.configurations(&row.view.first_key().id(), &row.view);
-        let oldest = configurations.and_then(|sets| sets.into_iter().next());
-        row.full_epoch >= row.view.hi || oldest.is_some_and(|set| known.me.is_some_and(|me| set.owners.contains(&me)))
+        let row = self.store.partition_status(known.layout().partition_bits, partition);
+        known.me.zip(row).is_some_and(|(me, row)| row.is_complete(me, &known.ring))
     }
 
     /// Whether a layout in this node's store lists it as a member. If the newest one does not, it has left or was replaced, and can't

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::Layout,
+    layout::{BucketProperties, Layout},
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
@@ -62,11 +62,19 @@ pub(crate) async fn commit(
             plan.summary.below_quorum, plan.summary.orphaned
         )));
     }
-    decide(node, peers, layout, &plan).await
+    let decided = decide(node, peers, layout, &plan).await?;
+    // The request carries the new epoch, so its receivers fetch the layout without waiting for gossip.
+    if let Err(failure) = collect_reports(node, peers).await {
+        tracing::debug!(why = %failure.message, "could not notify the other nodes of the committed layout; gossip will propagate it");
+    }
+    Ok(decided)
 }
 
-/// Has the properties of a bucket decided by themselves; the result has no changes if it has them already. That waits for no operator, but
-/// would outdate an operator's plan: so it is refused while anything is staged.
+/// Has the properties of a bucket decided by themselves; the result has no changes if it has them already. The caller announces the
+/// layout ([`super::rollout`]).
+///
+/// Staged changes stay staged, but the operator's plan is outdated. So while anything is staged, a bucket may only get its first
+/// properties, which applications do when they start.
 pub(crate) async fn set_bucket(
     node: &Arc<Membership>,
     peers: &impl RingCalls,
@@ -79,6 +87,7 @@ pub(crate) async fn set_bucket(
     for _ in 0..BUCKET_ATTEMPTS {
         let gathered = collect_reports(node, peers).await?;
         catch_up(node, gathered.epoch()).await;
+        let _turn = node.bucket_turn.lock().await;
         let ring = node.ring();
         let current = ring.newest().bucket(&name);
         if current == properties {
@@ -88,7 +97,11 @@ pub(crate) async fn set_bucket(
             let message = format!("the properties of {name} were changed concurrently; nothing was done");
             return Err(Failure::with_message(ErrorCode::Conflict, message));
         }
-        if !gathered.staged.pending(ring.newest()).is_empty() {
+        let is_in_the_way = |change: &Change| {
+            current != BucketProperties::default()
+                || matches!(change, Change::Bucket { name: other, .. } if *other == name)
+        };
+        if gathered.staged.pending(ring.newest()).iter().any(is_in_the_way) {
             let message = "ring changes are staged; nothing was done. Try again after an operator has committed or cleared \
                  them";
             return Err(refused(message.to_owned()));
@@ -124,12 +137,12 @@ async fn decide(
         upgrading::require(node, peers, Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
     match propose(node, peers, Arc::clone(&layout), &plan.layout).await? {
-        ProposalOutcome::Decided(decided) => conclude(node, peers, &decided, false).await,
+        ProposalOutcome::Decided(decided) => Ok(conclude(node, &decided, false).await),
         // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become
         // stable.
         ProposalOutcome::Conflict(decided) => {
             let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, &plan.layout);
-            conclude(node, peers, &decided, is_other).await
+            Ok(conclude(node, &decided, is_other).await)
         }
         unknown @ ProposalOutcome::Unknown => Err(Failure {
             retryable: true,
@@ -165,24 +178,15 @@ async fn same_plan(ring: &Arc<Ring>, gathered: &MemberReports, commit: &CommitRe
     Err(refused(message))
 }
 
-/// Applies a decided layout, and announces it to the other nodes.
-async fn conclude(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    decided: &Arc<Layout>,
-    is_conflict: bool,
-) -> Result<CommitResult, Failure> {
+/// Applies a decided layout.
+async fn conclude(node: &Arc<Membership>, decided: &Arc<Layout>, is_conflict: bool) -> CommitResult {
     let (taker, layout) = (Arc::clone(node), Layout::clone(decided));
     // This waits for the disk. If it fails here, the layout stays decided and is fetched again.
     let taken = tokio::task::spawn_blocking(move || taker.apply_layout(layout)).await;
     if let Ok(Err(failure)) = taken {
         tracing::warn!(epoch = decided.epoch, why = %failure.message, "the layout is committed, but this node could not apply it yet");
     }
-    // The request carries the new epoch, so its receivers fetch the layout without waiting for gossip.
-    if let Err(failure) = collect_reports(node, peers).await {
-        tracing::debug!(why = %failure.message, "could not notify the other nodes of the committed layout; gossip will propagate it");
-    }
-    Ok(decision(node, decided, is_conflict))
+    decision(node, decided, is_conflict)
 }
 
 fn decision(node: &Membership, decided: &Layout, is_conflict: bool) -> CommitResult {

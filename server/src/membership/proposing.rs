@@ -19,6 +19,9 @@ use crate::clock::jitter;
 /// How long the acceptors may take to decide: several attempts of several round trips and writes to a disk. An operator waits for it.
 const PROPOSAL_TIME_MS: u64 = 5_000;
 
+/// The pauses before an acceptor that is behind is asked again; together less than [`dynamo::proposer::RESEND_MS`].
+const BEHIND_PAUSES_MS: [u64; 6] = [2, 4, 8, 16, 32, 64];
+
 /// The answer of an acceptor, or a layout that was fetched.
 enum Said {
     Answer { from: NodeIndex, ballot: Ballot, answer: AcceptorReply },
@@ -82,7 +85,7 @@ async fn ask(node: &Arc<Membership>, peers: &impl RingCalls, parent: &Layout, ef
         let ballot = request.ballot;
         match acceptor_node(node, parent, to) {
             AcceptorNode::Me => answered(to, ballot, node.answer_proposer(request).await),
-            AcceptorNode::Other(member) => answered(to, ballot, peers.vote(member, &request).await),
+            AcceptorNode::Other(member) => answered(to, ballot, vote_when_current(peers, member, &request).await),
             AcceptorNode::NoMember => Said::Nothing,
         }
     };
@@ -103,6 +106,22 @@ async fn ask(node: &Arc<Membership>, peers: &impl RingCalls, parent: &Layout, ef
         },
         Effect::Done(_) => Said::Nothing,
     }
+}
+
+/// An acceptor that lacks the parent layout fetches it within milliseconds. Asking again before the proposer would lets layouts follow
+/// each other quickly, as when several buckets are created at once.
+async fn vote_when_current(
+    peers: &impl RingCalls,
+    member: &Member,
+    request: &BallotRequest,
+) -> Result<AcceptorReply, Failure> {
+    for pause_ms in BEHIND_PAUSES_MS {
+        match peers.vote(member, request).await {
+            Ok(AcceptorReply::Behind(_)) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+            answer => return answer,
+        }
+    }
+    peers.vote(member, request).await
 }
 
 enum AcceptorNode<'a> {

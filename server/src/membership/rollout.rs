@@ -21,10 +21,12 @@ use crate::name_list::subject;
 /// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// The pause between rounds grows by the first of these up to the second: an idle member applies a layout within milliseconds.
+const POLL_STEP: Duration = Duration::from_millis(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// How often a member that does not answer is asked to confirm a strong bucket: one that is merely busy may miss a round.
-const SILENT_ROUNDS: usize = 2;
+const SILENT_ROUNDS: u32 = 2;
 
 /// Waits for the members after a commit, if its layout changes buckets.
 pub(crate) async fn confirm_commit(
@@ -71,7 +73,7 @@ pub(crate) async fn confirm(
         if Instant::now() >= until || (behind.is_empty() && rounds >= SILENT_ROUNDS) {
             break format!("{} not confirmed it", subject(&[behind, silent].concat(), "has", "have"));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL.min(POLL_STEP * rounds)).await;
     };
     let Some(bucket) = strong else {
         tracing::warn!(epoch, %why, "some members may still be using the previous bucket properties");

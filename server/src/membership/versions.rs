@@ -11,7 +11,7 @@ use dynamo::{
     layout::{Layout, Member},
     operation::{ErrorCode, Failure},
     settings::Settings,
-    upgrade::{ClusterVersion, NodeVersions, RaiseStep, agreed},
+    upgrade::{ClusterVersion, Feature, NodeVersions, RaiseStep, agreed},
 };
 use schema::convert::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest};
 use store::{OpenError, Store};
@@ -55,6 +55,27 @@ impl Versions {
 impl Membership {
     pub(crate) fn own_versions(&self) -> NodeVersions {
         *self.versions.own.borrow()
+    }
+
+    /// Fails unless this node knows that the cluster version has a feature. A prepared node only has to hear from the other members,
+    /// as just after a cluster was founded, so its error is one that clients wait out.
+    pub(crate) fn check_enabled(&self, feature: Feature) -> Result<(), Failure> {
+        let (own, version) = (self.own_versions(), feature.since());
+        if own.cluster >= version {
+            return Ok(());
+        }
+        let (code, advice) = match own.prepared >= version {
+            true => (
+                ErrorCode::Unavailable,
+                "It rises once every member has confirmed it; retry, or see `quorate upgrade status`",
+            ),
+            false => (ErrorCode::Unsupported, "Upgrade every node, then run `quorate upgrade finalize`"),
+        };
+        let current = own.cluster;
+        let message = format!(
+            "{feature} need cluster version {version}, but the cluster has version {current}; nothing was done. {advice}"
+        );
+        Err(Failure::with_message(code, message))
     }
 
     /// Completes when a peer that was admitted while this node had the versions `before` has to shake hands again.
@@ -199,7 +220,7 @@ impl Membership {
     }
 
     /// Blocks if the version rises.
-    pub(super) fn raise_version(&self, version: ClusterVersion) -> Result<(), Failure> {
+    pub(crate) fn raise_version(&self, version: ClusterVersion) -> Result<(), Failure> {
         if version > self.own_versions().cluster {
             self.edit_settings(None, |settings| settings.raise(version))?;
         }

@@ -79,6 +79,9 @@ impl Node {
         // The founders of a ring need no way back. It has their version as soon as they have all met.
         if is_founder {
             membership.prepare_directory(config.cluster.version).map_err(ServeError::Version)?;
+            if config.founders_have_same_release {
+                membership.raise_version(config.cluster.version).map_err(ServeError::Version)?;
+            }
         }
         if let Err(failure) = membership.advance_version() {
             tracing::warn!("{}", failure.message);

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use dynamo::{
-    ident::{StoreKey, is_bucket_name},
+    ident::{StoreKey, is_bucket_name, is_stored_name},
     layout::{Layout, View},
     operation::{ErrorCode, Failure},
     reap::{self, NodeState, Reply, Request, Scope, confirms},
@@ -110,7 +110,7 @@ fn scope(bucket: Option<String>, key: Option<Vec<u8>>) -> Result<Scope, Failure>
     match (bucket, key) {
         (None, None) => Ok(Scope::All),
         (Some(bucket), None) if is_bucket_name(bucket.as_bytes()) => Ok(Scope::Bucket(bucket)),
-        (Some(bucket), Some(key)) if is_bucket_name(bucket.as_bytes()) => {
+        (Some(bucket), Some(key)) if is_stored_name(bucket.as_bytes()) => {
             Ok(Scope::Key(StoreKey::of(bucket.as_bytes(), &key)))
         }
         (_, _) => Err(Failure::new(ErrorCode::InvalidRequest, "bucket: not a valid bucket name; nothing was done")),

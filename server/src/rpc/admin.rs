@@ -20,6 +20,7 @@ use dynamo::{
 };
 use schema::{
     admin_capnp::{admin, plan_reply},
+    bucket_report::{DropRequest, UsageRequest},
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
         InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, TokenOnly,
@@ -35,7 +36,6 @@ use wire::ConnectionHandle;
 use super::{Arrival, unreadable};
 use crate::{
     access::{Caller, audit, describe, hide_from},
-    bucket_report::{DropRequest, UsageRequest},
     buckets::BucketPages,
     cluster_settings::SettingsAction,
     compact_report::{CompactReport, CompactRequest},

@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
+    ident::{is_items_name, user_key},
     layout::{Member, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
     replica::Refusal,
@@ -20,6 +21,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
+use super::listing::needs_groups;
 use crate::{clock::wall_ms, membership::RingSnapshot, worker::NodeParts};
 
 /// The longest that a leaving node holds a request. Its readers have to see it fenced before it is gone, or it leaves a gap.
@@ -59,7 +61,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             departed: departed(node, &known),
             ..ChangesPage::default()
         };
-        fill(&mut page, &writes, asked);
+        fill(&mut page, &writes, asked)?;
         let is_wanted = !page.changes.is_empty() || asked.log != log || page.from > asked.after;
         (from, reached) = (ReadFrom::After(page.next), page.next);
         if is_wanted || (page.next >= last && !is_appended(&mut newest, &mut rings, until).await) {
@@ -108,19 +110,23 @@ pub(super) fn check(watch_bytes: u64) -> Result<(), Failure> {
 }
 
 /// Adds the writes that match, and ends the page early if they exceed the size of a reply.
-fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) {
-    let matches = |change: &&StoredChange| {
-        asked.bucket.as_ref().is_none_or(|bucket| *bucket.as_bytes() == *change.bucket)
-            && change.key.starts_with(&asked.prefix)
+fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRequest) -> Result<(), Failure> {
+    let matches = |change: &&StoredChange| match &asked.bucket {
+        Some(bucket) => *bucket.as_bytes() == *change.bucket && change.key.starts_with(&asked.prefix),
+        None => user_key(&change.bucket, &change.key).starts_with(&asked.prefix),
     };
     let mut bytes = 0;
     for (position, write) in writes {
         let Some(change) = write.change().filter(matches) else { continue };
+        if asked.bucket.is_none() && !asked.with_groups && is_items_name(&change.bucket) {
+            return Err(needs_groups("watch"));
+        }
         bytes += change.bytes();
         if bytes > CHANGES_BYTES_MAX && !page.changes.is_empty() {
             page.next = position - 1;
-            return;
+            break;
         }
         page.changes.push(StoredChange { position: *position, ..change.clone() });
     }
+    Ok(())
 }

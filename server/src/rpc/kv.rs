@@ -5,30 +5,25 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use capnp::Error;
 use dynamo::{
-    access::Role,
-    hlc,
-    ident::StoreKey,
+    group::{OwnerList, Query},
+    ident::is_items_name,
     operation::{ErrorCode, Failure, Operation, Reply},
-    record,
-    ring::Ring,
+    upgrade::Feature,
 };
 use schema::{
     common_capnp::request_header,
     convert::{
-        ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanKey, ScanPage, StoredChange, TraceContext,
-        decode_delete, decode_get, decode_operations, decode_put, decode_scan, encode_changes_page, encode_delta,
-        encode_failure, encode_replies, encode_reply, encode_ring, encode_scan_page, encode_status,
+        ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanPage, StoredChange, TraceContext,
+        decode_delete, decode_get, decode_list_query, decode_operations, decode_put, decode_scan, encode_changes_page,
+        encode_delta, encode_failure, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page,
+        encode_status,
     },
     kv_capnp::kv,
 };
 use wire::ConnectionHandle;
 
-use super::{Arrival, changes, list_length, status};
-use crate::{
-    clock::wall_ms,
-    worker::{AdmissionLimit, Begun, Intake, Terms, refusal},
-};
-use store::ScanChunk;
+use super::{Arrival, changes, list_length, listing, status};
+use crate::worker::{AdmissionLimit, Begun, Intake, Terms, refusal};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;
@@ -107,6 +102,9 @@ impl Kv {
         if let Some(caller) = &self.intake.caller {
             caller.admit_page(asked.bucket.as_deref())?;
         }
+        if asked.bucket.as_ref().is_some_and(|name| is_items_name(name.as_bytes())) {
+            self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
+        }
         Ok(asked)
     }
 
@@ -114,7 +112,7 @@ impl Kv {
     async fn next_changes(&self, asked: &ChangesRequest) -> Result<ChangesPage, Failure> {
         let page = changes::next_page(&self.intake.driver.node, asked).await?;
         if let Some(caller) = &self.intake.caller {
-            caller.check(Role::Read, asked.bucket.as_deref().unwrap_or("*"))?;
+            caller.check_page(asked.bucket.as_deref())?;
         }
         Ok(page)
     }
@@ -123,69 +121,16 @@ impl Kv {
         if let Some(caller) = &self.intake.caller {
             caller.admit_page(scan.bucket.as_deref())?;
         }
-        let known = self.intake.driver.ring_snapshot();
-        let layout = known.layout();
-        check_numbering(&known.ring, epoch)?;
-        if scan.partition >= layout.partitions() {
-            return Err(Failure::with_message(
-                ErrorCode::InvalidRequest,
-                format!("partition: {} of {}; fetch the ring", scan.partition, layout.partitions()),
-            ));
+        listing::scan_page(&self.intake.driver, epoch, scan)
+    }
+
+    async fn owner_list(&self, header: RequestHeader, query: Query) -> Result<OwnerList, Failure> {
+        if let Some(caller) = &self.intake.caller {
+            caller.admit_page(Some(&query.bucket))?;
         }
-        let owners: Vec<_> = layout.owners(scan.partition).collect();
-        if !known.me.is_some_and(|me| owners.contains(&me)) {
-            let message = "this node does not own the partition; scan it on one of its owners";
-            return Err(Failure { owners, retryable: true, ..Failure::new(ErrorCode::StaleView, message) });
-        }
-        if !self.intake.driver.node.membership.is_complete(&known, scan.partition) {
-            let message = "this node is still receiving the partition; scan it on another owner";
-            let owners = owners.into_iter().filter(|owner| Some(*owner) != known.me).collect();
-            return Err(Failure { owners, retryable: true, ..Failure::new(ErrorCode::Unavailable, message) });
-        }
-        let after = match scan.cursor.len() {
-            0 => None,
-            _ => Some(StoreKey(
-                scan.cursor[..]
-                    .try_into()
-                    .map_err(|_| Failure::new(ErrorCode::InvalidRequest, "cursor: not issued by this node"))?,
-            )),
-        };
-        let chunk = self
-            .intake
-            .driver
-            .node
-            .store
-            .snapshot()
-            .scan(scan.partition, layout.partition_bits, after)
-            .map_err(|error| Failure::with_message(ErrorCode::Corrupt, error.to_string()))?;
-        self.intake.driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
-        let mut page = ScanPage::default();
-        let mut last = StoreKey([0; 32]);
-        let now = hlc::clock_of(wall_ms());
-        for (key, record) in &chunk.records {
-            let Ok(summary) = record::summary(key, record) else { continue };
-            let live = summary.live_at(now);
-            let is_wanted = scan.bucket.as_ref().is_none_or(|bucket| *bucket.as_bytes() == *summary.bucket)
-                && (scan.with_tombstones || live > 0);
-            if !is_wanted {
-                continue;
-            }
-            if page.keys.len() >= scan.limit as usize {
-                page.unreadable = unreadable_until(&chunk, Some(last));
-                return Ok(page);
-            }
-            last = *key;
-            page.keys.push(ScanKey {
-                bucket: record.slice_ref(summary.bucket),
-                key: record.slice_ref(summary.key),
-                siblings: u16::try_from(live).unwrap_or(u16::MAX),
-                value_bytes: summary.value_bytes,
-            });
-            page.cursor = Bytes::copy_from_slice(&key.0);
-        }
-        page.unreadable = unreadable_until(&chunk, None);
-        page.cursor = chunk.next.map_or_else(Bytes::new, |next| Bytes::copy_from_slice(&next.0));
-        Ok(page)
+        self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
+        let _admitted = self.intake.quota.admit(1)?;
+        listing::owner_list(&self.intake.driver, &header, query).await
     }
 }
 
@@ -197,9 +142,9 @@ impl kv::Server for Kv {
         let decode = |value_bytes_max| {
             let mut decoded = decode_operations(operations, value_bytes_max)?;
             if request.get_can_stamp() {
-                arrival
-                    .driver
-                    .ask_for_stamps(&mut decoded, request.get_header().map_or(0, |header| header.get_epoch()));
+                let epoch = request.get_header().map_or(0, |header| header.get_epoch());
+                arrival.driver.ask_for_stamps(&mut decoded, epoch);
+                arrival.driver.refuse_unknown_strong(&mut decoded, epoch);
             }
             Ok(decoded)
         };
@@ -298,6 +243,22 @@ impl kv::Server for Kv {
         Ok(())
     }
 
+    async fn list(self: Rc<Self>, params: kv::ListParams, mut wire: kv::ListResults) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.intake.driver);
+        let request = params.get()?.get_request()?;
+        let (header, query) = (RequestHeader::decode(request.get_header()), decode_list_query(request));
+        drop(params);
+        let list = async {
+            arrival.lifecycle().check_welcome()?;
+            self.owner_list(header?, query?).await
+        };
+        let list = list.await;
+        let mut reply = wire.get().init_reply();
+        arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
+        encode_owner_list(reply, &list);
+        Ok(())
+    }
+
     async fn changes(self: Rc<Self>, params: kv::ChangesParams, mut wire: kv::ChangesResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.intake.driver);
         let request = params.get()?.get_request()?;
@@ -326,27 +287,6 @@ impl kv::Server for Kv {
         encode_status(wire.get().init_reply(), &status);
         Ok(())
     }
-}
-
-/// Checks that partitions have the same numbers in the caller's layout as in the newest one; epoch 0 means that the caller does not say.
-/// With other numbers a scan would silently miss a part of the keys.
-fn check_numbering(ring: &Ring, epoch: u64) -> Result<(), Failure> {
-    let bits = ring.layout(epoch).map(|layout| layout.partition_bits);
-    if epoch == 0 || epoch == ring.epoch() || bits == Some(ring.newest().partition_bits) {
-        return Ok(());
-    }
-    let message = format!(
-        "the number of partitions may differ between epoch {} and epoch {epoch}; fetch the ring and start the scan again",
-        ring.epoch()
-    );
-    Err(Failure { retryable: true, ..Failure::with_message(ErrorCode::StaleView, message) })
-}
-
-/// The number of keys of a chunk (up to `last`, or all) that are left out because their records are damaged. Their buckets can't be read
-/// either, so they count for every bucket.
-fn unreadable_until(chunk: &ScanChunk, last: Option<StoreKey>) -> u32 {
-    let unreadable = chunk.unreadable.iter().filter(|key| last.is_none_or(|last| **key <= last));
-    u32::try_from(unreadable.count()).unwrap_or(u32::MAX)
 }
 
 /// The reply of a single operation.

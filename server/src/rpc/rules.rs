@@ -43,6 +43,7 @@ pub(super) const KV: Rules = &[
     ("scan", Rule::Buckets),
     ("status", Rule::User),
     ("changes", Rule::Buckets),
+    ("list", Rule::Buckets),
 ];
 
 pub(super) const ADMIN: Rules = &[

@@ -8,6 +8,7 @@
 mod counting;
 mod disks;
 mod draining;
+mod features;
 mod parts;
 mod peers;
 mod proposers;
@@ -31,6 +32,7 @@ use dynamo::{
     operation::{ErrorCode, Failure, Operation, Outcome, Receipt, Reply},
     replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
+    upgrade::ClusterVersion,
 };
 use schema::convert::TraceContext;
 use tokio::sync::Notify;
@@ -108,6 +110,8 @@ pub(crate) struct Driver {
     state: RefCell<State>,
     /// How many of the damaged records that the coordinator has counted are in `counters`.
     corrupt_published: Cell<u64>,
+    /// A version that the cluster is known to have reached.
+    version: Cell<ClusterVersion>,
     slow_log: SlowLog,
     /// The wait for this node's disk that was last passed to the coordinator.
     disk_told_ms: Cell<u32>,
@@ -190,6 +194,7 @@ impl Driver {
             ring_snapshot: RefCell::new(Arc::clone(&known)),
             state: RefCell::new(state),
             corrupt_published: Cell::new(0),
+            version: Cell::new(ClusterVersion::FIRST),
             slow_log: SlowLog::new(),
             disk_told_ms: Cell::new(0),
             earlier: Notify::new(),
@@ -319,6 +324,7 @@ impl Driver {
             state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
+                let operation = operation.and_then(|operation| self.enabled(operation));
                 let proposer =
                     operation.as_ref().ok().and_then(|operation| self.other_proposer(operation, known.layout()));
                 match (operation, proposer) {

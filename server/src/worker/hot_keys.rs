@@ -87,15 +87,18 @@ impl HotKeyCounts {
 impl Tally {
     fn note(&mut self, operation: &Operation) {
         let (address, is_read) = (&operation.address, matches!(operation.action, Action::Get { .. }));
-        let bucket = || String::from_utf8_lossy(&address.bucket).into_owned();
+        let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
         // Copied: the bytes of an operation are part of a request.
         let copied = Bytes::copy_from_slice;
         self.keys.note(&address.store_key, is_read, || {
-            (address.store_key, HotKey { bucket: bucket(), key: copied(&address.key), ..HotKey::default() })
+            (
+                address.store_key,
+                HotKey { bucket: text(&address.bucket), key: copied(&address.key), ..HotKey::default() },
+            )
         });
-        self.buckets.note(&address.bucket, is_read, || {
-            (copied(&address.bucket), HotKey { bucket: bucket(), ..HotKey::default() })
-        });
+        let bucket = address.bucket.slice_ref(address.bucket_name());
+        self.buckets
+            .note(&bucket, is_read, || (copied(&bucket), HotKey { bucket: text(&bucket), ..HotKey::default() }));
     }
 }
 

@@ -1,5 +1,8 @@
 //! Operation ids and retry rules for writes that begin on this node, where no client library provides them (`docs/concepts/protocol.md`, "Retries
 //! in strong buckets"). A write that may have been applied keeps its id, so that a retry can't apply it twice.
+//!
+//! Updates of counters, sets and maps are the exception: the node's shared id is no lane, because it has many updates of a key in flight.
+//! They keep the id that their caller gave them, and without one they are never sent twice.
 
 use std::sync::{
     Mutex, PoisonError,
@@ -46,13 +49,15 @@ impl WriteIds {
 
     /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
     pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> Tracked {
-        let mut lane = None;
+        let (mut lane, is_update) = (None, Condition::is_update(&operation.action));
         if let Action::Put { op_id, seen_clock, .. } | Action::Delete { op_id, seen_clock, .. } = &mut operation.action
         {
             *seen_clock = self.seen_clock.load(Ordering::Relaxed);
-            lane = is_strong.then(|| self.take_lane(now));
-            let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
-            *op_id = lane.unwrap_or_else(plain);
+            if !is_update {
+                lane = is_strong.then(|| self.take_lane(now));
+                let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
+                *op_id = lane.unwrap_or_else(plain);
+            }
         }
         Tracked { operation, is_in_doubt: false, lane, attempts: 0, position: 0 }
     }
@@ -94,11 +99,15 @@ impl Tracked {
     /// Records the failure of an attempt, and returns whether this node should make another one. A write that was certainly not applied is
     /// not retried here, except with a new stamp: its caller can take it to another node.
     pub(super) fn should_retry(&mut self, failure: &Failure) -> bool {
+        let is_update = Condition::is_update(&self.operation.action);
         let (Action::Put { op_id, basis, .. } | Action::Delete { op_id, basis, .. }) = &mut self.operation.action
         else {
             return false;
         };
         self.attempts += 1;
+        if is_update && op_id.is_none() {
+            return false;
+        }
         if failure.code == ErrorCode::Conflict {
             // A strong bucket recognises a write that it has applied. A late attempt can only succeed where no value is expected.
             self.is_in_doubt = failure.maybe_applied || self.is_in_doubt && expects_no_value(basis);
@@ -130,6 +139,7 @@ fn random() -> u64 {
 mod tests {
     use bytes::Bytes;
     use dynamo::{
+        condition::Condition,
         coordinator::stale_stamp,
         operation::{Address, Consistency, Receipt, StaleStamp},
     };
@@ -200,6 +210,20 @@ mod tests {
             write.should_retry(&in_doubt(ErrorCode::QuorumTimeout));
             assert!(!write.should_retry(&Failure::new(ErrorCode::Conflict, "")));
             assert_eq!(write.is_in_doubt, stays);
+        }
+    }
+
+    #[test]
+    fn an_update_in_doubt_is_retried_only_under_the_id_of_its_caller() {
+        let in_doubt = Failure { maybe_applied: true, retryable: true, ..Failure::new(ErrorCode::QuorumTimeout, "") };
+        for (op_id, is_retry) in [(OpId::NONE, false), (OpId { client: 7, sequence: 1 }, true)] {
+            let basis = Basis::Context(Condition::Update { is_retry }.context());
+            let action = Action::Put { value: "".into(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
+            let address = Address::named("b", None, "k".into());
+            let operation = Operation { address, consistency: Consistency::default(), action };
+            let mut tracked = WriteIds::new().begin(operation.clone(), false, 0);
+            assert_eq!(tracked.should_retry(&in_doubt), is_retry);
+            assert_eq!(tracked.operation, operation);
         }
     }
 }

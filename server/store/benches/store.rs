@@ -161,6 +161,7 @@ impl<'s> Worker<'s> {
                 wall_ms: 1,
                 expires: 0,
                 rule: Default::default(),
+                update: None,
             };
             WriteOperation::Mint { view: view(&address), address, write }
         }))

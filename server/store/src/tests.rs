@@ -77,6 +77,7 @@ fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
                 wall_ms: 1,
                 expires: 0,
                 rule: Default::default(),
+                update: None,
             };
             Submission { token: Some(*number), operation: WriteOperation::Mint { view, address, write } }
         });

@@ -200,7 +200,9 @@ impl Client {
                 let response = request.send().promise.await.unwrap();
                 decode_reply(response.get().unwrap().get_reply().unwrap().get_result().unwrap())
             }
-            kv_capnp::operation::Increment(_) => panic!("an increment has no call of its own"),
+            kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => {
+                panic!("it has no call of its own")
+            }
             kv_capnp::operation::Delete(delete) => {
                 let mut request = self.kv.delete_request();
                 request.get().init_request().set_delete(delete.unwrap()).unwrap();

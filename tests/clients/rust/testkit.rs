@@ -7,7 +7,7 @@ use std::{
 };
 
 use quorate::{
-    Client, Error, Level,
+    Client, ConflictRule, Error, Level,
     testing::{LocalCluster, LocalClusterError, NodeState, binary},
 };
 use quorate_tests::TEST_TIMEOUT;
@@ -135,6 +135,38 @@ fn what_is_asked_in_vain_is_an_error_that_says_why() {
     assert!(none.to_string().contains("/nowhere/quorate"), "{none}");
     let wrong = LocalCluster::builder().set("no.such.setting", 1).start().expect_err("there is none");
     assert!(wrong.to_string().contains("no.such.setting"), "{wrong}");
+}
+
+#[test]
+fn nodes_have_the_newest_cluster_version_before_they_serve() {
+    let cluster = LocalCluster::start(2).expect("a cluster");
+    for node in 0..2 {
+        let log = cluster.log(node).expect("a log");
+        let (risen, serving) = (log.find("the cluster version has risen"), log.find("serving"));
+        assert!(risen.is_some() && serving.is_none_or(|serving| risen < Some(serving)), "{log}");
+    }
+    block_on(async {
+        for node in 0..2 {
+            let status =
+                cluster.client().await.expect("a client").status(quorate::NodeIndex(node)).await.expect("a status");
+            let version = status.counters.iter().find(|counter| counter.name == "cluster_version").expect("a counter");
+            assert_eq!(version.value, u64::from(quorate::operators::ClusterVersion::NEWEST.0));
+        }
+    });
+}
+
+#[test]
+fn a_kept_directory_gets_missing_buckets_and_refuses_other_rules() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let start = |name, rule| LocalCluster::builder().nodes(1).directory(folder.path()).bucket(name, rule).start();
+    drop(start("first.one", ConflictRule::Strong).expect("a cluster"));
+    let again = start("second", ConflictRule::Strong).expect("the same cluster");
+    let ring = block_on(Client::connect(again.url())).expect("a client").ring();
+    assert!(ring.is_strong("first.one") && ring.is_strong("second"));
+    drop(again);
+    let why = |started: Result<LocalCluster, LocalClusterError>| started.expect_err("it is refused").to_string();
+    assert!(why(start("second", ConflictRule::Siblings)).contains("has the conflict rule strong"));
+    assert!(why(start("a b", ConflictRule::Strong)).contains("bucket name"));
 }
 
 #[test]

@@ -89,8 +89,10 @@ fn commands_that_scan_say_when_keys_may_be_missing() {
     cluster.kill(2);
     assert_eq!(cluster.run(&["bucket", "list"]).expect(0).err, "");
     cluster.kill(3);
-    for command in [&["kv", "scan"][..], &["bucket", "empty", "default", "--yes"], &["bucket", "drop", "default"]] {
-        cluster.run(&[command, &["--fail-fast"]].concat()).expect(6);
+    cluster.run(&["kv", "scan", "--fail-fast"]).expect(6);
+    for command in [&["empty", "default", "--yes"][..], &["drop", "default"], &["drop", "default", "--yes"]] {
+        let refused = cluster.run(&[&["bucket"], command, &["--fail-fast"]].concat()).expect(6).err;
+        assert!(refused.contains("nothing was deleted") && refused.contains("n3, n4 are unreachable"), "{refused}");
     }
     cluster.run(&["kv", "scan", "--level", "available"]).expect(0);
     assert!(cluster.run(&["bucket", "list"]).expect(0).err.contains("keys may be missing"));

@@ -10,6 +10,7 @@ use std::{
 
 use futures_util::TryStreamExt;
 use quorate::{Client, Error, Level};
+use schema::convert::{self, Scan};
 
 use crate::in_process::{Cluster, local};
 
@@ -146,5 +147,57 @@ fn a_scan_needs_as_many_owners_as_its_level_says_on_empty_buckets_too() {
         assert!(keys(&db, Level::Available).await.unwrap() == empty);
         assert!(keys(&db, Level::One).await.unwrap() == empty);
         assert!(keys(&db, Level::Quorum).await.is_err());
+    });
+}
+
+#[test]
+fn a_node_sends_only_keys_with_the_prefix_and_bounds_its_walk() {
+    local(async {
+        let cluster = Cluster::start(1);
+        let db = client(&cluster).await;
+        // More records in one partition than a page walks.
+        let group = db.group("g");
+        group.put_many((0..1_100).map(|at| (key(at), "v"))).await.into_iter().for_each(|stored| drop(stored.unwrap()));
+        let (raw, partition) = (cluster.client(0).await, group.explain("any").await.unwrap().partition);
+        let ask = async |scan: &Scan| {
+            let mut request = raw.kv.scan_request();
+            convert::encode_scan(request.get().init_request(), scan);
+            convert::decode_scan_page(request.send().promise.await.unwrap().get().unwrap().get_reply().unwrap())
+        };
+        let mut scan = Scan { partition, limit: 1_000, prefix: key(7).into(), with_groups: true, ..Scan::default() };
+        let mut sizes = Vec::new();
+        while sizes.is_empty() || !scan.cursor.is_empty() {
+            let page = ask(&scan).await.unwrap();
+            sizes.push(page.keys.len());
+            scan.cursor = page.cursor;
+        }
+        assert!(sizes.len() > 1 && sizes.iter().sum::<usize>() == 1, "{sizes:?}");
+        let found: Vec<_> = db.scan_all().prefix(key(7)).try_collect().await.unwrap();
+        assert_eq!(found.iter().map(|found| found.name().key).collect::<Vec<_>>(), [key(7).as_bytes()]);
+
+        // A released client sets neither field.
+        let released = Scan { partition, limit: 1_000, ..Scan::default() };
+        assert_eq!(ask(&released).await.unwrap_err().code, dynamo::operation::ErrorCode::Unsupported);
+        assert_eq!(ask(&Scan { bucket: Some("default".into()), ..released }).await.unwrap().keys, []);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn an_owner_with_a_damaged_item_does_not_count_for_a_list() {
+    local(async {
+        let mut cluster = Cluster::start(3);
+        let group = client(&cluster).await.group("g");
+        let entries = (0..50).map(|at| (key(at), format!("the value of number {at:04}")));
+        group.put_many(entries).level(Level::All).await.into_iter().for_each(|stored| drop(stored.unwrap()));
+        let first = usize::from(group.explain("any").await.unwrap().owners[0].node.0);
+        (0..3).for_each(|node| cluster.end_node(node));
+        damage(&cluster, first, [7].into_iter());
+        cluster.start_node(first);
+        let list = group.list().level(Level::One);
+        let error = list.clone().timeout(Duration::from_secs(3)).await.unwrap_err();
+        assert!(matches!(error, Error::Corrupt(_)), "{error}");
+        cluster.start_node((first + 1) % 3);
+        assert_eq!(list.await.unwrap().items.len(), 50);
     });
 }

@@ -120,6 +120,23 @@ describe('the console', { timeout: 600_000 }, () => {
     assert.equal(String(await bytesOf('carts', 'ann')), 'apple\nmilk\nbread\ncheese');
   });
 
+  it('shows counters, sets and maps as text', async () => {
+    const markup = '<img src=x onerror=globalThis.wasRun=true>';
+    for (const [type, body, shown] of [
+      ['Counter', '{"add":9007199254740993}', '9007199254740993'],
+      ['Set', JSON.stringify({ add: [markup] }), markup],
+      ['Map', JSON.stringify({ put: { [markup]: markup } }), `"${markup}": "${markup}"`],
+    ]) {
+      const path = `/v1/buckets/typed/${type.toLowerCase()}s/${type}?level=all`;
+      await open('keys/typed');
+      assert.equal(await page.evaluate(async ([path, body]) => (await fetch(path, { method: 'POST', body })).status, [path, body]), 204);
+      await open(`keys/typed/${type}`);
+      await page.getByRole('article', { name: type }).locator('pre', { hasText: shown }).waitFor();
+      assert.equal(await button('Edit').count(), 0);
+    }
+    assert.equal(await page.evaluate(() => globalThis.wasRun), undefined);
+  });
+
   it('puts bytes back as they were, but for what was changed', async () => {
     const value = Buffer.from([0, 0xff, 0x80, 0x0d, 0x0a, 0xc3]);
     await put('files', 'binary', value);

@@ -21,7 +21,8 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 6] = [
+const RARE_BRANCHES: [&str; 7] = [
+    "updates_by_fallback",
     "retried_after_reaping",
     "unchangeable",
     "losses_accepted",
@@ -48,6 +49,10 @@ const RING_BRANCHES: [&str; 15] = [
     "held",
     "refused_senders",
 ];
+
+/// Branches that need an extended run.
+const EXTENDED_BRANCHES: [&str; 7] =
+    ["updates", "updates_combined", "updates_repeated", "updates_forgotten", "touched", "pages", "pages_empty"];
 
 /// With fewer seeds than this, a branch can be missed by chance.
 const SEEDS_TO_JUDGE: u64 = 440;
@@ -135,8 +140,11 @@ impl Campaign {
             return Vec::new();
         }
         let changes_ring = Fault::RING.into_iter().any(|fault| self.total.struck[fault as usize] > 0);
-        let is_possible =
-            |name: &str| !RARE_BRANCHES.contains(&name) && (changes_ring || !RING_BRANCHES.contains(&name));
+        let is_possible = |name: &str| {
+            !RARE_BRANCHES.contains(&name)
+                && (changes_ring || !RING_BRANCHES.contains(&name))
+                && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
+        };
         let branches = self.branches.iter().filter(|(name, _)| is_possible(name));
         let few = branches.filter(|(_, seeds)| seeds * SEEDS_PER_BRANCH < self.seeds);
         few.map(|(name, _)| *name).collect()

@@ -160,6 +160,22 @@ sometimes! {
     scrubbed,
     /// Damaged hints.
     rotten_hints,
+    /// Updates of counters, sets and maps that clients sent, without their retries.
+    updates,
+    /// Of those, the ones that combine several calls.
+    updates_combined,
+    /// Attempts of updates that met an earlier attempt.
+    updates_repeated,
+    /// Attempts of updates whose earlier attempt may have been forgotten.
+    updates_forgotten,
+    /// Attempts of updates that a fallback minted.
+    updates_by_fallback,
+    /// Touches that found a value.
+    touched,
+    /// Pages of groups that were listed.
+    pages,
+    /// Of those, the empty ones that were not the last.
+    pages_empty,
     /// Retries of clients.
     retries,
 }

@@ -36,6 +36,12 @@ pub enum Invariant {
     I13,
     /// A watch delivers every write that a majority acknowledged, those of a key in order, or reports a gap.
     I14,
+    /// A counter, set or map holds exactly the updates that no removal has seen, each once, and stays small.
+    I15,
+    /// An acknowledged touch holds, and no touch revives a value.
+    I16,
+    /// A listing has every acknowledged item of its range, in order, and nothing else.
+    I17,
     /// The code under test never panics.
     Panic,
 }
@@ -57,6 +63,9 @@ impl Invariant {
             Self::I12 => "every operation ends by its deadline, no limit is exceeded",
             Self::I13 => "a strong bucket has one value and one order of changes",
             Self::I14 => "a watch delivers every acknowledged write in order, or reports a gap",
+            Self::I15 => "a counter, set or map holds each update once, unless it was removed",
+            Self::I16 => "an acknowledged touch holds, and no touch revives a value",
+            Self::I17 => "a listing has the acknowledged items of its range, in order, and nothing else",
             Self::Panic => "the code under test never panics",
         }
     }

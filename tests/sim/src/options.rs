@@ -31,6 +31,8 @@ pub struct Options {
     pub is_ring: bool,
     /// Whether all keys are in a strong bucket.
     pub is_strong: bool,
+    /// Whether clients also use counters, sets, maps, touches and groups.
+    pub is_extended: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
     /// The number of clients, if not that of the seed.
@@ -51,6 +53,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --output text|json
   --ring                       nodes join, leave and are replaced, N and Q change, two administrators at once
   --strong                     all keys are in a strong bucket; also with --ring
+  --extended                   also counters, sets, maps, touches and groups; also with --ring and --strong
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
     pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
@@ -65,6 +68,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             without: Vec::new(),
             is_ring: false,
             is_strong: false,
+            is_extended: false,
             operations: None,
             clients: None,
         };
@@ -76,6 +80,10 @@ quorate-sim                    2,000 seeds and a table of their figures
             }
             if argument == "--strong" {
                 options.is_strong = true;
+                continue;
+            }
+            if argument == "--extended" {
+                options.is_extended = true;
                 continue;
             }
             if argument == "--ring" {
@@ -119,11 +127,12 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
-        self.limited(match (self.is_strong, self.is_ring) {
+        let plan = match (self.is_strong, self.is_ring) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
             (false, true) => Plan::changing(seed),
             (false, false) => Plan::new(seed),
-        })
+        };
+        self.limited(if self.is_extended { plan.extend() } else { plan })
     }
 
     pub fn limited(&self, mut plan: Plan) -> Plan {

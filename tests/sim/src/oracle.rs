@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    crdt::update::Update,
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level},
     operation::{Address, Consistency},
@@ -24,13 +25,17 @@ use crate::{
     figures::Sometimes,
     invariant::{Invariant, Violation},
 };
+use expiries::Expiries;
 use losses::Losses;
 use numbers::Numbers;
 use reaping::Witnesses;
 use registers::Registers;
 use rings::Ownership;
+use states::States;
+use updates::Calls;
 
 pub mod dots;
+mod expiries;
 mod judging;
 mod losses;
 pub mod numbers;
@@ -38,11 +43,14 @@ mod reaping;
 mod records;
 pub mod registers;
 mod rings;
+mod states;
+mod updates;
 mod writes;
 
 pub use dots::Dots;
 pub use judging::Request;
 pub use rings::{Configuration, Demand, Kind};
+pub use updates::Minter;
 pub use writes::ClientResult;
 
 /// The index of a key among all keys of a run.
@@ -60,6 +68,8 @@ pub enum Entitled {
     Found,
     /// The versions that this context covers.
     Context(Bytes),
+    /// It is an update: the versions that its coordinator has or has read, except expired ones that it keeps.
+    State,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,11 +84,13 @@ pub enum WriteStatus {
 #[derive(Clone, Debug)]
 pub struct Written {
     pub key: KeyNumber,
-    /// Its value; `None` for a delete.
+    /// Its value, or the changes of an update; `None` for a delete.
     pub value: Option<Bytes>,
     pub entitled: Entitled,
     pub demand: Demand,
     pub began_us: u64,
+    /// 0 for none.
+    pub ttl_ms: u64,
     /// The dots under which it was minted.
     pub dots: Dots,
     pub status: WriteStatus,
@@ -91,6 +103,8 @@ pub struct Written {
 struct Minting {
     dot: Dot,
     op: OpNumber,
+    /// `None` for a tombstone.
+    value: Option<Bytes>,
     /// The dots that it replaces, and all that those replaced.
     removes: Dots,
     clock: u64,
@@ -142,6 +156,9 @@ struct KeyTruth {
     /// Too few owners were left at some time.
     was_bereft: bool,
     writes: Vec<OpNumber>,
+    expiries: Expiries,
+    /// If it is a counter, set or map.
+    states: Option<States>,
 }
 
 #[derive(Debug)]
@@ -156,6 +173,7 @@ pub struct Oracle {
     by_value: HashMap<Bytes, OpNumber>,
     /// Every dot ever minted.
     dots: HashMap<Dot, (KeyNumber, usize)>,
+    calls: Calls,
     losses: Losses,
     witnesses: Witnesses,
     /// If all keys are in a strong bucket: what was seen of them. Then there are no siblings to judge.
@@ -192,6 +210,8 @@ impl Oracle {
             abandoned: Dots::default(),
             was_bereft: false,
             writes: Vec::new(),
+            expiries: Expiries::default(),
+            states: None,
         };
         Self {
             now_us: 0,
@@ -203,6 +223,7 @@ impl Oracle {
             by_op_id: HashMap::new(),
             by_value: HashMap::new(),
             dots: HashMap::new(),
+            calls: Calls::default(),
             losses: Losses::default(),
             witnesses: Witnesses::default(),
             numbers: (0..count).map(|_| Numbers::default()).collect(),
@@ -265,6 +286,7 @@ impl Oracle {
     fn text(&self, op: OpNumber) -> String {
         let Written { value, entitled, .. } = &self.ops[op];
         let what = match value {
+            Some(value) if *entitled == Entitled::State => format!("{:?}", Update::decode(value)),
             Some(value) => format!("put {:?}", String::from_utf8_lossy(&value[..value.len().min(12)])),
             None => "delete".to_owned(),
         };
@@ -273,6 +295,7 @@ impl Oracle {
             Entitled::Nothing => "beside",
             Entitled::Found => "found",
             Entitled::Context(_) => "context",
+            Entitled::State => "state",
         };
         format!("write {op} ({what}, {entitled}) of key {}", self.ops[op].key)
     }

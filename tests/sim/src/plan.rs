@@ -4,10 +4,12 @@
 
 use crate::random::Random;
 
+mod extended;
 mod faults;
 mod reaping;
 mod strong;
 
+pub use extended::Extended;
 pub use faults::{Fault, Faults};
 pub use reaping::Reaping;
 pub use strong::Strong;
@@ -94,6 +96,8 @@ pub struct Plan {
     pub is_strong: bool,
     pub strong: Strong,
     pub reaping: Reaping,
+    /// `None` if clients only get, put and delete plain keys.
+    pub extended: Option<Extended>,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -192,6 +196,7 @@ impl Plan {
             is_strong: false,
             strong: Strong::PLAIN,
             reaping: Reaping::OFF,
+            extended: None,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

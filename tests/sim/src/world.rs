@@ -29,10 +29,12 @@ mod deciding;
 #[path = "../../../dynamo/tests/support/disk.rs"]
 pub mod disk;
 mod ending;
+mod extended;
 mod faults;
 #[path = "../../../dynamo/tests/support/hint_store.rs"]
 pub mod hint_store;
 mod hints;
+mod listing;
 mod losing;
 mod moving;
 mod network;
@@ -135,6 +137,7 @@ impl World {
             is_stormy: true,
             plan,
         };
+        world.declare_kinds();
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {
@@ -297,7 +300,11 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
 
 /// A key with its conflict rule. One in five is in the bucket with last writer wins.
 fn key_of(plan: &Plan, layout: &Layout, key: usize) -> (Address, ConflictRule) {
-    let is_lww = (plan.seed as usize + key).is_multiple_of(5);
+    if let Some((bucket, group, sort_key)) = listing::item_of(plan, key) {
+        return (Address::named(bucket, Some(group.as_bytes()), sort_key), layout.bucket(bucket).conflict_rule);
+    }
+    let is_typed = plan.extended.is_some_and(|extended| key < extended.typed_keys);
+    let is_lww = (plan.seed as usize + key).is_multiple_of(5) && !is_typed;
     let bucket = match is_lww {
         _ if plan.is_strong => registers::BUCKET_STRONG,
         true => BUCKET_LWW,

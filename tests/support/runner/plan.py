@@ -23,12 +23,19 @@ DEFAULT_ROWS = ("power", "corruptions", "harms", "fallbacks", "forwards", "rolli
 # The folders with pytest files.
 PYTEST_FOLDERS = (
     "sdk-python/tests",
+    "tests/adapters",
     "tests/clients",
     "tests/compat",
     "tests/e2e",
     "tests/repo/lint",
     "tests/support/runner",
 )
+
+# Pytest files that download a framework's test suite when they are imported, so a marker can't make them long.
+UPSTREAM_SUITES = "tests/adapters/test_*_suite.py"
+
+# npm projects that test the Node package from outside, with dependencies of their own.
+NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")
 
 # It compares what the tests of all clients have recorded, so it runs after them.
 PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
@@ -140,7 +147,8 @@ class Plan:
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
-                yield Job(name, command, format=form, folder=folder, missing=self._no_python)
+                is_long = file.match(UPSTREAM_SUITES)
+                yield Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
 
     def _node_files(self) -> Iterator[Job]:
         test = ["node", "--test", "--test-timeout=300000", "--test-reporter=spec", "--test-reporter-destination=stdout"]
@@ -151,6 +159,10 @@ class Plan:
             yield replace(node, name=str(file.relative_to(ROOT)), command=[*test, built])
         console = ["sh", "-c", 'npm ci --silent --no-audit --no-fund && exec "$@"', "sh", *test]
         yield replace(node, name="tests/e2e/console", command=console, folder=ROOT / "tests/e2e/console")
+        # test_shop.py also installs the shop's packages, so the two take turns.
+        project = ["flock", ".", "sh", "-c", "npm ci --silent --no-audit --no-fund && npm test"]
+        for name in NODE_PROJECTS:
+            yield Job(name, project, folder=ROOT / name, is_long=True, missing=self._no_node)
         generated = ["git", "diff", "--exit-code", "--", "sdk-node/native.js", "sdk-node/native.d.ts"]
         yield Job("sdk-node: generated files are up to date", generated, missing=self._no_node)
         yield Job("install: npm package", ["tests/clients/install", "--package", "npm"], missing=self._no_node)

@@ -35,7 +35,7 @@ pub(super) fn outcome(
     let clock = own.map_or(0, |version| version.clock);
     let failure = match decision {
         Decision::Read => {
-            let without_values = matches!(state.operation.action, Action::Get { without_values: true });
+            let without_values = !matches!(state.operation.action, Action::Get { without_values: false });
             return show(value, ConflictRule::Strong, hlc::clock_of(wall_ms), without_values, context());
         }
         Decision::Applied { sum: None } => {

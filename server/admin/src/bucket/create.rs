@@ -1,32 +1,18 @@
 //! Gives a bucket its properties and limits. Properties are a change of the ring that is committed by itself.
 
-use std::time::Duration;
+use dynamo::layout::{BucketProperties, ConflictRule, Level};
+use quorate::buckets::{self, EnsureBucket};
+use serde_json::{Value, json};
 
-use dynamo::{
-    layout::{BucketProperties, ConflictRule},
-    operation::Consistency,
-};
-
-use super::count;
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, CommitResult, Limits, SetBucket, UsersRequest, sleep},
+    client::{ClusterConnection, CommitResult, Limits, UsersRequest},
 };
-
-/// How often a change is attempted when the known properties were stale, and the pause between attempts: a connection
-/// polls for a newer layout every second.
-const ATTEMPTS: u32 = 10;
-
-const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Fails if the bucket has properties or keys.
 pub async fn check_absent(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
     if connection.layout().buckets.contains_key(name)
-        || count(connection, Some(name), Consistency::default(), |_, _| ())
-            .await?
-            .buckets
-            .values()
-            .any(|usage| usage.keys > 0)
+        || buckets::count(connection.client(), Some(name), |_, _| ()).await?.keys() > 0
     {
         return Err(exists(name));
     }
@@ -89,21 +75,25 @@ pub async fn set_properties(
     name: &str,
     change: impl Fn(BucketProperties) -> Result<BucketProperties, AdminError>,
 ) -> Result<CommitResult, AdminError> {
-    let mut attempts = 1;
-    loop {
-        let before = connection.layout().bucket(name);
-        let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
-        let error = match connection.ask_for_feature(async |node| node.set_bucket(wanted.clone()).await).await {
-            Ok(decision) => return Ok(decision),
-            Err(failed) => AdminError::from(failed),
-        };
-        if error.code == "unsupported" {
-            return Err(error);
-        }
-        if error.code != "conflict" || attempts == ATTEMPTS {
-            return Err(error.next(format!("quorate bucket describe {name}")));
-        }
-        attempts += 1;
-        sleep(ATTEMPT_PAUSE).await;
-    }
+    buckets::set_properties(connection.client(), name, change).await.map_err(|error| match error.code {
+        // `change` has refused, and said what to do.
+        "" => error,
+        "unsupported" => error.next("quorate upgrade status"),
+        _ => error.next(format!("quorate bucket describe {name}")),
+    })
+}
+
+/// See [`quorate::Client::ensure_bucket`]. Returns the bucket's properties as JSON.
+pub async fn ensure(
+    connection: &ClusterConnection,
+    name: &str,
+    rule: Option<ConflictRule>,
+    level: Option<Level>,
+) -> Result<Value, AdminError> {
+    let request = rule.into_iter().fold(connection.client().ensure_bucket(name), EnsureBucket::conflict_rule);
+    let ensured = level.into_iter().fold(request, EnsureBucket::level).await;
+    ensured.map_err(|error| AdminError::from(error).next(format!("quorate bucket describe {name}")))?;
+    let BucketProperties { level, r, w, conflict_rule } = buckets::effective(&connection.layout(), name);
+    let (level, rule) = (buckets::level_name(level), buckets::rule_name(conflict_rule));
+    Ok(json!({"bucket": name, "level": level, "r": r, "w": w, "conflict_rule": rule}))
 }

@@ -1,26 +1,22 @@
 //! What the nodes hold under one key, as JSON.
 
-use dynamo::{ident::NodeId, layout::Layout};
+use dynamo::{
+    ident::{KeyName, NodeId},
+    layout::Layout,
+};
 use serde_json::{Value, json};
 
 use super::{Agreement, KeyInspection, NodeInspection};
 use crate::{
     client::{Content, Held, Version},
-    encoding::{insert_clock, insert_json},
+    encoding::{insert_clock, insert_name, insert_value},
     format,
 };
 
-pub fn as_json(
-    bucket: &str,
-    key: &[u8],
-    layout: &Layout,
-    partition: u32,
-    inspection: &KeyInspection,
-    now: u64,
-) -> Value {
+pub fn as_json(name: KeyName<'_>, layout: &Layout, partition: u32, inspection: &KeyInspection, now: u64) -> Value {
     let silent = inspection.owners().filter(|holder| holder.node.answer.is_err());
     let mut answer = json!({
-        "bucket": bucket,
+        "bucket": name.bucket,
         "partition": partition,
         "owners": inspection.owners().map(|holder| &*holder.node.name).collect::<Vec<_>>(),
         "agree": !matches!(inspection.agreement(), Agreement::Different(_)),
@@ -28,7 +24,7 @@ pub fn as_json(
         "not_reaped_because": inspection.reap_blockers(now),
         "nodes": inspection.nodes.iter().map(|holder| holder_json(layout, holder, now)).collect::<Vec<_>>(),
     });
-    insert_json(&mut answer, "key", key);
+    insert_name(&mut answer, name);
     answer
 }
 
@@ -41,6 +37,7 @@ pub fn kind(version: &Version, now: u64) -> &'static str {
     match version.content {
         Content::Tombstone if version.is_stripped() => "expired",
         Content::Tombstone => "tombstone",
+        Content::Value { .. } if version.is_emptied() => "deleted",
         Content::Value { .. } if version.is_expired(now) => "expired",
         Content::Value { .. } => "value",
     }
@@ -81,12 +78,14 @@ fn version_json(version: &Version, now: u64) -> Value {
         "actor": format!("{:016x}", version.dot.actor.0),
         "seq": version.dot.seq,
         "written": format::clock(version.clock),
-        "expires": (version.expires != 0).then(|| format::clock(version.expires)),
+        "expires": (version.expires != 0 && !version.is_emptied()).then(|| format::clock(version.expires)),
         "kind": kind(version, now),
     });
     insert_clock(&mut object, version.clock);
     if let Content::Value { bytes, hash } = &version.content {
-        insert_json(&mut object, "value", bytes);
+        if !version.is_emptied() {
+            insert_value(&mut object, bytes);
+        }
         object["xxh3_128"] = format!("{hash:032x}").into();
     }
     object

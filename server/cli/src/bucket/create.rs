@@ -2,11 +2,11 @@
 
 use admin::{
     AdminError,
-    bucket::create::{check_absent, checked, create, set_properties},
+    bucket::create::{check_absent, checked, create, ensure, set_properties},
     ring::commit,
 };
 use clap::Args;
-use dynamo::layout::{BucketProperties, ConflictRule};
+use dynamo::layout::{BucketProperties, ConflictRule, Level};
 
 use super::{old_clients, show};
 use crate::{
@@ -46,13 +46,41 @@ pub struct Create {
     cluster: Cluster,
 }
 
+/// Create a bucket unless it exists, and check its conflict rule and consistency level.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Only the properties that you give are compared. If the bucket has others, nothing changes and \
+    the exit code is 8. Any number of scripts may run this concurrently.
+
+Example:
+  quorate bucket ensure names --conflict-rule strong"
+)]
+pub struct Ensure {
+    /// Bucket name.
+    #[arg(value_parser = arguments::bucket)]
+    name: String,
+
+    /// Consistency level: how many owners must respond.
+    #[arg(long, ignore_case = true, value_parser = arguments::bucket_level())]
+    level: Option<Level>,
+
+    /// How concurrent writes are resolved: siblings, last-writer-wins or strong.
+    #[arg(long, value_name = "RULE", value_parser = client::parse_conflict_rule)]
+    conflict_rule: Option<ConflictRule>,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
 /// Change the consistency level or the conflict rule of a bucket.
 #[derive(Debug, Args)]
-#[command(after_help = "Properties you omit are unchanged. The command is refused while ring changes are staged.
+#[command(
+    after_help = "Properties you omit are unchanged. While ring changes are staged, only a bucket with default properties can be changed.
 
 Examples:
   quorate bucket set carts --level all
-  quorate bucket set logs --level one --conflict-rule last-writer-wins")]
+  quorate bucket set logs --level one --conflict-rule last-writer-wins"
+)]
 pub struct Set {
     /// Bucket name.
     #[arg(value_parser = arguments::bucket)]
@@ -79,6 +107,19 @@ impl Create {
             Ok(create(connection, name, &properties, limits).await?)
         })?;
         show(&self.cluster, Some(name))
+    }
+}
+
+impl Ensure {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        let report = client::with_connection(&self.cluster, async |connection| {
+            Ok(ensure(connection, &self.name, self.conflict_rule, self.level).await?)
+        })?;
+        match self.cluster.output {
+            Output::Json => output::print_json(&report)?,
+            Output::Table => output::say!("bucket {} is ready", self.name)?,
+        }
+        Ok(Exit::Done)
     }
 }
 

@@ -2,13 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
-use admin::{
-    bucket::{
-        empty::{check_may_reset, delete_keys, reset},
-        usage::count,
-    },
-    coverage,
-};
+use admin::bucket::empty::{count_keys, delete_keys, remove_limits};
 use clap::Args;
 use serde_json::json;
 
@@ -77,32 +71,26 @@ impl Drop {
 }
 
 impl Deletion {
-    /// Deletes the keys, or says how many there are. A drop resets the bucket last: if it is interrupted, the remaining
-    /// keys are still read with the properties that they were written with.
+    /// Deletes the keys, or says how many there are.
     fn delete(&self, is_drop: bool) -> Result<Exit, CommandError> {
         let (name, verb) = (&self.name, if is_drop { "drop" } else { "empty" });
         let (keys, is_deleted) = client::with_connection(&self.cluster, async |connection| {
-            let level = coverage::level(&connection.layout(), Some(name));
-            let consistency = coverage::require(connection, Some(name), level).await?;
             if !self.yes {
                 let mut progress = partition_progress("counting", connection);
                 let show = |done: u32, records: u64| progress.show(u64::from(done), records);
-                let counted = count(connection, Some(name), consistency, show).await;
+                let counted = count_keys(connection, name, show).await;
                 progress.finish();
-                let keys: u64 = counted?.buckets.values().map(|usage| usage.keys).sum();
+                let keys = counted?;
                 if !self.is_confirmed(verb, keys)? {
                     return Ok((keys, false));
                 }
             }
-            if is_drop {
-                check_may_reset(connection, name).await?;
-            }
             let mut progress = partition_progress("deleting", connection);
             let show = |done: u32, deleted: u64| progress.show(u64::from(done), deleted);
-            let deleted = delete_keys(connection, name, consistency, show).await;
+            let deleted = delete_keys(connection, name, is_drop, show).await;
             progress.finish();
             let deleted = deleted?;
-            if is_drop && !reset(connection, name).await? {
+            if is_drop && !remove_limits(connection, name).await? {
                 eprintln!("the limits of {name} were kept: only operators can remove them");
             }
             Ok((deleted, true))

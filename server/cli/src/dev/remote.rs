@@ -17,11 +17,11 @@ use super::{
     this_command,
 };
 use crate::{
-    arguments::{self, ENDPOINT_DEFAULT, Identity},
+    arguments::{ENDPOINT_DEFAULT, Identity},
     client::{self, Change, ClusterConnection, CommitRequest, StagedPlan, sleep},
     exit::{CommandError, Exit},
     output::{self, Output},
-    ring,
+    ring, url,
 };
 
 const STAGING_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,16 +50,16 @@ pub(super) struct RemoteArguments {
     #[arg(long, value_name = "NODE", conflicts_with_all = ["nodes", "port", "exit_after_demo"])]
     start: Option<String>,
 
-    /// Node addresses of the running cluster.
+    /// Node addresses of the running cluster, or its URL.
     #[arg(
         long,
         value_name = "HOST:PORT,…",
         env = "QUORATE_ENDPOINTS",
         default_value = ENDPOINT_DEFAULT,
-        value_delimiter = ',',
-        value_parser = arguments::endpoint
+        hide_env_values = true,
+        value_parser = url::UrlParser
     )]
-    endpoints: Vec<String>,
+    endpoints: Vec<client::Url>,
 
     #[command(flatten)]
     identity: Identity,
@@ -76,13 +76,13 @@ impl RemoteArguments {
     }
 
     pub(super) async fn send(&self, wish: Request, directory: Option<&Path>) -> Result<Exit, CommandError> {
-        let endpoints = match directory {
-            Some(directory) => vec![first_address(directory)?],
-            None => self.endpoints.clone(),
+        let (endpoints, url) = match (directory, url::joined(&self.endpoints)) {
+            (Some(directory), _) => (vec![first_address(directory)?], client::Url::default()),
+            (None, url) => (url.endpoints.clone(), url),
         };
         let done = control::ask(&endpoints, &wish).await?;
         match wish {
-            Request::Add { replaces } => added(&done, replaces.as_deref(), &self.identity).await,
+            Request::Add { replaces } => added(&done, replaces.as_deref(), url, &self.identity).await,
             Request::Kill { .. } => killed(&done),
             Request::Start { .. } => {
                 output::say!("{} is serving again on {} with its existing data", done.node, done.address)?;
@@ -100,10 +100,15 @@ fn first_address(directory: &Path) -> Result<String, CommandError> {
 }
 
 /// Shows the plan for a new node, commits it, and waits for the rebalance.
-async fn added(done: &Reply, replaces: Option<&str>, identity: &Identity) -> Result<Exit, CommandError> {
+async fn added(
+    done: &Reply,
+    replaces: Option<&str>,
+    url: client::Url,
+    identity: &Identity,
+) -> Result<Exit, CommandError> {
     let Reply { node, address, .. } = done;
     output::say!("{node} is running on {address} and has asked to join the ring (serve --join)")?;
-    let cluster = arguments_for(done.endpoints.clone(), identity.clone());
+    let cluster = arguments_for(url::with_endpoints(url, done.endpoints.clone()), identity.clone());
     let connection = client::connect(&cluster).await?;
     let staging = staged(&connection, node).await?;
     let layout = connection.layout_since(staging.epoch).await;

@@ -111,7 +111,7 @@ mod tests {
         let now = hlc::wall_ms_of(clock_now());
         let value = |expires_unix_ms| Value { bytes: "v".into(), expires_unix_ms };
         let values = vec![value(None), value(Some(now - 1)), value(Some(now + 60_000))];
-        let record = Record { bucket: None, key: "k".into(), values };
+        let record = Record { bucket: None, group: None, key: "k".into(), values, is_readable: false };
         let rests: Vec<_> = unexpired_values(&record).into_iter().map(|(_, rest)| rest).collect();
         assert_eq!((rests.len(), rests[0]), (2, None));
         assert!((50_000..=60_000).contains(&rests[1].unwrap().as_millis()));

@@ -14,7 +14,8 @@ use admin::coverage;
 use bytes::Bytes;
 use clap::Args;
 use dynamo::{
-    ident::{BUCKET_DEFAULT, StoreKey},
+    crdt::{State, siblings::Joined},
+    ident::{BUCKET_DEFAULT, KeyName, StoreKey},
     layout::{ConflictRule, Layout},
     operation::Consistency,
     record::{self, Record as Stored},
@@ -46,8 +47,8 @@ const STATE_SUFFIX: &str = ".dump-state";
 #[derive(Debug, Args)]
 #[command(
     after_help = "The output has one line per key and can be read by `quorate kv load`. Siblings are listed under \
-        \"values\", and values with a TTL have \"expires_unix_ms\". Keys are listed and read at the same consistency \
-        level.
+        \"values\", values with a TTL have \"expires_unix_ms\", and the items of groups have \"group\". Keys are \
+        listed and read at the same consistency level.
 
 Without --level, a dump reads from a majority of the owners (or all of them, if a bucket writes to fewer than a \
         majority) and waits for pending hints to be delivered. If that takes longer than --wait-timeout, it fails \
@@ -66,13 +67,22 @@ pub struct Dump {
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
 
-    /// Dump only this bucket. Default: all buckets.
+    /// Dump only this bucket, with its groups. Default: all buckets.
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
     bucket: Option<String>,
+
+    /// Dump only keys, and sort keys of items, with this prefix.
+    #[arg(long, value_name = "TEXT", default_value = "")]
+    prefix: String,
 
     /// Read a stopped node's data directory instead of contacting the cluster.
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "resume")]
     data: Option<PathBuf>,
+
+    /// Write counters, sets and maps as their content, such as {"key":"tea","counter":3}, instead of the bytes of their
+    /// state. Loading such a record replaces the state.
+    #[arg(long)]
+    readable: bool,
 
     /// Resume an interrupted dump to the same file.
     #[arg(long, requires = "to")]
@@ -117,8 +127,10 @@ impl Dump {
     fn dump_kept(&self, directory: &Path) -> Result<Exit, CommandError> {
         let mut out = self.output(&DumpState::default())?;
         let found = read(directory, |mut record| {
-            let is_wanted = self.bucket.is_none() || self.bucket == record.bucket;
+            let is_wanted = (self.bucket.is_none() || self.bucket == record.bucket)
+                && record.key.starts_with(self.prefix.as_bytes());
             record.bucket = record.bucket.filter(|bucket| bucket != BUCKET_DEFAULT);
+            record.is_readable = self.readable;
             if is_wanted {
                 record.write(&mut out)?;
             }
@@ -147,6 +159,7 @@ impl Dump {
         let partitions = u64::from(layout.partitions());
         let mut dumper = Dumper {
             out: self.output(&start)?,
+            is_readable: self.readable,
             state_file,
             layout,
             last,
@@ -240,18 +253,14 @@ impl Dump {
         consistency: Consistency,
         dumper: &mut Dumper,
     ) -> Result<Result<(), Error>, CommandError> {
-        let first = dumper.last.map_or(0, |key| dumper.layout.partition(&key.id()));
         let scan = connection.scan(self.bucket.as_deref(), consistency);
-        let mut keys = std::pin::pin!(scan.values().first_partition(first));
+        let mut keys = scan.values().with_groups().prefix(self.prefix.clone()).after(&dumper.cursor());
         while let Some(key) = keys.next().await {
             let key = match key {
                 Ok(key) => key,
                 Err(error) => return Ok(Err(error)),
             };
             let store_key = StoreKey::of(key.bucket.as_bytes(), &key.key);
-            if dumper.last.is_some_and(|last| store_key <= last) {
-                continue;
-            }
             let partition = dumper.layout.partition(&store_key.id());
             dumper.write(store_key, key)?;
             dumper.progress.show(u64::from(partition), dumper.done);
@@ -287,6 +296,7 @@ impl Dump {
 
 struct Dumper {
     out: Output,
+    is_readable: bool,
     state_file: Option<StateFile>,
     layout: Arc<Layout>,
     last: Option<StoreKey>,
@@ -300,11 +310,20 @@ struct Dumper {
 
 impl Dumper {
     fn write(&mut self, store_key: StoreKey, key: Scanned) -> Result<(), CommandError> {
-        let bucket = (key.bucket != BUCKET_DEFAULT).then_some(key.bucket);
+        let name = key.name();
+        let bucket = (name.bucket != BUCKET_DEFAULT).then(|| name.bucket.to_owned());
         // A key that was deleted during the scan has no values, and gets no line.
-        if let Some(found) = key.found {
+        if let Some(found) = &key.found {
             let values = found.siblings().iter().map(|sibling| bulk::value(sibling.value.clone(), sibling.expires));
-            Record { bucket, key: key.key, values: values.collect() }.write(&mut self.out)?;
+            let group = name.group.map(|group| key.key.slice_ref(group));
+            Record {
+                bucket,
+                group,
+                key: key.key.slice_ref(name.key),
+                values: values.collect(),
+                is_readable: self.is_readable,
+            }
+            .write(&mut self.out)?;
             self.done += 1;
         }
         self.last = Some(store_key);
@@ -314,14 +333,15 @@ impl Dumper {
         Ok(())
     }
 
+    /// Where the scan continues.
+    fn cursor(&self) -> String {
+        self.last.map_or(String::new(), |key| format!("{key:?}"))
+    }
+
     fn save(&mut self) -> Result<(), CommandError> {
         self.saved = Instant::now();
         self.out.flush()?;
-        let state = DumpState {
-            last: self.last.map_or(String::new(), |key| format!("{key:?}")),
-            bytes: self.out.bytes,
-            records: self.records_before + self.done,
-        };
+        let state = DumpState { last: self.cursor(), bytes: self.out.bytes, records: self.records_before + self.done };
         self.state_file.as_ref().map_or(Ok(()), |file| file.write(&state))
     }
 }
@@ -409,11 +429,24 @@ fn read(directory: &Path, mut take: impl FnMut(Record) -> Result<bool, CommandEr
 
 /// The record with the values that a read returns, if there are any.
 fn live(stored: Stored, now: u64) -> Option<Record> {
-    let shown = stored.object.present(ConflictRule::Siblings, now);
+    // Concurrent states of a counter, set or map are one value.
+    let is_joined = |version: &Version| {
+        stored.object.versions.len() > 1 && version.content.bytes().and_then(State::decode).is_some()
+    };
+    let joined = (stored.object.versions.len() > 1).then(|| Joined::of(&stored.object, now).sibling()).flatten();
+    let shown = stored.object.present(ConflictRule::Siblings, now).filter(|version| !is_joined(version));
     let written = |version: &Version| Some(bulk::value(version.content.bytes()?.clone(), version.expires));
-    let values: Vec<Value> = shown.filter_map(written).collect();
-    let bucket = String::from_utf8(stored.bucket.to_vec()).ok()?;
-    (!values.is_empty()).then_some(Record { bucket: Some(bucket), key: stored.key, values })
+    let values: Vec<Value> =
+        shown.filter_map(written).chain(joined.map(|state| bulk::value(state.value, state.expires))).collect();
+    let name = KeyName::of(std::str::from_utf8(&stored.bucket).ok()?, &stored.key);
+    let (group, key) = (name.group.map(|group| stored.key.slice_ref(group)), stored.key.slice_ref(name.key));
+    (!values.is_empty()).then(|| Record {
+        bucket: Some(name.bucket.to_owned()),
+        group,
+        key,
+        values,
+        is_readable: false,
+    })
 }
 
 fn unusable(error: OpenError) -> CommandError {

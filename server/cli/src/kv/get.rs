@@ -1,21 +1,26 @@
 //! `quorate kv get`: prints the value of a key as it is, or its siblings as a table. `quorate kv scan`: lists keys.
 
-use std::io::{self, BufWriter, Write};
+use std::{
+    io::{self, BufWriter, Write},
+    time::Duration,
+};
 
 use admin::{
     coverage,
     kv::{as_json, scanned_as_json},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
+use bytes::Bytes;
 use clap::Args;
 use dynamo::{layout::Level, operation::Sibling};
 use futures_util::StreamExt;
+use import::readable;
 
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Scanned},
-    encoding::cell,
+    client::{self, Key, Scanned},
+    encoding::{key_cell, value_cell},
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
     user_session::SessionFile,
@@ -27,13 +32,21 @@ use crate::{
         terminal. The exit code is 3 if the key has no value, and 4 if it has siblings. Siblings are listed with the \
         context needed to replace them. If standard output is a file or a pipe, that list goes to standard error.
 
+A counter, set or map is printed as a line of JSON. With --base64, the bytes of its state are printed instead.
+
 Examples:
   quorate kv get greeting
+  quorate kv get session --renew 30m
   quorate kv get --key-hex 00ff17 > value.bin
   quorate kv get cart --level all --output json")]
 pub struct Get {
     #[command(flatten)]
     key: KeyArguments,
+
+    /// Sliding expiry: if less than half of this time is left, extend the key's TTL to it. A failed renewal does not fail
+    /// the read.
+    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    renew: Option<Duration>,
 
     #[command(flatten)]
     replicas: Replicas,
@@ -47,19 +60,23 @@ pub struct Get {
 
 impl Get {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         let (got, receipt) = self.session.run(&self.cluster, async |connection| {
-            let got = connection.get(self.key.key(&key), self.replicas.consistency()).await?;
+            let (key, consistency) = (Key::from(&address), self.replicas.consistency());
+            let got = match self.renew {
+                Some(ttl) => connection.get_and_renew(key, consistency, ttl).await?,
+                None => connection.get(key, consistency).await?,
+            };
             let receipt = connection.describe(got.receipt());
             Ok((got, receipt))
         })?;
         let (siblings, context) = (got.siblings(), got.context().to_string());
         match self.cluster.output {
             Output::Json => {
-                output::print_json(&as_json(&self.key.bucket, &key, &got, &receipt))?;
+                output::print_json(&as_json(address.name(), &got, &receipt))?;
             }
             Output::Table => match siblings {
-                [] => eprintln!("quorate: no value for key {}", cell(&key)),
+                [] => eprintln!("quorate: no value for key {}", key_cell(address.name())),
                 [one] => self.print_value(&one.value)?,
                 several => self.print_siblings(several, &context)?,
             },
@@ -71,10 +88,13 @@ impl Get {
         })
     }
 
-    fn print_value(&self, value: &[u8]) -> Result<(), CommandError> {
+    fn print_value(&self, value: &Bytes) -> Result<(), CommandError> {
         if self.key.base64 {
             output::print_line(STANDARD.encode(value))?;
             return Ok(());
+        }
+        if let Some((_, content)) = readable::decode(value) {
+            return Ok(output::print_line(content)?);
         }
         let mut out = io::stdout().lock();
         out.write_all(value)?;
@@ -91,7 +111,7 @@ impl Get {
                 format!("{number}"),
                 output::clock(sibling.clock),
                 output::grouped(sibling.value_bytes),
-                cell(&sibling.value),
+                value_cell(&sibling.value),
             ]);
         }
         // A program that reads standard output would take the table for the value.
@@ -118,7 +138,10 @@ const FLUSH_EVERY: u64 = 64;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Keys are streamed one partition at a time, in MD5 hash order. With --output json, each key is a \
-        JSON object on its own line. --level one is faster, but may miss keys that a replica lacks.
+        JSON object on its own line. --level one is faster, but may miss keys that a replica lacks. A scan of all \
+        buckets includes the items of groups; a scan of one bucket does not.
+
+To continue a scan, pass the `cursor` of its last key to --after. A scan that stops at --limit prints that cursor.
 
 Without --level, a scan that would default to `available` uses `quorum` instead, and fails with exit code 6 if too \
         many owners are down or waiting for hints. Use --level available to list whatever is reachable.
@@ -132,13 +155,21 @@ pub struct Scan {
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
     bucket: Option<String>,
 
-    /// List only keys with this prefix. The scan still reads every key, because keys are stored in hash order.
+    /// List only keys with this prefix. The nodes still walk every record, because keys are stored in hash order.
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
 
     /// Stop after this many keys.
     #[arg(long, value_name = "COUNT")]
     limit: Option<u64>,
+
+    /// Continue after the key with this cursor.
+    #[arg(long, value_name = "CURSOR", default_value = "")]
+    after: String,
+
+    /// Also print the values.
+    #[arg(long)]
+    values: bool,
 
     #[command(flatten)]
     replicas: Replicas,
@@ -159,25 +190,25 @@ impl Scan {
         if is_sloppy && consistency.level.is_none() && consistency.r == 0 {
             consistency = coverage::require(&connection, bucket, Level::Quorum).await?;
         }
-        let mut keys = std::pin::pin!(connection.scan(bucket, consistency));
+        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+        let keys = connection.scan(bucket, consistency).prefix(self.prefix.clone()).after(&self.after).limit(limit);
+        let mut keys = if self.values { keys.values() } else { keys };
         let mut out = BufWriter::new(io::stdout().lock());
         if self.cluster.output == Output::Table && output::is_terminal() {
             writeln!(out, "{}", row("BUCKET", "VALUES", "BYTES", "KEY"))?;
         }
-        let mut printed = 0;
-        while self.limit.is_none_or(|limit| printed < limit)
-            && let Some(key) = keys.next().await
-        {
-            let key = key?;
-            if key.key.starts_with(self.prefix.as_bytes()) {
-                self.print(&mut out, &key)?;
-                printed += 1;
-                if printed.is_multiple_of(FLUSH_EVERY) {
-                    out.flush()?;
-                }
+        let (mut printed, mut last) = (0_u64, None);
+        while let Some(key) = keys.next().await {
+            self.print(&mut out, last.insert(key?))?;
+            printed += 1;
+            if printed.is_multiple_of(FLUSH_EVERY) {
+                out.flush()?;
             }
         }
         out.flush()?;
+        if let Some(last) = last.filter(|_| self.limit == Some(printed) && self.cluster.output == Output::Table) {
+            eprintln!("quorate: there may be more keys; continue with --after {}", last.cursor());
+        }
         Ok(Exit::Done)
     }
 
@@ -185,10 +216,14 @@ impl Scan {
         match self.cluster.output {
             Output::Table => {
                 let (siblings, bytes) = (key.siblings.to_string(), key.value_bytes.to_string());
-                writeln!(out, "{}", row(&key.bucket, &siblings, &bytes, &cell(&key.key)))
+                let values = key.found.iter().flat_map(|found| found.siblings());
+                let values: String = values.map(|sibling| format!("  {}", value_cell(&sibling.value))).collect();
+                writeln!(out, "{}{values}", row(key.name().bucket, &siblings, &bytes, &key_cell(key.name())))
             }
             Output::Json => {
-                writeln!(out, "{}", scanned_as_json(key))
+                let mut object = scanned_as_json(key);
+                object["cursor"] = key.cursor().into();
+                writeln!(out, "{object}")
             }
         }
     }

@@ -10,8 +10,8 @@ use dynamo::layout::Layout;
 use super::KeyArguments;
 use crate::{
     arguments::Cluster,
-    client::{self, Held, Version, clock_now},
-    encoding::cell,
+    client::{self, Held, Key, Version, clock_now},
+    encoding::value_cell,
     exit::{CommandError, Exit},
     output::{self, Output, Rows},
 };
@@ -39,16 +39,16 @@ pub struct Inspect {
 
 impl Inspect {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         let (layout, partition, holdings) = client::with_connection(&self.cluster, async |connection| {
             connection.refresh_overview().await;
-            let holdings = KeyInspection::query(connection, self.key.key(&key)).await;
-            Ok((connection.layout(), connection.partition(self.key.key(&key)), holdings))
+            let holdings = KeyInspection::query(connection, Key::from(&address)).await;
+            Ok((connection.layout(), connection.partition(Key::from(&address)), holdings))
         })?;
         let now = clock_now();
         match self.cluster.output {
             Output::Table => self.print(&layout, partition, &holdings, now)?,
-            Output::Json => output::print_json(&as_json(&self.key.bucket, &key, &layout, partition, &holdings, now))?,
+            Output::Json => output::print_json(&as_json(address.name(), &layout, partition, &holdings, now))?,
         }
         Ok(exit(&holdings))
     }
@@ -158,10 +158,14 @@ fn table(layout: &Layout, holdings: &KeyInspection, now: u64) -> Rows {
                 place.clone(),
                 dot(version),
                 output::clock(version.clock),
-                if version.expires == 0 { "never".to_owned() } else { output::clock(version.expires) },
+                if version.expires == 0 || version.is_emptied() {
+                    "never".to_owned()
+                } else {
+                    output::clock(version.expires)
+                },
                 kind(version, now).to_owned(),
                 output::grouped(version.content.len()),
-                version.content.bytes().map(|bytes| cell(bytes)).unwrap_or_default(),
+                version.content.bytes().filter(|_| !version.is_emptied()).map(value_cell).unwrap_or_default(),
             ]);
         }
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use dynamo::{ident::BUCKET_DEFAULT, operation::Consistency};
+use dynamo::operation::Consistency;
 use import::{Line, Position, Record};
 use serde_json::json;
 
@@ -31,8 +31,9 @@ const STATE_SUFFIX: &str = ".load-state";
 /// Load records from `kv dump` output, JSON, CSV, or exports from other stores.
 #[derive(Debug, Args)]
 #[command(after_help = "A record is a JSON object such as {\"key\":\"ann\",\"value\":\"text\"}. Use key_base64 and \
-        value_base64 for binary data, \"bucket\" to choose a bucket, \"values\" (or values_base64) for siblings, and \
-        \"expires_unix_ms\" for an expiry time. CSV and TSV files need a header with the columns key and value. The \
+        value_base64 for binary data, \"bucket\" to choose a bucket, \"group\" for an item of a group, \
+        \"values\" (or values_base64) for siblings, and \"expires_unix_ms\" for an expiry time. \
+        \"counter\", \"set\" or \"map\" in place of the value replaces the key with that content. CSV and TSV files need a header with the columns key and value. The \
         format is detected from the content; use --dry-run to preview the result.
 
 Records with the same key are written in file order, so the last one wins. Each key is read before it is written, so \
@@ -287,8 +288,12 @@ struct Writer<'a> {
 
 impl RecordHandler for Writer<'_> {
     async fn handle(&self, record: Record, stop: &StopSignal) -> Result<(), NotDone> {
-        let bucket = record.bucket.as_deref().unwrap_or(BUCKET_DEFAULT);
-        let key = Key { bucket, key: &record.key };
+        if self.beside && record.is_readable {
+            let reason = "--as-sibling would add this content to the stored one; use a dump made without --readable";
+            return Err(NotDone::Refused(reason.into()));
+        }
+        let address = record.address();
+        let key = Key::from(&address);
         let (mut retries, mut blind) = (RetryPolicy::new(self.wait_timeout), self.blind);
         loop {
             if unexpired_values(&record).is_empty() {

@@ -25,7 +25,7 @@ pub(super) use self::guard::Guard;
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster},
-    client::{self, Error, Lock as HeldLock},
+    client::{self, Error, Key, Lock as HeldLock},
     exit::{CommandError, Exit},
     local::own_executable,
 };
@@ -86,11 +86,11 @@ impl Lock {
         if !cfg!(target_os = "linux") {
             return Err(CommandError::usage("`quorate kv lock` requires Linux"));
         }
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         let code = client::with_connection(&self.cluster, async |connection| {
             // From here on a signal is for the command, and does not leave the lock behind.
             let mut signals = TerminationSignals::listen()?;
-            let request = connection.whole_bucket(&self.key.bucket).lock(key, self.ttl);
+            let request = connection.whole_bucket(Key::from(&address).bucket).lock(address.key.clone(), self.ttl);
             let request = self
                 .holder
                 .iter()

@@ -174,8 +174,8 @@ pub(super) async fn run(
     (shared.failure.into_inner().map_or(Ok(()), Err), counts)
 }
 
-/// The bucket, if the line names one, and the key.
-type BucketAndKey = (Option<String>, Bytes);
+/// The bucket and the group, if the line names them, and the key.
+type BucketAndKey = (Option<String>, Option<Bytes>, Bytes);
 
 /// Locked by the slot that handles a record of the key.
 type Turn = Rc<Mutex<()>>;
@@ -243,7 +243,7 @@ impl Shared<'_> {
 
     /// Handles a record after those of the same key before it.
     async fn in_turn(&self, record: Record, work: &impl RecordHandler) -> Result<(), NotDone> {
-        let key = (record.bucket.clone(), record.key.clone());
+        let key = (record.bucket.clone(), record.group.clone(), record.key.clone());
         let turn = self.keys.borrow_mut().entry(key.clone()).or_default().clone();
         let held = turn.lock().await;
         let verdict = work.handle(record, &self.stop).await;

@@ -3,7 +3,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use admin::kv::stored_as_json;
@@ -14,8 +14,8 @@ use serde_json::json;
 use super::KeyArguments;
 use crate::{
     arguments::{self, Cluster, Replicas},
-    client::{self, Bucket, ClusterConnection, Context, Stored, parse_context},
-    encoding::{self, Encoding},
+    client::{self, Bucket, ClusterConnection, Context, Key, Stored, parse_context},
+    encoding,
     exit::{CommandError, Exit},
     output::{self, Output},
     user_session::SessionFile,
@@ -80,6 +80,10 @@ pub struct Put {
     #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
     ttl: Option<Duration>,
 
+    /// When the value expires: a time such as 2030-01-31T12:00:00Z, or seconds since 1970.
+    #[arg(long, value_name = "TIME", value_parser = admin::format::parse_time, conflicts_with = "ttl")]
+    expires_at: Option<SystemTime>,
+
     #[command(flatten)]
     replicas: Replicas,
 
@@ -92,23 +96,27 @@ pub struct Put {
 
 impl Put {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         let value = self.value_bytes()?;
         let context = match (&self.context, self.beside) {
             (Some(context), _) => Some(parse_context(context)?),
             (None, _) if self.if_absent => Some(Context::ABSENT),
             (None, is_sibling) => is_sibling.then_some(Context::EMPTY),
         };
-        let expected = self.if_value.as_deref().map(|text| self.parse(text)).transpose()?;
+        let expected = self.if_value.as_deref().map(|text| self.key.value("value", text)).transpose()?;
         self.session.run(&self.cluster, async |connection| {
-            let written = match expected {
-                Some(expected) => {
-                    let bucket = connection.bucket(self.key.key(&key), self.replicas.consistency());
-                    let bucket = self.ttl.into_iter().fold(bucket, Bucket::ttl);
-                    bucket.compare_and_set(key.clone(), expected, value).await?
+            let written = match (expected, self.expires_at) {
+                (Some(expected), expires_at) => {
+                    let left = expires_at.map(|time| time.duration_since(SystemTime::now()).unwrap_or_default());
+                    let bucket = connection.bucket(Key::from(&address), self.replicas.consistency());
+                    let bucket = self.ttl.or(left).into_iter().fold(bucket, Bucket::ttl);
+                    bucket.compare_and_set(address.key.clone(), expected, value).await?
                 }
-                None => {
-                    connection.put(self.key.key(&key), value, context, self.replicas.consistency(), self.ttl).await?
+                (None, Some(time)) => {
+                    connection.put_until(Key::from(&address), value, context, self.replicas.consistency(), time).await?
+                }
+                (None, None) => {
+                    connection.put(Key::from(&address), value, context, self.replicas.consistency(), self.ttl).await?
                 }
             };
             report(&self.key, connection, self.cluster.output, "stored", &written)
@@ -119,13 +127,9 @@ impl Put {
         match (&self.value, &self.value_file) {
             (_, Some(path)) => encoding::read_value(path),
             (Some(value), None) if value == "-" => encoding::read_value(Path::new("-")),
-            (Some(value), None) => self.parse(value),
+            (Some(value), None) => self.key.value("value", value),
             (None, None) => Err(CommandError::usage("no value was given")),
         }
-    }
-
-    fn parse(&self, value: &str) -> Result<Bytes, CommandError> {
-        encoding::parse("value", value, if self.key.base64 { Encoding::Base64 } else { Encoding::Text })
     }
 }
 
@@ -178,12 +182,12 @@ pub struct Increment {
 
 impl Increment {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         client::with_connection(&self.cluster, async |connection| {
-            let bucket = connection.whole_bucket(&self.key.bucket);
+            let bucket = connection.whole_bucket(Key::from(&address).bucket);
             let total = match self.ttl {
-                Some(ttl) => bucket.increment_with_ttl(key, self.by, ttl).await?,
-                None => bucket.increment(key, self.by).await?,
+                Some(ttl) => bucket.increment_with_ttl(address.key.clone(), self.by, ttl).await?,
+                None => bucket.increment(address.key.clone(), self.by).await?,
             };
             match self.cluster.output {
                 Output::Json => output::print_json(&json!({ "number": total }))?,
@@ -224,10 +228,10 @@ pub struct Delete {
 
 impl Delete {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
+        let address = self.key.address()?;
         let context = self.context.as_deref().map(parse_context).transpose()?;
         self.session.run(&self.cluster, async |connection| {
-            let written = connection.delete(self.key.key(&key), context, self.replicas.consistency()).await?;
+            let written = connection.delete(Key::from(&address), context, self.replicas.consistency()).await?;
             report(&self.key, connection, self.cluster.output, "deleted", &written)
         })
     }

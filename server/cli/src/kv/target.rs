@@ -75,7 +75,7 @@ impl BucketRouter {
         let Some(bucket) = self.target.bucket.clone() else { return Ok(Line::Record(record)) };
         if self.target.merges() {
             let number = self.origin(origin);
-            let hash = self.hasher.hash_one(&record.key);
+            let hash = self.hasher.hash_one((&record.group, &record.key));
             match self.seen.get(&hash) {
                 Some(other) if *other != number => {
                     return Ok(Line::Bad(format!(
@@ -125,7 +125,13 @@ mod tests {
     use super::{BucketRouter, Target};
 
     fn record(bucket: Option<&str>, key: &'static str) -> Record {
-        Record { bucket: bucket.map(Into::into), key: key.into(), values: vec!["v".into()] }
+        Record {
+            bucket: bucket.map(Into::into),
+            group: None,
+            key: key.into(),
+            values: vec!["v".into()],
+            is_readable: false,
+        }
     }
 
     fn bucket_of(sorted: Line) -> Option<String> {

@@ -4,10 +4,10 @@ use std::{cell::Cell, time::Duration};
 
 use clap::Args;
 use dynamo::{
-    ident::BUCKET_DEFAULT,
+    crdt::Kind,
     operation::{Consistency, Sibling},
 };
-use import::{Position, Record, Value};
+use import::{Position, Record, Value, readable};
 use serde_json::json;
 
 use super::{
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     arguments::{Cluster, Replicas},
     client::{self, ClusterConnection, Key, Lookup},
+    encoding::{cell, key_cell, value_cell},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -28,7 +29,8 @@ use server::signals::TerminationSignals;
 #[command(
     after_help = "Each record must match the values that the cluster returns for its key at the given level, and a \
         value that expires in the file must also expire in the cluster. If a key appears more than once, each of its \
-        records is compared. Files are read the same way as by `kv load`, with the same options.
+        records is compared. A \"counter\", \"set\" or \"map\" is compared by its content. \
+        Files are read the same way as by `kv load`, with the same options.
 
 Examples:
   quorate kv verify index.jsonl
@@ -146,11 +148,11 @@ struct Reader<'a> {
 
 impl RecordHandler for Reader<'_> {
     async fn handle(&self, record: Record, stop: &StopSignal) -> Result<(), NotDone> {
-        let bucket = record.bucket.as_deref().unwrap_or(BUCKET_DEFAULT);
-        let key = Key { bucket, key: &record.key };
+        let address = record.address();
+        let key = Key::from(&address);
         let mut retries = RetryPolicy::new(self.wait_timeout);
         loop {
-            let consistency = self.consistency.in_bucket(bucket.as_bytes(), &self.connection.layout());
+            let consistency = self.consistency.in_bucket(&address.bucket, &self.connection.layout());
             match self.connection.get(key, consistency).await {
                 Ok(read) => return self.compare(&record, &read),
                 Err(error) => retries.retry_after(error, stop).await?,
@@ -161,7 +163,7 @@ impl RecordHandler for Reader<'_> {
 
 impl Reader<'_> {
     fn compare(&self, record: &Record, read: &Lookup) -> Result<(), NotDone> {
-        let key = crate::encoding::cell(&record.key);
+        let key = || key_cell(record.address().name());
         let mut differences = self.differences.get();
         // Siblings with the same bytes are one value, which lives as long as the last of them.
         let mut expected: Vec<&Value> = unexpired_values(record).into_iter().map(|(value, _)| value).collect();
@@ -174,11 +176,15 @@ impl Reader<'_> {
             Lookup::Absent(_) if expected.is_empty() => return Err(NotDone::Expired),
             Lookup::Absent(_) => {
                 self.differences.set(Differences { missing: differences.missing + 1, ..differences });
-                return Err(NotDone::Refused(format!("{key}: the key has no value")));
+                return Err(NotDone::Refused(format!("{}: the key has no value", key())));
             }
             Lookup::Found(found) => found.siblings(),
         };
-        match difference(&expected, found) {
+        let difference = match (record.content(), &expected[..], found) {
+            (Some(content), [expected], [found]) => content_difference(&content, expected, found),
+            _ => difference(&expected, found),
+        };
+        match difference {
             None => Ok(()),
             Some(reason) => {
                 match found.len() == expected.len() {
@@ -186,9 +192,23 @@ impl Reader<'_> {
                     false => differences.siblings += 1,
                 }
                 self.differences.set(differences);
-                Err(NotDone::Refused(format!("{key}: {reason}")))
+                Err(NotDone::Refused(format!("{}: {reason}", key())))
             }
         }
+    }
+}
+
+/// How a value differs from a readable counter, set or map, which is compared by its content.
+fn content_difference((kind, content): &(Kind, String), expected: &Value, found: &Sibling) -> Option<String> {
+    match readable::decode(&found.value) {
+        Some((its_kind, its_content)) if (its_kind, &its_content) == (*kind, content) => {
+            difference(&[&Value { bytes: found.value.clone(), ..*expected }], std::slice::from_ref(found))
+        }
+        _ => Some(format!(
+            "the value is `{}`, not `{}`",
+            value_cell(&found.value),
+            cell(format!("{kind} {content}").as_bytes())
+        )),
     }
 }
 

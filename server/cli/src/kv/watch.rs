@@ -2,14 +2,15 @@
 
 use std::io::{self, BufWriter, Write};
 
-use admin::kv::change_as_json;
+use admin::kv::{change_as_json, name_of};
 use clap::Args;
+use dynamo::ident::BUCKET_DEFAULT;
 use futures_util::StreamExt;
 
 use crate::{
     arguments::{self, Cluster},
     client::{self, ChangeOfKey, Marker},
-    encoding::cell,
+    encoding::{key_cell, value_cell},
     exit::{CommandError, Exit},
     output::{self, Output},
 };
@@ -29,9 +30,13 @@ Examples:
   quorate kv watch --bucket carts --prefix eu/ --output json"
 )]
 pub struct Watch {
-    /// Watch only this bucket. Default: all buckets.
+    /// Watch only the plain keys of this bucket. Default: all buckets with their groups, or `default` with --group.
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
     bucket: Option<String>,
+
+    /// Watch the items of this ordered group of the bucket.
+    #[arg(long, value_name = "NAME", value_parser = arguments::group)]
+    group: Option<String>,
 
     /// Watch only keys with this prefix.
     #[arg(long, value_name = "TEXT", default_value = "")]
@@ -60,8 +65,13 @@ impl Watch {
 
     async fn watch(self) -> Result<Exit, CommandError> {
         let connection = client::connect(&self.cluster).await?;
-        let mut watch =
-            connection.watch(self.bucket.as_deref(), self.prefix.as_bytes(), &self.since).resync(self.resync);
+        let watch = match self.group {
+            Some(group) => {
+                connection.whole_bucket(self.bucket.as_deref().unwrap_or(BUCKET_DEFAULT)).group(group).watch()
+            }
+            None => connection.watch(self.bucket.as_deref()),
+        };
+        let mut watch = watch.prefix(self.prefix).since(&self.since).resync(self.resync);
         watch.start().await?;
         eprintln!("watching");
         let mut out = BufWriter::new(io::stdout().lock());
@@ -87,6 +97,6 @@ fn line(change: &ChangeOfKey) -> String {
     if let Some(marker) = change.marker {
         return marker.word().to_owned();
     }
-    let what = change.value.as_ref().map_or_else(|| "deleted".to_owned(), |value| cell(value));
-    format!("{}  {:<12} {}  {what}", output::clock(change.clock), change.bucket, cell(&change.key))
+    let what = change.value.as_ref().map_or_else(|| "deleted".to_owned(), value_cell);
+    format!("{}  {:<12} {}  {what}", output::clock(change.clock), change.bucket, key_cell(name_of(change)))
 }

@@ -7,7 +7,7 @@ use admin::ring::{
 };
 use clap::Args;
 use dynamo::{
-    ident::{Id, NodeId},
+    ident::NodeId,
     layout::{Layout, Member, MemberState},
 };
 use serde_json::json;
@@ -136,8 +136,7 @@ pub struct Owners {
 
 impl Owners {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
-        let key = self.key.key_bytes()?;
-        let id = Id::of(self.key.bucket.as_bytes(), &key);
+        let id = self.key.address()?.store_key.id();
         let layout = client::layout(&self.cluster)?;
         let partition = layout.partition(&id);
         let owners = layout.owners(partition).filter_map(|owner| layout.member(owner));

@@ -205,7 +205,7 @@ export async function readKey(bucket, key) {
     throw error;
   }
   const siblings = found.siblings.map((sibling) => ({
-    bytes: bytesIn(sibling, 'value'),
+    ...contentOf(sibling),
     written: sibling.written,
     expires: sibling.expires,
     // The number itself is larger than a script's numbers are exact.
@@ -357,4 +357,18 @@ export class LoadHistory {
     point.writes = times(both(before), both(now));
     return point;
   }
+}
+
+/**
+ * The bytes of a value. For a counter, set or map they are its content as JSON text, and `type` says which it is.
+ * @param {Record<string, any>} sibling
+ * @returns {{ bytes: Uint8Array, type?: string }}
+ */
+function contentOf(sibling) {
+  const type = ['counter', 'set', 'map'].find((name) => name in sibling);
+  if (type === undefined) {
+    return { bytes: bytesIn(sibling, 'value') };
+  }
+  const text = type === 'counter' ? sibling.as_text.counter : JSON.stringify(sibling[type], null, 2);
+  return { bytes: new TextEncoder().encode(text), type };
 }

@@ -425,6 +425,8 @@ function linesOfAll(siblings) {
   return common.size > 0 ? common : null;
 }
 
+const TYPES = { counter: 'Counter', set: 'Set', map: 'Map' };
+
 const MODES = { text: 'Text', hex: 'Hex', base64: 'Base64' };
 
 function modeButtons(chosen, isPossible, choose) {
@@ -443,7 +445,7 @@ function hexDump(value) {
   return lines.join('\n');
 }
 
-function drawSibling({ bytes: value, written, expires, clock }, number, total, common, context) {
+function drawSibling({ bytes: value, type, written, expires, clock }, number, total, common, context) {
   const text = textOf(value);
   const mode = keys.modes[number] ?? (text === null ? 'hex' : 'text');
   const part = value.subarray(0, SHOWN_BYTES);
@@ -457,15 +459,17 @@ function drawSibling({ bytes: value, written, expires, clock }, number, total, c
     keys.modes[number] = next;
     draw();
   };
-  const title = total > 1 ? `Sibling ${number + 1}` : 'Value';
+  const title = total > 1 ? `Sibling ${number + 1}` : TYPES[type] ?? 'Value';
   const edit = () => replaceEditor({ bytes: value, expires }, context);
   return el('article.card', { 'aria-label': title },
-    el('header', {}, el('h3', {}, title, el('small', {}, bytes(value.length))),
-      modeButtons(mode, (one) => one !== 'text' || text !== null, choose)),
+    el('header', {}, el('h3', {}, title, !type && el('small', {}, bytes(value.length))),
+      !type && modeButtons(mode, (one) => one !== 'text' || text !== null, choose)),
     value.length === 0 ? el('p.quiet', {}, 'The value is empty.') : el(`pre.${mode}`, { tabindex: 0 }, shown[mode]()),
     value.length > SHOWN_BYTES && el('p.quiet', {}, `Showing the first ${bytes(SHOWN_BYTES)}.`),
     facts('dl.facts', [['Written', `${written} UTC`], ['Expires', expires ? `${expires} UTC` : 'never'], ['Clock', clock]]),
-    el('footer', {}, action('.plain', () => saveFile(value), 'Save as file'), action('', edit, total > 1 ? 'Merge from this' : 'Edit')));
+    el('footer', {}, action('.plain', () => saveFile(value), 'Save as file'),
+      // Saving the text would replace a counter, set or map with a plain value.
+      (!type || total > 1) && action('', edit, total > 1 ? 'Merge from this' : 'Edit')));
 }
 
 function saveFile(value) {

@@ -11,11 +11,32 @@ use super::Lines;
 use crate::{Line, Options, Position, Record, Value, decode_base64};
 
 fn record(key: &'static str, values: &[&'static str]) -> Record {
-    Record { bucket: None, key: key.into(), values: values.iter().map(|value| Value::from(*value)).collect() }
+    Record {
+        is_readable: false,
+        bucket: None,
+        group: None,
+        key: key.into(),
+        values: values.iter().map(|value| Value::from(*value)).collect(),
+    }
 }
 
 fn lines(input: &[u8]) -> Lines<&[u8]> {
     Lines::new(input, Position::default(), Options::default())
+}
+
+#[test]
+fn an_item_of_a_group_is_read_as_it_was_written() {
+    for (group, field) in [(&b"ann"[..], r#""group":"ann""#), (b"\xff", r#""group_base64":"/w==""#)] {
+        let (item, mut line) = (Record { group: Some(group.into()), ..record("a\0b", &["v"]) }, Vec::new());
+        item.write(&mut line).unwrap();
+        assert!(String::from_utf8_lossy(&line).contains(field));
+        assert_eq!(Record::parse(&line), Ok(item));
+    }
+    let with = |group: &str| Record::parse(format!(r#"{{"group":{group},"key":"k","value":"v"}}"#).as_bytes());
+    assert_eq!(with("null"), Ok(record("k", &["v"])));
+    for wrong in ["7", r#""""#, r#""a\u0000b""#, &format!("{:?}", "g".repeat(1_023))] {
+        assert!(with(wrong).unwrap_err().contains("group"), "{wrong}");
+    }
 }
 
 #[test]
@@ -163,7 +184,7 @@ proptest! {
         let value = |(bytes, expires_unix_ms): (Vec<u8>, _)| Value { bytes: bytes.into(), expires_unix_ms };
         let mut values: Vec<Value> = values.into_iter().map(value).collect();
         for _ in 0..2 {
-            let record = Record { bucket: bucket.clone(), key: key.clone().into(), values: values.clone() };
+            let record = Record { bucket: bucket.clone(), group: None, key: key.clone().into(), values: values.clone(), is_readable: false };
             let mut line = Vec::new();
             record.write(&mut line).unwrap();
             prop_assert_eq!(line.iter().filter(|byte| **byte == b'\n').count(), 1);

@@ -8,7 +8,7 @@ use dynamo::{
 };
 
 use super::Driver;
-use crate::worker::operation_metrics::Asked;
+use crate::worker::operation_metrics::{Asked, is_touch};
 
 /// The kind of a client's operation, to count its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +99,7 @@ pub(super) fn kind(operation: &Result<Operation, Failure>) -> Kind {
             let asked = Asked::of(operation);
             match operation.action {
                 Action::Get { .. } => Kind::Get(asked),
+                Action::Put { .. } if is_touch(&operation.action) => Kind::Get(asked),
                 Action::Put { .. } => Kind::Put(asked),
                 Action::Delete { .. } => Kind::Delete(asked),
             }

@@ -7,7 +7,7 @@ use dynamo::{
     coordinator::stale_stamp,
     hlc,
     layout::Layout,
-    operation::{Action, Failure, Operation, StaleStamp},
+    operation::{Action, ErrorCode, Failure, Operation, StaleStamp},
     upgrade::Feature,
 };
 use tokio::{sync::oneshot, task::spawn_local};
@@ -67,6 +67,26 @@ impl Driver {
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start(call, 0, operations, terms);
         self.state.borrow_mut().clients.results(call)
+    }
+
+    /// Refuses the writes that a client has stamped because its newer layout shows their bucket as strong. This node missed that change,
+    /// and would apply them under the previous rule.
+    pub(crate) fn refuse_unknown_strong(&self, operations: &mut [Result<Operation, Failure>], client_epoch: u64) {
+        let known = self.ring_snapshot();
+        if client_epoch <= known.ring.epoch() {
+            return;
+        }
+        for operation in operations {
+            if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
+                &*operation
+                && op_id.is_stamped()
+                && !is_strong_write(write, known.layout())
+            {
+                let message =
+                    "this node does not know yet that the bucket is strong; nothing was done. Try another node";
+                *operation = Err(Failure { retryable: true, ..Failure::new(ErrorCode::StaleView, message) });
+            }
+        }
     }
 
     /// Refuses the writes that a client would have stamped if its layout had shown their bucket as strong.

@@ -98,7 +98,7 @@ impl Driver {
             left_out,
             "slow {} in bucket {}: {outcome}; {}",
             kind.name(),
-            String::from_utf8_lossy(bucket),
+            String::from_utf8_lossy(dynamo::layout::bucket_of(bucket)),
             self.waits(store_key, reply, |node| {
                 let mut late = client.late_answers.iter().filter(|late| late.operation == operation).peekable();
                 // Another node has coordinated it, and knows.

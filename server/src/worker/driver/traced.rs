@@ -39,7 +39,7 @@ impl Driver {
             span.note("db.operation.batch.size", operations.len() as i64);
         }
         if let Ok(Operation { address, .. }) = first {
-            span.describe("db.collection.name", String::from_utf8_lossy(&address.bucket).into_owned());
+            span.describe("db.collection.name", String::from_utf8_lossy(address.bucket_name()).into_owned());
         }
         Some(span)
     }

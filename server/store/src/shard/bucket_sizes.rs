@@ -1,5 +1,5 @@
-//! How many bytes each bucket takes in a shard: the sum of its records, tombstones included. A commit stores the new
-//! sums together with the records.
+//! How many bytes each bucket takes in a shard: the sum of its records, with tombstones and the items of groups. A commit
+//! stores the new sums together with the records.
 //!
 //! A sum is a stamp, `bytes u64 | position u64`; the second is the number of the last change of a record that it knows.
 //! The highest of them is that of the shard, unless an earlier version, which has no sums, has written to the directory
@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, ops::ControlFlow, sync::atomic::Ordering};
 
 use dynamo::{
     ident::{StoreKey, is_bucket_name},
+    layout::bucket_of,
     record,
 };
 
@@ -55,7 +56,7 @@ impl BucketSizes {
     pub(super) fn replace(&mut self, before: Option<&[u8]>, after: Option<&[u8]>) {
         let bytes = |record: Option<&[u8]>| record.map_or(0, |record| record.len() as i64);
         // A damaged record may name anything, and is in no sum then.
-        let bucket = after.or(before).and_then(record::bucket);
+        let bucket = after.or(before).and_then(record::bucket).map(bucket_of);
         if let Some(bucket) = bucket.filter(|bucket| is_bucket_name(bucket)) {
             self.add(bucket, bytes(after) - bytes(before));
         }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use dynamo::{
+    crdt::update::Update,
     merkle::NODE_BYTES,
     record::{self, Record},
     replica::{DELETIONS_MAX, MoveOperation, PartitionRow, Replica, ReplicaReply, WriteOperation},
@@ -255,7 +256,8 @@ fn writes_of(operation: &WriteOperation) -> u64 {
     }
 }
 
-/// Whether an operation is allowed at a pressure. Deletes always are, because they free space.
+/// Whether an operation is allowed at a pressure. Deletes always are, because they free space, and so are
+/// updates that only remove.
 fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
     match (pressure, operation) {
         (Pressure::Free, _) => true,
@@ -268,16 +270,23 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             | WriteOperation::Rebuild { .. }
             | WriteOperation::Move(_),
         ) => true,
-        (_, WriteOperation::Mint { write, .. }) => matches!(write.content, Content::Tombstone),
+        (_, WriteOperation::Mint { write, .. }) => match &write.content {
+            Content::Tombstone => true,
+            Content::Value { bytes, .. } => {
+                write.update.is_some() && Update::decode(bytes).is_some_and(|update| update.only_removes())
+            }
+        },
         (Pressure::Soft, WriteOperation::Merge { .. }) => true,
         // A value that is there already must be accepted again before it can be read, if only some owners have it.
         (Pressure::Soft, WriteOperation::Vote { store_key, record, .. }) => record::decode(store_key, record)
             .is_ok_and(|Record { object, .. }| object.live().all(|version| version.dot != object.ballot().dot())),
         // A request for a promise alone, or a delete.
-        (_, WriteOperation::Vote { store_key, record, .. })
-        | (Pressure::Hard, WriteOperation::Merge { store_key, record, .. }) => {
+        (_, WriteOperation::Vote { store_key, record, .. }) => {
             record::summary(store_key, record).is_ok_and(|summary| summary.live == 0)
         }
+        // A delete, also of a counter, set or map. The copy of a partial removal can't be told from that of an addition.
+        (Pressure::Hard, WriteOperation::Merge { store_key, record, .. }) => record::decode(store_key, record)
+            .is_ok_and(|Record { object, .. }| object.live().all(|version| version.is_emptied())),
     }
 }
 
@@ -294,10 +303,15 @@ pub(super) fn aborted_by_rows(error: RowsError) -> AbortReason {
 mod tests {
     use bytes::Bytes;
     use dynamo::{
+        crdt::{
+            Kind,
+            update::{Bounds, Change, Update},
+        },
         ident::OpId,
         layout::View,
         operation::Address,
         record,
+        replica::UpdateTerms,
         replica::{MintBasis, Write, WriteOperation},
         version::{
             Actor, Content, Dot, Object, Version,
@@ -323,6 +337,7 @@ mod tests {
                 wall_ms: 0,
                 expires: 0,
                 rule: Default::default(),
+                update: None,
             };
             WriteOperation::Mint { view, address: address.clone(), write }
         };
@@ -340,6 +355,17 @@ mod tests {
         assert_eq!(admitted(&merge(&value)), [true, true, false]);
         assert_eq!(admitted(&mint(&Content::Tombstone)), [true, true, true]);
         assert_eq!(admitted(&merge(&Content::Tombstone)), [true, true, true]);
+
+        let update = |change: Change| {
+            let bytes = Update { kind: Kind::Set, changes: vec![change] }.encode();
+            let mut operation = mint(&Content::Value { bytes, hash: 0 });
+            if let WriteOperation::Mint { write, .. } = &mut operation {
+                write.update = Some(Box::new(UpdateTerms { is_retry: false, read: None, bounds: Bounds::DEFAULT }));
+            }
+            admitted(&operation)
+        };
+        assert_eq!(update(Change::Add("tea".into())), [true, false, false]);
+        assert_eq!(update(Change::Remove("tea".into())), [true, true, true]);
 
         let vote = |content: &Content, ballot: Ballot, accepted_at: Ballot| {
             let (dot, content) = (accepted_at.dot(), content.clone());

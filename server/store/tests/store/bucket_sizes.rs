@@ -32,6 +32,7 @@ fn write(bucket: &str, key: u32, content: Content) -> WriteOperation {
         wall_ms: 1_000,
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     WriteOperation::Mint { view: view_of(&address.store_key), address, write }
 }

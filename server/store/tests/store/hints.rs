@@ -51,6 +51,7 @@ pub(crate) fn mint(target: NodeId, key: &str, bytes: impl Into<Bytes>) -> HintOp
         wall_ms: 1_000,
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     HintOperation::Mint { view: view_of(&address.store_key), target, address, write }
 }

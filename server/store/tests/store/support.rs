@@ -72,6 +72,7 @@ pub(crate) fn mint(key: &str, content: Content, basis: MintBasis) -> WriteOperat
         wall_ms: 1_000,
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     WriteOperation::Mint { view, address, write }
 }

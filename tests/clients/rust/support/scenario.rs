@@ -8,6 +8,7 @@ pub(crate) mod pattern;
 pub(crate) mod results;
 
 mod calls;
+mod data;
 
 use std::{
     collections::HashMap,
@@ -26,8 +27,20 @@ const UNTIL: Duration = Duration::from_secs(60);
 const UNTIL_PAUSE: Duration = Duration::from_millis(20);
 
 /// Common fields of steps, besides those of each kind.
-const STEP_FIELDS: [&str; 11] =
-    ["do", "client", "bucket", "session", "max_staleness_ms", "times", "until", "within_ms", "expect", "save", "why"];
+const STEP_FIELDS: [&str; 12] = [
+    "do",
+    "client",
+    "bucket",
+    "group",
+    "session",
+    "max_staleness_ms",
+    "times",
+    "until",
+    "within_ms",
+    "expect",
+    "save",
+    "why",
+];
 
 pub(crate) struct Scenario<'a> {
     world: &'a Arc<Mutex<World>>,
@@ -35,6 +48,7 @@ pub(crate) struct Scenario<'a> {
     settings: Value,
     clients: Mutex<HashMap<String, Client>>,
     contexts: Mutex<HashMap<String, Context>>,
+    cursors: Mutex<HashMap<String, String>>,
     locks: Mutex<HashMap<String, Arc<Lock>>>,
     watches: Mutex<HashMap<String, Watch>>,
     sessions: Mutex<HashMap<String, Session>>,
@@ -56,6 +70,7 @@ impl<'a> Scenario<'a> {
                 ("EMPTY".to_owned(), Context::EMPTY),
                 ("ABSENT".to_owned(), Context::ABSENT),
             ])),
+            cursors: Mutex::default(),
             locks: Mutex::default(),
             watches: Mutex::default(),
             sessions: Mutex::default(),

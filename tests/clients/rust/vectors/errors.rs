@@ -22,6 +22,7 @@ const KINDS: &[(&str, Option<&str>)] = &[
     ("Connection", Some("ConnectionError")),
     ("ClientClosed", None),
     ("Corrupt", None),
+    ("Decode", Some("ValueError")),
     ("Internal", None),
 ];
 
@@ -49,7 +50,8 @@ pub(crate) fn check(vectors: &Value) {
             with_expectation(steps[steps.as_array().map_or(0, Vec::len) - 1].clone(), &case["error"]);
         super::play(&json!({ "steps": steps }), 3).unwrap_or_else(|slip| panic!("{}: {slip}", case["name"]));
     }
-    for (kind, _) in KINDS {
+    // Each language decodes values itself, so no step of a scenario causes that error.
+    for (kind, _) in KINDS.iter().filter(|(kind, _)| *kind != "Decode") {
         assert!(cases.iter().any(|case| case["error"]["kind"] == *kind), "no case ends with {kind}");
     }
 }

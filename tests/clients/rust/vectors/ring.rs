@@ -5,6 +5,7 @@
 use dynamo::{
     ident::Id,
     layout::{Layout, Member},
+    operation::Address,
     planner::{Desired, plan},
 };
 use serde_json::{Value, json};
@@ -41,7 +42,20 @@ pub(crate) fn made() -> String {
         "about": "MD5(bucket, 0, key) is a key's id; its first partition_bits bits are the partition; slots has the owners of each \
                   partition as positions in members, the first preferred. Keys as in tests/clients/scenarios.",
         "layouts": layouts.collect::<Vec<_>>(),
+        "about_items": "An item of a group is stored under the bucket name followed by + and the key group, 0, sort key. Its id is \
+                        that of these names, with the first 32 bits of MD5(stored bucket name, 0, group).",
+        "items": items(),
     }))
+}
+
+fn items() -> Vec<Value> {
+    let item = |(bucket, group, key): (&str, &str, &'static str)| {
+        let id = Address::named(bucket, Some(group.as_bytes()), key.into()).store_key.id();
+        json!({ "bucket": bucket, "group": group, "key": key, "id": id.to_string() })
+    };
+    [("orders", "ann", "first"), ("orders", "ann", "a\0b"), ("orders", "bob", "first"), ("default", "ключ", "🗝")]
+        .map(item)
+        .into()
 }
 
 /// The steps by which a client shows the partitions and owners of a layout's keys.

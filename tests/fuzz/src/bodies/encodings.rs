@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use dynamo::{
     acceptor::Acceptor,
+    crdt::{State, codec::MAGIC, update::Update},
     hint::{HintKey, HintUsage},
     ident::{NodeId, StoreKey},
     layout::Layout,
@@ -45,8 +46,21 @@ pub fn tokens(bytes: &[u8]) {
 pub fn records(bytes: &[u8]) {
     let address = address();
     try_record(&address, bytes);
+    try_state(bytes);
     if let Some(whole) = with_checksum(&address.store_key, bytes) {
         try_record(&address, &whole);
+    }
+}
+
+/// Clients can store any bytes as the state of a counter, set or map, and send any as an update.
+fn try_state(bytes: &[u8]) {
+    let stored = Bytes::from([&MAGIC, bytes].concat());
+    if let Some(state) = State::decode(&stored) {
+        assert_eq!(state.encode(), stored, "a state has two encodings");
+        std::hint::black_box(state.kind().map(|kind| state.value(kind)));
+    }
+    if let Some(update) = Update::decode(&Bytes::copy_from_slice(bytes)) {
+        assert_eq!(update.encode(), bytes, "an update has two encodings");
     }
 }
 

@@ -45,6 +45,8 @@ const DECODERS: &[Decoder] = &[
     },
     |message| tried(convert::decode_scan(message.get_root::<kv_capnp::scan_request::Reader<'_>>()?)),
     |message| tried(convert::decode_scan_page(message.get_root::<kv_capnp::scan_reply::Reader<'_>>()?)),
+    |message| tried(convert::decode_list_query(message.get_root::<kv_capnp::list_request::Reader<'_>>()?)),
+    |message| tried(convert::decode_owner_list(message.get_root::<kv_capnp::list_reply::Reader<'_>>()?)),
     |message| tried(convert::decode_status(message.get_root::<kv_capnp::status_reply::Reader<'_>>()?)),
     |message| {
         let request = message.get_root::<peer_capnp::peer_request::Reader<'_>>()?;

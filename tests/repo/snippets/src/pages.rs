@@ -9,6 +9,7 @@ pub const RUNNABLE: &[&str] = &[
     "sdk-python/README.md",
     "sdk-node/README.md",
     "docs/guides/cookbook.md",
+    "docs/guides/data-types.md",
     "docs/guides/testing.md",
 ];
 

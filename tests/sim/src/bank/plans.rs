@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::reaping;
+use super::{extended, reaping};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Plan, Reaping},
@@ -45,6 +45,15 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::NewcomerNotPrepared, UPGRADES),
     (Bug::UnknownSettingDropped, UPGRADES),
     (Bug::VersionMergesByClock, UPGRADES),
+    (
+        Bug::ListTrustsFormerMinority,
+        "a group must be listed just as its owners change, and by those that missed a write",
+    ),
+    (Bug::ItemsShareShortId, "the simulated clients have no sessions"),
+    (
+        Bug::HandoverKeepsWriter,
+        "a partition must return with an old copy of the key; dynamo/tests/failpoints.rs stages that",
+    ),
 ];
 
 /// Runs these unit tests.
@@ -107,7 +116,7 @@ const RETRIES: &[Bug] = &[
 
 /// The plan of a seed in which a failpoint can be detected.
 pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
-    if let Some(plan) = reaping::plan(bug, seed) {
+    if let Some(plan) = staged(bug, seed) {
         return plan;
     }
     if matches!(bug, Bug::GapEndsAtDisconnect | Bug::LeaverLeavesNoGap) {
@@ -141,6 +150,10 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
     plan
 }
 
+fn staged(bug: Bug, seed: u64) -> Option<Plan> {
+    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed))
+}
+
 /// Why a failpoint breaks no invariant in the simulator, if it does not.
 pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(other, _)| *other == bug).map(|(_, reason)| *reason)
@@ -148,7 +161,7 @@ pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
 
 /// Whether a failpoint needs rings that change, or has a staged plan.
 pub(super) fn has_own_ring(bug: Bug) -> bool {
-    MOVING.iter().any(|(other, _)| *other == bug) || reaping::plan(bug, 0).is_some()
+    MOVING.iter().any(|(other, _)| *other == bug) || staged(bug, 0).is_some()
 }
 
 /// Whether this broken invariant proves that a failpoint was detected. A ring that does not become stable in time does

@@ -7,12 +7,14 @@ use bytes::Bytes;
 use dynamo::{
     hlc,
     layout::ConflictRule,
-    operation::{Action, Operation, Outcome, Receipt, Reply, Sibling},
+    operation::{Action, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
     token,
 };
 
 use super::{
-    Acknowledgement, Dots, KeyNumber, OpNumber, Oracle,
+    Acknowledgement, Dots, Entitled, KeyNumber, OpNumber, Oracle,
+    expiries::Lifetime,
+    records::Expected,
     rings::{Counted, Demand, Kind},
 };
 use crate::invariant::Invariant;
@@ -29,23 +31,23 @@ impl Oracle {
     pub fn replied(&mut self, node: usize, request: &Request, reply: &Reply, answered: &BTreeSet<usize>) {
         self.judged += 1;
         if self.registers.is_some() {
-            return;
+            return self.judge_register_expiry(request, &reply.outcome);
         }
         let key = self.number(&request.operation.address.store_key);
         let receipt = &reply.receipt;
+        let is_read = matches!(request.operation.action, Action::Get { .. }) || request.touches_until().is_some();
         match (&request.operation.action, &reply.outcome) {
             (_, Outcome::Failed(_)) => {}
-            (Action::Get { without_values }, Outcome::Found { siblings, context }) => {
-                let shown = if *without_values { None } else { Some(&siblings[..]) };
-                self.judge_read(key, request, receipt, answered, (shown, siblings.len(), context));
+            (_, Outcome::Found { siblings, context }) if is_read => {
+                self.judge_read(key, request, receipt, answered, (siblings, context));
             }
-            (Action::Get { .. }, Outcome::NotFound { context }) => {
-                self.judge_read(key, request, receipt, answered, (Some(&[]), 0, context));
+            (_, Outcome::NotFound { context }) if is_read => {
+                self.judge_read(key, request, receipt, answered, (&[], context));
             }
             (Action::Put { op_id, .. } | Action::Delete { op_id, .. }, Outcome::Stored { context, .. }) => {
                 let Some(&op) = self.by_op_id.get(op_id) else { return };
                 self.judge_acknowledgement(node, op, request, receipt, answered);
-                if let Some(context) = context {
+                if let Some(context) = context.as_ref().filter(|_| self.ops[op].entitled != Entitled::State) {
                     self.judge_own_context(key, op, context);
                 }
             }
@@ -178,9 +180,13 @@ impl Oracle {
         request: &Request,
         receipt: &Receipt,
         answered: &BTreeSet<usize>,
-        (shown, count, context): (Option<&[Sibling]>, usize, &Bytes),
+        (siblings, context): (&[Sibling], &Bytes),
     ) {
-        let demand = self.demand(&request.operation.consistency);
+        // A touch is an atomic read without values, whatever its level.
+        let consistency = request.touches_until().map_or(request.operation.consistency, |_| Consistency::ATOMIC);
+        let has_values = matches!(request.operation.action, Action::Get { without_values: false });
+        let (shown, count) = ((has_values || siblings.is_empty()).then_some(siblings), siblings.len());
+        let demand = self.demand(&consistency);
         let Some(Counted { fallbacks, view, .. }) =
             self.judge_quorums(key, (&demand, Kind::Read), request, (receipt, answered), |_, _| true)
         else {
@@ -191,8 +197,21 @@ impl Oracle {
         let Some(known) = self.open(key, context) else { return };
         let is_forsaken = self.keys[key].ownership.forsakes(view, &self.losses.all(), &answered);
         self.judge_coverage(key, request, (&answered, is_forsaken), demand, &known);
-        self.judge_shown(key, request, &known, shown, count);
-        if request.operation.consistency.is_atomic() && !self.keys[key].ownership.has_changed() {
+        let expected = self.expected(key, &known);
+        let standing = expected.must.iter().chain(expected.may.iter()).chain(expected.reaped.iter());
+        let life_of = |number: usize| {
+            let life = self.lifetime(key, number, &demand, request.arrived_us);
+            let may_be_gone = !expected.must.contains(number) || self.may_be_stripped(key, number, life.low);
+            (number, if may_be_gone { Lifetime { low: 0, ..life } } else { life })
+        };
+        let lives: Vec<(usize, Lifetime)> =
+            standing.filter(|number| self.keys[key].minted[*number].value.is_some()).map(life_of).collect();
+        match self.keys[key].states {
+            Some(_) => self.judge_state(key, (&lives, hlc::clock_of(request.wall_ms)), &known, (shown, count)),
+            None => self.judge_shown(key, (request, &demand), (&known, &expected), shown, count),
+        }
+        self.judge_expiries(key, request, &lives, siblings);
+        if consistency.is_atomic() && !self.keys[key].ownership.has_changed() {
             self.read_atomically(key, demand, &known);
         }
     }
@@ -248,20 +267,21 @@ impl Oracle {
     fn judge_shown(
         &mut self,
         key: KeyNumber,
-        request: &Request,
-        known: &Dots,
+        (request, demand): (&Request, &Demand),
+        (known, expected): (&Dots, &Expected),
         shown: Option<&[Sibling]>,
         count: usize,
     ) {
-        let expected = self.expected(key, known);
         let truth = &self.keys[key];
         let now = hlc::clock_of(request.wall_ms);
         let value_of = |number: usize| self.ops[truth.minted[number].op].value.as_ref();
-        let is_expired = |number: usize| truth.minted[number].expires != 0 && truth.minted[number].expires <= now;
+        let life = |number: usize| self.lifetime(key, number, demand, request.arrived_us);
+        let is_expired = |number: usize| life(number).high <= now;
         // Duplicate versions of one operation are shown as one, and each has its own expiry: once one has expired, the
         // result depends on their order.
         // To a node whose clock is behind, a stripped value has not expired yet.
-        let may_be_gone = |number: usize| is_expired(number) || truth.stripped.contains(number);
+        let may_be_gone =
+            |number: usize| life(number).low <= now || self.may_be_stripped(key, number, life(number).low);
         let is_doubtful = |number: usize| self.ops[truth.minted[number].op].dots.iter().any(may_be_gone);
         let is_shown = |number: &usize| value_of(*number).is_some() && !is_expired(*number);
         let is_certain = |number: &usize| is_shown(number) && !is_doubtful(*number);
@@ -277,7 +297,7 @@ impl Oracle {
                 let rank = |number: &usize| (truth.minted[*number].clock, truth.minted[*number].dot);
                 let winner = expected.must.iter().max_by_key(rank).filter(is_shown);
                 let may_be_hidden = |winner: usize| {
-                    truth.stripped.contains(winner) || expected.reaped.iter().any(|other| rank(&other) > rank(&winner))
+                    may_be_gone(winner) || expected.reaped.iter().any(|other| rank(&other) > rank(&winner))
                 };
                 let is_open = !expected.may.is_empty() || winner.is_some_and(may_be_hidden);
                 let target = if is_open { &mut may } else { &mut must };
@@ -317,6 +337,23 @@ impl Oracle {
             let text = self.text(returned);
             self.broken(Invariant::I3, || format!("a read shows {text}, which what it knows has replaced"));
         }
+    }
+
+    /// Whether a listing at `quorum` that began then must have an item: a value of it was acknowledged before, and nothing
+    /// that was ever minted can have deleted it or let it expire.
+    pub fn must_be_listed(&self, key: KeyNumber, began_us: u64) -> bool {
+        let (truth, quorum) = (&self.keys[key], self.demand(&Consistency::ATOMIC));
+        let is_safe = |dots: &Dots| {
+            let mut ending = truth.minted.iter().enumerate().filter(|(_, one)| one.value.is_none() || one.expires != 0);
+            ending.all(|(number, minting)| match truth.rule {
+                ConflictRule::LastWriterWins => dots.iter().all(|dot| truth.minted[dot].removes.contains(number)),
+                ConflictRule::Siblings | ConflictRule::Strong => !dots.contains(number) && !minting.removes.meets(dots),
+            })
+        };
+        let binds =
+            |known: &Acknowledgement| known.at_us < began_us && truth.ownership.must_meet(&known.demand, &quorum);
+        self.is_whole(key)
+            && truth.acknowledgements.iter().any(|known| binds(known) && is_safe(&self.ops[known.op].dots))
     }
 
     /// The dots that a context given to a client covers.

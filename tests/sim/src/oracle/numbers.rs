@@ -72,6 +72,11 @@ impl Numbers {
         self.calls.len() - 1
     }
 
+    /// The number in the version with this clock, if a call has returned it.
+    pub fn at_clock(&self, clock: u64) -> Option<i64> {
+        *self.versions.get(&clock)?
+    }
+
     /// A call has failed, and its client was told that nothing was written.
     pub fn deny(&mut self, call: usize) {
         self.calls[call].status = Status::Denied;

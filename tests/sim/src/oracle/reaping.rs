@@ -70,6 +70,8 @@ impl Oracle {
             self.check_expired(key, version, "stripped");
             let truth = &mut self.keys[key];
             truth.numbers.get(&version.dot).into_iter().for_each(|number| truth.stripped.insert(*number));
+            let latest = truth.expiries.stripped.entry(version.dot).or_default();
+            *latest = version.expires.max(*latest);
         }
         let known = self.understand(key, before).unwrap_or_default();
         self.check_knowledge(key, after, &known, "stripping");
@@ -108,7 +110,7 @@ impl Oracle {
         }
     }
 
-    fn object(&self, key: KeyNumber, record: &Bytes) -> Option<Object> {
+    pub(super) fn object(&self, key: KeyNumber, record: &Bytes) -> Option<Object> {
         record::decode_of(&self.keys[key].address, record).ok()
     }
 

@@ -8,7 +8,7 @@ use dynamo::{
     version::{CausalContext, Dot, Object, SPENT_MAX, Version},
 };
 
-use super::{Dots, KeyNumber, OpNumber, Oracle};
+use super::{Dots, Entitled, KeyNumber, OpNumber, Oracle};
 use crate::invariant::Invariant;
 
 #[derive(Debug, Default)]
@@ -82,7 +82,8 @@ impl Oracle {
         let mut may = Dots::default();
         for number in must.clone().iter() {
             let op = truth.minted[number].op;
-            if self.ops[op].dots.iter().nth(1).is_none() {
+            // The versions of an update have no operation id, and so no twins.
+            if self.ops[op].dots.iter().nth(1).is_none() || self.ops[op].entitled == Entitled::State {
                 continue;
             }
             let is_other = |by: &usize| truth.minted[*by].op != op;
@@ -124,15 +125,16 @@ impl Oracle {
         let number = truth.numbers.get(&version.dot).copied();
         let is_sound = number.is_some_and(|number| {
             let minting = &truth.minted[number];
-            let op = &self.ops[minting.op];
-            (op.value.as_ref() == version.content.bytes() || version.is_stripped() && truth.stripped.contains(number))
-                && (minting.clock, minting.expires) == (version.clock, version.expires)
+            (minting.value.as_ref() == version.content.bytes()
+                || version.is_stripped() && truth.stripped.contains(number))
+                && minting.clock == version.clock
         });
         if !is_sound {
             self.broken(Invariant::I2, || {
                 format!("a record of key {key} has {version:?}, which was never minted like this")
             });
         }
+        self.check_expiry(key, version);
         number
     }
 

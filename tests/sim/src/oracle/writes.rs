@@ -4,13 +4,15 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dynamo::{
+    condition::Condition,
+    crdt::update::{Change, Update},
     ident::OpId,
     operation::{Action, Basis, Operation},
     replica::{MintBasis, Minted, Write},
-    version::put::ReadContext as TokenContent,
+    version::{Object, put::ReadContext as TokenContent},
 };
 
-use super::{Demand, Dots, Entitled, KeyNumber, Minting, OpNumber, Oracle, WriteStatus, Written};
+use super::{Demand, Dots, Entitled, KeyNumber, Minter, Minting, OpNumber, Oracle, WriteStatus, Written};
 use crate::invariant::Invariant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +26,8 @@ pub enum ClientResult {
 
 impl Oracle {
     pub fn asked(&mut self, operation: &Operation) {
-        if self.registers.is_some() {
+        // A touch mints nothing, and an update gets its id when it is sent.
+        if self.registers.is_some() || Condition::of(&operation.action).is_some() {
             return;
         }
         let (Action::Put { op_id, .. } | Action::Delete { op_id, .. }) = &operation.action else {
@@ -35,7 +38,6 @@ impl Oracle {
             *status = if *status == WriteStatus::Denied { WriteStatus::Open } else { *status };
             return;
         }
-        let key = self.number(&operation.address.store_key);
         let (value, basis) = match &operation.action {
             Action::Put { value, basis, .. } => (Some(value.clone()), basis),
             Action::Delete { basis, .. } => (None, basis),
@@ -47,24 +49,33 @@ impl Oracle {
             (Basis::Beside, _) => Entitled::Nothing,
             (Basis::Context(token), _) => Entitled::Context(token.clone()),
         };
-        let demand = self.demand(&operation.consistency);
-        let op = self.ops.len();
-        self.by_op_id.insert(*op_id, op);
-        if let Some(value) = &value {
-            self.by_value.insert(value.clone(), op);
-        }
+        let op = self.add_write(*op_id, operation, value.clone(), entitled);
+        self.by_value.extend(value.map(|value| (value, op)));
+    }
+
+    pub(super) fn add_write(
+        &mut self,
+        op_id: OpId,
+        operation: &Operation,
+        value: Option<Bytes>,
+        entitled: Entitled,
+    ) -> OpNumber {
+        let (key, op) = (self.number(&operation.address.store_key), self.ops.len());
+        self.by_op_id.insert(op_id, op);
         self.keys[key].writes.push(op);
         self.ops.push(Written {
             key,
             value,
             entitled,
-            demand,
+            demand: self.demand(&operation.consistency),
             began_us: self.now_us,
+            ttl_ms: if let Action::Put { ttl_ms, .. } = operation.action { ttl_ms } else { 0 },
             dots: Dots::default(),
             status: WriteStatus::Open,
             acknowledged: false,
             new_write_from_ms: None,
         });
+        op
     }
 
     /// A write has ended for its client.
@@ -72,12 +83,15 @@ impl Oracle {
         let Some(&op) = self.by_op_id.get(op_id) else { return };
         match (told, self.ops[op].status) {
             // The result of an earlier call with the same id stays true.
-            (ClientResult::Stored | ClientResult::Unclear, _) => return self.ops[op].status = WriteStatus::Unclear,
-            (ClientResult::Denied, WriteStatus::Unclear) => return,
-            (ClientResult::Denied, WriteStatus::Open | WriteStatus::Denied) => {
-                self.ops[op].status = WriteStatus::Denied
-            }
+            (ClientResult::Stored | ClientResult::Unclear, _) => self.ops[op].status = WriteStatus::Unclear,
+            (ClientResult::Denied, WriteStatus::Unclear) => {}
+            (ClientResult::Denied, WriteStatus::Open | WriteStatus::Denied) => self.deny(op),
         }
+    }
+
+    /// A write must never be on any disk.
+    pub(super) fn deny(&mut self, op: OpNumber) {
+        self.ops[op].status = WriteStatus::Denied;
         let key = self.ops[op].key;
         let is_there =
             |number: usize| self.keys[key].minted[number].durable | self.keys[key].minted[number].hinted != 0;
@@ -91,7 +105,7 @@ impl Oracle {
 
     /// A replica minted a version based on the record `before`, or a fallback based on all of its hints for the key.
     /// The transaction may still fail, but the dot is used.
-    pub fn minted(&mut self, key: KeyNumber, write: &Write, before: &[Bytes], minted: &Minted) {
+    pub fn minted(&mut self, key: KeyNumber, minter: Minter, write: &Write, before: &[Bytes], minted: &Minted) {
         let Some(&op) = self.by_op_id.get(&write.op_id) else {
             return self.broken(Invariant::I2, || format!("{:?} was minted but never requested", write.op_id));
         };
@@ -113,22 +127,34 @@ impl Oracle {
         for record in before {
             known.unite(&self.understand(key, record).unwrap_or_default());
         }
-        let before = known;
-        let stands = self.expected(key, &before).must;
-        if stands.meets(&self.ops[op].dots) {
+        let number = self.keys[key].minted.len();
+        let (mut value, mut expires, mut kept) = (self.ops[op].value.clone(), write.expires, Dots::default());
+        if let Some(terms) = &write.update {
+            let mut object = Object::new();
+            let records: Vec<Object> = before.iter().filter_map(|record| self.object(key, record)).collect();
+            records.iter().chain(&terms.read).for_each(|other| object.merge(other));
+            known.unite(&self.claims(key, &object.context, "the basis of an update"));
+            let Some((version, left)) =
+                self.updated((key, op, number), minter, (write, terms), (&object, &known), minted)
+            else {
+                return self.broken(Invariant::I15, || format!("an update of key {key} has made no state"));
+            };
+            (value, expires, kept) = (version.content.bytes().cloned(), version.expires, left);
+        } else if self.expected(key, &known).must.meets(&self.ops[op].dots) {
             let text = self.text(op);
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));
         }
+        let before = known;
         self.check_late_retry(op);
-        let removes = self.removes(op, key, write, &before);
-        let number = self.keys[key].minted.len();
+        let mut removes = self.removes(op, key, write, &before);
+        removes.subtract(&kept);
         self.dots.insert(dot, (key, number));
         self.seen.twins += u64::from(!self.ops[op].dots.is_empty());
         self.ops[op].dots.insert(number);
-        let (clock, expires) = (minted.clock, write.expires);
-        let truth = &mut self.keys[key];
+        let (clock, truth) = (minted.clock, &mut self.keys[key]);
+        truth.expiries.observe(dot, clock, expires);
         truth.numbers.insert(dot, number);
-        truth.minted.push(Minting { dot, op, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
+        truth.minted.push(Minting { dot, op, value, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
         let mut expected = before;
         expected.unite(&removes);
         expected.insert(number);
@@ -153,6 +179,7 @@ impl Oracle {
     }
 
     pub fn committed(&mut self, node: usize, key: KeyNumber, record: Option<&Bytes>) {
+        record.filter(|_| self.registers.is_some()).into_iter().for_each(|record| self.note_register(key, record));
         let known = record.and_then(|record| self.understand(key, record)).unwrap_or_default();
         let held = Rc::clone(&self.keys[key].held[node]);
         for number in known.iter().filter(|number| !held.contains(*number)) {
@@ -245,6 +272,14 @@ impl Oracle {
         match self.ops[op].entitled.clone() {
             Entitled::Local => {
                 self.check_put(op, before);
+                before.clone()
+            }
+            Entitled::State => {
+                let changes = write.content.bytes().and_then(Update::decode).map(|update| update.changes);
+                let removes = |change: &Change| !matches!(change, Change::Add(_) | Change::Increment(..));
+                if changes.iter().flatten().any(removes) {
+                    self.check_delete(op, before);
+                }
                 before.clone()
             }
             Entitled::Nothing => Dots::default(),

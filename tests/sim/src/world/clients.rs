@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
+    condition::Condition,
     ident::OpId,
     layout::{Layout, Level},
     operation::{Action, Basis, Consistency, Operation, Outcome, Reply},
@@ -16,7 +17,8 @@ use quorate::{
 use schema::convert::{NodeLimits, ReplyHeader};
 
 use super::{
-    WALL_MS, World,
+    WALL_MS, World, extended,
+    listing::Listing,
     network::flipped,
     queue::{Body, Event, Party},
     ring::{identity, number},
@@ -44,6 +46,7 @@ pub(super) struct Client {
     pub(super) again: Option<Operation>,
     /// The result of a read at the end of the run.
     pub(super) last: Option<Result<Reply, ()>>,
+    pub(super) listing: Option<Listing>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +55,8 @@ struct Pending {
     deadline_us: u64,
     /// Its context belongs to another key or is damaged.
     is_forged: bool,
-    /// Of a strong bucket: what had been seen of the key when it began, or the number of its call.
+    /// Of a strong bucket: what had been seen of the key when it began, or the number of its call. Of an update: the
+    /// number of its call.
     began: usize,
 }
 
@@ -84,6 +88,7 @@ impl Client {
             armed_us: None,
             again: None,
             last: None,
+            listing: None,
         }
     }
 
@@ -123,7 +128,14 @@ impl World {
         self.advance_client(client);
     }
 
-    pub(super) fn submit_operation(&mut self, client: usize, operation: Operation, is_forged: bool, timeout_ms: u64) {
+    /// Returns the token of the operation.
+    pub(super) fn submit_operation(
+        &mut self,
+        client: usize,
+        operation: Operation,
+        is_forged: bool,
+        timeout_ms: u64,
+    ) -> u64 {
         self.oracle.asked(&operation);
         self.trace.line(self.now_us, || format!("c{client} asks to {}", outline(&operation)));
         let deadline_us = self.now_us + timeout_ms * 1_000;
@@ -132,13 +144,14 @@ impl World {
         let began = match self.plan.is_strong {
             true if self.plan.strong.has_numbers => self.begin_number(key, &operation.action),
             true => self.oracle.registers().seen(key),
-            false => 0,
+            false => extended::change_of(&operation.action).map_or(0, |change| self.oracle.called(client, key, change)),
         };
         let client = &mut self.clients[client];
         client.sequence += 1;
         let token = client.sequence;
         client.pending.insert(token, Pending { operation: operation.clone(), deadline_us, is_forged, began });
         client.machine.submit(now, operation, deadline, token);
+        token
     }
 
     fn draw(&mut self, client: usize) -> (Operation, bool) {
@@ -147,6 +160,9 @@ impl World {
         {
             self.figures.sometimes.asked_again += 1;
             return (operation, false);
+        }
+        if let Some(extended) = self.plan.extended {
+            return self.draw_extended(client, &extended);
         }
         if self.plan.strong.has_numbers {
             return (self.draw_number(client), false);
@@ -161,7 +177,7 @@ impl World {
         (Operation { address, consistency, action }, is_forged)
     }
 
-    fn draw_action(&mut self, client: usize, key: usize) -> (Action, bool) {
+    pub(super) fn draw_action(&mut self, client: usize, key: usize) -> (Action, bool) {
         let mix = self.plan.mix;
         let weights = [mix.get, mix.put, mix.beside, mix.over, mix.stale, mix.foreign, mix.delete, mix.delete_over];
         let known = &self.clients[client].contexts[key];
@@ -206,7 +222,7 @@ impl World {
         Action::Put { value: Bytes::from(value), hash: None, basis, op_id, seen_clock, ttl_ms }
     }
 
-    fn delete(&mut self, client: usize, basis: Basis) -> Action {
+    pub(super) fn delete(&mut self, client: usize, basis: Basis) -> Action {
         Action::Delete { basis, op_id: self.op_id(client), seen_clock: self.clients[client].seen_clock }
     }
 
@@ -216,7 +232,7 @@ impl World {
         OpId { client: client.id, sequence: client.sequence }
     }
 
-    fn draw_consistency(&mut self) -> Consistency {
+    pub(super) fn draw_consistency(&mut self) -> Consistency {
         let levels = self.plan.levels;
         let weights = [levels.one, levels.available, levels.quorum, levels.all, levels.explicit];
         let of = |level| Consistency { level: Some(level), ..Consistency::default() };
@@ -288,6 +304,8 @@ impl World {
             MachineEffect::Send { call, node, operations, budget } => {
                 let to = number(node);
                 let budget_ms = budget.as_millis() as u64;
+                let updates = operations.iter().filter(|operation| Condition::is_update(&operation.action));
+                updates.for_each(|update| self.oracle.sent(client, update));
                 self.send(party, to, 0, Body::Call { call, operations, budget_ms });
             }
             MachineEffect::Complete { token, result } => self.complete(client, token, result),
@@ -325,6 +343,7 @@ impl World {
                 let header = ReplyHeader { epoch, ..ReplyHeader::default() };
                 self.clients[client].machine.answered(now, call, &header, replies);
             }
+            Body::AnswerList { began_us, list } => self.hear_list(client, began_us, list),
             Body::Closed => self.clients[client].machine.disconnected(now, identity(node)),
             Body::Layout { layout, .. } => {
                 let is_newer = self.clients[client].machine.set_layout(now, layout);
@@ -347,8 +366,14 @@ impl World {
         self.trace.line(self.now_us, || format!("c{client}: {} ended: {}", outline(&pending.operation), told(&result)));
         self.figures.count_result(&result);
         self.remember_result(client, &pending, &result);
+        if self.hear_item(client, token, &result) {
+            return;
+        }
         self.clients[client].last = Some(result.map_err(drop));
-        if self.is_stormy && self.clients[client].pending.is_empty() && !self.plan.strong.overlaps {
+        // A listing runs beside the client's other operations.
+        let Client { pending, listing, .. } = &self.clients[client];
+        let is_done = pending.keys().all(|token| listing.as_ref().is_some_and(|listing| listing.reads(*token)));
+        if self.is_stormy && is_done && !self.plan.strong.overlaps {
             let at_us = self.now_us + self.random.around(self.plan.think_ms * 1_000);
             self.queue.push(at_us, Event::Turn(client));
         }
@@ -363,16 +388,26 @@ impl World {
             return self.judge_register(client, operation, pending.began, result);
         }
         let key = self.oracle.number(&operation.address.store_key);
+        let told = match result {
+            Ok(_) => ClientResult::Stored,
+            Err(error) if error.maybe_applied() => ClientResult::Unclear,
+            Err(_) => ClientResult::Denied,
+        };
+        if Condition::is_update(&operation.action) {
+            self.oracle.call_ended(pending.began, told);
+        }
         let op_id = match &operation.action {
+            // Only the engine retries an update, and a touch mints nothing.
+            action if Condition::of(action).is_some() => None,
             Action::Put { op_id, .. } | Action::Delete { op_id, .. } => Some(*op_id),
             Action::Get { .. } => None,
         };
+        op_id.iter().for_each(|op_id| self.oracle.told(op_id, told));
         match result {
             Ok(reply) => {
                 if pending.is_forged {
                     self.oracle.broken(Invariant::I6, || format!("c{client}'s context of another key was accepted"));
                 }
-                op_id.iter().for_each(|op_id| self.oracle.told(op_id, ClientResult::Stored));
                 let client = &mut self.clients[client];
                 match &reply.outcome {
                     Outcome::Found { siblings, context } => {
@@ -389,8 +424,6 @@ impl World {
                 }
             }
             Err(error) => {
-                let told = if error.maybe_applied() { ClientResult::Unclear } else { ClientResult::Denied };
-                op_id.iter().for_each(|op_id| self.oracle.told(op_id, told));
                 if op_id.is_some() && error.retryable() && self.random.chance(400) {
                     self.clients[client].again = Some(operation.clone());
                 }
@@ -407,7 +440,9 @@ fn outline(operation: &Operation) -> String {
     };
     let what = match &operation.action {
         Action::Get { .. } => "get".to_owned(),
-        Action::Put { value, basis: on, .. } => format!("put {}{}", Short(value), basis(on)),
+        Action::Put { value, basis: on, .. } => {
+            extended::outline(&operation.action).unwrap_or_else(|| format!("put {}{}", Short(value), basis(on)))
+        }
         Action::Delete { basis: on, .. } => format!("delete{}", basis(on)),
     };
     let Consistency { level, r, w, n } = operation.consistency;

@@ -221,7 +221,13 @@ impl World {
     fn may_destroy(&self, node: usize, key: usize) -> bool {
         let sound = self.sound(key);
         let is_sound = |owner: usize| sound.contains(&owner);
-        self.oracle.active_owners(key).into_iter().all(is_sound) && self.oracle.may_destroy(node, key, is_sound)
+        let record = |node: usize| self.nodes[node].disk.records.get(&self.oracle.address(key).store_key);
+        let owners = self.oracle.active_owners(key);
+        let are_touches_elsewhere = self.plan.extended.and(record(node)).is_none_or(|ours| {
+            let mut others = owners.iter().filter(|owner| **owner != node);
+            others.any(|owner| !self.oracle.is_touched_beyond(key, ours, record(*owner)))
+        });
+        owners.into_iter().all(is_sound) && self.oracle.may_destroy(node, key, is_sound) && are_touches_elsewhere
     }
 
     fn may_lose_directory(&mut self, node: usize) -> bool {

@@ -10,7 +10,7 @@ use dynamo::{
 };
 
 use super::{World, hint_store::HintStore, node::Process, queue::Event, ring::number, store::Origin};
-use crate::{invariant::Invariant, plan::Fault};
+use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
 /// A transaction of hints whose commit has not returned.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl World {
                 shown.push((*call, minted.clone()));
             }
             self.figures.sometimes.minted_by_fallback += u64::from(minted.is_some());
-            judge(&mut self.oracle, &operation, minted.as_ref(), &before, &hint_store);
+            judge(&mut self.oracle, node, &operation, minted.as_ref(), &before, &hint_store);
             origins.push(origin);
             operations.push(operation);
         }
@@ -172,6 +172,7 @@ impl World {
 /// Checks the changes to the hint table.
 fn judge(
     oracle: &mut crate::oracle::Oracle,
+    node: usize,
     operation: &HintOperation,
     minted: Option<&dynamo::replica::Minted>,
     before: &HintStore,
@@ -186,11 +187,12 @@ fn judge(
                 oracle.merged(key, before.hints.get(&name), record, after.hints.get(&name));
             }
         }
-        HintOperation::Mint { write, .. } => {
+        HintOperation::Mint { target, view, write, .. } => {
             let hints = before.hints.iter().filter(|(name, _)| name.store_key == *operation.store_key());
             let all: Vec<bytes::Bytes> = hints.map(|(_, hint)| hint.clone()).collect();
-            if let Some(minted) = minted {
-                oracle.minted(key, write, &all, minted);
+            let stored = name(*target, view).and_then(|name| after.hints.get(&name)).filter(|hint| !all.contains(hint));
+            if let Some(minted) = minted.cloned().or_else(|| oracle.withheld(key, stored?)) {
+                oracle.minted(key, Minter { node, is_fallback: true }, write, &all, &minted);
             }
         }
         HintOperation::Drop { .. } => {}

@@ -80,10 +80,12 @@ impl World {
             Message { from, to, incarnation, doubled: false, connection: self.connection(from, to), body };
         if self.network.is_cut(from, to) {
             self.figures.messages_cut += 1;
+            self.fail_forward(&message);
             return self.break_connection(from, to);
         }
         if self.befalls(Fault::Loss) {
             self.figures.messages_lost += 1;
+            self.fail_forward(&message);
             return self.break_connection(from, to);
         }
         let is_peer = from < self.plan.nodes && to < self.plan.nodes;
@@ -132,6 +134,18 @@ impl World {
             let at_us = self.now_us + self.random.between(300_000, 3_000_000);
             self.queue.push(at_us, Event::Broken { client: client - self.plan.nodes, node });
         }
+    }
+
+    /// In extended runs, a node that has forwarded an operation notices a lost message, but not which of the two it was.
+    fn fail_forward(&mut self, lost: &Message) {
+        let (call, from, to) = match lost.body {
+            Body::Forward { call, .. } if self.plan.extended.is_some() => (call, lost.to, lost.from),
+            Body::Forwarded { call, .. } if self.plan.extended.is_some() => (call, lost.from, lost.to),
+            _ => return,
+        };
+        let body = Body::Forwarded { call, result: Box::new(Err(ForwardFailed { sent: true })) };
+        let at_us = self.now_us + self.random.around(50_000);
+        self.queue.push(at_us, Event::Arrive(Message { from, to, body, ..*lost }));
     }
 
     /// Whether a fault that hits some of a thousand messages hits this one.
@@ -190,6 +204,7 @@ impl World {
             Body::Call { .. } => {
                 self.send(to, from, incarnation, Body::Closed);
             }
+            Body::AskList { began_us, epoch, query } if is_up => self.serve_list(to, from, (began_us, epoch), query),
             Body::Ask { call, operation } if is_connected => {
                 self.serve_peer(to, (from, incarnation, call, doubled), &connection, operation)
             }

@@ -9,6 +9,7 @@ use dynamo::{
     acceptor::Acceptor,
     bug::{self, Bug},
     coordinator::{Coordinator, CoordinatorConfig, Effect, ForwardFailed, Input, PeerCallResult, RequestId},
+    crdt::update::Bounds,
     hint::{HintBounds, HintKey, HintOperation, HintTable},
     ident::StoreKey,
     layout::{Layout, View},
@@ -181,6 +182,7 @@ impl World {
             proposer: self.incarnations,
             has_stamps: true,
             lanes_max: self.plan.strong.lanes_max,
+            update_bounds: self.plan.extended.map_or(Bounds::DEFAULT, |extended| extended.bounds),
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))
         };
         let acceptor = self.restored_acceptor(node);

@@ -50,7 +50,7 @@ impl World {
     /// Tells the oracle of an operation; returns the number of its call.
     pub(super) fn begin_number(&mut self, key: usize, action: &Action) -> usize {
         let intent = match (action, Condition::of(action)) {
-            (Action::Get { .. }, _) => Intent::Read,
+            (Action::Get { .. }, _) | (_, Some(Condition::Touch)) => Intent::Read,
             (Action::Delete { .. }, _) => Intent::Delete,
             (_, Some(Condition::Increment(_))) => Intent::Increment(None),
             (Action::Put { value, basis: Basis::Context(_), .. }, None) => Intent::Increment(parse(value)),
@@ -72,6 +72,11 @@ impl World {
         let key = self.oracle.number(&operation.address.store_key);
         let written = if let Action::Put { value, .. } = &operation.action { parse(value) } else { None };
         let (number, clock, context) = match result.as_ref().map(|reply| &reply.outcome) {
+            // A touch returns no value, so its version must have been seen before.
+            Ok(Outcome::Found { siblings, .. }) if Condition::of(&operation.action) == Some(Condition::Touch) => {
+                let Some(number) = self.oracle.numbers(key).at_clock(siblings[0].clock) else { return };
+                (Some(number), siblings[0].clock, None)
+            }
             Ok(Outcome::Found { siblings, context }) => (parse(&siblings[0].value), siblings[0].clock, Some(context)),
             Ok(Outcome::NotFound { context }) => (None, 0, Some(context)),
             Ok(Outcome::Stored { context, clock, .. }) => (written, *clock, context.as_ref()),

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 use dynamo::{
     acceptor::{AcceptorReply, Ballot},
     coordinator::{CallId, ForwardFailed, PeerCallResult},
+    group::{OwnerList, Query},
     layout::Layout,
     operation::{Operation, Reply},
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
@@ -103,6 +104,10 @@ pub(super) enum Body {
     Call { call: u64, operations: Vec<Operation>, budget_ms: u64 },
     /// The answer to one.
     Replies { call: u64, replies: Vec<Reply>, epoch: u64 },
+    /// A client's request for an owner's list of a group, for the page that began then.
+    AskList { began_us: u64, epoch: u64, query: Query },
+    /// The list.
+    AnswerList { began_us: u64, list: OwnerList },
     /// A connection was closed by the other side.
     Closed,
     /// A request to another node's replica.
@@ -255,6 +260,8 @@ impl Body {
             Self::BallotAnswer { .. } => 15,
             Self::AskReap { .. } => 16,
             Self::AnswerReap { .. } => 17,
+            Self::AskList { .. } => 50,
+            Self::AnswerList { .. } => 51,
         }
     }
 }

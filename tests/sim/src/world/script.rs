@@ -70,6 +70,7 @@ impl World {
             wall_ms,
             expires: 0,
             rule: Default::default(),
+            update: None,
         };
         self.submit(node, Origin::Here(None), WriteOperation::Mint { view, address, write });
     }

@@ -9,10 +9,10 @@ use dynamo::{
 };
 
 use super::{
-    World,
+    World, extended,
     queue::{Body, Party},
 };
-use crate::{invariant::Invariant, oracle::Request, trace::Short};
+use crate::{invariant::Invariant, oracle::Request, plan::Fault, trace::Short};
 
 /// A request at its coordinator.
 #[derive(Clone, Debug)]
@@ -72,6 +72,7 @@ impl World {
         let request = RequestId(process.next_request);
         process.next_request += 1;
         let judged = Request { operation: operation.clone(), arrived_us: self.now_us, wall_ms };
+        self.oracle.arrived(&judged, self.plan.faults.rate(Fault::ClockJump) == 0);
         let pending = Pending { asker, request: judged, deadline };
         process.requests.insert(request, pending);
         self.tell_disks(node);
@@ -148,7 +149,9 @@ impl World {
 fn outline(operation: &Operation, reply: &Reply) -> String {
     let what = match &operation.action {
         Action::Get { .. } => "get".to_owned(),
-        Action::Put { value, .. } => format!("put {}", Short(value)),
+        Action::Put { value, .. } => {
+            extended::outline(&operation.action).unwrap_or_else(|| format!("put {}", Short(value)))
+        }
         Action::Delete { .. } => "delete".to_owned(),
     };
     let outcome = match &reply.outcome {

@@ -17,7 +17,7 @@ use super::{
     node::Process,
     queue::{Caller, Event, Party},
 };
-use crate::{invariant::Invariant, plan::Fault};
+use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
 #[derive(Clone, Debug)]
 pub(super) enum Origin {
@@ -171,20 +171,27 @@ impl World {
         let Note { operation, outcome, before, after } = note;
         if matches!(operation, WriteOperation::Move(_)) {
             // It concerns no single key; its changes to rows and records are checked when they are durable.
-            return;
+            return self.oracle.may_take_writer(node);
         }
         let key = self.oracle.number(&operation.store_key());
         // An earlier operation of the group may have rebuilt it.
         let is_unreadable =
             before.as_ref().is_some_and(|before| record::verify(&operation.store_key(), before).is_err());
-        match (operation, outcome) {
+        // An aborted transaction reports no state that it has minted, and may reach the disk all the same.
+        let withheld = match (operation, outcome, after) {
+            (WriteOperation::Mint { .. }, ReplicaReply::Stored, Some(record)) if before != after => {
+                self.oracle.withheld(key, record).map(ReplicaReply::Minted)
+            }
+            _ => None,
+        };
+        match (operation, withheld.as_ref().unwrap_or(outcome)) {
             (WriteOperation::Mint { write, .. }, ReplicaReply::Minted(minted)) => {
                 if is_unreadable {
                     self.oracle.broken(Invariant::I10, || format!("n{node} mints on a record it can't read"));
                 }
                 self.trace.line(self.now_us, || format!("n{node} mints {:?} of key {key}", minted.dot));
                 let before: Vec<Bytes> = before.iter().cloned().collect();
-                self.oracle.minted(key, write, &before, minted);
+                self.oracle.minted(key, Minter { node, is_fallback: false }, write, &before, minted);
             }
             (WriteOperation::Merge { record, .. }, ReplicaReply::Stored) if before != after => {
                 if is_unreadable {
@@ -194,6 +201,7 @@ impl World {
             }
             (WriteOperation::Rebuild { record, .. }, ReplicaReply::Stored) if before != after => {
                 self.figures.sometimes.rebuilt += 1;
+                self.oracle.may_take_writer(node);
                 self.trace.line(self.now_us, || format!("n{node} rebuilds key {key}"));
                 if let Some(record) = record {
                     let before = before.as_ref().filter(|_| !is_unreadable);

@@ -154,6 +154,7 @@ fn minted_elsewhere(random: &mut Random, source: &mut [Simulated], address: &Add
         wall_ms: random.below(1_000_000),
         expires: 0,
         rule: Default::default(),
+        update: None,
     };
     let operation = WriteOperation::Mint { view, address: address.clone(), write };
     match source[at].run(&[operation]).remove(0) {

@@ -74,6 +74,26 @@ fn no_seed_breaks_the_order_of_a_strong_bucket() {
     }
 }
 
+/// The number of seeds with counters, sets, maps, touches and groups, for each kind of ring and bucket.
+/// `QUORATE_EXTENDED_SEEDS` sets another one.
+const EXTENDED_SEEDS: u64 = 8;
+
+#[test]
+fn no_seed_with_all_kinds_of_operations_breaks_an_invariant() {
+    let count = std::env::var("QUORATE_EXTENDED_SEEDS").ok().and_then(|text| text.parse().ok());
+    let count = count.unwrap_or(scaled(EXTENDED_SEEDS)).max(EXTENDED_SEEDS);
+    for (is_strong, is_ring, count) in
+        [(false, false, 2 * count), (false, true, count), (true, false, count), (true, true, count / 2)]
+    {
+        let campaign = campaign::run(0..count, &Options { is_extended: true, is_strong, is_ring, ..options() });
+        let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+        assert!(broken.is_empty(), "with --extended, strong={is_strong}, ring={is_ring}:\n{}", broken.join("\n"));
+        let seen = campaign.sometimes();
+        let has_met_all = is_strong || seen.updates_combined > 0 && seen.updates_repeated > 0 && seen.pages > 0;
+        assert!(seen.touched > 0 && has_met_all, "{seen:?}");
+    }
+}
+
 #[test]
 fn the_same_seed_is_the_same_run_to_the_last_event() {
     let mut hashes = BTreeSet::new();

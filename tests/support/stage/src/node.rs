@@ -254,11 +254,11 @@ impl kv::Server for Service {
         let page = if *self.control.scan_fails.lock().unwrap() {
             Err(Failure::new(ErrorCode::Unavailable, "a scripted failure"))
         } else {
-            // Pages of two keys, so that cursors are needed; the cursor is the position in the partition.
-            let skip = scan.cursor.first().copied().unwrap_or(0);
-            let keys = self.control.map.partition(bits, scan.partition);
-            let rest = keys.len().saturating_sub(usize::from(skip) + 2);
-            let page = keys.into_iter().skip(usize::from(skip)).take(2);
+            // Pages of two keys, so that cursors are needed. Like a node of release 0.1.0, it ignores the prefix.
+            let mut keys = self.control.map.partition(bits, scan.partition);
+            keys.retain(|(address, _)| address.store_key.0[..] > scan.cursor[..]);
+            let cursor = if keys.len() > 2 { keys[1].0.store_key.0.to_vec().into() } else { Default::default() };
+            let page = keys.into_iter().take(2);
             let wanted = page.filter(|(address, values)| {
                 scan.bucket.as_ref().is_none_or(|name| name.as_bytes() == &address.bucket[..]) && !values.is_empty()
             });
@@ -268,7 +268,6 @@ impl kv::Server for Service {
                 siblings: values.len() as u16,
                 value_bytes: values.iter().map(|value| value.len() as u64).sum(),
             });
-            let cursor = if rest > 0 { vec![skip + 2].into() } else { Default::default() };
             Ok(ScanPage { keys: keys.collect(), unreadable: 0, cursor })
         };
         let mut reply = results.get().init_reply();

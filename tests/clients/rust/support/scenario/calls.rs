@@ -41,15 +41,18 @@ macro_rules! with_options {
 }
 
 /// The result of a call, or why its step is invalid.
-type Called = Result<Result<Value, Error>, String>;
+pub(super) type Called = Result<Result<Value, Error>, String>;
 
 pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<Client, Error>, String> {
-    let mut builder = Client::builder().endpoints(settings["endpoints"].as_str().unwrap_or(endpoints));
+    let mut builder = match settings["url"].as_str() {
+        Some(url) => Client::builder().url(&url.replace("{endpoints}", endpoints)),
+        None => Client::builder().endpoints(settings["endpoints"].as_str().unwrap_or(endpoints)),
+    };
     for (name, value) in settings.as_object().into_iter().flatten() {
         let number = value.as_u64().unwrap_or_default();
         let time = Duration::from_millis(number);
         builder = match name.as_str() {
-            "endpoints" => builder,
+            "endpoints" | "url" | "lazy" => builder,
             "timeout_ms" => builder.timeout(time),
             "attempt_timeout_ms" => builder.attempt_timeout(time),
             "connect_timeout_ms" => builder.connect_timeout(time),
@@ -62,7 +65,7 @@ pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<
             unknown => return Err(format!("no setting is called {unknown}")),
         };
     }
-    Ok(builder.connect().await)
+    Ok(if settings["lazy"] == true { builder.lazy() } else { builder.connect().await })
 }
 
 impl Scenario<'_> {
@@ -80,7 +83,16 @@ impl Scenario<'_> {
         let bucket = client.bucket(step["bucket"].as_str().unwrap_or(&self.bucket));
         let bucket = step["session"].as_str().into_iter().fold(bucket, |it, name| it.session(&self.session(name)));
         let bucket = milliseconds(step, "max_staleness_ms").into_iter().fold(bucket, Bucket::max_staleness);
+        let group = step.get("group").map(bytes).transpose()?;
+        let bucket = group.into_iter().fold(bucket, |bucket, group| bucket.group(group).into());
         match name {
+            "put" | "get_value" if step.get("codec").is_some() => self.with_codec(name, step, &client, &bucket).await,
+            "counter" | "set" | "map" => self.data_type(name, step, &client, &bucket).await,
+            "touch" => self.touch(step, &bucket).await,
+            "list" => self.list(step, &bucket).await,
+            "ensure_bucket" | "buckets" | "empty_bucket" | "drop_bucket" => {
+                self.manage(name, step, &client, &bucket).await
+            }
             "get" | "lookup" | "exists" | "explain" => self.read(name, step, &client, &bucket).await,
             "put" | "delete" | "update" => self.write(name, step, &client, &bucket).await,
             "increment" | "compare_and_set" => self.change(name, step, &client, &bucket).await,
@@ -110,7 +122,7 @@ impl Scenario<'_> {
     }
 
     async fn read(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "single"])?;
+        self.check_call(step, &["key", "single", "renew_ms"])?;
         let (key, layout) = (bytes(&step["key"])?, client.ring());
         let found = match name {
             "exists" => {
@@ -125,7 +137,10 @@ impl Scenario<'_> {
                 }
                 return Ok(looked_up.map(|lookup| results::lookup(&lookup, &layout)));
             }
-            _ => with_options!(bucket.get(key), step, r).await,
+            _ => match (with_options!(bucket.get(key), step, r), milliseconds(step, "renew_ms")) {
+                (get, Some(ttl)) => get.renew(ttl).await,
+                (get, None) => get.await,
+            },
         };
         match found {
             Ok(Some(found)) => {
@@ -139,7 +154,7 @@ impl Scenario<'_> {
     }
 
     async fn write(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["key", "value", "context", "ttl_ms", "add"])?;
+        self.check_call(step, &["key", "value", "context", "ttl_ms", "expires_at_ms", "add"])?;
         let key = bytes(&step["key"])?;
         let context = step["context"].as_str().map(|name| self.context(name)).transpose()?;
         let stored = match name {
@@ -150,6 +165,9 @@ impl Scenario<'_> {
                 }
                 if let Some(ttl) = milliseconds(step, "ttl_ms") {
                     put = put.ttl(ttl);
+                }
+                if let Some(since_1970) = milliseconds(step, "expires_at_ms") {
+                    put = put.expires_at(std::time::UNIX_EPOCH + since_1970);
                 }
                 put.await
             }
@@ -250,7 +268,7 @@ impl Scenario<'_> {
     }
 
     async fn scan(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["values"])?;
+        self.check_call(step, &["values", "prefix", "after", "limit"])?;
         let mut scan: Scan = if name == "scan" { bucket.scan() } else { client.scan_all() };
         if step["values"] == true {
             scan = scan.values();
@@ -261,7 +279,16 @@ impl Scenario<'_> {
         if let Some(replicas) = step["r"].as_u64() {
             scan = scan.r(replicas as u8);
         }
+        for (name, given) in step.as_object().into_iter().flatten() {
+            scan = match name.as_str() {
+                "prefix" => scan.prefix(bytes(given)?),
+                "after" => scan.after(&self.cursor(given)?),
+                "limit" => scan.limit(given.as_u64().ok_or("limit is a number")? as usize),
+                _ => scan,
+            };
+        }
         let keys: Result<Vec<_>, Error> = scan.collect::<Vec<_>>().await.into_iter().collect();
+        self.save_cursor(step, keys.iter().flatten().last().map(quorate::Scanned::cursor));
         Ok(keys.map(|keys| results::scan(keys, &client.ring())))
     }
 
@@ -337,7 +364,7 @@ impl Scenario<'_> {
     }
 
     /// The bucket with a step's options as its defaults, for a call without options of its own.
-    fn with_defaults(&self, bucket: &Bucket, step: &Value) -> Result<Bucket, String> {
+    pub(super) fn with_defaults(&self, bucket: &Bucket, step: &Value) -> Result<Bucket, String> {
         let replicas = |name: &str| step[name].as_u64().unwrap_or_default() as u8;
         let mut bucket = bucket.clone().replicas(replicas("r"), replicas("w"));
         if let Some(level) = level(step)? {
@@ -347,7 +374,7 @@ impl Scenario<'_> {
         Ok(milliseconds(step, "timeout_ms").into_iter().fold(bucket, Bucket::timeout))
     }
 
-    fn check_call(&self, step: &Value, own: &[&str]) -> Result<(), String> {
+    pub(super) fn check_call(&self, step: &Value, own: &[&str]) -> Result<(), String> {
         self.check_fields(step, &[own, &OPTIONS].concat())
     }
 }
@@ -361,7 +388,7 @@ fn union(values: &[quorate::Bytes], added: &str) -> String {
     words.join(",")
 }
 
-fn level(step: &Value) -> Result<Option<Level>, String> {
+pub(super) fn level(step: &Value) -> Result<Option<Level>, String> {
     match step["level"].as_str() {
         None => Ok(None),
         Some("one") => Ok(Some(Level::One)),
@@ -372,6 +399,6 @@ fn level(step: &Value) -> Result<Option<Level>, String> {
     }
 }
 
-fn milliseconds(step: &Value, name: &str) -> Option<Duration> {
+pub(super) fn milliseconds(step: &Value, name: &str) -> Option<Duration> {
     step[name].as_u64().map(Duration::from_millis)
 }

@@ -22,6 +22,7 @@ pub(crate) fn kind(error: &Error) -> &'static str {
         Error::Connection(_) => "Connection",
         Error::ClientClosed(_) => "ClientClosed",
         Error::Corrupt(_) => "Corrupt",
+        Error::Decode(_) => "Decode",
         Error::Internal(_) => "Internal",
         unknown => panic!("a kind of error that no scenario knows: {unknown}"),
     }

@@ -1,17 +1,21 @@
-//! The requests and replies of `Admin.bucketUsage` and `Admin.dropBucket`. Each call covers one page of one partition
-//! on one of its owners, and the node keeps no state between calls.
-
-use std::collections::BTreeMap;
+//! The requests and replies of `Admin.bucketUsage` and `Admin.dropBucket`. Each call covers one page of a few partitions
+//! on a node that owns them all, and the node keeps no state between calls.
 
 use serde::{Deserialize, Serialize};
 
+/// Most partitions in a request: enough that an idle cluster of 256 is covered in a few calls, and few enough to show
+/// progress.
+pub const PARTITIONS_MAX: usize = 32;
+
 /// Where a page begins.
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct Cursor {
     /// The partition bits of the caller's layout. A node with another number refuses the request.
     pub bits: u8,
-    /// The page has the store keys after this one, in the same partition.
-    pub after: [u8; 32],
+    /// The partitions that are left: at least one, and at most [`PARTITIONS_MAX`].
+    pub partitions: Vec<u32>,
+    /// The last store key that was read in the first of them.
+    pub after: Option<[u8; 32]>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -23,10 +27,11 @@ pub struct UsageRequest {
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct UsagePage {
-    pub buckets: BTreeMap<String, Usage>,
+    /// By partition and bucket.
+    pub buckets: Vec<((u32, String), Usage)>,
     /// Whether the caller asked for all buckets, but may not read all of them.
     pub is_restricted: bool,
-    /// `None` at the end of the partition.
+    /// `None` at the end of the last partition.
     pub next: Option<Cursor>,
 }
 
@@ -54,12 +59,12 @@ pub struct DropRequest {
     pub cursor: Cursor,
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct DropPage {
     pub deleted: u64,
     /// How long the caller must wait before the next page, because of a rate limit.
     pub pause_ms: u32,
-    /// `None` at the end of the partition.
+    /// `None` at the end of the last partition.
     pub next: Option<Cursor>,
 }
 

@@ -1,0 +1,388 @@
+//! Applies an update to a state, and counts its increments once however often it is retried.
+//!
+//! A state remembers clients, not operations. A client has one update of a key in flight, and `OpId::client` is its *lane*.
+//! A first attempt goes into the writer's share and replaces the lane's mark. A retry may meet a replica that has not seen
+//! the first attempt, so its amounts are kept apart as pending entries, which that attempt's mark cancels when it arrives.
+//! A client leaves a lane after an attempt whose outcome is unknown, so the mark stays until it is evicted.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    format,
+    string::String,
+    vec::Vec,
+};
+use core::mem;
+
+use bytes::Bytes;
+
+use super::{Content, Dot, Entry, Field, Item, Kind, Mark, State, Value, Writer};
+use crate::{
+    bug::{self, Bug},
+    ident::OpId,
+    operation::{ErrorCode, Failure},
+    version,
+};
+
+/// Most changes in one update: about as many short members as fit into a state.
+pub const CHANGES_MAX: usize = 65_536;
+
+/// Changes to one key, applied in order and atomically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Update {
+    pub kind: Kind,
+    pub changes: Vec<Change>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// Adds a member to a set. It wins over a concurrent removal.
+    Add(Bytes),
+    /// Sets a field of a map to a JSON text.
+    Put(Bytes, Bytes),
+    /// Adds to a field of a map, or to the nameless field of a counter.
+    Increment(Bytes, i64),
+    /// Removes a member or a field.
+    Remove(Bytes),
+    /// Removes everything.
+    Clear,
+}
+
+/// How much a state remembers. Beyond these bounds an increment may count twice, but it is never lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    /// Lanes with a mark.
+    pub marks: usize,
+    /// Pending retries of one writer. It counts older ones like first attempts.
+    pub retries: usize,
+    /// Resets of shares that have not returned.
+    pub resets: usize,
+}
+
+impl Bounds {
+    /// Each takes 2 to 3 kB at most, which every update replicates.
+    pub const DEFAULT: Self = Self { marks: 128, retries: 64, resets: 64 };
+}
+
+/// One attempt of an update at one replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt {
+    /// The replica's writer, with a counter above all that it has used.
+    pub dot: version::Dot,
+    /// Tells the writer from its earlier ones, if the state has none of them. The dot's counter will do.
+    pub birth: u64,
+    /// [`OpId::NONE`] if the update is never retried.
+    pub operation: OpId,
+    /// Whether an earlier attempt may have been applied.
+    pub is_retry: bool,
+    pub clock: u64,
+    pub bounds: Bounds,
+}
+
+/// The sum of an update's changes to one field.
+#[derive(Default)]
+struct Effect {
+    /// Whether it removes the entries that the field has.
+    replaces: bool,
+    item: Option<Item>,
+    amount: Option<i128>,
+}
+
+impl Change {
+    /// The member or field that it changes.
+    pub fn name(&self) -> Option<&Bytes> {
+        match self {
+            Self::Add(name) | Self::Put(name, _) | Self::Increment(name, _) | Self::Remove(name) => Some(name),
+            Self::Clear => None,
+        }
+    }
+}
+
+impl Update {
+    /// Whether it removes or replaces what others wrote. Then its coordinator reads first, as for a delete.
+    pub fn overwrites(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::Put(..) | Change::Remove(_) | Change::Clear))
+    }
+
+    /// Whether it only removes, which limits on size must not prevent.
+    pub fn only_removes(&self) -> bool {
+        self.changes.iter().all(|change| matches!(change, Change::Remove(_) | Change::Clear))
+    }
+
+    /// Fails unless every change suits the kind, and names are text.
+    pub fn check(&self) -> Result<(), Failure> {
+        let is_valid = |change: &Change| match (self.kind, change) {
+            (_, Change::Clear) => true,
+            (Kind::Counter, Change::Increment(name, _)) => name.is_empty(),
+            (Kind::Set, Change::Add(name) | Change::Remove(name))
+            | (Kind::Map, Change::Increment(name, _) | Change::Remove(name)) => str::from_utf8(name).is_ok(),
+            (Kind::Map, Change::Put(name, json)) => str::from_utf8(name).and(str::from_utf8(json)).is_ok(),
+            (Kind::Counter | Kind::Set | Kind::Map, _) => false,
+        };
+        if self.changes.iter().all(is_valid) {
+            return Ok(());
+        }
+        Err(invalid(format!("a change does not apply to a {}, or its text is not UTF-8", self.kind)))
+    }
+}
+
+impl State {
+    /// A new state with this value, for a put that replaces a key. `writer` must be random.
+    pub fn from_value(value: Value, writer: u64) -> Result<Self, Failure> {
+        let (kind, changes) = match value {
+            Value::Counter(total) => (Kind::Counter, [Change::Increment(Bytes::new(), total)].into()),
+            Value::Set(members) => (Kind::Set, members.into_iter().map(Change::Add).collect()),
+            Value::Map(fields) => (Kind::Map, fields.into_iter().map(|(name, json)| Change::Put(name, json)).collect()),
+        };
+        let (update, mut state) = (Update { kind, changes }, Self::default());
+        update.check()?;
+        let dot = version::Dot { actor: version::Actor(writer), seq: 1 };
+        let attempt =
+            Attempt { dot, birth: 1, operation: OpId::NONE, is_retry: false, clock: 0, bounds: Bounds::DEFAULT };
+        state.apply(&update, &attempt).map(|_| state)
+    }
+
+    /// Applies an update, unless the state already has its operation. Returns whether it did. After an error the state
+    /// must be discarded.
+    pub fn apply(&mut self, update: &Update, attempt: &Attempt) -> Result<bool, Failure> {
+        let dot = self.begin(attempt);
+        if bug::is_on(Bug::MarksEvictedBeforeSettling) {
+            self.evict_marks(attempt.bounds.marks);
+        }
+        self.settle(dot.writer);
+        let operation = if bug::is_on(Bug::UpdateWithoutId) { OpId::NONE } else { attempt.operation };
+        let is_new = operation.is_none() || !self.has_operation(operation);
+        if is_new {
+            self.check_kind(update.kind)?;
+            let effects = self.effects(update, attempt.clock);
+            let counts = effects.values().any(|effect| effect.amount.is_some());
+            let is_pending =
+                attempt.is_retry && counts && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
+            let retries = self.retries();
+            self.change(effects, dot, is_pending.then_some(operation))?;
+            // Without a mark, a late attempt would bring back what was removed. A mark cancels all amounts of a retry, so
+            // none may be left.
+            for removed in retries.difference(&self.retries()).filter(|_| !bug::is_on(Bug::RemovedRetryForgotten)) {
+                self.mark(*removed, dot);
+            }
+            if !is_pending && !operation.is_none() {
+                self.mark(operation, dot);
+            }
+        }
+        self.count_old_retries(dot, attempt.bounds.retries);
+        if !bug::is_on(Bug::MarksEvictedBeforeSettling) {
+            self.evict_marks(attempt.bounds.marks);
+        }
+        self.evict_resets(attempt.bounds.resets);
+        Ok(is_new)
+    }
+
+    /// Takes the dot of an update: that of the replica's latest writer in this state, or of a new one.
+    fn begin(&mut self, attempt: &Attempt) -> Dot {
+        let (id, seq) = (attempt.dot.actor.0, attempt.dot.seq);
+        let known = self.seen.keys().rfind(|writer| writer.id == id).copied();
+        let writer = known.unwrap_or(Writer { id, birth: attempt.birth });
+        self.seen.insert(writer, seq);
+        self.tick = self.tick.saturating_add(1);
+        Dot { writer, seq }
+    }
+
+    /// Drops what no longer has an effect: pending retries that a mark cancels or that have a twin, and resets of shares
+    /// that this writer has given up. All writers keep the same twin, or each would drop the other's.
+    fn settle(&mut self, me: Writer) {
+        let is_passive = |entry: &Entry| !matches!(entry.item, Item::Pending { .. } | Item::Reset { .. });
+        if self.entries.iter().all(is_passive) {
+            return;
+        }
+        let entries = mem::take(&mut self.entries);
+        for field in entries.chunk_by(|one, other| one.field == other.field) {
+            let twin_kept = |of: OpId| {
+                let twins = field.iter().filter(|entry| entry.retry() == Some(of)).map(|entry| entry.dot);
+                twins.min_by_key(|dot| (bug::is_on(Bug::PendingTwinsDropEachOther) && dot.writer != me, *dot))
+            };
+            for entry in field {
+                let is_needed = match &entry.item {
+                    Item::Pending { operation, .. } => {
+                        !self.has_mark(*operation) && twin_kept(*operation) == Some(entry.dot)
+                    }
+                    Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
+                    Item::Member | Item::Register { .. } | Item::Share { .. } => true,
+                };
+                if is_needed {
+                    self.entries.push(entry.clone());
+                }
+            }
+        }
+    }
+
+    fn has_operation(&self, operation: OpId) -> bool {
+        let is_covered = |mark: &Mark| mark.operation.client == operation.client && mark.operation >= operation;
+        self.marks.iter().any(is_covered) || self.entries.iter().any(|entry| entry.retry() == Some(operation))
+    }
+
+    /// The operations that have pending entries.
+    fn retries(&self) -> BTreeSet<OpId> {
+        self.entries.iter().filter_map(Entry::retry).collect()
+    }
+
+    fn effects(&self, update: &Update, clock: u64) -> BTreeMap<Field, Effect> {
+        let mut effects = BTreeMap::new();
+        let field = |name: &Bytes| Field { kind: update.kind, name: name.clone() };
+        let replace = |item| Effect { replaces: true, item, amount: None };
+        // Nothing before the last `Clear` matters.
+        let cleared = update.changes.iter().rposition(|change| *change == Change::Clear);
+        for change in &update.changes[cleared.unwrap_or(0)..] {
+            match change {
+                Change::Clear => effects.extend(self.entries.iter().map(|entry| (entry.field.clone(), replace(None)))),
+                Change::Remove(name) => drop(effects.insert(field(name), replace(None))),
+                Change::Add(name) => drop(effects.insert(field(name), replace(Some(Item::Member)))),
+                Change::Put(name, json) => {
+                    effects.insert(field(name), replace(Some(Item::Register { clock, value: json.clone() })));
+                }
+                Change::Increment(name, by) => {
+                    *effects.entry(field(name)).or_default().amount.get_or_insert(0) += i128::from(*by);
+                }
+            }
+        }
+        effects
+    }
+
+    /// Applies effects in one pass over the entries. The amounts of a `retry` become pending entries.
+    fn change(&mut self, effects: BTreeMap<Field, Effect>, dot: Dot, retry: Option<OpId>) -> Result<(), Failure> {
+        let mut rest = mem::take(&mut self.entries).into_iter().peekable();
+        let mut changed = Vec::with_capacity(rest.len() + effects.len());
+        for (field, Effect { replaces, item, amount }) in effects {
+            changed.extend(core::iter::from_fn(|| rest.next_if(|entry| entry.field < field)));
+            let mut entries: Vec<Entry> = core::iter::from_fn(|| rest.next_if(|entry| entry.field == field)).collect();
+            if replaces {
+                entries = self.remains(&entries, dot);
+            }
+            entries.extend(item.map(|item| Entry { field: field.clone(), dot, item }));
+            if let Some(amount) = amount {
+                self.check_sum(&field, &entries, amount)?;
+                match retry {
+                    Some(operation) => entries.push(Entry { field, dot, item: Item::Pending { operation, amount } }),
+                    None => count(&mut entries, field, dot, amount),
+                }
+            }
+            entries.sort();
+            changed.append(&mut entries);
+        }
+        changed.extend(rest);
+        self.entries = changed;
+        Ok(())
+    }
+
+    /// What is left of a field after its removal: resets of the shares of other writers.
+    fn remains(&self, field: &[Entry], dot: Dot) -> Vec<Entry> {
+        let remains = |entry: &Entry| match entry.item {
+            Item::Share { since, total } if entry.dot.writer != dot.writer && !bug::is_on(Bug::RemovedShareReturns) => {
+                let item = Item::Reset { share: entry.dot, since, total, tick: self.tick };
+                Some(Entry { field: entry.field.clone(), dot, item })
+            }
+            Item::Reset { .. } if !entry.is_active_reset(field) => Some(entry.clone()),
+            Item::Member | Item::Register { .. } | Item::Share { .. } | Item::Pending { .. } | Item::Reset { .. } => {
+                None
+            }
+        };
+        field.iter().filter_map(remains).collect()
+    }
+
+    fn check_sum(&self, field: &Field, entries: &[Entry], amount: i128) -> Result<(), Failure> {
+        let name = || String::from_utf8_lossy(&field.name);
+        let before = match self.content(entries) {
+            None => 0,
+            Some(Content::Number(sum)) => sum,
+            Some(Content::Member | Content::Json(_)) => {
+                return Err(invalid(format!("wrong type: the field {:?} is not a 64-bit integer", name())));
+            }
+        };
+        let after = before.saturating_add(amount);
+        // Concurrent increments may have left the range, and the way back must be open.
+        if i64::try_from(after).is_err() && after.unsigned_abs() >= before.unsigned_abs() {
+            // The message must not show the total to a user who may only write.
+            return Err(invalid(format!("adding {amount} overflows 64 bits")));
+        }
+        Ok(())
+    }
+
+    /// Replaces the mark of the operation's lane.
+    fn mark(&mut self, operation: OpId, dot: Dot) {
+        self.marks.retain(|mark| mark.operation.client != operation.client);
+        let at = self.marks.partition_point(|mark| mark.operation < operation);
+        self.marks.insert(at, Mark { operation, dot, tick: self.tick });
+    }
+
+    /// Moves this writer's oldest pending retries into its shares. Their first attempts have probably never been applied.
+    fn count_old_retries(&mut self, dot: Dot, retries_max: usize) {
+        let own = self.entries.iter().filter(|entry| entry.dot.writer == dot.writer);
+        let own: BTreeSet<(u64, OpId)> = own.filter_map(|entry| Some((entry.dot.seq, entry.retry()?))).collect();
+        for &(_, retry) in own.iter().take(own.len().saturating_sub(retries_max)) {
+            let pending: Vec<Entry> = self.entries.extract_if(.., |entry| entry.retry() == Some(retry)).collect();
+            for Entry { field, item, .. } in pending {
+                if let Item::Pending { amount, .. } = item {
+                    count(&mut self.entries, field, dot, amount);
+                }
+            }
+            self.entries.sort();
+            self.mark(retry, dot);
+        }
+    }
+
+    fn evict_marks(&mut self, marks_max: usize) {
+        let ages = self.marks.iter().map(|mark| (mark.tick, *mark));
+        if let Some(last) = last_evicted(ages, marks_max) {
+            self.marks.retain(|mark| (mark.tick, *mark) > last);
+        }
+    }
+
+    /// A reset whose share has returned is part of the value, and stays.
+    fn evict_resets(&mut self, resets_max: usize) {
+        let mut idle = Vec::new();
+        for field in self.entries.chunk_by(|one, other| one.field == other.field) {
+            idle.extend(field.iter().filter_map(|entry| match entry.item {
+                Item::Reset { tick, .. } if !entry.is_active_reset(field) => Some((tick, entry.clone())),
+                _ => None,
+            }));
+        }
+        if let Some(last) = last_evicted(idle.iter(), resets_max) {
+            let evicted: BTreeSet<&Entry> =
+                idle.iter().filter(|reset| *reset <= last).map(|(_, entry)| entry).collect();
+            self.entries.retain(|entry| !evicted.contains(entry));
+        }
+    }
+}
+
+impl Entry {
+    /// The operation of a pending retry.
+    fn retry(&self) -> Option<OpId> {
+        if let Item::Pending { operation, .. } = self.item { Some(operation) } else { None }
+    }
+
+    /// Whether it is the reset of a share among these entries of its field.
+    fn is_active_reset(&self, field: &[Self]) -> bool {
+        field.iter().any(|share| self.removed_of(share).is_some())
+    }
+}
+
+/// Adds to the writer's share of a field. The caller restores the order of the entries.
+fn count(entries: &mut Vec<Entry>, field: Field, dot: Dot, amount: i128) {
+    for entry in entries.iter_mut().filter(|entry| entry.dot.writer == dot.writer && entry.field == field) {
+        if let Item::Share { total, .. } = &mut entry.item {
+            (entry.dot, *total) = (dot, total.saturating_add(amount));
+            return;
+        }
+    }
+    entries.push(Entry { field, dot, item: Item::Share { since: dot.seq, total: amount } });
+}
+
+/// The greatest of the items that must go for `kept` of them to remain.
+fn last_evicted<T: Ord>(items: impl ExactSizeIterator<Item = T>, kept: usize) -> Option<T> {
+    let last = items.len().checked_sub(kept + 1)?;
+    let mut items: Vec<T> = items.collect();
+    items.select_nth_unstable(last);
+    Some(items.swap_remove(last))
+}
+
+fn invalid(problem: String) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("{problem}; nothing was done"))
+}

@@ -1,0 +1,299 @@
+//! Ordered groups: the items of a group lie side by side in one partition, and an owner sorts them when it is asked.
+//!
+//! A page is listed in two round trips. Each owner that is asked walks the group's records through a [`Selection`]. The
+//! client combines their lists in a [`Merge`], reads the merged keys at its level, and leaves out those that the read
+//! does not find. There is no index, and this module does not choose the owners.
+
+#[cfg(test)]
+mod tests;
+
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use crate::{
+    bug::{self, Bug},
+    ident::{GROUP_BITS, NameError, StoreKey, split_item, user_key},
+    operation::{Address, ErrorCode, Failure},
+    record,
+};
+
+/// Most items of a page: with the longest keys they take 1 MiB.
+pub const PAGE_ITEMS_MAX: usize = 1_000;
+
+/// Most live items of a group that is listed: every page walks all of them, at about 1 ms for each thousand. Dead ones
+/// do not count, because users can't remove them and reaping stops while a node is down.
+pub const LIVE_ITEMS_MAX: usize = 100_000;
+
+/// A request for the first items of a range of sort keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Query {
+    pub bucket: String,
+    pub group: Bytes,
+    /// The lowest sort key of the range; empty for no bound.
+    pub start: Bytes,
+    /// The lowest sort key above the range; empty for no bound.
+    pub end: Bytes,
+    /// Whether the highest sort key comes first.
+    pub reverse: bool,
+    /// From 1 to [`PAGE_ITEMS_MAX`].
+    pub limit: usize,
+}
+
+/// An item that has a value on one owner.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Item {
+    pub sort_key: Bytes,
+    /// The number of live versions.
+    pub siblings: u16,
+    /// The size of all live values.
+    pub value_bytes: u64,
+}
+
+/// One owner's answer to a [`Query`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OwnerList {
+    /// In the query's order.
+    pub items: Vec<Item>,
+    /// Whether the owner has more items in the range, after the last of these.
+    pub is_cut: bool,
+    /// Records that may belong to the group, and that the owner can't verify.
+    pub unreadable: u32,
+}
+
+/// An owner's walk over the records that have a group's [`Query::prefix`], in any order.
+#[derive(Debug)]
+pub struct Selection {
+    query: Query,
+    /// The stored bucket name of the items.
+    stored_name: Bytes,
+    now: u64,
+    best: FirstItems,
+    live: usize,
+    unreadable: u32,
+}
+
+/// The lists of several owners.
+#[derive(Debug)]
+pub struct Merge {
+    best: FirstItems,
+    /// The last sort key up to which all lists are complete; `None` if none was cut.
+    horizon: Option<Bytes>,
+    lists: usize,
+}
+
+/// The candidates for a page. An owner may list an item whose delete it has missed, so they still have to be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Merged {
+    /// In the query's order.
+    pub items: Vec<Item>,
+    /// The sort key after which the next page begins; `None` at the end of the range.
+    last: Option<Bytes>,
+}
+
+/// The first items, in either order, of those that were added.
+#[derive(Debug)]
+struct FirstItems {
+    items: BTreeMap<Bytes, Item>,
+    reverse: bool,
+    limit: usize,
+    is_cut: bool,
+}
+
+impl Query {
+    /// Fails unless the group can have an item.
+    pub fn check(&self) -> Result<(), NameError> {
+        self.any_address().check()
+    }
+
+    /// The address of an item.
+    pub fn address(&self, sort_key: Bytes) -> Address {
+        Address::named(&self.bucket, Some(&self.group), sort_key)
+    }
+
+    /// The address of an item that the group could have. All of them are in the same partition.
+    pub fn any_address(&self) -> Address {
+        self.address(Bytes::from_static(&[0]))
+    }
+
+    /// The first [`GROUP_BITS`] of the items' ids. Other keys may have them, too.
+    pub fn prefix(&self) -> u32 {
+        self.any_address().store_key.id().prefix(GROUP_BITS)
+    }
+
+    /// Narrows the range to the sort keys that begin with `prefix`.
+    pub fn restrict_to(&mut self, prefix: &[u8]) {
+        self.raise_start(prefix);
+        if let Some(at) = prefix.iter().rposition(|byte| *byte < u8::MAX) {
+            self.lower_end(&[&prefix[..at], &[prefix[at] + 1]].concat());
+        }
+    }
+
+    /// Narrows the range to the sort keys that follow `last` in the query's order.
+    pub fn resume_after(&mut self, last: &[u8]) {
+        if self.reverse { self.lower_end(last) } else { self.raise_start(&[last, &[0]].concat()) }
+    }
+
+    /// Whether a sort key is in the range.
+    pub fn contains(&self, sort_key: &[u8]) -> bool {
+        *sort_key >= *self.start && (self.end.is_empty() || *sort_key < *self.end)
+    }
+
+    fn raise_start(&mut self, start: &[u8]) {
+        if *start > *self.start {
+            self.start = Bytes::copy_from_slice(start);
+        }
+    }
+
+    fn lower_end(&mut self, end: &[u8]) {
+        if self.end.is_empty() || *end < *self.end {
+            self.end = Bytes::copy_from_slice(end);
+        }
+    }
+}
+
+impl Selection {
+    /// `now` is the clock that decides which values have expired.
+    pub fn new(query: Query, now: u64) -> Self {
+        let (stored_name, best) = (query.any_address().bucket, FirstItems::new(&query));
+        Self { query, stored_name, now, best, live: 0, unreadable: 0 }
+    }
+
+    /// Considers a stored record. Fails if the group has too many live items.
+    pub fn offer(&mut self, store_key: &StoreKey, bytes: &[u8]) -> Result<(), Failure> {
+        let Ok(summary) = record::summary(store_key, bytes) else {
+            self.note_unreadable();
+            return Ok(());
+        };
+        let is_of_group = summary.bucket == self.stored_name
+            && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
+        let siblings = u16::try_from(summary.live_at(self.now)).unwrap_or(u16::MAX);
+        if siblings == 0 || !is_of_group && !bug::is_on(Bug::ListIgnoresNames) {
+            return Ok(());
+        }
+        self.live += 1;
+        if self.live > LIVE_ITEMS_MAX {
+            let message = format!(
+                "the group has more than {LIVE_ITEMS_MAX} items, which is too many to list. Its items can still be \
+                 read by key, deleted and dumped; spread them over several groups"
+            );
+            return Err(Failure::with_message(ErrorCode::TooLarge, message));
+        }
+        let sort_key = user_key(summary.bucket, summary.key);
+        if self.query.contains(sort_key) && self.best.make_room(sort_key) {
+            self.best.add(Item {
+                sort_key: Bytes::copy_from_slice(sort_key),
+                siblings,
+                value_bytes: summary.value_bytes,
+            });
+        }
+        Ok(())
+    }
+
+    /// Counts a record that can't be verified. Its names can't be trusted either, so it may be any item of the group.
+    pub fn note_unreadable(&mut self) {
+        self.unreadable = self.unreadable.saturating_add(1);
+    }
+
+    /// To be called when all records were offered.
+    pub fn finish(self) -> OwnerList {
+        OwnerList { is_cut: self.best.is_cut, unreadable: self.unreadable, items: self.best.into_ordered() }
+    }
+}
+
+impl Merge {
+    pub fn new(query: &Query) -> Self {
+        let mut best = FirstItems::new(query);
+        if bug::is_on(Bug::ListPassesCut) {
+            best.limit = usize::MAX;
+        }
+        Self { best, horizon: None, lists: 0 }
+    }
+
+    /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
+    pub fn add(&mut self, list: OwnerList) -> bool {
+        if list.unreadable > 0 && !bug::is_on(Bug::ListCountsUnreadable) {
+            return false;
+        }
+        if let Some(last) = list.items.last().filter(|_| list.is_cut)
+            && self.horizon.as_ref().is_none_or(|horizon| self.best.precedes(&last.sort_key, horizon))
+        {
+            self.horizon = Some(last.sort_key.clone());
+        }
+        for item in list.items {
+            if self.best.make_room(&item.sort_key) {
+                self.best.add(item);
+            }
+        }
+        self.lists += 1;
+        true
+    }
+
+    /// How many lists count.
+    pub fn lists(&self) -> usize {
+        self.lists
+    }
+
+    /// To be called when as many lists count as the level needs.
+    pub fn finish(mut self) -> Merged {
+        let is_cut = self.best.is_cut || self.horizon.is_some();
+        // Beyond the horizon, an owner has items that it did not send, and that the others may lack.
+        if let Some(horizon) = self.horizon.filter(|_| !bug::is_on(Bug::ListPassesCut)) {
+            let reverse = self.best.reverse;
+            self.best.items.retain(|key, _| if reverse { *key >= horizon } else { *key <= horizon });
+        }
+        let items = self.best.into_ordered();
+        Merged { last: items.last().filter(|_| is_cut).map(|item| item.sort_key.clone()), items }
+    }
+}
+
+impl Merged {
+    /// The sort key for [`Query::resume_after`], once the read has found so many of the items; `None` at the end of the
+    /// range. It does not depend on which were found: a page of deleted items is empty, but not the last.
+    pub fn next(&self, found: usize) -> Option<Bytes> {
+        self.last.clone().filter(|_| found > 0 || !bug::is_on(Bug::EmptyPageEndsList))
+    }
+}
+
+impl FirstItems {
+    fn new(query: &Query) -> Self {
+        Self { items: BTreeMap::new(), reverse: query.reverse, limit: query.limit, is_cut: false }
+    }
+
+    fn precedes(&self, one: &[u8], other: &[u8]) -> bool {
+        if self.reverse { one > other } else { one < other }
+    }
+
+    /// Returns whether a sort key is among the first, and evicts the last item if it has to.
+    fn make_room(&mut self, sort_key: &[u8]) -> bool {
+        if self.items.len() < self.limit || self.items.contains_key(sort_key) {
+            return true;
+        }
+        self.is_cut = true;
+        let last = if self.reverse { self.items.first_key_value() } else { self.items.last_key_value() };
+        let is_among_first = last.is_some_and(|(last, _)| self.precedes(sort_key, last));
+        if is_among_first {
+            drop(if self.reverse { self.items.pop_first() } else { self.items.pop_last() });
+        }
+        is_among_first
+    }
+
+    /// Of two owners' reports of an item, the one with more versions is kept.
+    fn add(&mut self, item: Item) {
+        if self.items.get(&item.sort_key).is_none_or(|known| known.siblings < item.siblings) {
+            self.items.insert(item.sort_key.clone(), item);
+        }
+    }
+
+    fn into_ordered(self) -> Vec<Item> {
+        let items = self.items.into_values();
+        if self.reverse { items.rev().collect() } else { items.collect() }
+    }
+}
+
+/// The 48 bits by which a session remembers a key. The ids of a group's items differ in only 16 of their first 48 bits,
+/// so items use the second hash. Plain keys keep the id, which released session tokens have.
+pub fn short_id(address: &Address) -> u64 {
+    let is_second = address.is_item() && !bug::is_on(Bug::ItemsShareShortId);
+    (if is_second { address.store_key.seed() } else { address.store_key.first_bits() }) >> 16
+}

@@ -1,0 +1,201 @@
+//! Listing against a sorted set as the oracle, and the rule that each failpoint breaks.
+
+use alloc::{collections::BTreeSet, format, sync::Arc, vec::Vec};
+
+use bytes::Bytes;
+use proptest::{collection::vec, prelude::*};
+
+use super::{LIVE_ITEMS_MAX, Merge, OwnerList, Query, Selection, short_id};
+use crate::{
+    bug::{Bug, assert_noticed},
+    ident::{OpId, StoreKey},
+    layout::{
+        BucketProperties, ConflictRule, Layout, NodeIndex, View,
+        spans::{Span, Spans},
+    },
+    operation::{Address, ErrorCode},
+    peer::PartitionStatus,
+    record,
+    ring::Ring,
+    version::{Actor, Content, Dot, Object, Version, put::ReadContext},
+};
+
+const NOW: u64 = 1 << 40;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Live,
+    Deleted,
+    Expired,
+}
+
+type Stored = (StoreKey, Vec<u8>);
+
+fn query(limit: usize) -> Query {
+    Query { bucket: "views".into(), group: "ann".into(), start: Bytes::new(), end: Bytes::new(), reverse: false, limit }
+}
+
+fn stored_at(address: &Address, state: State) -> Stored {
+    let content =
+        if state == State::Deleted { Content::Tombstone } else { Content::Value { hash: 1, bytes: "v".into() } };
+    let (dot, expires) = (Dot { actor: Actor(1), seq: 1 }, if state == State::Expired { NOW } else { 0 });
+    let mut object = Object::new();
+    object.put(&ReadContext::default(), Version { dot, op_id: OpId::NONE, clock: 1, expires, content });
+    (address.store_key, record::encode(address, &object))
+}
+
+fn stored(sort_key: &[u8], state: State) -> Stored {
+    stored_at(&query(1).address(Bytes::copy_from_slice(sort_key)), state)
+}
+
+fn live(sort_keys: &str) -> Vec<Stored> {
+    sort_keys.bytes().map(|key| stored(&[key], State::Live)).collect()
+}
+
+fn select(query: &Query, records: &[Stored]) -> OwnerList {
+    let mut selection = Selection::new(query.clone(), NOW);
+    records.iter().for_each(|(key, bytes)| selection.offer(key, bytes).unwrap());
+    selection.finish()
+}
+
+/// Pages through a range as a client does. Each owner has a limit of its own, and the read finds what `is_found`.
+fn list(mut query: Query, owners: &[(usize, Vec<Stored>)], is_found: impl Fn(&[u8]) -> bool) -> Vec<Bytes> {
+    let mut listed = Vec::new();
+    loop {
+        let mut merge = Merge::new(&query);
+        for (limit, records) in owners {
+            assert!(merge.add(select(&Query { limit: query.limit.min(*limit), ..query.clone() }, records)));
+        }
+        let merged = merge.finish();
+        let found: Vec<Bytes> =
+            merged.items.iter().map(|item| item.sort_key.clone()).filter(|key| is_found(key)).collect();
+        let next = merged.next(found.len());
+        assert!(found.len() <= query.limit || crate::bug::is_on(Bug::ListPassesCut));
+        listed.extend(found);
+        let Some(last) = next else { return listed };
+        query.resume_after(&last);
+    }
+}
+
+fn key(length: core::ops::Range<usize>) -> impl Strategy<Value = Bytes> {
+    vec(prop_oneof![Just(0), Just(1), Just(0xfe), Just(0xff)], length).prop_map(Bytes::from)
+}
+
+proptest! {
+    #[test]
+    fn pages_have_the_live_items_of_all_owners_in_the_range_once_and_in_order(
+        owners in vec((1..8_usize, prop::collection::btree_map(key(1..4), 0..4_usize, 0..30)), 1..4),
+        deleted in prop::collection::btree_set(key(1..4), 0..30),
+        (start, end, prefix) in (key(0..3), key(0..3), key(0..3)),
+        (reverse, limit) in (any::<bool>(), 1..6_usize),
+    ) {
+        let state = |number: usize| [State::Live, State::Live, State::Deleted, State::Expired][number];
+        let live = owners.iter().flat_map(|(_, keys)| keys).filter(|(_, number)| state(**number) == State::Live);
+        let is_wanted = |key: &Bytes| *key >= start && (end.is_empty() || *key < end) && key.starts_with(&prefix);
+        let expected: BTreeSet<Bytes> = live.map(|(key, _)| key.clone()).filter(is_wanted).collect();
+        let mut expected: Vec<Bytes> = expected.difference(&deleted).cloned().collect();
+        if reverse {
+            expected.reverse();
+        }
+        let owners = owners.iter().map(|(limit, keys)| {
+            let mut records: Vec<Stored> = keys.iter().map(|(key, number)| stored(key, state(*number))).collect();
+            records.sort();
+            (*limit, records)
+        });
+        let mut query = Query { start: start.clone(), end: end.clone(), reverse, ..query(limit) };
+        query.restrict_to(&prefix);
+        prop_assert_eq!(list(query, &owners.collect::<Vec<_>>(), |key| !deleted.contains(key)), expected);
+    }
+}
+
+#[test]
+fn a_list_is_cut_only_if_a_live_item_follows() {
+    let records = [live("ab"), [stored(b"c", State::Deleted)].into()].concat();
+    assert_eq!([1, 2].map(|limit| select(&query(limit), &records).is_cut), [true, false]);
+}
+
+#[test]
+fn one_live_item_too_many_is_refused_and_dead_ones_do_not_count() {
+    let mut selection = Selection { live: LIVE_ITEMS_MAX - 1, ..Selection::new(query(1), NOW) };
+    let mut offer = |(key, bytes): Stored| selection.offer(&key, &bytes).map_err(|failure| failure.code);
+    for state in [State::Live, State::Deleted, State::Expired] {
+        assert_eq!(offer(stored(b"a", state)), Ok(()));
+    }
+    assert_eq!(offer(stored(b"b", State::Live)), Err(ErrorCode::TooLarge));
+}
+
+#[test]
+fn a_merge_past_a_cut_list_is_noticed() {
+    assert_noticed(Bug::ListPassesCut, || {
+        assert_eq!(list(query(2), &[(2, live("abcd")), (2, live("ad"))], |_| true).concat(), b"abcd");
+    });
+}
+
+#[test]
+fn a_page_of_deleted_items_that_ends_the_list_is_noticed() {
+    assert_noticed(Bug::EmptyPageEndsList, || {
+        assert_eq!(list(query(2), &[(2, live("abc"))], |key| key == b"c"), ["c"]);
+    });
+}
+
+#[test]
+fn records_with_other_names_in_a_list_are_noticed() {
+    assert_noticed(Bug::ListIgnoresNames, || {
+        let others = [("views", Some(&b"anna"[..]), "k"), ("carts", Some(b"ann"), "k"), ("views", None, "ann\0k")];
+        let others =
+            others.map(|(bucket, group, key)| stored_at(&Address::named(bucket, group, key.into()), State::Live));
+        assert_eq!(select(&query(9), &others), OwnerList::default());
+    });
+}
+
+#[test]
+fn counting_an_owner_with_an_unreadable_record_is_noticed() {
+    assert_noticed(Bug::ListCountsUnreadable, || {
+        let (mut records, mut merge) = (live("ab"), Merge::new(&query(9)));
+        *records[0].1.last_mut().unwrap() ^= 1;
+        assert!(!merge.add(select(&query(9), &records)));
+        assert_eq!(merge.lists(), 0);
+    });
+}
+
+#[test]
+fn a_list_by_a_minority_of_an_earlier_configuration_is_noticed() {
+    /// Whether node 1 may list a partition that it has not received yet, while all these configurations are active.
+    fn may_list(configurations: &[&[u16]]) -> bool {
+        let layout = |slots: &[u16]| Layout { slots: slots.into(), ..Layout::round_robin(5, 0, slots.len() as u8) };
+        let mut ring = Ring::new(Arc::new(layout(configurations[0])));
+        for (epoch, slots) in (2..).zip(&configurations[1..]) {
+            let spans = Spans::from_partitions([Span { since: epoch, oldest: 1 }]);
+            ring.push(Arc::new(Layout { epoch, parent_hash: ring.newest().hash(), spans, ..layout(slots) })).unwrap();
+        }
+        PartitionStatus::new(View { prefix: 0, bits: 0, lo: 1, hi: ring.epoch() }).is_complete(NodeIndex(1), &ring)
+    }
+    assert_noticed(Bug::ListTrustsFormerMinority, || {
+        assert!(may_list(&[&[0, 1, 2], &[0, 1, 3]]) && may_list(&[&[0, 1, 2], &[0, 1, 2, 3, 4]]));
+        assert!(!may_list(&[&[0, 1, 2, 3, 4], &[0, 1, 2]]));
+        // A client accepts a single list if the other of two owners is still receiving the partition.
+        assert!(!may_list(&[&[0, 1, 2], &[1, 3]]));
+        // Nodes 3 and 4 may have acknowledged a write after the first configuration was retired.
+        assert!(!may_list(&[&[0, 1, 2], &[0, 3, 4], &[0, 1, 3]]));
+    });
+}
+
+#[test]
+fn items_that_share_a_short_id_are_noticed() {
+    assert_noticed(Bug::ItemsShareShortId, || {
+        let ids: BTreeSet<u64> = (0..1_000).map(|at| short_id(&query(1).address(format!("{at}").into()))).collect();
+        assert_eq!(ids.len(), 1_000);
+        // printf 'default\0hello' | md5sum
+        assert_eq!(short_id(&Address::named("default", None, "hello".into())), 0x2251_7ac7_d8e1);
+    });
+}
+
+#[test]
+fn items_without_the_properties_of_their_bucket_are_noticed() {
+    assert_noticed(Bug::ItemsHaveOwnProperties, || {
+        let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+        let layout = Layout { buckets: [("views".into(), strong.clone())].into(), ..Layout::round_robin(3, 0, 3) };
+        assert!(layout.is_strong("views+") && layout.bucket("views+") == strong);
+        assert_eq!(query(1).any_address().bucket_name(), b"views");
+    });
+}

@@ -1,0 +1,80 @@
+"""The storage layer of a small shop, on Quorate."""
+
+import secrets
+import threading
+import time
+from contextlib import suppress
+
+from quorate import ConflictError, Context, Watch, codecs, connect
+
+SESSION = 1800
+
+
+class Store:
+    def __init__(self, url: str) -> None:
+        self.db = connect(url, level="quorum")
+        self.sessions = self.db.bucket("sessions", codec=codecs.text)
+        self.strong = self.db.ensure_bucket("strong", conflict_rule="strong", codec=codecs.json)
+        self.catalogue = self.db.ensure_bucket("skus", conflict_rule="strong", codec=codecs.json).group("all")
+        self.views = self.db.bucket("views", codec=codecs.text, ttl=30 * 24 * 3600)
+        self.cache: dict[str, object] = {}
+        changes = self.catalogue.watch(resync=True)
+        changes.start()
+        threading.Thread(target=self._follow, args=[changes], daemon=True).start()
+
+    def login(self, user: str) -> str:
+        token = secrets.token_urlsafe()
+        self.sessions.put(token, user, ttl=SESSION)
+        return token
+
+    def session(self, token: str) -> str | None:
+        return self.sessions.get_value(token, renew=SESSION)
+
+    def logout(self, token: str) -> None:
+        self.sessions.delete(token)
+
+    def register(self, name: str, profile: dict[str, object]) -> bool:
+        with suppress(ConflictError):
+            return bool(self.strong.put(f"name:{name}", profile, context=Context.ABSENT))
+        return False
+
+    def cart_add(self, user: str, sku: str, count: int) -> None:
+        self.db.bucket("carts").map(user).increment(sku, count)
+
+    def cart_remove(self, user: str, sku: str) -> None:
+        self.db.bucket("carts").map(user).remove(sku)
+
+    def cart(self, user: str) -> dict[str, int]:
+        return {sku: int(count) for sku, count in self.db.bucket("carts").map(user).get().items()}
+
+    def put_product(self, sku: str, product: dict[str, object]) -> None:
+        self.catalogue.put(sku, product)
+
+    def products(self, prefix: str, after: str, limit: int) -> dict[str, object]:
+        page = self.catalogue.list(start=max(prefix, f"{after}\0"), end=f"{prefix}\U0010ffff", limit=limit, values=True)
+        return {item.key.decode(): item.found.value for item in page.items if item.found}
+
+    def sold(self, sku: str, count: int) -> None:
+        self.db.bucket("sales").map("all").increment(sku, count)
+
+    def top(self) -> list[tuple[str, int]]:
+        return self.db.bucket("sales").map("all").top(10)
+
+    def allow(self, who: str, limit: int) -> bool:
+        return self.strong.increment(f"rate:{who}:{int(time.time() // 60)}", ttl=120) <= limit
+
+    def viewed(self, user: str, sku: str) -> None:
+        self.views.group(user).put(f"{time.time_ns()}:{sku}", sku)
+
+    def history(self, user: str) -> list[str]:
+        return [item.found.value for item in self.views.group(user).list(reverse=True, values=True).items if item.found]
+
+    def product(self, sku: str) -> object:
+        # `setdefault` keeps a newer value that the watch has stored during the read.
+        return self.cache.get(sku) or self.cache.setdefault(sku, self.catalogue.get_value(sku))
+
+    def _follow(self, changes: Watch[object]) -> None:
+        for change in changes:
+            if change.marker == "reset":
+                self.cache.clear()
+            self.cache[change.key.decode()] = change.value

@@ -1,0 +1,89 @@
+// The storage layer of a small shop, on Quorate.
+import { Client, ConflictError, Context, codecs } from 'quorate';
+
+const SESSIONS = { codec: codecs.text, ttlMs: 30 * 60_000 };
+
+export class Store {
+  private cache = new Map<string, unknown>();
+  private catalogue = () => this.db.bucket('skus', { codec: codecs.json<object>(), maxStalenessMs: 5000 }).group('all');
+  private views = (user: string) => this.db.bucket('views', { ttlMs: 30 * 86_400_000 }).group(user);
+  private constructor(private db: Client) {}
+
+  static async open(url: string): Promise<Store> {
+    const store = new Store(await Client.connect(url, { level: 'quorum' }));
+    for (const name of ['names', 'rates', 'skus']) await store.db.ensureBucket(name, { conflictRule: 'strong' });
+    void store.watchCatalogue();
+    return store;
+  }
+
+  // sessions
+  async login(user: string): Promise<string> {
+    const token = crypto.randomUUID();
+    await this.db.bucket('sessions', SESSIONS).put(token, user);
+    return token;
+  }
+  session(token: string): Promise<string | null> {
+    return this.db.bucket('sessions', SESSIONS).getValue(token, { renewMs: SESSIONS.ttlMs });
+  }
+  async logout(token: string): Promise<void> {
+    await this.db.bucket('sessions').delete(token);
+  }
+
+  // names
+  register(name: string, profile: object): Promise<boolean> {
+    const claim = this.db.bucket('names').put(name, JSON.stringify(profile), { context: Context.ABSENT });
+    return claim.then(Boolean, (error) => (error instanceof ConflictError ? false : Promise.reject(error)));
+  }
+
+  // cart
+  async cartAdd(user: string, sku: string, count: number): Promise<void> {
+    await this.db.bucket('carts').map(user).increment(sku, count);
+  }
+  async cartRemove(user: string, sku: string): Promise<void> {
+    await this.db.bucket('carts').map(user).remove([sku]);
+  }
+  async cart(user: string): Promise<Record<string, number>> {
+    return Object.fromEntries(await this.db.bucket('carts').map<number>(user).get());
+  }
+
+  // catalogue
+  async putProduct(sku: string, product: object): Promise<void> {
+    await this.catalogue().put(sku, product);
+  }
+  async products(prefix: string, after: string, limit: number): Promise<Record<string, unknown>> {
+    const { items } = await this.catalogue().list({ prefix, start: after && `${after}\0`, limit, values: true });
+    return Object.fromEntries(items.map(({ key, found }) => [key.toString(), found.value]));
+  }
+
+  // best sellers
+  async sold(sku: string, count: number): Promise<void> {
+    await this.db.bucket('sales').map('all').increment(sku, count);
+  }
+  top(): Promise<[string, number][]> {
+    return this.db.bucket('sales').map('all').top(10);
+  }
+
+  // rate limit
+  async allow(who: string, limit: number): Promise<boolean> {
+    const key = `${who}:${Math.floor(Date.now() / 60_000)}`;
+    return (await this.db.bucket('rates').increment(key, 1, { ttlMs: 120_000 })) <= limit;
+  }
+
+  // history, sorted by time; hrtime orders the views within a millisecond
+  async viewed(user: string, sku: string): Promise<void> {
+    await this.views(user).put(`${new Date().toISOString()} ${process.hrtime.bigint()}`, sku);
+  }
+  async history(user: string): Promise<string[]> {
+    return (await this.views(user).list({ reverse: true, values: true })).items.map(({ found }) => found.text());
+  }
+
+  // local cache: the watch has every product that changed, and the client caches the others
+  async product(sku: string): Promise<unknown> {
+    return this.cache.get(sku) ?? this.catalogue().getValue(sku);
+  }
+  private async watchCatalogue(): Promise<void> {
+    for await (const { key, value, marker } of this.catalogue().watch({ resync: true }))
+      if (marker === 'reset') this.cache.clear();
+      else if (!marker) this.cache.set(key.toString(), value);
+  }
+}

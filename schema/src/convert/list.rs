@@ -1,0 +1,79 @@
+//! The list of a group's items on one owner.
+
+use dynamo::{
+    group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
+    ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
+    operation::Failure,
+};
+
+use super::{
+    bounded_data, decode_optional_failure, encode_failure, invalid, list_length, malformed, strict_text, too_large,
+};
+use crate::kv_capnp as wire;
+
+pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Query) {
+    wire.set_bucket(&query.bucket);
+    wire.set_group(&query.group);
+    wire.set_start(&query.start);
+    wire.set_end(&query.end);
+    wire.set_reverse(query.reverse);
+    wire.set_limit(list_length(query.limit));
+}
+
+pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, Failure> {
+    let bucket = strict_text("bucket", wire.get_bucket())?;
+    let query = Query {
+        bucket: if bucket.is_empty() { BUCKET_DEFAULT.to_owned() } else { bucket },
+        group: bounded_data("group", wire.get_group(), KEY_BYTES_MAX)?,
+        start: bounded_data("start", wire.get_start(), KEY_BYTES_MAX)?,
+        end: bounded_data("end", wire.get_end(), KEY_BYTES_MAX)?,
+        reverse: wire.get_reverse(),
+        limit: match wire.get_limit() as usize {
+            0 => PAGE_ITEMS_MAX,
+            limit @ 1..=PAGE_ITEMS_MAX => limit,
+            limit => return Err(too_large("limit", PAGE_ITEMS_MAX, limit, "items")),
+        },
+    };
+    query.check()?;
+    Ok(query)
+}
+
+/// Writes a list, or the error if there is none; the header is written separately.
+pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<OwnerList, Failure>) {
+    let list = match list {
+        Ok(list) => list,
+        Err(failure) => return encode_failure(wire.init_error(), failure),
+    };
+    wire.set_is_cut(list.is_cut);
+    wire.set_unreadable(list.unreadable);
+    let mut items = wire.init_items(list_length(list.items.len()));
+    for (at, item) in (0..).zip(&list.items) {
+        let mut entry = items.reborrow().get(at);
+        entry.set_sort_key(&item.sort_key);
+        entry.set_siblings(item.siblings);
+        entry.set_value_bytes(item.value_bytes);
+    }
+}
+
+pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList, Failure> {
+    decode_optional_failure(wire.has_error(), wire.get_error())?;
+    let items = wire.get_items().map_err(|error| malformed("items", error))?;
+    if items.len() as usize > PAGE_ITEMS_MAX {
+        return Err(too_large("items", PAGE_ITEMS_MAX, items.len() as usize, "items"));
+    }
+    if wire.get_is_cut() && items.is_empty() {
+        return Err(invalid("items", "a list that was cut must have an item"));
+    }
+    let item = |item: wire::list_item::Reader<'_>| {
+        Ok(Item {
+            sort_key: bounded_data("items.sortKey", item.get_sort_key(), KEY_BYTES_MAX)?,
+            siblings: item.get_siblings(),
+            value_bytes: item.get_value_bytes(),
+        })
+    };
+    Ok(OwnerList {
+        items: items.iter().map(item).collect::<Result<_, Failure>>()?,
+        is_cut: wire.get_is_cut(),
+        unreadable: wire.get_unreadable(),
+    })
+}

@@ -1,0 +1,270 @@
+/**
+ * Counters, sets and maps that merge by themselves. The nodes apply their changes and the Rust client merges their
+ * siblings; this file converts arguments and results.
+ */
+
+import { inspect } from 'node:util';
+
+import { ask, type Scope } from './ask.js';
+import { readStored, type Stored } from './found.js';
+import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
+import { native } from './native.js';
+import { integer, itemCount, milliseconds, wrongType } from './options.js';
+import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
+import { type Reply, readValues } from './reply.js';
+import { Ask, itemsOf, kept, type RequestWriter, textOf } from './request.js';
+import { CHANGE_OPTIONS, DELETE_MANY_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
+
+/** The content of a counter, a set or a map. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
+export type Content = number | bigint | Set<string> | Map<string, Json | bigint>;
+
+/** Options for reading a counter or a map. */
+export interface ViewOptions extends ReadOptions, JsonOptions {}
+
+type AsNumber = ReadOptions & { readonly bigint?: false | undefined };
+type AsBigInt = ReadOptions & { readonly bigint: true };
+
+/** The types, as `native/request.rs` numbers them. */
+enum Type {
+  Counter,
+  Set,
+  Map,
+}
+
+/** The changes, as `native/request.rs` numbers them. */
+enum Change {
+  Add,
+  Put,
+  Increment,
+  Remove,
+  Clear,
+}
+
+type Edit = readonly [change: Change, name?: string, argument?: string | bigint];
+
+/** A 64-bit counter, created by `bucket.counter(key)`. To enforce a limit, use `increment` in a strong bucket. */
+export class Counter {
+  readonly #key: TypedKey;
+
+  /** @internal */
+  constructor(key: TypedKey) {
+    this.#key = key;
+  }
+
+  /** Adds `by`, which may be negative. It counts once, even if the client has to retry it. */
+  add(by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => [[Change.Increment, '', integer('by', by)]]);
+  }
+
+  /** Reads the total, which is 0 for an absent key. Fails with `DecodeError` beyond `Number.MAX_SAFE_INTEGER`. */
+  get(options?: AsNumber): Promise<number>;
+  /** Reads the total as a `bigint`. */
+  get(options: AsBigInt): Promise<bigint>;
+  get(options?: ViewOptions): Promise<number | bigint>;
+  get(options?: ViewOptions): Promise<number | bigint> {
+    return this.#key.view(options, ([total = Buffer.from('0')]) => this.#key.integer(total, options));
+  }
+
+  /** Deletes the counter. Concurrent increments survive. */
+  delete(options?: WriteOptions): Promise<Stored> {
+    return this.#key.clear(options);
+  }
+
+  [inspect.custom](): string {
+    return `Counter(${inspect(this.#key.key)})`;
+  }
+}
+
+/** A set of strings, created by `bucket.set(key)`. An addition wins over a concurrent removal. */
+export class ReplicatedSet {
+  readonly #key: TypedKey;
+
+  /** @internal */
+  constructor(key: TypedKey) {
+    this.#key = key;
+  }
+
+  /** Adds members. A string is one member. */
+  add(members: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => editsOf(Change.Add, 'member', members));
+  }
+
+  /** Removes members, as far as a read at the same consistency level finds them. A string is one member. */
+  remove(members: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => editsOf(Change.Remove, 'member', members));
+  }
+
+  /** Reads the members, in byte order. An absent key is an empty set. */
+  get(options?: ReadOptions): Promise<Set<string>> {
+    return this.#key.view(options, (members) => new Set(members.map(String)));
+  }
+
+  /** Deletes the set. Concurrent additions survive. */
+  delete(options?: WriteOptions): Promise<Stored> {
+    return this.#key.clear(options);
+  }
+
+  [inspect.custom](): string {
+    return `ReplicatedSet(${inspect(this.#key.key)})`;
+  }
+}
+
+/**
+ * A map from strings to JSON values and counters, created by `bucket.map(key)`. Of concurrent puts of one field, the
+ * last one wins. The bucket's codec does not apply, and nothing checks that a stored value is a `T`.
+ */
+export class ReplicatedMap<T = Json> {
+  readonly #key: TypedKey;
+
+  /** @internal */
+  constructor(key: TypedKey) {
+    this.#key = key;
+  }
+
+  /** Sets a field. */
+  put(field: string, value: T, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => [[Change.Put, nameOf('field', field), stringifyJson(value)]]);
+  }
+
+  /** Adds `by` to a field that is absent or an integer. */
+  increment(field: string, by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => [[Change.Increment, nameOf('field', field), integer('by', by)]]);
+  }
+
+  /** Removes fields, as far as a read at the same consistency level finds them. A string is one field. */
+  remove(fields: string | Iterable<string>, options?: PutManyOptions): Promise<Stored> {
+    return this.#key.edit(options, () => editsOf(Change.Remove, 'field', fields));
+  }
+
+  /** Reads all fields. Fails with `DecodeError` if an integer is beyond `Number.MAX_SAFE_INTEGER`. */
+  get(options?: AsNumber): Promise<Map<string, T | number>>;
+  /** Reads all fields. With `bigint`, integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
+  get(options?: ViewOptions): Promise<Map<string, T | number | bigint>>;
+  get(options?: ViewOptions): Promise<Map<string, unknown>> {
+    return this.#key.view(options, (texts) => new Map(pairs(texts, (json) => this.#key.json(json, options))));
+  }
+
+  /** Reads the `count` highest integer fields, the highest first. Ties are in the order of their names. */
+  top(count: number, options?: AsNumber): Promise<[string, number][]>;
+  /** Reads the highest integer fields as `bigint`s. */
+  top(count: number, options: AsBigInt): Promise<[string, bigint][]>;
+  top(count: number, options?: ViewOptions): Promise<[string, number | bigint][]>;
+  top(count: number, options?: ViewOptions): Promise<[string, number | bigint][]> {
+    return this.#key.top(count, options);
+  }
+
+  /** Deletes the map. Concurrent changes survive. */
+  delete(options?: WriteOptions): Promise<Stored> {
+    return this.#key.clear(options);
+  }
+
+  [inspect.custom](): string {
+    return `ReplicatedMap(${inspect(this.#key.key)})`;
+  }
+}
+
+/**
+ * The calls that the three types share.
+ *
+ * @internal
+ */
+export class TypedKey {
+  readonly key: Key;
+  readonly #scope: Scope;
+  readonly #type: Type;
+
+  constructor(scope: Scope, key: Key, type: keyof typeof Type) {
+    this.key = kept(textOf('key', key));
+    this.#scope = scope;
+    this.#type = Type[type];
+  }
+
+  edit(options: PutManyOptions | undefined, edits: () => Edit[]): Promise<Stored> {
+    const ttlMs = (): number => milliseconds('ttlMs', options?.ttlMs) || this.#scope.defaults.ttlMs;
+    return this.#edit(CHANGE_OPTIONS, options, () => [edits(), ttlMs()]);
+  }
+
+  clear(options: WriteOptions | undefined): Promise<Stored> {
+    return this.#edit(DELETE_MANY_OPTIONS, options, () => [[[Change.Clear]], 0]);
+  }
+
+  view<U>(options: ViewOptions | undefined, convert: (texts: Buffer[]) => U): Promise<U> {
+    const read = (reply: Reply): U => convert(readValues(reply));
+    const write = (request: RequestWriter, key: Key): void => request.text(key);
+    return ask(this.#scope, Ask.View, VIEW_OPTIONS, options, read, () => this.key, write, this.#type);
+  }
+
+  top(count: number, options: ViewOptions | undefined): Promise<[string, number | bigint][]> {
+    const read = (reply: Reply) => pairs(readValues(reply), (total) => this.integer(total, options));
+    const write = (request: RequestWriter, fields: number): void => {
+      request.text(this.key);
+      request.count(fields);
+    };
+    return ask(this.#scope, Ask.Top, VIEW_OPTIONS, options, read, () => itemCount('count', count), write);
+  }
+
+  json(json: Buffer, options: JsonOptions | undefined): unknown {
+    return this.#scope.format.decodeWith(this.key, json, (bytes) => parseJson(bytes.toString(), options));
+  }
+
+  integer(digits: Buffer, options: JsonOptions | undefined): number | bigint {
+    return options?.bigint ? BigInt(digits.toString()) : Number(this.json(digits, undefined));
+  }
+
+  #edit(known: OptionNames, options: WriteOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
+    const write = (request: RequestWriter, [edits, ttlMs]: [Edit[], number]): void => {
+      request.text(this.key);
+      request.list(edits, (edit) => writeEdit(request, edit));
+      request.time(ttlMs);
+    };
+    return ask(this.#scope, Ask.Edit, known, options, readStored, wanted, write, this.#type);
+  }
+}
+
+/**
+ * Decodes the stored state of a counter, set or map. Returns `undefined` for any other value.
+ *
+ * @internal
+ */
+export function contentOf(state: Buffer): Content | undefined {
+  const view = native.view(state);
+  const parse = (json: string): unknown => parseJson(json, { bigint: true });
+  switch (view?.kind) {
+    case 'counter':
+      return parse(view.texts[0] ?? '0') as Content;
+    case 'set':
+      return new Set(view.texts);
+    case 'map':
+      return new Map(pairs(view.texts, parse)) as Content;
+    default:
+      return undefined;
+  }
+}
+
+/** Converts a list of names and values in turn. */
+function pairs<V, U>(texts: readonly V[], convert: (value: V) => U): [string, U][] {
+  return texts.flatMap((value, at): [string, U][] => (at % 2 === 0 ? [] : [[String(texts[at - 1]), convert(value)]]));
+}
+
+function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {
+  return itemsOf(`${what}s`, typeof names === 'string' ? [names] : names, (name) => [change, nameOf(what, name)]);
+}
+
+function nameOf(what: string, name: string): string {
+  if (typeof name !== 'string') {
+    throw wrongType(what, 'a string', name);
+  }
+  return name;
+}
+
+function writeEdit(request: RequestWriter, [change, name, argument]: Edit): void {
+  request.count(change);
+  if (name !== undefined) {
+    request.text(name);
+  }
+  if (typeof argument === 'bigint') {
+    request.integer(argument);
+  } else if (argument !== undefined) {
+    request.text(argument);
+  }
+}

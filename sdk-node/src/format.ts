@@ -1,0 +1,75 @@
+/** Applies a bucket's codec and resolver, and names the key in the error if a value can't be decoded. */
+
+import { inspect, types } from 'node:util';
+
+import { DecodeError, SiblingsError } from './errors.js';
+import { type Codec, type Input, type Key, type Resolver, type Value, wrongType } from './options.js';
+import { textOf } from './request.js';
+
+/** How the values of a bucket or group are written and read. Without a codec, `T` is `Buffer`. */
+export class Format<T> {
+  constructor(
+    readonly bucket: string,
+    readonly group: Buffer | undefined,
+    readonly codec: Codec<T> | undefined,
+    readonly resolver: Resolver<T> | undefined,
+  ) {}
+
+  /** The same format for the keys of another bucket or group. */
+  in(bucket: string, group: Buffer | undefined): Format<T> {
+    return bucket === this.bucket && group === this.group ? this : new Format(bucket, group, this.codec, this.resolver);
+  }
+
+  encode(name: string, value: Input<T>): Value {
+    const { codec } = this;
+    return codec === undefined ? textOf(name, value as Value) : textOf('the encoded value', codec.encode(value as T));
+  }
+
+  decode(key: Key, bytes: Buffer): T {
+    const { codec } = this;
+    return codec === undefined ? (bytes as T) : this.decodeWith(key, bytes, (data) => codec.decode(data));
+  }
+
+  /** Turns whatever `decode` throws into a {@link DecodeError}. */
+  decodeWith<U>(key: Key, bytes: Buffer, decode: (bytes: Buffer) => U): U {
+    try {
+      return decode(bytes);
+    } catch (cause) {
+      const { bucket, group } = this;
+      const place = `${group === undefined ? '' : `group ${quoted(group)} of `}bucket ${bucket}`;
+      const reason = types.isNativeError(cause) || cause instanceof Error ? cause.message : inspect(cause);
+      const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reason}`;
+      const stored = { bucket, group, key: Buffer.from(key), bytes: Buffer.from(bytes) };
+      throw new DecodeError(message, { code: 'decode', ...stored, cause });
+    }
+  }
+
+  /** Merges concurrent values into one. */
+  resolve(key: Key, siblings: readonly Buffer[]): T {
+    const { codec, resolver } = this;
+    if (resolver === undefined) {
+      const advice = 'merge `siblings` and put with the `context`, or use `update`';
+      throw new SiblingsError(`siblings: ${siblings.length} concurrent values; ${advice}`, { code: 'siblings' });
+    }
+    const merged = resolver(siblings.map((bytes) => this.decode(key, bytes)));
+    return (codec === undefined ? toBuffer('the resolved value', merged) : merged) as T;
+  }
+}
+
+/** A value as a buffer. */
+export function toBuffer(name: string, value: unknown): Buffer {
+  if (Buffer.isBuffer(value)) {
+    return value;
+  }
+  if (typeof value === 'string') {
+    return Buffer.from(value);
+  }
+  if (types.isUint8Array(value)) {
+    return Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+  }
+  throw wrongType(name, 'a string or a Uint8Array', value);
+}
+
+function quoted(name: Key): string {
+  return JSON.stringify(Buffer.from(name).toString());
+}

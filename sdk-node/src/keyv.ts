@@ -1,0 +1,113 @@
+/**
+ * A storage adapter for Keyv 5 and 6.
+ *
+ * ```ts
+ * import Keyv from 'keyv';
+ * import { KeyvQuorate } from 'quorate/keyv';
+ *
+ * const cache = new Keyv(new KeyvQuorate('quorate://127.0.0.1:7601'), { namespace: 'prices' });
+ * ```
+ */
+
+import { EventEmitter } from 'node:events';
+
+import type { Bucket } from './bucket.js';
+import { Client } from './client.js';
+import { inBatches, Namespace, lazyStrongBucket } from './namespace.js';
+import { wrongType } from './options.js';
+
+/** Options for {@link KeyvQuorate}. */
+export interface KeyvQuorateOptions {
+  /** The strong bucket to use, which is created if necessary. The default is the URL's bucket, or else `keyv`. */
+  readonly bucket?: string | undefined;
+}
+
+/** An entry for `setMany`. The TTL is in milliseconds. */
+export interface KeyvQuorateEntry {
+  readonly key: string;
+  readonly value: string;
+  readonly ttl?: number | undefined;
+}
+
+/**
+ * Stores Keyv's entries in a strong bucket, and connects at the first call. Keys may have any length.
+ *
+ * Keyv sets the adapter's namespace, so each `Keyv` needs its own adapter. Adapters can share a client.
+ */
+export class KeyvQuorate extends EventEmitter {
+  /** Keyv 5 offers `iterator` only for a fixed list of dialects, so this names one of them. */
+  readonly opts = { dialect: 'etcd', url: '' };
+  namespace: string | undefined = undefined;
+  readonly #ownClient: Client | undefined;
+  readonly #bucket: () => Promise<Bucket>;
+
+  /** Takes a `quorate://` URL, or a client that the caller remains responsible for closing. */
+  constructor(cluster: string | Client, options: KeyvQuorateOptions = {}) {
+    super();
+    const client = typeof cluster === 'string' ? Client.lazy(cluster) : cluster;
+    if (!(client instanceof Client)) {
+      throw wrongType('KeyvQuorate', 'a quorate:// URL or a Client', client);
+    }
+    this.#ownClient = client === cluster ? undefined : client;
+    const inUrl = this.#ownClient?.name ?? 'default';
+    this.#bucket = lazyStrongBucket(client, options.bucket ?? (inUrl === 'default' ? 'keyv' : inUrl));
+  }
+
+  // Keyv 6 detects an adapter's abilities by its methods being `async`, so all of them must be.
+
+  async get(key: string): Promise<string | undefined> {
+    return this.#keys.get(key);
+  }
+
+  async getMany(keys: string[]): Promise<Array<string | undefined>> {
+    return inBatches(keys, (key) => this.get(key));
+  }
+
+  async has(key: string): Promise<boolean> {
+    return this.#keys.has(key);
+  }
+
+  async hasMany(keys: string[]): Promise<boolean[]> {
+    return inBatches(keys, (key) => this.has(key));
+  }
+
+  async set(key: string, value: string, ttl?: number): Promise<void> {
+    await this.#keys.put({ key, value, ttlMs: ttl === 0 || ttl === Infinity ? undefined : ttl });
+  }
+
+  /** Stores the entries, not atomically. If a key is repeated, its last entry wins. */
+  async setMany(entries: KeyvQuorateEntry[]): Promise<boolean[]> {
+    const latest = new Map(entries.map((entry) => [entry.key, entry]));
+    await inBatches([...latest.values()], ({ key, value, ttl }) => this.set(key, value, ttl));
+    return entries.map(() => true);
+  }
+
+  /** Returns whether the key had a value. */
+  async delete(key: string): Promise<boolean> {
+    return this.#keys.deleteIfPresent(key);
+  }
+
+  /** Returns whether every key had a value. */
+  async deleteMany(keys: string[]): Promise<boolean> {
+    return (await inBatches([...new Set(keys)], (key) => this.delete(key))).every(Boolean);
+  }
+
+  /** Deletes the keys of this namespace. Like `iterator`, it scans the cluster. */
+  async clear(): Promise<void> {
+    await this.#keys.clear();
+  }
+
+  /** Iterates over the keys and values of this namespace, in no particular order. */
+  async *iterator(): AsyncGenerator<[key: string, value: string], void> {
+    yield* this.#keys.entries();
+  }
+
+  /** Closes the client, if this adapter created it. */
+  async disconnect(): Promise<void> {
+    await this.#ownClient?.close();
+  }
+
+  get #keys(): Namespace {
+    return new Namespace(this.#bucket, this.namespace ?? '');
+  }
+}

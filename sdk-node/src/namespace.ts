@@ -1,0 +1,203 @@
+/** The storage that the framework adapters share: text values under keys of any length, in a strong bucket. */
+
+import { createHash } from 'node:crypto';
+
+import type { Bucket } from './bucket.js';
+import type { Client } from './client.js';
+import { ConflictError, QuorateError } from './errors.js';
+import { wrongType } from './options.js';
+
+/** The cluster's limit on the length of a key. */
+const KEY_BYTES_MAX = 1024;
+
+/** A longer namespace is replaced by its hash, to leave room for the keys. */
+const NAMESPACE_LENGTH_MAX = 256;
+
+/** Keys per batch, so that a long list stays far below the client's limit on queued operations. */
+const BATCH_KEYS = 500;
+
+/** A value to write. One with a TTL of zero or less deletes its key. */
+export interface Entry {
+  readonly key: string;
+  readonly value: string;
+  readonly ttlMs: number | undefined;
+}
+
+/** Returns a function that creates the strong bucket at its first call, and tries again at the next if that fails. */
+export function lazyStrongBucket(client: Client, name: string): () => Promise<Bucket> {
+  let bucket: Promise<Bucket> | undefined;
+  return () => {
+    bucket ??= client.ensureBucket(name, { conflictRule: 'strong' }).catch((error: unknown) => {
+      bucket = undefined;
+      throw error;
+    });
+    return bucket;
+  };
+}
+
+/**
+ * The keys of one namespace, stored as `NAMESPACE/KEY`.
+ *
+ * A key that reaches the length limit is cut to exactly that length, and ends in its hash. Its value then starts with a
+ * line that holds the whole key as JSON, for iteration.
+ */
+export class Namespace {
+  readonly #bucket: () => Promise<Bucket>;
+  readonly #prefix: string;
+
+  constructor(bucket: () => Promise<Bucket>, namespace: string) {
+    const escaped = namespace.replace(/[%/]/g, encodeURIComponent);
+    this.#bucket = bucket;
+    this.#prefix = `${escaped.length > NAMESPACE_LENGTH_MAX ? sha256(namespace) : escaped}/`;
+  }
+
+  async get(key: string): Promise<string | undefined> {
+    return (await this.getWithExpiry(key))?.value;
+  }
+
+  async getWithExpiry(key: string): Promise<{ value: string; expiresAt: Date | null } | undefined> {
+    const bucket = await this.#bucket();
+    const stored = this.#storedKey(key);
+    const found = await bucket.get(stored);
+    return found === null ? undefined : { value: this.#decode(stored, found.value)[1], expiresAt: found.expiresAt };
+  }
+
+  async has(key: string): Promise<boolean> {
+    const bucket = await this.#bucket();
+    return bucket.exists(this.#storedKey(key));
+  }
+
+  async put({ key, value, ttlMs }: Entry): Promise<void> {
+    const bucket = await this.#bucket();
+    if (ttlMs !== undefined && ttlMs <= 0) {
+      await bucket.delete(this.#storedKey(key));
+    } else {
+      await bucket.put(this.#storedKey(key), this.#encode(key, value), { ttlMs });
+    }
+  }
+
+  /** Atomically changes a key's value and TTL. Does nothing if the key has no value. */
+  async replace(key: string, change: (value: string) => string, ttlMs: number): Promise<void> {
+    const bucket = await this.#bucket();
+    const stored = this.#storedKey(key);
+    const absent = new Error('the key has no value');
+    const merge = ([current]: readonly Buffer[]): string => {
+      if (current === undefined) {
+        throw absent;
+      }
+      return this.#encode(key, change(this.#decode(stored, current)[1]));
+    };
+    await bucket.update(stored, merge, { ttlMs }).catch((error: unknown) => {
+      if (error !== absent) {
+        throw error;
+      }
+    });
+  }
+
+  /** Extends the TTL of a key that has a value. */
+  async touch(key: string, ttlMs: number): Promise<void> {
+    const bucket = await this.#bucket();
+    await bucket.touch(this.#storedKey(key), ttlMs);
+  }
+
+  async delete(key: string): Promise<void> {
+    const bucket = await this.#bucket();
+    await bucket.delete(this.#storedKey(key));
+  }
+
+  /** Deletes a key, and returns whether it had a value. Of several concurrent calls, one gets `true`. */
+  async deleteIfPresent(key: string): Promise<boolean> {
+    const bucket = await this.#bucket();
+    const stored = this.#storedKey(key);
+    const found = await bucket.get(stored);
+    if (found === null) {
+      return false;
+    }
+    try {
+      await bucket.delete(stored, { context: found.context });
+    } catch (error) {
+      if (!(error instanceof ConflictError)) {
+        throw error;
+      }
+      if (!(await bucket.exists(stored))) {
+        return false;
+      }
+      // The key was overwritten. Another conditional delete could lose to a busy writer every time.
+      await bucket.delete(stored);
+    }
+    return true;
+  }
+
+  async *entries(): AsyncGenerator<[key: string, value: string], void> {
+    const bucket = await this.#bucket();
+    for await (const { key, found } of bucket.scan({ prefix: this.#prefix, values: true })) {
+      if (found !== undefined) {
+        yield this.#decode(key, found.value);
+      }
+    }
+  }
+
+  async count(): Promise<number> {
+    const bucket = await this.#bucket();
+    let count = 0;
+    for await (const _ of bucket.scan({ prefix: this.#prefix })) {
+      count += 1;
+    }
+    return count;
+  }
+
+  async clear(): Promise<void> {
+    const bucket = await this.#bucket();
+    const batch: Buffer[] = [];
+    const flush = async (): Promise<void> => {
+      const failure = (await bucket.deleteMany(batch.splice(0))).find((result) => result instanceof QuorateError);
+      if (failure !== undefined) {
+        throw failure;
+      }
+    };
+    for await (const { key } of bucket.scan({ prefix: this.#prefix })) {
+      if (batch.push(key) === BATCH_KEYS) {
+        await flush();
+      }
+    }
+    await flush();
+  }
+
+  #storedKey(key: string): Buffer {
+    const whole = Buffer.from(this.#prefix + key);
+    if (whole.length < KEY_BYTES_MAX) {
+      return whole;
+    }
+    const hash = Buffer.from(sha256(key));
+    return Buffer.concat([whole.subarray(0, KEY_BYTES_MAX - hash.length), hash]);
+  }
+
+  #encode(key: string, value: string): string {
+    if (typeof value !== 'string') {
+      throw wrongType('value', 'a string', value);
+    }
+    return Buffer.byteLength(this.#prefix + key) < KEY_BYTES_MAX ? value : `${JSON.stringify(key)}\n${value}`;
+  }
+
+  #decode(stored: Buffer, bytes: Buffer): [key: string, value: string] {
+    const text = bytes.toString();
+    if (stored.length < KEY_BYTES_MAX) {
+      return [stored.toString().slice(this.#prefix.length), text];
+    }
+    const end = text.indexOf('\n');
+    return [JSON.parse(text.slice(0, end)), text.slice(end + 1)];
+  }
+}
+
+/** Maps the items concurrently, a batch at a time. The client combines concurrent calls into few requests. */
+export async function inBatches<T, R>(items: readonly T[], call: (item: T) => Promise<R>): Promise<R[]> {
+  const results: R[] = [];
+  for (let at = 0; at < items.length; at += BATCH_KEYS) {
+    results.push(...(await Promise.all(items.slice(at, at + BATCH_KEYS).map(call))));
+  }
+  return results;
+}
+
+function sha256(text: string): string {
+  return createHash('sha256').update(text).digest('hex');
+}

@@ -1,0 +1,54 @@
+/** Decodes the pages of scans, watches and groups. */
+
+import type { Bridge } from './bridge.js';
+import type { Format } from './format.js';
+import { Found, type Scanned } from './found.js';
+import { native } from './native.js';
+import type { Reply } from './reply.js';
+
+/** Consecutive items of a group. */
+export interface Page<T = Buffer, Item = Scanned<T>> {
+  /** The items, with their sort keys in `key`. A page may be short, or even empty, without being the last. */
+  readonly items: Item[];
+  /** The token to pass as `after` for the next page, or `null` on the last page. It works in every language. */
+  readonly next: string | null;
+}
+
+/** A key that was scanned or listed with `values: true`. */
+export interface ScannedValue<T = Buffer> extends Scanned<T> {
+  readonly found: Found<T>;
+}
+
+/** The position of a key in a scan. */
+export interface ScanPosition {
+  /** The token to pass as `after` to resume the scan after this key. It is URL-safe and works in every language. */
+  readonly cursor: string;
+}
+
+/** Computed on access, because it takes two hashes and a scan needs at most its last one. */
+const CURSOR: PropertyDescriptor = {
+  get(this: Scanned<unknown>): string {
+    return native.scanCursor(this.bucket, this.group, this.key);
+  },
+};
+
+/** @internal */
+export function readPage<T>(reply: Reply, bridge: Bridge, format: Format<T>): Page<T> {
+  const items = reply.list(reply.u32(), (): Scanned<T> => {
+    const bucket = reply.text() ?? '';
+    // A scan may return many keys, and they are often kept, so they are copied.
+    const group = reply.u8() === 0 ? undefined : Buffer.from(reply.value());
+    const key = Buffer.from(reply.value());
+    const [siblings, valueBytes] = [reply.u32(), reply.f64()];
+    const values = reply.u8() === 0 ? undefined : reply.part()[1];
+    const found = values && new Found(values, bridge.nodeNames, format.in(bucket, group), key);
+    const item = { bucket, key, siblings, valueBytes, found };
+    return group === undefined ? item : { ...item, group };
+  });
+  return { items, next: reply.text() ?? null };
+}
+
+/** @internal */
+export function withCursor<T>(item: Scanned<T>): Scanned<T> & ScanPosition {
+  return Object.defineProperty(item, 'cursor', CURSOR) as Scanned<T> & ScanPosition;
+}

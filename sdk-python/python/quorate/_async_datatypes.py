@@ -1,0 +1,203 @@
+"""Counters, sets and maps for asyncio. `tools/sync_twin.py` generates `_sync_datatypes.py` from this file."""
+
+from __future__ import annotations
+
+from asyncio import CancelledError, Future
+from collections.abc import Sequence
+from typing import Any, ClassVar, TypeVar
+
+from quorate import _contents, _native, codecs
+from quorate._native import Stored
+from quorate._types import Data, Duration, Level
+
+_R = TypeVar("_R")
+
+
+class _AsyncDatatype:
+    """What counters, sets and maps have in common."""
+
+    __slots__ = ("__weakref__", "_calls", "_key")
+
+    _KIND: ClassVar[str]
+
+    def __init__(self, calls: _native.AsyncBucket, key: Data) -> None:
+        self._calls, self._key = calls, key
+
+    @property
+    def key(self) -> Data:
+        """The key that holds the value."""
+        return self._key
+
+    async def delete(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Deletes the value. Concurrent changes survive."""
+        return await self._edit([("clear", "", None)], None, level, timeout)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._key!r})"
+
+    async def _edit(
+        self,
+        edits: Sequence[tuple[str, Data, object]],
+        ttl: Duration | None,
+        level: Level | None,
+        timeout: Duration | None,
+    ) -> Stored:
+        return await self._ended(self._calls.edit(self._key, self._KIND, edits, ttl, level, timeout))
+
+    async def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
+        return await self._ended(self._calls.view(self._key, self._KIND, level, timeout))
+
+    async def _ended(self, call: Future[_R]) -> _R:
+        try:
+            return await call
+        except (CancelledError, GeneratorExit):
+            self._calls.withdraw(call)
+            raise
+
+
+class AsyncCounter(_AsyncDatatype):
+    """A 64-bit counter that merges by itself, created by `AsyncBucket.counter`.
+
+    It cannot enforce a limit; `increment` in a strong bucket can.
+    """
+
+    __slots__ = ()
+
+    _KIND = "counter"
+
+    async def add(
+        self,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds `by`, which may be negative. The client's retries do not count twice."""
+        edits = [("increment", "", by)]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Reads the total. An absent key counts as 0."""
+        (total,) = await self._view(level, timeout)
+        return int(total)
+
+
+class AsyncSet(_AsyncDatatype):
+    """A set of strings that merges by itself, created by `AsyncBucket.set`.
+
+    An addition wins over a concurrent removal. Members may also be given as UTF-8 bytes.
+    """
+
+    __slots__ = ()
+
+    _KIND = "set"
+
+    async def add(
+        self,
+        *members: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds members. To add those of a collection, write `add(*members)`."""
+        edits = [("add", member, None) for member in members]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def remove(
+        self,
+        *members: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Removes members, as far as a read at the same consistency level finds them."""
+        edits = [("remove", member, None) for member in members]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> frozenset[str]:
+        """Reads the members. An absent key has none."""
+        return _contents.members(await self._view(level, timeout))
+
+
+class AsyncMap(_AsyncDatatype):
+    """A map from strings to JSON values and counters that merges by itself, created by `AsyncBucket.map`.
+
+    Of concurrent puts of one field, the last one wins. The bucket's codec does not apply.
+    """
+
+    __slots__ = ()
+
+    _KIND = "map"
+
+    async def put(
+        self,
+        field: Data,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Sets a field to a value, which is stored as JSON."""
+        edits = [("put", field, codecs.json.encode(value))]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def increment(
+        self,
+        field: Data,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds `by` to a field that is absent or an integer."""
+        edits = [("increment", field, by)]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def remove(
+        self,
+        *fields: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Removes fields, as far as a read at the same consistency level finds them."""
+        edits = [("remove", field, None) for field in fields]
+        return await self._edit(edits, ttl, level, timeout)
+
+    async def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[str, Any]:
+        """Reads all fields. An absent key has none."""
+        return _contents.fields(await self._view(level, timeout))
+
+    async def top(
+        self,
+        count: int,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> list[tuple[str, int]]:
+        """Reads the `count` highest integer fields, the highest first. Ties are in the order of their names."""
+        texts = await self._ended(self._calls.top(self._key, count, level, timeout))
+        return list(_contents.fields(texts).items())

@@ -1,0 +1,195 @@
+"""The functions that create clients."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import Coroutine, Iterable
+from os import PathLike
+from typing import Any, Literal, TypeAlias, TypedDict, Unpack, overload
+
+from quorate import _native
+from quorate._async import AsyncClient
+from quorate._sync import Client
+from quorate._types import Duration, Level
+
+__all__ = ["ConnectOptions", "connect", "connect_async", "from_env", "from_env_async"]
+
+_ENDPOINT = "127.0.0.1:7601"
+
+
+class _DefaultSeconds(float):
+    """A default that a URL may override. It differs from an equal argument by its type."""
+
+
+_TIMEOUT, _ATTEMPT_TIMEOUT, _CONNECT_TIMEOUT = _DefaultSeconds(2), _DefaultSeconds(0.5), _DefaultSeconds(1)
+
+_Connecting: TypeAlias = Coroutine[Any, Any, AsyncClient]
+
+
+class ConnectOptions(TypedDict, total=False):
+    """The keyword arguments of `connect`. They override the URL and the environment, unless they are `None`."""
+
+    level: Level | None
+    """The consistency level for buckets that have none configured in the cluster."""
+    timeout: Duration | None
+    """The timeout for a call, including retries. The default is 2 s."""
+    attempt_timeout: Duration | None
+    """The timeout for one attempt. The default is 500 ms."""
+    connect_timeout: Duration | None
+    """The timeout for connecting to a node. The default is 1 s."""
+    attempts: int | None
+    """The maximum number of attempts per operation. By default, the client retries until the timeout."""
+    fail_fast: bool
+    """Fails a call immediately, instead of retrying, while no owner of its key can serve it."""
+    in_flight: int
+    """Operations beyond this number are queued. The default is 1,024."""
+    waiting: int
+    """Operations beyond this number are rejected. The default is 65,536."""
+    io_threads: int
+    """The number of I/O threads. The default is 1."""
+    zone: str | None
+    """Reads prefer nodes in this zone."""
+    name: str | None
+    """Identifies this client in the nodes' logs."""
+    tls_ca: str | PathLike[str] | None
+    """Enables TLS, trusting the CA certificate in this PEM file."""
+    tls_certificate: str | PathLike[str] | None
+    """Authenticates as the user named in this client certificate."""
+    tls_key: str | PathLike[str] | None
+    """The private key of the client certificate."""
+    tls_server_name: str | None
+    """The name to verify in the nodes' certificates, in place of their host names."""
+    token: str | None
+    """Authenticates with a user's token."""
+    token_file: str | PathLike[str] | None
+    """Reads the token from a file, which may change while the client is running."""
+    traces_endpoint: str | None
+    """An OpenTelemetry collector, such as `http://127.0.0.1:4318`. Calls on a bucket with a `traceparent` are exported
+    as spans. Closing the client flushes the remaining spans.
+    """
+
+
+def connect(
+    endpoints: str | Iterable[str] = _ENDPOINT,
+    *,
+    lazy: bool = False,
+    level: Level | None = None,
+    timeout: Duration | None = _TIMEOUT,
+    attempt_timeout: Duration | None = _ATTEMPT_TIMEOUT,
+    connect_timeout: Duration | None = _CONNECT_TIMEOUT,
+    attempts: int | None = None,
+    fail_fast: bool = False,
+    in_flight: int = 1024,
+    waiting: int = 65_536,
+    io_threads: int = 1,
+    zone: str | None = None,
+    name: str | None = None,
+    tls_ca: str | PathLike[str] | None = None,
+    tls_certificate: str | PathLike[str] | None = None,
+    tls_key: str | PathLike[str] | None = None,
+    tls_server_name: str | None = None,
+    token: str | None = None,
+    token_file: str | PathLike[str] | None = None,
+    traces_endpoint: str | None = None,
+) -> Client:
+    """Connects to a cluster. `ConnectOptions` lists the options.
+
+    `endpoints` is a URL, `quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?level=quorum&timeout=500ms]` (`quorates://`
+    requires TLS), or `host:port` addresses as a comma-separated string or an iterable. One address is enough, but
+    listing several lets the client connect while a node is down.
+
+    With `lazy`, this only checks the settings. The client connects at its first call, and again in each child process
+    after `fork`, so it and its buckets can be created at the top of a module.
+
+    >>> db = quorate.connect(endpoints)
+    >>> stored = db.put("greeting", "hello")
+    >>> db.close()
+    """
+    return Client(_native.connect(_given(locals()), lazy))
+
+
+def from_env(*, lazy: bool = False, **options: Unpack[ConnectOptions]) -> Client:
+    """Like `connect`, for the cluster that the environment names now.
+
+    Like the `quorate` command, it uses `QUORATE_URL`, or else `QUORATE_ENDPOINTS`, or else `127.0.0.1:7601`.
+    Credentials that the URL lacks come from `QUORATE_TOKEN_FILE` or `QUORATE_TOKEN`, and the `QUORATE_TLS_*` variables.
+    """
+    return Client(_native.connect({**options}, lazy))
+
+
+@overload
+def connect_async(
+    endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: Literal[False] = False, **options: Unpack[ConnectOptions]
+) -> _Connecting: ...
+@overload
+def connect_async(
+    endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: Literal[True], **options: Unpack[ConnectOptions]
+) -> AsyncClient: ...
+@overload
+def connect_async(
+    endpoints: str | Iterable[str] = _ENDPOINT, *, lazy: bool, **options: Unpack[ConnectOptions]
+) -> _Connecting | AsyncClient: ...
+def connect_async(
+    endpoints: str | Iterable[str] = _ENDPOINT,
+    *,
+    lazy: bool = False,
+    level: Level | None = None,
+    timeout: Duration | None = _TIMEOUT,
+    attempt_timeout: Duration | None = _ATTEMPT_TIMEOUT,
+    connect_timeout: Duration | None = _CONNECT_TIMEOUT,
+    attempts: int | None = None,
+    fail_fast: bool = False,
+    in_flight: int = 1024,
+    waiting: int = 65_536,
+    io_threads: int = 1,
+    zone: str | None = None,
+    name: str | None = None,
+    tls_ca: str | PathLike[str] | None = None,
+    tls_certificate: str | PathLike[str] | None = None,
+    tls_key: str | PathLike[str] | None = None,
+    tls_server_name: str | None = None,
+    token: str | None = None,
+    token_file: str | PathLike[str] | None = None,
+    traces_endpoint: str | None = None,
+) -> _Connecting | AsyncClient:
+    """Like `connect`, for asyncio: `db = await quorate.connect_async(url)`.
+
+    With `lazy`, it returns the client itself and needs neither `await` nor a running event loop.
+    """
+    return _open(_given(locals()), lazy)
+
+
+@overload
+def from_env_async(*, lazy: Literal[False] = False, **options: Unpack[ConnectOptions]) -> _Connecting: ...
+@overload
+def from_env_async(*, lazy: Literal[True], **options: Unpack[ConnectOptions]) -> AsyncClient: ...
+@overload
+def from_env_async(*, lazy: bool, **options: Unpack[ConnectOptions]) -> _Connecting | AsyncClient: ...
+def from_env_async(*, lazy: bool = False, **options: Unpack[ConnectOptions]) -> _Connecting | AsyncClient:
+    """Like `connect_async`, for the cluster that the environment names. See `from_env`."""
+    return _open({**options}, lazy)
+
+
+def _given(arguments: dict[str, object]) -> dict[str, object]:
+    """The options among the arguments of `connect` that the caller has set."""
+    return {
+        name: value for name, value in arguments.items() if name != "lazy" and not isinstance(value, _DefaultSeconds)
+    }
+
+
+def _open(options: dict[str, object], lazy: bool) -> _Connecting | AsyncClient:
+    return AsyncClient(_native.lazy_async(options)) if lazy else _connected(options)
+
+
+async def _connected(options: dict[str, object]) -> AsyncClient:
+    return AsyncClient(await _native.connect_async(options))
+
+
+# So that `unittest.mock.patch` and dependency injectors know to await these.
+for _function in (connect_async, from_env_async):
+    if sys.version_info >= (3, 12):
+        inspect.markcoroutinefunction(_function)
+    else:
+        vars(_function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]

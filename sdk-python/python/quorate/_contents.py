@@ -1,0 +1,43 @@
+"""Turns the texts in which the native module returns a counter, set or map into Python values."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from quorate import _native
+from quorate._native import Scanned
+from quorate._types import T
+from quorate.values import Change
+
+__all__ = ["change", "fields", "members"]
+
+
+def members(texts: Sequence[bytes]) -> frozenset[str]:
+    """The members of a set."""
+    return frozenset(text.decode() for text in texts)
+
+
+def fields(texts: Sequence[bytes]) -> dict[str, Any]:
+    """The fields of a map, from names and JSON values in turn."""
+    return {name.decode(): json.loads(value) for name, value in zip(texts[::2], texts[1::2], strict=True)}
+
+
+def change(item: Scanned[T], has_codec: bool) -> Change[T]:
+    """The change or marker that an item of a watch's page stands for."""
+    assert item.found is not None
+    (written,) = item.found.siblings
+    if not item.bucket:
+        return Change("", b"", None, 0, marker="reset" if written.value == b"reset" else "synced")
+    content = _content(written.value)
+    value = item.value if item.siblings and (content is None or not has_codec) else None
+    return Change(item.bucket, item.key, value, written.clock, written.expires, group=item.group, content=content)
+
+
+def _content(data: bytes) -> int | frozenset[str] | dict[str, Any] | None:
+    view = _native.view(data)
+    if view is None:
+        return None
+    kind, texts = view
+    return int(texts[0]) if kind == "counter" else members(texts) if kind == "set" else fields(texts)

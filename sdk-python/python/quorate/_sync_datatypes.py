@@ -1,0 +1,193 @@
+"""The blocking client. Generated from `_async_datatypes.py` by `tools/sync_twin.py`: change that file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, ClassVar
+
+from quorate import _contents, _native, codecs
+from quorate._native import Stored
+from quorate._types import Data, Duration, Level
+
+
+class _Datatype:
+    """What counters, sets and maps have in common."""
+
+    __slots__ = ("__weakref__", "_calls", "_key")
+
+    _KIND: ClassVar[str]
+
+    def __init__(self, calls: _native.Bucket, key: Data) -> None:
+        self._calls, self._key = calls, key
+
+    @property
+    def key(self) -> Data:
+        """The key that holds the value."""
+        return self._key
+
+    def delete(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Deletes the value. Concurrent changes survive."""
+        return self._edit([("clear", "", None)], None, level, timeout)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._key!r})"
+
+    def _edit(
+        self,
+        edits: Sequence[tuple[str, Data, object]],
+        ttl: Duration | None,
+        level: Level | None,
+        timeout: Duration | None,
+    ) -> Stored:
+        return self._calls.edit(self._key, self._KIND, edits, ttl, level, timeout)
+
+    def _view(self, level: Level | None, timeout: Duration | None) -> list[bytes]:
+        return self._calls.view(self._key, self._KIND, level, timeout)
+
+
+class Counter(_Datatype):
+    """A 64-bit counter that merges by itself, created by `Bucket.counter`.
+
+    It cannot enforce a limit; `increment` in a strong bucket can.
+    """
+
+    __slots__ = ()
+
+    _KIND = "counter"
+
+    def add(
+        self,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds `by`, which may be negative. The client's retries do not count twice."""
+        edits = [("increment", "", by)]
+        return self._edit(edits, ttl, level, timeout)
+
+    def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> int:
+        """Reads the total. An absent key counts as 0."""
+        (total,) = self._view(level, timeout)
+        return int(total)
+
+
+class Set(_Datatype):
+    """A set of strings that merges by itself, created by `Bucket.set`.
+
+    An addition wins over a concurrent removal. Members may also be given as UTF-8 bytes.
+    """
+
+    __slots__ = ()
+
+    _KIND = "set"
+
+    def add(
+        self,
+        *members: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds members. To add those of a collection, write `add(*members)`."""
+        edits = [("add", member, None) for member in members]
+        return self._edit(edits, ttl, level, timeout)
+
+    def remove(
+        self,
+        *members: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Removes members, as far as a read at the same consistency level finds them."""
+        edits = [("remove", member, None) for member in members]
+        return self._edit(edits, ttl, level, timeout)
+
+    def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> frozenset[str]:
+        """Reads the members. An absent key has none."""
+        return _contents.members(self._view(level, timeout))
+
+
+class Map(_Datatype):
+    """A map from strings to JSON values and counters that merges by itself, created by `Bucket.map`.
+
+    Of concurrent puts of one field, the last one wins. The bucket's codec does not apply.
+    """
+
+    __slots__ = ()
+
+    _KIND = "map"
+
+    def put(
+        self,
+        field: Data,
+        value: object,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Sets a field to a value, which is stored as JSON."""
+        edits = [("put", field, codecs.json.encode(value))]
+        return self._edit(edits, ttl, level, timeout)
+
+    def increment(
+        self,
+        field: Data,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds `by` to a field that is absent or an integer."""
+        edits = [("increment", field, by)]
+        return self._edit(edits, ttl, level, timeout)
+
+    def remove(
+        self,
+        *fields: Data,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Removes fields, as far as a read at the same consistency level finds them."""
+        edits = [("remove", field, None) for field in fields]
+        return self._edit(edits, ttl, level, timeout)
+
+    def get(
+        self,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> dict[str, Any]:
+        """Reads all fields. An absent key has none."""
+        return _contents.fields(self._view(level, timeout))
+
+    def top(
+        self,
+        count: int,
+        *,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> list[tuple[str, int]]:
+        """Reads the `count` highest integer fields, the highest first. Ties are in the order of their names."""
+        texts = self._calls.top(self._key, count, level, timeout)
+        return list(_contents.fields(texts).items())

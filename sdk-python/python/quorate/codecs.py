@@ -1,0 +1,114 @@
+"""Codecs, which convert between an application's values and the bytes that are stored.
+
+Set one on a bucket: `db.bucket("products", codec=quorate.codecs.model(Product))`. JSON is written with sorted names and
+without spaces, because concurrent versions with equal bytes count as one value.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import json as _json
+from collections.abc import Callable
+from functools import partial
+from importlib import import_module
+from typing import Any, Generic, Protocol, TypeVar
+
+from quorate import _dataclasses
+from quorate._types import Data
+
+__all__ = ["Codec", "json", "model", "text"]
+
+_T = TypeVar("_T")
+
+_dumps = _json.JSONEncoder(ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode
+
+
+class Codec(Protocol[_T]):
+    """Any object with these two methods is a codec."""
+
+    def encode(self, value: _T, /) -> Data:
+        """Returns what to store. Equal values should give equal results."""
+        ...
+
+    def decode(self, data: bytes, /) -> _T:
+        """Restores a value. The client reports any exception as `DecodeError`."""
+        ...
+
+
+def model(kind: type[_T]) -> Codec[_T]:
+    """Returns a codec that stores instances of a dataclass, a pydantic model or a msgspec struct as JSON.
+
+    Fields are checked against their annotations when they are read. Those of a dataclass may be JSON types, other
+    dataclasses, collections, unions, literals, enums, dates and times, `timedelta`, `UUID`, `Decimal` and `bytes`.
+    Unknown fields are ignored and missing ones get their defaults, so old and new code can share a bucket.
+
+    >>> @dataclasses.dataclass
+    ... class Product:
+    ...     price: int
+    >>> model(Product).encode(Product(420))
+    '{"price":420}'
+    """
+    plain: Callable[[Any], object]
+    decode: Callable[[bytes], _T]
+    if hasattr(kind, "__pydantic_validator__"):
+        adapter = import_module("pydantic").TypeAdapter(kind)
+        plain = partial(adapter.dump_python, mode="json", by_alias=True, round_trip=True)
+        decode = adapter.validate_json
+    elif hasattr(kind, "__struct_fields__"):
+        msgspec = import_module("msgspec")
+        plain = partial(msgspec.to_builtins, str_keys=True, order="deterministic")
+        decode = msgspec.json.Decoder(kind).decode
+    elif _is_dataclass(kind):
+        plain = _dataclasses.dump
+
+        def load(data: bytes) -> Any:
+            return _dataclasses.load(kind, _loads(data), kind.__name__)
+
+        decode = load
+    else:
+        raise TypeError(f"expected a dataclass, a pydantic model or a msgspec struct, not {kind!r}")
+
+    def encode(value: _T) -> str:
+        if not isinstance(value, kind):
+            raise TypeError(f"value: expected {kind.__name__}, not {type(value).__name__}")
+        encoded = _dumps(plain(value))
+        # An instance may violate its own annotations, and storing it would break every reader.
+        try:
+            decode(encoded.encode())
+        except Exception as cause:
+            raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
+        return encoded
+
+    return _Functions(encode, decode)
+
+
+class _Functions(Generic[_T]):
+    def __init__(self, encode: Callable[[_T], Data], decode: Callable[[bytes], _T]) -> None:
+        self._encode, self._decode = encode, decode
+
+    def encode(self, value: _T, /) -> Data:
+        return self._encode(value)
+
+    def decode(self, data: bytes, /) -> _T:
+        return self._decode(data)
+
+
+def _is_dataclass(kind: object) -> bool:
+    return isinstance(kind, type) and dataclasses.is_dataclass(kind)
+
+
+def _loads(data: bytes) -> Any:
+    return _json.loads(data.decode())
+
+
+def _checked_text(value: object) -> str:
+    if not isinstance(value, str):
+        raise TypeError(f"value: expected str, not {type(value).__name__}")
+    return value
+
+
+text: Codec[str] = _Functions[str](_checked_text, bytes.decode)
+"""Stores `str` as UTF-8."""
+
+json: Codec[Any] = _Functions[Any](_dumps, _loads)
+"""Stores anything that the standard `json` module accepts, except NaN and infinities."""

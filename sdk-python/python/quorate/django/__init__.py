@@ -1,0 +1,106 @@
+"""A cache backend for Django. Install it with `quorate[django]`. Sessions are in `quorate.django.sessions`.
+
+CACHES = {"default": {"BACKEND": "quorate.django.Cache", "LOCATION": "quorate://127.0.0.1:7601"}}
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Iterable, Sequence
+from datetime import UTC, datetime
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+
+from quorate._adapter import decode, encode, is_counter, storage, stored_key
+
+__all__ = ["Cache"]
+
+_TTL_MIN = 0.001
+"""The shortest TTL, in seconds."""
+
+
+class Cache(BaseCache):
+    """Keeps pickled values in a strong bucket: the one in the URL's path, or `django-cache`.
+
+    Without `LOCATION`, it uses the cluster of `quorate.from_env`. Entries are never culled.
+    """
+
+    def __init__(self, location: str | Sequence[str], params: dict[str, Any]) -> None:
+        super().__init__(params)
+        self._storage = storage(location if isinstance(location, str) else ",".join(location), "django-cache")
+
+    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        key = self._key(key, version)
+        found = self._storage.bucket.get(key)
+        return default if found is None else decode(found.value, pickle.loads)
+
+    def has_key(self, key: Any, version: int | None = None) -> bool:
+        key = self._key(key, version)
+        return self._storage.bucket.exists(key)
+
+    def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        return self._storage.add(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
+
+    def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
+        self._storage.set(self._key(key, version), encode(value, pickle.dumps), self._ttl(timeout))
+
+    def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
+        # `Bucket.touch` can neither shorten nor remove a TTL.
+        return self._storage.replace(self._key(key, version), None, self._ttl(timeout))
+
+    def delete(self, key: Any, version: int | None = None) -> bool:
+        return self._storage.delete(self._key(key, version))
+
+    def incr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        name, bucket = self._key(key, version), self._storage.bucket
+        found = bucket.get(name)
+        if found is None:
+            raise ValueError(f"Key {key!r} not found")
+        if not is_counter(found.value):
+            raise TypeError(f"the value of {key!r} is not a 64-bit integer; nothing was changed")
+        # If the key expires after the read, the increment must not create a counter that stays for ever.
+        end = found.expires_at
+        ttl = None if end is None else max((end - datetime.now(UTC)).total_seconds(), _TTL_MIN)
+        return bucket.increment(name, delta, ttl=ttl)
+
+    def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        names = {key: self._key(key, version) for key in keys}
+        results = zip(names, self._storage.bucket.get_many(names.values(), raise_errors=True), strict=True)
+        return {key: decode(found.value, pickle.loads) for key, found in results if found is not None}
+
+    def set_many(self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> list[Any]:
+        entries = [(self._key(key, version), encode(value, pickle.dumps)) for key, value in data.items()]
+        results = zip(data, self._storage.set_many(entries, self._ttl(timeout)), strict=True)
+        return [key for key, is_stored in results if not is_stored]
+
+    def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        for result in self._storage.bucket.delete_many([self._key(key, version) for key in keys]):
+            if isinstance(result, Exception):
+                raise result
+
+    def clear(self) -> None:
+        self._storage.clear()
+
+    # The base class runs the other async methods in a thread. It would split these into single reads and writes.
+
+    async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> int:
+        return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        return await sync_to_async(self.get_many)(keys, version)
+
+    async def aset_many(
+        self, data: dict[Any, Any], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> list[Any]:
+        return await sync_to_async(self.set_many)(data, timeout, version)
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        await sync_to_async(self.delete_many)(keys, version)
+
+    def _key(self, key: Any, version: int | None) -> bytes:
+        return stored_key(self.make_and_validate_key(key, version))
+
+    def _ttl(self, timeout: Any) -> float | None:
+        return self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout

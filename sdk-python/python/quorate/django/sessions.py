@@ -1,0 +1,78 @@
+"""A session engine for Django. Install it with `quorate[django]`.
+
+SESSION_ENGINE = "quorate.django.sessions"
+SESSION_QUORATE_URL = "quorate://127.0.0.1:7601"
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from django.conf import settings
+from django.contrib.sessions.backends.base import CreateError, SessionBase, UpdateError
+
+from quorate._adapter import Storage, storage, stored_key
+
+__all__ = ["SessionStore"]
+
+
+class SessionStore(SessionBase):
+    """Keeps signed sessions in a strong bucket: the one in the URL's path, or `django-sessions`.
+
+    Without `SESSION_QUORATE_URL`, it uses the cluster of `quorate.from_env`. Saving a session that another request has
+    deleted raises `UpdateError`. The base class provides the async methods.
+    """
+
+    # Members of the base class that every engine uses, but that django-stubs omits or declares read-only.
+    _session_key: Any  # pyright: ignore[reportIncompatibleMethodOverride]
+    _get_session: Any
+    _get_new_session_key: Any
+
+    def exists(self, session_key: str | None) -> bool:
+        return session_key is not None and _storage().bucket.exists(_key(session_key))
+
+    def load(self) -> dict[str, Any]:
+        found = None if self.session_key is None else _storage().bucket.get(_key(self.session_key))
+        if found is None:
+            self._session_key = None
+            return {}
+        return self.decode(found.value.decode())
+
+    def create(self) -> None:
+        while True:
+            self._session_key = self._get_new_session_key()
+            with suppress(CreateError):
+                self.save(must_create=True)
+                self.modified = True
+                return
+
+    def save(self, must_create: bool = False) -> None:
+        # Loading comes first, because it discards the key of a session that does not exist.
+        data = self._get_session(no_load=must_create)
+        if self.session_key is None:
+            self.create()
+            return
+        key, value, ttl = _key(self.session_key), self.encode(data).encode(), self.get_expiry_age()
+        if must_create:
+            if not _storage().add(key, value, ttl):
+                raise CreateError
+        elif not _storage().replace(key, value, ttl):
+            raise UpdateError
+
+    def delete(self, session_key: str | None = None) -> None:
+        if key := session_key or self.session_key:
+            _storage().bucket.delete(_key(key))
+
+    @classmethod
+    def clear_expired(cls) -> None:
+        """Does nothing, because sessions expire by themselves."""
+
+
+def _storage() -> Storage:
+    return storage(getattr(settings, "SESSION_QUORATE_URL", None), "django-sessions")
+
+
+def _key(session_key: str) -> bytes:
+    # The prefix keeps a cookie from naming other keys in a shared bucket.
+    return stored_key(f"session:{session_key}")

@@ -1,0 +1,188 @@
+"""Codecs: what they store, what they refuse, and that every call of a bucket uses them."""
+
+from __future__ import annotations
+
+import enum
+import json
+import pickle
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from typing import Any, Literal, NewType, assert_type, get_args
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+import quorate
+from quorate import Bucket, Client, Context, DecodeError, Found, codecs
+
+Sku = NewType("Sku", str)
+
+
+class Size(enum.Enum):
+    SMALL = "s"
+
+
+@dataclass
+class Product:
+    price: int
+    name: str = "thé"
+
+
+@dataclass
+class Offer:
+    price: int
+    until: date
+
+
+@dataclass(frozen=True)
+class Order:
+    id: UUID
+    at: datetime
+    within: timedelta
+    total: Decimal
+    size: Size
+    state: Literal["paid", "shipped"]
+    lines: dict[Sku, list[Product | Offer]]
+    by_day: dict[int, float]
+    place: tuple[int, str]
+    tags: frozenset[str]
+    signature: bytes
+    parent: Order | None = None
+    notes: list[Any] = field(default_factory=list[Any])
+
+
+class PydanticProduct(pydantic.BaseModel):
+    price: int
+    title: str = pydantic.Field(default="thé", alias="name")
+
+
+class MsgspecProduct(msgspec.Struct):
+    price: int
+    name: str = "thé"
+
+
+@pytest.mark.parametrize("kind", [Product, PydanticProduct, MsgspecProduct])
+def test_all_kinds_of_models_store_the_same_json(db: Client, key: str, kind: type[Any]) -> None:
+    products = db.bucket("default", codec=codecs.model(kind), level="quorum")
+    products.put(key, kind(price=420))
+    assert db.get_value(key, level="quorum") == '{"name":"thé","price":420}'.encode()
+    assert products.get_value(key) == kind(price=420)
+    db.put(key, '{"price":1,"newer":true}', level="all")
+    assert products.get_value(key) == kind(price=1)
+    db.put(key, '{"price":"much"}', level="all")
+    with pytest.raises(DecodeError, match="price"):
+        products.get_value(key)
+    with pytest.raises(TypeError, match="not dict"):
+        products.put(key, {"price": 1})
+
+
+def test_a_dataclass_comes_back_with_the_types_of_its_annotations() -> None:
+    def order(parent: Order | None) -> Order:
+        lines: dict[Sku, list[Product | Offer]] = {Sku("7"): [Product(1), Offer(2, date(2025, 3, 5))]}
+        times = datetime(2025, 3, 5, tzinfo=UTC), timedelta(hours=1)
+        return Order(
+            UUID(int=1),
+            *times,
+            Decimal("4.20"),
+            Size.SMALL,
+            "paid",
+            lines,
+            {3: 0.5},
+            (1, "a"),
+            frozenset("ab"),
+            b"\xff",
+            parent,
+            [None, {"a": 1}],
+        )
+
+    codec = codecs.model(Order)
+    encoded = codec.encode(order(order(None)))
+    assert isinstance(encoded, str)
+    assert codec.decode(encoded.encode()) == order(order(None))
+    wrong: list[tuple[str, object]] = [
+        ("state", "lost"),
+        ("place", [1]),
+        ("size", "xl"),
+        ("total", "?"),
+        ("tags", "ab"),
+    ]
+    for name, value in wrong:
+        with pytest.raises(ValueError, match=f"Order.{name}"):
+            codec.decode(json.dumps({**json.loads(encoded), name: value}).encode())
+
+
+def test_what_could_not_be_read_back_is_not_written(db: Client, key: str) -> None:
+    anything: Any = "much"
+    with pytest.raises(TypeError, match=r"Product\.price: expected int, not str"):
+        db.bucket("default", codec=codecs.model(Product)).put(key, Product(anything))
+    with pytest.raises(ValueError, match="JSON"):
+        db.bucket("default", codec=codecs.json).put(key, float("nan"))
+    with pytest.raises(TypeError, match="expected a dataclass"):
+        codecs.model(int)
+    no_codecs: list[Any] = ["json", Product, json]
+    for codec in no_codecs:
+        with pytest.raises(TypeError, match="codec: expected"):
+            db.bucket("default", codec=codec)
+    assert not db.exists(key, level="all")
+
+
+def test_an_undecodable_value_names_its_place_and_can_be_replaced(db: Client, key: str) -> None:
+    db.put(key, b"\xff", level="all")
+    texts = db.bucket("default", codec=codecs.text)
+    found, raw = texts.get(key), db.get(key)
+    assert found and raw
+    for read in (lambda: found.value, lambda: raw.text, raw.json, lambda: texts.update(key, "".join)):
+        with pytest.raises(DecodeError) as raised:
+            read()
+        assert isinstance(raised.value.__cause__, UnicodeDecodeError)
+        error = pickle.loads(pickle.dumps(raised.value))
+        assert (error.code, error.bucket, error.key, error.data) == ("decode", "default", key.encode(), b"\xff")
+    texts.put(key, "[1]", context=found.context, level="all")
+    fixed = db.get(key)
+    assert fixed and (fixed.text, fixed.json()) == ("[1]", [1])
+
+
+def test_batches_updates_resolvers_and_scans_use_the_codec(db: Client) -> None:
+    def dearest(seen: list[Product]) -> Product:
+        return max(seen, key=lambda product: product.price)
+
+    products = db.bucket("coded", codec=codecs.model(Product), resolver=dearest, level="all")
+    assert_type(products, Bucket[Product])
+    products.put_many({"tea": Product(2)})
+    products.put("tea", Product(1), context=Context.EMPTY)
+    found, absent = products.get_many(["tea", "jam"], raise_errors=True)
+    assert found and absent is None
+    assert (found.values, found.value, found.json()["price"]) == ((Product(2), Product(1)), Product(2), 2)
+    products.update("tea", lambda seen: Product(sum(product.price for product in seen)))
+    assert [item.value.price for item in products.scan(values=True)] == [3]
+    assert assert_type(products.get_value("jam", 0), Product | int) == 0
+    with pytest.raises(quorate.InvalidRequestError):
+        products.get_many(["tea", ""], raise_errors=True)
+
+    states = db.bucket("strong", codec=codecs.json)
+    states.put("coded", {"a": 1, "b": 2})
+    states.compare_and_set("coded", {"b": 2, "a": 1}, None)
+    assert states.get_value("coded", "absent") is None
+
+
+def test_a_watch_continues_after_an_undecodable_value(db: Client) -> None:
+    raw = db.bucket("coded-watch", level="all")
+    with db.bucket("coded-watch", codec=codecs.json).watch() as watch:
+        raw.put("key", "{")
+        with pytest.raises(DecodeError):
+            next(watch)
+        raw.put("key", "[1]")
+        assert next(watch).value == [1]
+    assert list(watch) == []
+
+
+def test_bare_types_mean_bytes(db: Client, key: str) -> None:
+    bucket: Bucket = db.bucket("default", level="quorum")
+    bucket.put(key, "text")
+    found: Found | None = bucket.get(key)
+    assert found and assert_type(found.value, bytes) == b"text"
+    for generic in (Bucket[int], Found[int], quorate.Scanned[int], quorate.AsyncGroup[int], quorate.Page[int]):
+        assert get_args(generic) == (int,)

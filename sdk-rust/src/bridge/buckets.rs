@@ -1,0 +1,67 @@
+//! Managing buckets on behalf of a language binding.
+
+use std::time::Duration;
+
+use dynamo::layout::{ConflictRule, Level};
+use serde_json::{Value, json};
+use tokio::time::timeout_at;
+
+use super::Answer;
+use crate::{
+    Bucket, BucketInfo, Client, Error,
+    buckets::{self, Wanted},
+    deadline,
+};
+
+/// A call about the bucket that it is made on. Each is answered with [`Answer::Values`].
+///
+/// These calls take as long as their work does. A timeout in the call's options limits the whole call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BucketCall {
+    /// [`Client::ensure_bucket`]: no values. Afterward, the binding creates the handle as usual.
+    Ensure {
+        /// The conflict rule, or `None` to accept any. See [`parse_conflict_rule`](super::parse_conflict_rule).
+        conflict_rule: Option<ConflictRule>,
+        /// The level, or `None` to accept any.
+        level: Option<Level>,
+    },
+    /// [`Client::buckets`], on any bucket: one value, a JSON array of objects such as
+    /// `{"name":"carts","conflict_rule":"last-writer-wins","level":"quorum","r":0,"w":0}`.
+    List,
+    /// [`Client::empty_bucket`]: one value, the number of deleted keys as decimal text.
+    Empty,
+    /// [`Client::drop_bucket`]: no values.
+    Drop,
+}
+
+impl BucketCall {
+    pub(super) async fn run(self, bucket: Bucket, limit: Option<Duration>) -> Result<Answer, Error> {
+        let client = Client::of(&limit.into_iter().fold(bucket, Bucket::timeout));
+        let name = client.default_bucket().name();
+        let until = deadline::after(limit.unwrap_or(Duration::MAX));
+        client.ready().await?;
+        let work = async {
+            match self {
+                Self::Ensure { conflict_rule, level } => {
+                    buckets::ensure(&client, name, Wanted { conflict_rule, level }).await.map(|()| None)
+                }
+                Self::List => {
+                    let listed = buckets::list(&client).await?;
+                    Ok(Some(listed.iter().map(as_json).collect::<Value>().to_string()))
+                }
+                Self::Empty => buckets::empty(&client, name, |_, _| ()).await.map(|keys| Some(keys.to_string())),
+                Self::Drop => buckets::remove(&client, name, |_, _| ()).await.map(|_| None),
+            }
+        };
+        let late = |_| Error::timeout("the call timed out; it is safe to repeat").with_doubt(self != Self::List);
+        let value = timeout_at(until.into(), work).await.map_err(late)??;
+        Ok(Answer::Values(value.into_iter().map(Into::into).collect()))
+    }
+}
+
+fn as_json(bucket: &BucketInfo) -> Value {
+    let BucketInfo { name, conflict_rule, level, r, w } = bucket;
+    let (conflict_rule, level) = (buckets::rule_name(*conflict_rule), buckets::level_name(*level));
+    json!({ "name": name, "conflict_rule": conflict_rule, "level": level, "r": r, "w": w })
+}

@@ -1,0 +1,181 @@
+//! Managing buckets: creating, listing, emptying and dropping them.
+//!
+//! Applications use the methods of [`Client`]. The functions here are public for the `quorate` command, which adds
+//! progress reports and limits. They need a Tokio runtime with timers.
+
+mod empty;
+mod ensure;
+mod properties;
+mod survey;
+mod tour;
+mod usage;
+
+use std::{pin::Pin, time::Duration};
+
+use dynamo::{
+    ident::is_bucket_name,
+    layout::{BucketProperties, ConflictRule, Level},
+};
+use tokio::{sync::oneshot, task::spawn_local, time::sleep};
+
+use crate::{Bucket, Client, Error, deadline};
+
+pub use empty::{count_all_keys, empty, remove};
+pub(crate) use ensure::{Wanted, ensure};
+pub use properties::{effective, level_name, parse_conflict_rule, rule_name, set_properties};
+pub use schema::bucket_report::Usage;
+pub use survey::{Survey, overlapping_level};
+pub use usage::{Contents, count};
+
+/// The pause before a step that has failed is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The shortest timeout of a request for which a node waits for other nodes.
+const NODE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+
+/// A bucket with its properties, as returned by [`Client::buckets`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BucketInfo {
+    /// The bucket's name.
+    pub name: String,
+    /// What happens to concurrent writes.
+    pub conflict_rule: ConflictRule,
+    /// The default consistency level. For a strong bucket, always [`Level::Quorum`].
+    pub level: Level,
+    /// How many replicas a read waits for; 0 for the level's count.
+    pub r: u8,
+    /// How many replicas a write waits for; 0 for the level's count.
+    pub w: u8,
+}
+
+/// A request for a bucket with certain properties, created by [`Client::ensure_bucket`]. Resolves to a handle.
+#[derive(Clone, Debug)]
+#[must_use = "a request does nothing unless it is awaited"]
+pub struct EnsureBucket {
+    bucket: Bucket,
+    wanted: Wanted,
+}
+
+impl Client {
+    /// Creates a bucket unless it exists, and returns a handle that works at once. Any number of clients may call this
+    /// concurrently, at every start.
+    ///
+    /// Only the properties that you set are compared. If the bucket has them, nothing changes and no permission is
+    /// needed. Creating it needs the `owner` permission. If it has other properties, the call fails with
+    /// [`Error::Conflict`]; a bucket that has keys but was never created has the default properties.
+    ///
+    /// ```no_run
+    /// # async fn example(db: quorate::Client) -> Result<(), quorate::Error> {
+    /// let names = db.ensure_bucket("names").conflict_rule(quorate::ConflictRule::Strong).await?;
+    /// names.put("ann", "taken").if_absent().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn ensure_bucket(&self, name: &str) -> EnsureBucket {
+        EnsureBucket { bucket: self.bucket(name), wanted: Wanted::default() }
+    }
+
+    /// Lists the buckets that have properties of their own, sorted by name. It reads no keys, so buckets with the
+    /// default properties are not listed.
+    pub async fn buckets(&self) -> Result<Vec<BucketInfo>, Error> {
+        on_io_thread(self.own_bucket(), async |client| list(&client).await).await
+    }
+
+    /// Deletes all keys of a bucket and returns how many there were. Needs the `read` and `write` permissions.
+    ///
+    /// It is not atomic: keys that are written meanwhile may remain. The client's timeout applies to each step, not to
+    /// the whole call. Dropping the future stops it, and it is safe to repeat.
+    pub async fn empty_bucket(&self, name: &str) -> Result<u64, Error> {
+        on_io_thread(&self.bucket(name), async |client| empty(&client, client.own_bucket().name(), |_, _| ()).await)
+            .await
+    }
+
+    /// Like [`Client::empty_bucket`], and then resets the bucket's properties. A strong bucket stays strong, and limits
+    /// are kept. Needs the `owner` permission.
+    pub async fn drop_bucket(&self, name: &str) -> Result<(), Error> {
+        let work = async |client: Self| remove(&client, client.own_bucket().name(), |_, _| ()).await.map(drop);
+        on_io_thread(&self.bucket(name), work).await
+    }
+}
+
+impl EnsureBucket {
+    /// Requires this conflict rule. A new bucket gets [`ConflictRule::Siblings`] by default.
+    pub fn conflict_rule(mut self, rule: ConflictRule) -> Self {
+        self.wanted.conflict_rule = Some(rule);
+        self
+    }
+
+    /// Requires this default consistency level. A new bucket gets [`Level::Available`] by default.
+    pub fn level(mut self, level: Level) -> Self {
+        self.wanted.level = Some(level);
+        self
+    }
+}
+
+impl IntoFuture for EnsureBucket {
+    type Output = Result<Bucket, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { bucket, wanted } = self;
+        let work = async move |client: Client| ensure(&client, client.own_bucket().name(), wanted).await;
+        Box::pin(async move { on_io_thread(&bucket, work).await.map(|()| bucket) })
+    }
+}
+
+pub(crate) async fn list(client: &Client) -> Result<Vec<BucketInfo>, Error> {
+    Survey::with_newest_layout(client).await?;
+    let layout = client.cached_ring();
+    let info = |name: &String| {
+        let BucketProperties { level, r, w, conflict_rule } = effective(&layout, name);
+        BucketInfo { name: name.clone(), conflict_rule, level, r, w }
+    };
+    Ok(layout.buckets.keys().map(info).collect())
+}
+
+/// Runs `work` where there are timers, with `bucket` as its client's own, until the returned future is dropped.
+async fn on_io_thread<T: Send + 'static>(
+    bucket: &Bucket,
+    work: impl AsyncFnOnce(Client) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    bucket.ready().await?;
+    let (client, (mut sender, receiver)) = (Client::of(bucket), oneshot::channel());
+    // If the thread has ended, the sender is dropped.
+    bucket.handle().shared.queues[0].push_job(Box::new(move |_| {
+        spawn_local(async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                result = work(client) => drop(sender.send(result)),
+            }
+        });
+    }));
+    receiver.await.map_err(|_| Error::closed())?
+}
+
+/// Repeats a step like an operation: while that may help, until the timeout, and unless the client fails fast.
+async fn retrying<T>(client: &Client, mut step: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Error> {
+    let until = deadline::after(timeout(client));
+    loop {
+        match step().await {
+            Err(error)
+                if error.retryable() && !client.shared().config.fail_fast && deadline::after(RETRY_PAUSE) < until =>
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+fn timeout(client: &Client) -> Duration {
+    client.own_bucket().defaults().timeout.min(deadline::TIMEOUT_MAX)
+}
+
+fn check_name(name: &str) -> Result<(), Error> {
+    match is_bucket_name(name.as_bytes()) {
+        true => Ok(()),
+        false => Err(Error::invalid("bucket: a name must be 1 to 64 bytes of [A-Za-z0-9._-]; nothing was sent")),
+    }
+}

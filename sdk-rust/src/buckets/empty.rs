@@ -1,0 +1,148 @@
+//! Deletes all keys of a bucket, and resets its properties.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::Duration,
+};
+
+use dynamo::{
+    ident::StoreKey,
+    layout::{BucketProperties, ConflictRule, Level, NodeIndex},
+};
+use futures_util::TryStreamExt;
+use schema::{
+    bucket_report::{Cursor, DropPage, DropRequest},
+    convert::JsonMethod,
+};
+use tokio::time::sleep;
+
+use super::{
+    NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level, retrying, set_properties, timeout,
+    tour::{Required, Tour},
+    usage::count_on,
+};
+use crate::{Client, Error};
+
+/// Groups of partitions that the nodes empty at a time, each with one batch of deletes in flight.
+const GROUPS_IN_FLIGHT: usize = 4;
+
+/// Deletes in flight at a time, if they are sent from here.
+const DELETES_IN_FLIGHT: usize = 256;
+
+/// How many keys are deleted before the progress is reported again.
+const KEYS_PER_REPORT: u64 = 1_000;
+
+/// Counts the keys that [`empty`] would delete. `on_progress` is that of [`super::count`].
+pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
+    let (tour, level) = complete_tour(client, name).await?;
+    Ok(count_on(&tour, Some(name), Some(level), on_progress).await?.keys())
+}
+
+/// Deletes all keys of a bucket, and returns how many. `on_progress` gets the number of finished partitions and the count
+/// so far.
+pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
+    let (tour, level) = complete_tour(client, name).await?;
+    delete_keys(&tour, name, level, on_progress).await
+}
+
+/// The same, and then resets the bucket's properties. That comes last: if the call is interrupted, the remaining keys are
+/// still read with the properties that they were written with.
+pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
+    let (tour, level) = complete_tour(client, name).await?;
+    // This changes nothing, but fails if the caller may not reset the bucket.
+    change_properties(client, name, Ok).await?;
+    let deleted = delete_keys(&tour, name, level, on_progress).await?;
+    let usual = |before: BucketProperties| {
+        // The tombstones of a strong bucket are registers, which no other rule can continue.
+        let conflict_rule = match before.conflict_rule {
+            ConflictRule::Strong => ConflictRule::Strong,
+            ConflictRule::Siblings | ConflictRule::LastWriterWins => ConflictRule::default(),
+        };
+        Ok(BucketProperties { conflict_rule, ..BucketProperties::default() })
+    };
+    let reset = change_properties(client, name, usual).await;
+    reset.map_err(|error| error.in_context(&format!("{name} was emptied, but resetting its properties failed")))?;
+    Ok(deleted)
+}
+
+/// A tour that finds every acknowledged write, and its level. Fails if the nodes that respond can't guarantee that.
+async fn complete_tour<'c>(client: &'c Client, name: &str) -> Result<(Tour<'c>, Level), Error> {
+    check_name(name)?;
+    let check = async || {
+        let survey = Survey::of(client).await.follow(client).await?;
+        let layout = client.cached_ring();
+        let level = overlapping_level(&layout, Some(name));
+        survey.check_owners(&layout, level)?;
+        survey.check_hints(&layout, Some(name), level)?;
+        let required = if level == Level::All { Required::All } else { Required::Majority };
+        Ok((Tour::new(client, required).avoiding(&survey.silent), level))
+    };
+    retrying(client, check).await.map_err(|error| error.in_context(&format!("nothing was deleted from {name}")))
+}
+
+async fn change_properties(
+    client: &Client,
+    name: &str,
+    change: fn(BucketProperties) -> Result<BucketProperties, Error>,
+) -> Result<(), Error> {
+    match set_properties(client, name, change).await {
+        // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
+        Err(error) if error.maybe_applied() && client.cached_ring().is_strong(name) => Ok(()),
+        set => set.map(drop),
+    }
+}
+
+/// Each owner of a partition deletes the keys that it has. An acknowledged write is on at least one of any majority, so
+/// none is missed. A failed call may have deleted keys that are not counted.
+async fn delete_keys(
+    tour: &Tour<'_>,
+    name: &str,
+    level: Level,
+    on_progress: impl FnMut(u32, u64),
+) -> Result<u64, Error> {
+    let client = tour.client;
+    let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
+    let report = |keys: u64| {
+        deleted.set(deleted.get() + keys);
+        (*on_progress.borrow_mut())(done.get(), deleted.get());
+    };
+    let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
+        let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
+        while let Some(cursor) = next {
+            let request = DropRequest { bucket: name.to_owned(), needs_all: level == Level::All, cursor };
+            let page: DropPage = node.call_serialized(JsonMethod::DropBucket, &request).await?;
+            report(page.deleted);
+            if page.pause_ms > 0 {
+                sleep(Duration::from_millis(page.pause_ms.into())).await;
+            }
+            next = page.next;
+        }
+        Ok(())
+    };
+    let mut result = tour.run(GROUPS_IN_FLIGHT, visit, drop, |partitions| done.set(partitions)).await;
+    if result.as_ref().is_err_and(|error| error.code() == "unsupported") {
+        // For clusters with nodes that can't delete a bucket's keys themselves.
+        let (bucket, layout) = (client.bucket(name).level(level), client.cached_ring());
+        let deletes = bucket.scan().try_for_each_concurrent(DELETES_IN_FLIGHT, async |scanned| {
+            done.set(layout.partition(&StoreKey::of(name.as_bytes(), &scanned.key).id()));
+            bucket.delete(scanned.key).await?;
+            deleted.set(deleted.get() + 1);
+            if deleted.get() % KEYS_PER_REPORT == 0 {
+                report(0);
+            }
+            Ok(())
+        });
+        result = deletes.await;
+    }
+    if client.shared().has_recent_reads() {
+        client.shared().recent_reads().forget_all();
+    }
+    match (result, deleted.get()) {
+        (Ok(()), deleted) => Ok(deleted),
+        (Err(error), 0) if !error.retryable() && !error.maybe_applied() => Err(error),
+        (Err(error), 0) => Err(error.in_context(&format!("{name} may still have keys"))),
+        (Err(error), deleted) => Err(error
+            .with_something_applied()
+            .in_context(&format!("{name} may still have keys after {deleted} were deleted"))),
+    }
+}

@@ -1,0 +1,106 @@
+//! Creates a bucket unless it exists. Many clients may race to do so, so the layout decides the result, whatever became
+//! of this client's own attempt.
+
+use std::time::{Duration, Instant};
+
+use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level};
+use schema::convert::SetBucket;
+use tokio::time::sleep;
+
+use super::{
+    Survey, check_name, effective, level_name,
+    properties::propose,
+    retrying, rule_name,
+    tour::{Required, Tour},
+    usage::count_on,
+};
+use crate::{Client, Error};
+
+/// How long responding nodes may take to apply a layout that another client has had committed. Those that take longer
+/// refuse this client's writes to a strong bucket, which are then retried elsewhere.
+const ROLLOUT_WAIT: Duration = Duration::from_secs(1);
+
+const ROLLOUT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The properties that the caller has named.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) conflict_rule: Option<ConflictRule>,
+    pub(crate) level: Option<Level>,
+}
+
+pub(crate) async fn ensure(client: &Client, name: &str, wanted: Wanted) -> Result<(), Error> {
+    check_name(name)?;
+    let properties = wanted.for_new_bucket()?;
+    let mut survey = retrying(client, async || {
+        let survey = Survey::with_newest_layout(client).await?;
+        if wanted.is_met(&client.cached_ring(), name)? {
+            return Ok(survey);
+        }
+        let created = create(client, &survey, name, &properties).await;
+        let survey = Survey::with_newest_layout(client).await?;
+        match (wanted.is_met(&client.cached_ring(), name)?, created) {
+            (true, Err(error)) if error.maybe_applied() => tracing::warn!(bucket = name, "{}", error.message()),
+            (true, _) => {}
+            (false, Err(error)) => return Err(error),
+            (false, Ok(())) => {
+                return Err(Error::unavailable(format!("bucket {name} was dropped concurrently; try again")));
+            }
+        }
+        Ok(survey)
+    })
+    .await?;
+    let (epoch, began) = (client.cached_ring().epoch, Instant::now());
+    while !survey.all_have(epoch) && began.elapsed() < ROLLOUT_WAIT {
+        sleep(ROLLOUT_POLL_INTERVAL).await;
+        survey = Survey::with_newest_layout(client).await?;
+    }
+    Ok(())
+}
+
+async fn create(client: &Client, survey: &Survey, name: &str, properties: &BucketProperties) -> Result<(), Error> {
+    let tour = Tour::new(client, Required::Majority).avoiding(&survey.silent);
+    if count_on(&tour, Some(name), None, |_, _| ()).await?.keys() > 0 {
+        return Err(conflict(name, "already has keys, which were written with the default properties"));
+    }
+    let change =
+        SetBucket { bucket: name.to_owned(), properties: properties.clone(), before: BucketProperties::default() };
+    propose(client, survey, &change).await.map(drop)
+}
+
+impl Wanted {
+    fn for_new_bucket(self) -> Result<BucketProperties, Error> {
+        let conflict_rule = self.conflict_rule.unwrap_or_default();
+        let level = match (conflict_rule, self.level) {
+            (ConflictRule::Strong, None | Some(Level::Quorum)) => Level::default(),
+            (ConflictRule::Strong, Some(_)) => {
+                return Err(Error::invalid(
+                    "a strong bucket always uses a majority, so it takes no other level; nothing was sent",
+                ));
+            }
+            (_, level) => level.unwrap_or_default(),
+        };
+        Ok(BucketProperties { conflict_rule, level, ..BucketProperties::default() })
+    }
+
+    /// False if the bucket would have to be created. Fails if it exists with other properties.
+    fn is_met(self, layout: &Layout, name: &str) -> Result<bool, Error> {
+        let BucketProperties { conflict_rule, level, .. } = effective(layout, name);
+        let difference = match self {
+            Self { conflict_rule: Some(wanted), .. } if wanted != conflict_rule => {
+                format!("has the conflict rule {}, not {}", rule_name(conflict_rule), rule_name(wanted))
+            }
+            Self { level: Some(wanted), .. } if wanted != level => {
+                format!("has the level {}, not {}", level_name(level), level_name(wanted))
+            }
+            Self { .. } => return Ok(true),
+        };
+        if layout.buckets.contains_key(name) { Err(conflict(name, &difference)) } else { Ok(false) }
+    }
+}
+
+fn conflict(name: &str, difference: &str) -> Error {
+    Error::conflict(format!(
+        "bucket {name} {difference}; nothing was changed. Use another bucket, or change this one with `quorate bucket set`"
+    ))
+}

@@ -1,0 +1,94 @@
+//! The properties of a bucket: their names, and changing them. A change is a layout that is committed by itself.
+
+use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level};
+use schema::convert::{CommitResult, SetBucket};
+
+use super::{NODE_TIMEOUT_MIN, Survey, survey::fetch_layout, timeout};
+use crate::{Client, Error};
+
+/// How often a change is attempted. Each time, another client has changed the same bucket first.
+const ATTEMPTS: u32 = 10;
+
+/// Commits the properties that `change` derives from the bucket's current ones.
+pub async fn set_properties<E: From<Error>>(
+    client: &Client,
+    name: &str,
+    change: impl Fn(BucketProperties) -> Result<BucketProperties, E>,
+) -> Result<CommitResult, E> {
+    let mut attempts = 1;
+    loop {
+        let survey = Survey::with_newest_layout(client).await?;
+        let before = client.cached_ring().bucket(name);
+        let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
+        match propose(client, &survey, &wanted).await {
+            Err(Error::Conflict(_)) if attempts < ATTEMPTS => attempts += 1,
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// Asks one node after the other until one commits the change or refuses it for good. The request is idempotent.
+pub(super) async fn propose(client: &Client, survey: &Survey, change: &SetBucket) -> Result<CommitResult, Error> {
+    let (mut last, mut maybe_applied) = (None, false);
+    for node in survey.proposers() {
+        let error =
+            match client.node(node).timeout(timeout(client).max(NODE_TIMEOUT_MIN)).set_bucket(change.clone()).await {
+                Ok(decision) => {
+                    // The change is committed either way, and the next reply of any node announces it.
+                    _ = fetch_layout(client, node).await;
+                    return Ok(decision);
+                }
+                Err(error) => error,
+            };
+        // A node that received the request and did not answer may have carried it out.
+        maybe_applied |= error.maybe_applied() || matches!(error.code(), "timeout" | "connection_lost");
+        if !error.retryable() {
+            return Err(error.with_doubt(maybe_applied));
+        }
+        // That another node is down explains less than a node's answer.
+        if last.is_none() || !matches!(error, Error::Connection(_)) {
+            last = Some(error);
+        }
+    }
+    let no_node = || Error::unavailable("the ring has no node to send the request to; nothing was sent");
+    Err(last.unwrap_or_else(no_node).with_doubt(maybe_applied))
+}
+
+/// How a bucket works. A strong one has one level, whatever was set.
+pub fn effective(layout: &Layout, name: &str) -> BucketProperties {
+    match layout.bucket(name) {
+        BucketProperties { conflict_rule: ConflictRule::Strong, .. } => {
+            BucketProperties { level: Level::Quorum, r: 0, w: 0, conflict_rule: ConflictRule::Strong }
+        }
+        other => other,
+    }
+}
+
+/// The name of a level in all clients.
+pub fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::One => "one",
+        Level::Available => "available",
+        Level::Quorum => "quorum",
+        Level::All => "all",
+    }
+}
+
+/// The name of a conflict rule in all clients.
+pub fn rule_name(rule: ConflictRule) -> &'static str {
+    match rule {
+        ConflictRule::Siblings => "siblings",
+        ConflictRule::LastWriterWins => "last-writer-wins",
+        ConflictRule::Strong => "strong",
+    }
+}
+
+/// Parses `siblings`, `last-writer-wins` (or `lww`) or `strong`, in any case and with `_` for `-`.
+pub fn parse_conflict_rule(name: &str) -> Result<ConflictRule, Error> {
+    match name.trim().to_ascii_lowercase().replace('_', "-").as_str() {
+        "siblings" => Ok(ConflictRule::Siblings),
+        "last-writer-wins" | "lww" => Ok(ConflictRule::LastWriterWins),
+        "strong" => Ok(ConflictRule::Strong),
+        _ => Err(Error::invalid(format!("conflict_rule: expected siblings, last-writer-wins or strong, not {name:?}"))),
+    }
+}

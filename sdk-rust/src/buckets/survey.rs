@@ -1,0 +1,180 @@
+//! One round of status requests to all nodes: which of them respond, which layouts they have, and whether absent owners
+//! or pending hints could hide keys.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use dynamo::layout::{BucketProperties, Layout, Level, MemberState, NodeIndex};
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use schema::convert::{COUNTER_CLUSTER, Status};
+use tokio::time::timeout_at;
+
+use super::{retrying, timeout};
+use crate::{Client, Error, deadline};
+
+/// How long a quick survey waits for the other nodes once one has answered, so that a node which hangs does not cost
+/// every application start a whole timeout.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(500);
+
+/// What the nodes have reported.
+pub struct Survey {
+    statuses: BTreeMap<NodeIndex, Status>,
+    pub(super) silent: BTreeSet<NodeIndex>,
+    /// Why one of them is silent.
+    problem: Option<Error>,
+}
+
+impl Survey {
+    /// Waits for each node for the client's timeout.
+    pub async fn of(client: &Client) -> Self {
+        Self::take(client, Duration::MAX).await
+    }
+
+    /// Takes a quick survey and fetches the newest layout that it shows. Fails if no node responds.
+    pub(super) async fn with_newest_layout(client: &Client) -> Result<Self, Error> {
+        retrying(client, async || Self::take(client, STRAGGLER_WAIT).await.follow(client).await).await
+    }
+
+    /// Fetches the newest layout that a node has reported, unless the client has it.
+    pub(super) async fn follow(self, client: &Client) -> Result<Self, Error> {
+        match (self.statuses.iter().max_by_key(|(_, status)| status.epoch), &self.problem) {
+            (Some((node, status)), _) if status.epoch > client.cached_ring().epoch => {
+                fetch_layout(client, *node).await?
+            }
+            (None, Some(problem)) => return Err(problem.clone().in_context("no node responded")),
+            (Some(_), _) | (None, None) => {}
+        }
+        Ok(self)
+    }
+
+    async fn take(client: &Client, straggler_wait: Duration) -> Self {
+        let layout = client.cached_ring();
+        let members = (0..).map(NodeIndex).zip(&layout.members);
+        let present = members.filter(|(_, member)| matches!(member.state, MemberState::Active | MemberState::Leaving));
+        let mut survey =
+            Self { statuses: BTreeMap::new(), silent: present.map(|(node, _)| node).collect(), problem: None };
+        let ask = async |node| (node, client.node(node).timeout(timeout(client)).status().await);
+        let mut asked: FuturesUnordered<_> = survey.silent.iter().copied().map(ask).collect();
+        let mut until = deadline::after(Duration::MAX);
+        while let Ok(Some((node, answer))) = timeout_at(until.into(), asked.next()).await {
+            match answer {
+                Ok(status) => {
+                    if checks_features(&status) {
+                        until = until.min(deadline::after(straggler_wait));
+                    }
+                    survey.silent.remove(&node);
+                    survey.statuses.insert(node, status);
+                }
+                // That a node is down explains less than another node's answer.
+                Err(Error::Connection(_)) if survey.problem.is_some() => {}
+                Err(error) => survey.problem = Some(error),
+            }
+        }
+        survey
+    }
+
+    /// Whether every node that responded has the layout of this epoch.
+    pub(super) fn all_have(&self, epoch: u64) -> bool {
+        self.statuses.values().all(|status| status.epoch >= epoch)
+    }
+
+    /// The nodes to ask for a change of the ring. All clients ask them in the same order, so that one node queues their
+    /// requests. Nodes of release 0.1.0 are asked only if no other node responds.
+    pub(super) fn proposers(&self) -> Vec<NodeIndex> {
+        let is_any_newer = self.statuses.values().any(checks_features);
+        self.statuses
+            .iter()
+            .filter(|(_, status)| checks_features(status) == is_any_newer)
+            .map(|(node, _)| *node)
+            .collect()
+    }
+
+    /// Fails unless every partition has as many responding owners as a read at `level` needs.
+    pub(super) fn check_owners(&self, layout: &Layout, level: Level) -> Result<(), Error> {
+        let problem = (0..layout.partitions()).find_map(|partition| {
+            let (owners, down) = (layout.owners(partition).count(), names_among(layout, partition, &self.silent));
+            let needed = read_quorum(owners, level == Level::All);
+            (owners - down.len() < needed).then(|| {
+                let verb = if down.len() == 1 { "is" } else { "are" };
+                let down = down.join(", ");
+                format!("keys could be missed: {needed} of their {owners} owners must respond, but {down} {verb} unreachable")
+            })
+        });
+        problem.map_or(Ok(()), |problem| Err(Error::unavailable(problem)))
+    }
+
+    /// Fails if pending hints could hide writes from a scan at `level` of one bucket, or of all.
+    pub fn check_hints(&self, layout: &Layout, bucket: Option<&str>, level: Level) -> Result<(), Error> {
+        // Strong buckets have no hints.
+        let has_hints = bucket.is_none_or(|name| !layout.is_strong(name));
+        let Some(owners) = self.owners_behind(layout, level == Level::All).filter(|_| has_hints) else { return Ok(()) };
+        Err(Error::unavailable(format!(
+            "keys could be missed: hints for {} have not been delivered",
+            owners.join(", ")
+        )))
+    }
+
+    /// The names of the owners of a partition that may all lack a write, if there are as many as a scan reads. A write
+    /// at `available` may be on fallbacks, which a scan does not ask. Only the hints of nodes that respond are known.
+    pub fn owners_behind(&self, layout: &Layout, reads_all: bool) -> Option<Vec<String>> {
+        read_quorum_among(layout, &self.awaiting_hints(), reads_all)
+    }
+
+    /// The owners, down or awaiting hints, that may hide keys from a scan of whatever can be reached.
+    pub fn unreliable_owners(&self, layout: &Layout) -> Option<Vec<String>> {
+        read_quorum_among(layout, &(&self.awaiting_hints() | &self.silent), false)
+    }
+
+    fn awaiting_hints(&self) -> BTreeSet<NodeIndex> {
+        let peers = self.statuses.values().flat_map(|status| &status.peers);
+        peers.filter(|peer| peer.hints > 0).map(|peer| peer.node).collect()
+    }
+}
+
+/// The lowest level whose reads overlap the writes of a bucket, or of all buckets. Never `available`.
+pub fn overlapping_level(layout: &Layout, bucket: Option<&str>) -> Level {
+    if bucket.is_some_and(|name| layout.is_strong(name)) {
+        return Level::Quorum;
+    }
+    let writes_to_minority = |properties: &BucketProperties| {
+        let written = if properties.w == 0 && properties.level == Level::One { 1 } else { properties.w };
+        written > 0 && written + layout.replicas / 2 < layout.replicas
+    };
+    let mut covered = layout.buckets.iter().filter(|(name, _)| bucket.is_none_or(|only| only == name.as_str()));
+    let needs_all = covered
+        .any(|(_, properties)| writes_to_minority(properties) || bucket.is_some() && properties.level == Level::All);
+    if needs_all { Level::All } else { Level::Quorum }
+}
+
+/// Fetches a node's layout if it is newer than the client's.
+pub(super) async fn fetch_layout(client: &Client, node: NodeIndex) -> Result<(), Error> {
+    let (id, budget) = (client.node(node).id().await?, timeout(client));
+    client.shared().on_thread(0, move |driver| driver.refresh_now(id, budget)).await?
+}
+
+/// Nodes of release 0.1.0 do not check that every member supports what a change needs.
+fn checks_features(status: &Status) -> bool {
+    status.counters.iter().any(|counter| counter.name == COUNTER_CLUSTER)
+}
+
+/// The names of those `nodes` that are a majority of some partition's owners, or all of them if a scan `reads_all`.
+fn read_quorum_among(layout: &Layout, nodes: &BTreeSet<NodeIndex>, reads_all: bool) -> Option<Vec<String>> {
+    (0..layout.partitions()).find_map(|partition| {
+        let names = names_among(layout, partition, nodes);
+        (names.len() >= read_quorum(layout.owners(partition).count(), reads_all)).then_some(names)
+    })
+}
+
+fn read_quorum(owners: usize, reads_all: bool) -> usize {
+    if reads_all { owners } else { owners / 2 + 1 }
+}
+
+/// The sorted names of a partition's owners that are among `nodes`.
+fn names_among(layout: &Layout, partition: u32, nodes: &BTreeSet<NodeIndex>) -> Vec<String> {
+    let among = layout.owners(partition).filter(|owner| nodes.contains(owner));
+    let mut names: Vec<String> = among.filter_map(|owner| Some(layout.member(owner)?.name.clone())).collect();
+    names.sort();
+    names
+}

@@ -1,0 +1,225 @@
+//! Visits every partition on its owners, and follows the ring if it changes meanwhile. Partitions with the same owners
+//! are visited together, so a small cluster is covered in a few calls to each node.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use dynamo::layout::{Layout, NodeIndex};
+use futures_util::{StreamExt, stream};
+use schema::bucket_report::{Cursor, PARTITIONS_MAX};
+use tokio::time::sleep;
+
+use super::survey::fetch_layout;
+use crate::{Client, Error};
+
+/// How long a partition may lack owners because the ring is changing.
+const RING_TIMEOUT: Duration = Duration::from_secs(10);
+
+const RING_PAUSE: Duration = Duration::from_millis(100);
+
+/// How many owners of each partition must answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Required {
+    One,
+    Majority,
+    All,
+}
+
+pub(super) struct Tour<'c> {
+    pub(super) client: &'c Client,
+    required: Required,
+    /// Nodes that have failed. They are asked only where the others are too few, so that not every partition waits for them.
+    failed: RefCell<BTreeSet<NodeIndex>>,
+}
+
+impl<'c> Tour<'c> {
+    pub(super) fn new(client: &'c Client, required: Required) -> Self {
+        Self { client, required, failed: RefCell::default() }
+    }
+
+    /// Treats these nodes as failed from the start.
+    pub(super) fn avoiding(self, nodes: &BTreeSet<NodeIndex>) -> Self {
+        Self { failed: RefCell::new(nodes.clone()), ..self }
+    }
+
+    /// Calls `visit` for the owners of each group of partitions, one owner after the other, with the group's first
+    /// cursor. `on_answers` gets their answers, once for each key range, and `on_done` the number of finished partitions
+    /// of the layout at the start. After a failure, the groups in flight are still finished.
+    pub(super) async fn run<T>(
+        &self,
+        in_flight: usize,
+        visit: impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
+        mut on_answers: impl FnMut(Vec<T>),
+        mut on_done: impl FnMut(u32),
+    ) -> Result<(), Error> {
+        let (has_failed, mut result, mut done) = (Cell::new(false), Ok(()), 0);
+        let groups = groups(&self.client.cached_ring()).into_iter().take_while(|_| !has_failed.get());
+        let visits = stream::iter(groups).map(async |group| (group.partitions.len(), self.cover(group, &visit).await));
+        let mut visits = visits.buffer_unordered(in_flight);
+        while let Some((partitions, visited)) = visits.next().await {
+            match visited {
+                Ok(parts) => {
+                    parts.into_iter().for_each(&mut on_answers);
+                    done += partitions as u32;
+                    on_done(done);
+                }
+                Err(error) => {
+                    has_failed.set(true);
+                    result = result.and(Err(error));
+                }
+            }
+        }
+        result
+    }
+
+    /// The owners' answers for a group, or for each of its parts if it has been split.
+    async fn cover<T>(
+        &self,
+        whole: Cursor,
+        visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
+    ) -> Result<Vec<Vec<T>>, Error> {
+        let (mut pending, mut parts, mut waiting_since) = (vec![whole], Vec::new(), None::<Instant>);
+        while let Some(group) = pending.pop() {
+            let layout = self.client.cached_ring();
+            if group.bits < layout.partition_bits {
+                pending.extend(split(&group, 1));
+                continue;
+            }
+            match self.ask_owners(&layout, &group, visit).await {
+                Ok(answers) => {
+                    parts.push(answers);
+                    waiting_since = None;
+                }
+                Err(error) if is_of_one_partition(&error) && group.partitions.len() > 1 => {
+                    pending.extend(split(&group, 0))
+                }
+                Err(error)
+                    if is_stale(&error) && waiting_since.get_or_insert_with(Instant::now).elapsed() < RING_TIMEOUT =>
+                {
+                    sleep(RING_PAUSE).await;
+                    let is_up = |owner: &NodeIndex| !self.failed.borrow().contains(owner);
+                    let owners: Vec<NodeIndex> = layout.owners(group.partitions[0]).filter(is_up).collect();
+                    for owner in owners {
+                        // The next visit reports a node that fails.
+                        _ = fetch_layout(self.client, owner).await;
+                    }
+                    pending.push(group);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(parts)
+    }
+
+    async fn ask_owners<T>(
+        &self,
+        layout: &Layout,
+        group: &Cursor,
+        visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        let has_failed = |owner: &NodeIndex| self.failed.borrow().contains(owner);
+        let mut owners: Vec<NodeIndex> = layout.owners(group.partitions[0]).collect();
+        owners.sort_by_key(has_failed);
+        let required = match self.required {
+            Required::One => 1,
+            Required::Majority => owners.len() / 2 + 1,
+            Required::All => owners.len(),
+        };
+        let (mut answers, mut errors) = (Vec::new(), Vec::new());
+        for owner in owners {
+            if has_failed(&owner) && answers.len() >= required {
+                continue;
+            }
+            match visit(owner, group.clone()).await {
+                Ok(answer) => {
+                    self.failed.borrow_mut().remove(&owner);
+                    answers.push(answer);
+                }
+                Err(error) if matches!(error.code(), "unsupported" | "forbidden" | "unauthenticated") => {
+                    return Err(error);
+                }
+                Err(error) if is_of_one_partition(&error) && group.partitions.len() > 1 => return Err(error),
+                Err(error) => {
+                    if !is_of_one_partition(&error) {
+                        self.failed.borrow_mut().insert(owner);
+                    }
+                    errors.push(error);
+                }
+            }
+        }
+        // Waiting may help with a stale view. That a node is down explains less than another node's answer.
+        match errors.into_iter().max_by_key(|error| (is_stale(error), !matches!(error, Error::Connection(_)))) {
+            Some(error @ Error::Connection(_)) if answers.len() < required => Err(Error::unavailable(format!(
+                "only {} of the {required} owners that are needed responded ({})",
+                answers.len(),
+                error.message()
+            ))),
+            Some(error) if answers.len() < required => Err(error),
+            Some(_) | None => Ok(answers),
+        }
+    }
+}
+
+/// All partitions, in groups that have the same owners.
+fn groups(layout: &Layout) -> Vec<Cursor> {
+    let mut by_owners = BTreeMap::<BTreeSet<NodeIndex>, Vec<u32>>::new();
+    for partition in 0..layout.partitions() {
+        by_owners.entry(layout.owners(partition).collect()).or_default().push(partition);
+    }
+    let chunks = by_owners.values().flat_map(|partitions| partitions.chunks(PARTITIONS_MAX));
+    let mut groups: Vec<Cursor> =
+        chunks.map(|chunk| Cursor { bits: layout.partition_bits, partitions: chunk.to_vec(), after: None }).collect();
+    // Groups that are visited at the same time should not all have the same owners.
+    groups.sort_by_key(|group| group.partitions[0]);
+    groups
+}
+
+/// A group of its own for each partition, in a layout with `more_bits` more partition bits.
+fn split(group: &Cursor, more_bits: u8) -> impl Iterator<Item = Cursor> {
+    let parts = group.partitions.iter().flat_map(move |partition| partition << more_bits..(partition + 1) << more_bits);
+    parts.map(move |partition| Cursor { bits: group.bits + more_bits, partitions: vec![partition], after: None })
+}
+
+/// Whether the node may be able to serve its other partitions.
+fn is_of_one_partition(error: &Error) -> bool {
+    is_stale(error) || matches!(error, Error::Corrupt(_))
+}
+
+/// Whether the node has another layout, or has not received the partition yet.
+fn is_stale(error: &Error) -> bool {
+    error.code() == "stale_view"
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::{Cursor, PARTITIONS_MAX, groups, split};
+
+    #[test]
+    fn the_halves_of_split_partitions_cover_them() {
+        let group = Cursor { bits: 8, partitions: vec![3, 255], after: None };
+        let halves: Vec<_> = split(&group, 1).map(|half| (half.bits, half.partitions)).collect();
+        assert_eq!(halves, [6, 7, 510, 511].map(|partition| (9, vec![partition])));
+    }
+
+    #[test]
+    fn every_partition_is_in_one_group_whose_members_have_the_same_owners() {
+        let addresses: Vec<String> = (1..=5).map(|port| format!("127.0.0.1:{port}")).collect();
+        let layout = stage::layout(&addresses, 1);
+        let owners = |partition: &u32| layout.owners(*partition).collect::<BTreeSet<_>>();
+        let mut all = Vec::new();
+        for Cursor { partitions, .. } in groups(&layout) {
+            assert!(
+                partitions.len() <= PARTITIONS_MAX
+                    && partitions.iter().all(|one| owners(one) == owners(&partitions[0]))
+            );
+            all.extend(partitions);
+        }
+        all.sort_unstable();
+        assert_eq!(all, (0..layout.partitions()).collect::<Vec<_>>());
+    }
+}

@@ -1,0 +1,130 @@
+//! Counts the live and dead records of buckets. The nodes count their own replicas, and each partition is taken from
+//! its most up-to-date owner.
+
+use std::{cell::Cell, collections::BTreeMap};
+
+use dynamo::layout::{Level, NodeIndex};
+use futures_util::StreamExt;
+use schema::{
+    bucket_report::{Cursor, Usage, UsagePage, UsageRequest},
+    convert::JsonMethod,
+};
+
+use super::{
+    timeout,
+    tour::{Required, Tour},
+};
+use crate::{Client, Error, Scan};
+
+/// Groups of partitions that are counted at a time in a small cluster. A larger one gets one for each node.
+const IN_FLIGHT_MIN: usize = 4;
+
+/// What the buckets contain. A bucket without records is absent.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// By name.
+    pub buckets: BTreeMap<String, Usage>,
+    /// Whether buckets may have been left out because the caller may not read them.
+    pub is_restricted: bool,
+    /// Whether only keys and value bytes are known, because a node runs an older release.
+    pub is_keys_only: bool,
+}
+
+/// What one node has, by partition and bucket.
+type Replica = BTreeMap<(u32, String), Usage>;
+
+impl Contents {
+    /// The live keys of all its buckets.
+    pub fn keys(&self) -> u64 {
+        self.buckets.values().map(|usage| usage.keys).sum()
+    }
+}
+
+/// Counts one bucket, or all that the caller may read. One owner of each partition is enough. `on_progress` gets the
+/// number of finished partitions and of the records in them.
+pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(u32, u64)) -> Result<Contents, Error> {
+    count_on(&Tour::new(client, Required::One), name, None, on_progress).await
+}
+
+/// The same on any tour. `level` is that of the scan which stands in for it in an older cluster.
+pub(super) async fn count_on(
+    tour: &Tour<'_>,
+    name: Option<&str>,
+    level: Option<Level>,
+    mut on_progress: impl FnMut(u32, u64),
+) -> Result<Contents, Error> {
+    let client = tour.client;
+    let (mut buckets, records, is_restricted) = (BTreeMap::<String, Usage>::new(), Cell::new(0), Cell::new(false));
+    let visit = async |owner: NodeIndex, start: Cursor| -> Result<Replica, Error> {
+        let (node, mut replica, mut next) = (client.node(owner).timeout(timeout(client)), Replica::new(), Some(start));
+        while let Some(cursor) = next {
+            let request = UsageRequest { bucket: name.map(str::to_owned), cursor };
+            let page: UsagePage = node.call_serialized(JsonMethod::BucketUsage, &request).await?;
+            for (place, usage) in page.buckets {
+                replica.entry(place).or_default().merge(&usage);
+            }
+            is_restricted.set(page.is_restricted);
+            next = page.next;
+        }
+        Ok(replica)
+    };
+    let add = |replicas: Vec<Replica>| {
+        for ((_, bucket), usage) in most_recent(replicas) {
+            records.set(records.get() + usage.keys + usage.dead_records);
+            buckets.entry(bucket).or_default().merge(&usage);
+        }
+    };
+    let in_flight = client.cached_ring().members.len().max(IN_FLIGHT_MIN);
+    let counted = tour.run(in_flight, visit, add, |done| on_progress(done, records.get())).await;
+    match counted {
+        Ok(()) => Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false }),
+        Err(error) if error.code() == "unsupported" => count_by_scan(client, name, level).await,
+        Err(error) => Err(error),
+    }
+}
+
+/// For each partition and bucket, the usage of the replica that has seen the most writes.
+fn most_recent(replicas: Vec<Replica>) -> Replica {
+    let mut chosen = Replica::new();
+    for (place, usage) in replicas.into_iter().flatten() {
+        let best = chosen.entry(place).or_insert(usage);
+        if usage.clock_sum > best.clock_sum {
+            *best = usage;
+        }
+    }
+    chosen
+}
+
+/// For clusters with nodes that can't count.
+async fn count_by_scan(client: &Client, name: Option<&str>, level: Option<Level>) -> Result<Contents, Error> {
+    let scan = name.map_or_else(|| client.scan_all(), |name| client.bucket(name).scan());
+    let mut scan = level.into_iter().fold(scan, Scan::level);
+    let mut contents = Contents { is_keys_only: true, ..Contents::default() };
+    while let Some(scanned) = scan.next().await {
+        let scanned = scanned?;
+        let usage = contents.buckets.entry(scanned.bucket).or_default();
+        usage.keys += 1;
+        usage.value_bytes += scanned.value_bytes;
+    }
+    Ok(contents)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::{Usage, most_recent};
+
+    #[test]
+    fn a_replica_that_missed_a_delete_is_not_counted() {
+        let replica = |keys, clock_sum| {
+            BTreeMap::from([(
+                (0, "carts".to_owned()),
+                Usage { keys, dead_records: 1 - keys, clock_sum, ..Usage::default() },
+            )])
+        };
+        let chosen = most_recent(vec![replica(1, 10), replica(0, 20), BTreeMap::new()]);
+        let carts = chosen[&(0, "carts".to_owned())];
+        assert_eq!((carts.keys, carts.dead_records), (0, 1));
+    }
+}

@@ -1,0 +1,188 @@
+//! Values as text, JSON or any other encoding.
+//!
+//! ```no_run
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Product {
+//!     price: u32,
+//! }
+//!
+//! # async fn example(db: quorate::Client) -> Result<(), quorate::Error> {
+//! let products = db.bucket("products").json::<Product>();
+//! products.put("tea", &Product { price: 420 }).await?;
+//! let price = products.get_value("tea").await?.map(|product| product.price);
+//! # Ok(())
+//! # }
+//! ```
+
+use std::{any::type_name, fmt, marker::PhantomData};
+
+use bytes::Bytes;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{Bucket, Delete, Error, Found, IntoBytes, KeyName, Put, Stored, found::Origin};
+
+/// Why a codec rejected a value.
+pub type CodecError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Converts between values and the bytes that are stored.
+pub trait Codec {
+    /// The type of the values.
+    type Value;
+
+    /// Encodes a value. Equal values should give equal bytes, because siblings with equal bytes count as one value.
+    fn encode(&self, value: &Self::Value) -> Result<Bytes, CodecError>;
+
+    /// Decodes a stored value.
+    fn decode(&self, bytes: &[u8]) -> Result<Self::Value, CodecError>;
+}
+
+/// UTF-8 text.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Text;
+
+/// JSON, written with sorted names and no spaces.
+pub struct Json<T>(PhantomData<fn(T) -> T>);
+
+/// A bucket whose values pass through a [`Codec`]. Created by [`Bucket::json`], [`Bucket::text`] or [`Bucket::codec`].
+///
+/// A stored value that the codec rejects gives [`Error::Decode`]. A value that it can't encode gives
+/// [`Error::InvalidRequest`].
+#[derive(Clone, Debug)]
+pub struct TypedBucket<C> {
+    bucket: Bucket,
+    codec: C,
+}
+
+impl Bucket {
+    /// Returns a handle whose values are `T`, stored as JSON. It keeps this handle's options.
+    pub fn json<T: Serialize + DeserializeOwned>(self) -> TypedBucket<Json<T>> {
+        self.codec(Json::default())
+    }
+
+    /// Returns a handle whose values are strings. It keeps this handle's options.
+    pub fn text(self) -> TypedBucket<Text> {
+        self.codec(Text)
+    }
+
+    /// Returns a handle whose values pass through `codec`. It keeps this handle's options.
+    pub fn codec<C: Codec>(self, codec: C) -> TypedBucket<C> {
+        TypedBucket { bucket: self, codec }
+    }
+}
+
+impl Found {
+    /// Returns the value as text. Fails with [`Error::Decode`] unless it is UTF-8, and like [`Found::value`].
+    pub fn text(&self) -> Result<&str, Error> {
+        str::from_utf8(self.value()?).map_err(|why| undecodable::<str>(self.origin(), &why))
+    }
+
+    /// Parses the value as JSON. Fails with [`Error::Decode`] unless it is a `T`, and like [`Found::value`].
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
+        serde_json::from_slice(self.value()?).map_err(|why| undecodable::<T>(self.origin(), &why))
+    }
+}
+
+impl<C: Codec> TypedBucket<C> {
+    /// Returns the underlying bucket, for the calls that this handle lacks.
+    pub fn raw(&self) -> &Bucket {
+        &self.bucket
+    }
+
+    /// Reads a key's value. Returns `None` if it has none, and [`Error::Siblings`] if it has several.
+    pub async fn get_value(&self, key: impl IntoBytes) -> Result<Option<C::Value>, Error> {
+        let Some(found) = self.bucket.get(key).await? else { return Ok(None) };
+        self.decode(found.origin(), found.value()?).map(Some)
+    }
+
+    /// Writes a value. See [`Bucket::put`].
+    pub fn put(&self, key: impl IntoBytes, value: &C::Value) -> Put {
+        match self.encode(value) {
+            Ok(bytes) => self.bucket.put(key, bytes),
+            Err(error) => Put(self.bucket.put(key, Bytes::new()).0.failing(error)),
+        }
+    }
+
+    /// Deletes a key. See [`Bucket::delete`].
+    pub fn delete(&self, key: impl IntoBytes) -> Delete {
+        self.bucket.delete(key)
+    }
+
+    /// Performs a read-modify-write. See [`Bucket::update`]. A value that can't be decoded is not overwritten.
+    pub async fn update(
+        &self,
+        key: impl IntoBytes,
+        mut merge: impl FnMut(Vec<C::Value>) -> C::Value,
+    ) -> Result<Stored, Error> {
+        let key = key.into_bytes();
+        let origin = Origin::of(&self.bucket.address(key.clone()));
+        let merge_bytes = |values: &[Bytes]| {
+            let values = values.iter().map(|bytes| self.decode(Some(&origin), bytes)).collect::<Result<_, _>>()?;
+            self.encode(&merge(values))
+        };
+        self.bucket.try_update(key, merge_bytes).await
+    }
+
+    fn encode(&self, value: &C::Value) -> Result<Bytes, Error> {
+        let invalid = |why| Error::invalid(format!("the value can't be encoded: {why}; it was not sent"));
+        self.codec.encode(value).map_err(invalid)
+    }
+
+    fn decode(&self, origin: Option<&Origin>, bytes: &[u8]) -> Result<C::Value, Error> {
+        self.codec.decode(bytes).map_err(|why| undecodable::<C::Value>(origin, &why))
+    }
+}
+
+impl Codec for Text {
+    type Value = String;
+
+    fn encode(&self, value: &String) -> Result<Bytes, CodecError> {
+        Ok(Bytes::copy_from_slice(value.as_bytes()))
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<String, CodecError> {
+        Ok(str::from_utf8(bytes)?.to_owned())
+    }
+}
+
+impl<T: Serialize + DeserializeOwned> Codec for Json<T> {
+    type Value = T;
+
+    fn encode(&self, value: &T) -> Result<Bytes, CodecError> {
+        let mut value = serde_json::to_value(value)?;
+        // Any crate in the application's build may enable serde_json's `preserve_order`.
+        value.sort_all_objects();
+        Ok(serde_json::to_vec(&value)?.into())
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<T, CodecError> {
+        Ok(serde_json::from_slice(bytes)?)
+    }
+}
+
+// Deriving these would require them of `T`.
+impl<T> Default for Json<T> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<T> Clone for Json<T> {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl<T> fmt::Debug for Json<T> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "Json<{}>", type_name::<T>())
+    }
+}
+
+fn undecodable<T: ?Sized>(origin: Option<&Origin>, why: &dyn fmt::Display) -> Error {
+    let place = origin.map_or_else(String::new, |Origin { bucket, key }| {
+        let KeyName { bucket, group, key } = KeyName::of(str::from_utf8(bucket).unwrap_or_default(), key);
+        let group = group.map_or_else(String::new, |group| format!("group {:?} of ", String::from_utf8_lossy(group)));
+        format!(" of key {:?} in {group}bucket {bucket}", String::from_utf8_lossy(key))
+    });
+    Error::decode(format!("the value{place} can't be decoded as {}: {why}", type_name::<T>()))
+}

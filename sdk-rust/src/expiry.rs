@@ -1,0 +1,77 @@
+//! Extends the TTL of a value without rewriting it: `touch`, and reads with a sliding expiry.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use dynamo::{
+    condition::Condition,
+    operation::{Action, Address, Basis, Consistency},
+};
+use tokio::{task::spawn_local, time::timeout};
+
+use crate::{
+    Bucket, Error, Found, Get, IntoBytes, Lookup, Touch,
+    handle::Handle,
+    request::{self, Defaults, Request},
+};
+
+/// How long a read waits for its renewal, which then continues in the background. A renewal needs a majority of the owners,
+/// and its retries during an outage must not stall reads that need fewer.
+const RENEWAL_WAIT: Duration = Duration::from_millis(250);
+
+impl Bucket {
+    /// Extends a key's life to at least `ttl` from now, and returns whether the key has a value.
+    ///
+    /// It never shortens a TTL or gives one to a value that has none; use a put for that. It writes no new version, so
+    /// contexts stay valid, and a concurrent delete or put always wins. It needs a majority of the
+    /// key's owners at every consistency level.
+    pub fn touch(&self, key: impl IntoBytes, ttl: Duration) -> Touch {
+        Touch(self.checked_request(key, Ok(touch(ttl))))
+    }
+}
+
+impl Get {
+    /// Performs the read with a sliding expiry: if less than half of `ttl` is left, the key is
+    /// [touched](Bucket::touch). A renewal that fails does not fail the read.
+    pub async fn renew(self, ttl: Duration) -> Result<Option<Found>, Error> {
+        self.lookup_and_renew(ttl).await.map(Lookup::found)
+    }
+
+    /// Like [`Get::renew`], with the result of [`Get::lookup`].
+    pub async fn lookup_and_renew(self, ttl: Duration) -> Result<Lookup, Error> {
+        let source = self.0.source();
+        let lookup = self.lookup().await?;
+        Ok(match source {
+            Some((handle, defaults, address)) => renew(lookup, handle, defaults, address, ttl).await,
+            None => lookup,
+        })
+    }
+}
+
+pub(crate) fn touch(ttl: Duration) -> Action {
+    let mut action = request::put(Bytes::new(), Basis::Context(Condition::Touch.context()));
+    request::expire(&mut action, ttl);
+    action
+}
+
+/// Renews what a read has found, if that is due.
+async fn renew(mut lookup: Lookup, handle: Arc<Handle>, defaults: Defaults, address: Address, ttl: Duration) -> Lookup {
+    let Lookup::Found(found) = &mut lookup else { return lookup };
+    let left = found.expires_at().map(|end| end.duration_since(SystemTime::now()).unwrap_or_default());
+    if left.is_none_or(|left| left > ttl / 2) {
+        return lookup;
+    }
+    let shared = Arc::clone(&handle.shared);
+    let renewal =
+        Request::new(handle, Defaults { consistency: Consistency::default(), ..defaults }, address, touch(ttl));
+    let wait = RENEWAL_WAIT.min(defaults.timeout);
+    if let Ok(Ok(Ok(Ok(reply)))) = shared.on_thread(0, move |_| timeout(wait, spawn_local(renewal))).await
+        && let Ok(touched) = Lookup::from_reply(reply)
+    {
+        found.extend_like(touched.siblings());
+    }
+    lookup
+}

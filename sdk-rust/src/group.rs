@@ -1,0 +1,135 @@
+//! Ordered groups: a bucket's handle whose keys are the sort keys of one group.
+
+use std::{fmt, ops::Deref, time::Duration};
+
+use bytes::Bytes;
+use dynamo::layout::Level;
+
+use crate::{Bucket, Client, IntoBytes, List, Session};
+
+/// The items of a bucket that share a partition, and can be listed in byte order of their sort keys.
+///
+/// A group dereferences to a [`Bucket`] whose keys are its sort keys, so it has every method for keys, and
+/// [`watch`](Bucket::watch). Its items are separate from the bucket's plain keys. They have the bucket's properties,
+/// permissions and limits.
+///
+/// ```no_run
+/// # async fn example(db: quorate::Client) -> Result<(), quorate::Error> {
+/// let views = db.bucket("views").group("ann");
+/// views.put("2025-03-05T10:00", "tea").await?;
+/// let latest = views.list().reverse().limit(100).values().await?;
+/// for item in &latest.items {
+///     println!("{:?}: {:?}", item.key, item.found);
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone)]
+pub struct Group(Bucket);
+
+impl Bucket {
+    /// Returns a handle to a group of this bucket, with this handle's defaults. A group does not have to be created.
+    ///
+    /// The name must not be empty or contain a zero byte, and may have 1,023 bytes together with a sort key. Each call
+    /// on the group checks this. Groups do not nest: on a group, this returns another group of the same bucket.
+    pub fn group(&self, name: impl IntoBytes) -> Group {
+        Group(self.in_group(name.into_bytes()))
+    }
+}
+
+impl Client {
+    /// Returns a handle to a group of the default bucket. See [`Bucket::group`].
+    pub fn group(&self, name: impl IntoBytes) -> Group {
+        self.own_bucket().group(name)
+    }
+}
+
+impl Group {
+    /// Returns the group's name.
+    pub fn name(&self) -> &[u8] {
+        self.0.group_name().map_or(&[], |name| name)
+    }
+
+    /// Returns the name of the group's bucket.
+    pub fn bucket_name(&self) -> &str {
+        self.0.name()
+    }
+
+    /// Lists a page of items in the order of their sort keys: the first 100, unless the request says otherwise.
+    pub fn list(&self) -> List {
+        List::new(&self.0)
+    }
+
+    /// See [`Bucket::level`].
+    #[must_use]
+    pub fn level(self, level: Level) -> Self {
+        Self(self.0.level(level))
+    }
+
+    /// See [`Bucket::atomic`].
+    #[must_use]
+    pub fn atomic(self) -> Self {
+        Self(self.0.atomic())
+    }
+
+    /// See [`Bucket::replicas`].
+    #[must_use]
+    pub fn replicas(self, r: u8, w: u8) -> Self {
+        Self(self.0.replicas(r, w))
+    }
+
+    /// See [`Bucket::timeout`].
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self(self.0.timeout(timeout))
+    }
+
+    /// See [`Bucket::ttl`].
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> Self {
+        Self(self.0.ttl(ttl))
+    }
+
+    /// See [`Bucket::session`]. Session guarantees do not apply to [`list`](Self::list).
+    #[must_use]
+    pub fn session(self, session: &Session) -> Self {
+        Self(self.0.session(session))
+    }
+
+    /// See [`Bucket::max_staleness`]. [`list`](Self::list) bypasses the cache.
+    #[must_use]
+    pub fn max_staleness(self, max: Duration) -> Self {
+        Self(self.0.max_staleness(max))
+    }
+
+    /// See [`Bucket::traceparent`].
+    #[must_use]
+    pub fn traceparent(self, traceparent: &str) -> Self {
+        Self(self.0.traceparent(traceparent))
+    }
+}
+
+impl Deref for Group {
+    type Target = Bucket;
+
+    fn deref(&self) -> &Bucket {
+        &self.0
+    }
+}
+
+impl From<Group> for Bucket {
+    fn from(group: Group) -> Self {
+        group.0
+    }
+}
+
+impl fmt::Debug for Group {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = Bytes::copy_from_slice(self.name());
+        formatter
+            .debug_struct("Group")
+            .field("bucket", &self.bucket_name())
+            .field("name", &name)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,211 @@
+//! A page of a group: the owners list their first items, and the merged keys are read in one batch.
+
+mod owners;
+mod token;
+
+use std::{
+    future::IntoFuture,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use dynamo::{
+    group::{Item, PAGE_ITEMS_MAX, Query},
+    layout::Level,
+};
+use futures_util::future::BoxFuture;
+
+use crate::{
+    Bucket, Error, IntoBytes, Scanned, client_level, deadline,
+    request::Defaults,
+    scan::{
+        check_bound,
+        reading::{ListedKey, Reading},
+    },
+};
+
+/// The items of a page, unless the request names a limit.
+const LIMIT_DEFAULT: usize = 100;
+
+/// A request for a page of a [`Group`](crate::Group). Await it to get the [`Page`].
+///
+/// At `quorum`, a page has every item of its range that a majority of the owners had acknowledged before the call. It is
+/// not a snapshot: concurrent writes may or may not be included.
+#[must_use = "a request does nothing unless it is awaited"]
+#[derive(Clone)]
+pub struct List {
+    bucket: Bucket,
+    defaults: Defaults,
+    options: ListOptions,
+}
+
+/// Which items of a group to list. See the methods of [`List`] with the same names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ListOptions {
+    /// Only sort keys with this prefix.
+    pub prefix: Bytes,
+    /// The lowest sort key; empty for no bound.
+    pub start: Bytes,
+    /// The lowest sort key that is excluded; empty for no bound.
+    pub end: Bytes,
+    /// The [`Page::next`] of the previous page; empty for the first page.
+    pub after: String,
+    /// The maximum number of items; `None` for 100.
+    pub limit: Option<usize>,
+    /// Lists the highest sort key first.
+    pub reverse: bool,
+    /// Also reads the values.
+    pub values: bool,
+}
+
+/// Consecutive items of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// The items, with their sort keys in [`Scanned::key`]. A page may be short, or even empty, without being the last.
+    pub items: Vec<Scanned>,
+    /// The token for [`List::after`], or `None` on the last page. It is URL-safe, and works in every language and over
+    /// HTTP.
+    pub next: Option<String>,
+}
+
+impl List {
+    pub(crate) fn new(bucket: &Bucket) -> Self {
+        Self::with(bucket, bucket.defaults(), ListOptions::default())
+    }
+
+    pub(crate) fn with(bucket: &Bucket, defaults: Defaults, options: ListOptions) -> Self {
+        Self { bucket: bucket.outside(), defaults, options }
+    }
+
+    /// Lists only sort keys with this prefix.
+    pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
+        self.options.prefix = prefix.into_bytes();
+        self
+    }
+
+    /// Lists only sort keys from this one up, in either direction.
+    pub fn start(mut self, start: impl IntoBytes) -> Self {
+        self.options.start = start.into_bytes();
+        self
+    }
+
+    /// Lists only sort keys below this one, in either direction. An empty key is no bound.
+    pub fn end(mut self, end: impl IntoBytes) -> Self {
+        self.options.end = end.into_bytes();
+        self
+    }
+
+    /// Continues after the page with this [`Page::next`]. Repeat that page's range and direction. An empty token starts
+    /// at the beginning.
+    pub fn after(mut self, token: &str) -> Self {
+        token.clone_into(&mut self.options.after);
+        self
+    }
+
+    /// Sets the maximum number of items. The default is 100, and no page has more than 1,000.
+    pub fn limit(mut self, items: usize) -> Self {
+        self.options.limit = Some(items);
+        self
+    }
+
+    /// Lists the highest sort key first.
+    pub fn reverse(mut self) -> Self {
+        self.options.reverse = true;
+        self
+    }
+
+    /// Also reads the values.
+    pub fn values(mut self) -> Self {
+        self.options.values = true;
+        self
+    }
+
+    /// Sets the consistency level, which determines how many owners list their items and how each item is read. See
+    /// [`Scan::level`](crate::Scan::level).
+    pub fn level(mut self, level: Level) -> Self {
+        self.defaults.consistency.set_level(level);
+        self
+    }
+
+    /// Reads each item atomically; see [`Get::atomic`](crate::Get::atomic).
+    pub fn atomic(mut self) -> Self {
+        self.defaults.consistency.set_atomic();
+        self
+    }
+
+    /// Sets the number of owners to query for the list and for each read. Overrides the consistency level's count.
+    pub fn r(mut self, replicas: u8) -> Self {
+        self.defaults.consistency.r = replicas;
+        self
+    }
+
+    /// Sets the timeout for the whole call, including retries.
+    pub fn timeout(mut self, timeout: Duration) -> Self {
+        self.defaults.timeout = timeout;
+        self
+    }
+
+    /// The page, with the stored names of its items.
+    pub(crate) async fn stored(self) -> Result<Page, Error> {
+        let (query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
+        let only = Some(query.bucket.clone());
+        let shared = &self.bucket.handle().shared;
+        shared.ready(deadline).await?;
+        let (asked, client) = (self.defaults.consistency, shared.config.level);
+        let consistency = client_level::in_bucket(asked, client, &shared.layout(), self.bucket.name_bytes());
+        let mut reading = Reading::new(self.bucket.clone(), only, self.options.values, consistency)?;
+        let asked = query.clone();
+        let merge = move |driver| async move {
+            let merged = owners::merge(&driver, &mut reading, &asked, deadline).await?;
+            Ok::<_, Error>((merged, reading))
+        };
+        let (merged, mut reading) = self.bucket.handle().shared.on_thread(0, merge).await??;
+        let listed = |Item { sort_key, siblings, value_bytes }: &Item| ListedKey {
+            address: query.address(sort_key.clone()),
+            siblings: *siblings,
+            value_bytes: *value_bytes,
+        };
+        reading.bucket = self.bucket.timeout(deadline.saturating_duration_since(Instant::now()));
+        let items = reading.read(merged.items.iter().map(listed).collect()).await?;
+        let next = merged.next(items.len()).map(|last| token::to_text(&query, last));
+        Ok(Page { items, next })
+    }
+
+    fn query(&self) -> Result<Query, Error> {
+        let ListOptions { prefix, start, end, after, limit, reverse, .. } = self.options.clone();
+        let group = self.bucket.group_name().cloned();
+        let group = group.ok_or_else(|| Error::invalid("only a group can be listed; nothing was sent. Use `scan`"))?;
+        let limit = limit.unwrap_or(LIMIT_DEFAULT).min(PAGE_ITEMS_MAX);
+        if limit == 0 {
+            return Err(Error::invalid("limit: a page must have room for at least one item; nothing was sent"));
+        }
+        for (field, bound) in [("prefix", &prefix), ("start", &start), ("end", &end)] {
+            check_bound(field, bound)?;
+        }
+        let mut query = Query { bucket: self.bucket.name().to_owned(), group, start, end, reverse, limit };
+        query.check().map_err(Error::of_names)?;
+        query.restrict_to(&prefix);
+        if let Some(last) = token::parse(&query, &after)? {
+            query.resume_after(&last);
+        }
+        Ok(query)
+    }
+}
+
+impl IntoFuture for List {
+    type Output = Result<Page, Error>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(async move {
+            let mut page = self.stored().await?;
+            for item in &mut page.items {
+                let name = item.name();
+                (item.bucket, item.key) = (name.bucket.to_owned(), item.key.slice_ref(name.key));
+            }
+            Ok(page)
+        })
+    }
+}

@@ -1,0 +1,117 @@
+//! What scans and lists of groups have in common: how many owners must list their keys, and how those keys are read.
+
+use std::sync::Arc;
+
+use dynamo::{
+    layout::{Layout, Level},
+    operation::{Action, Address, Consistency, Operation},
+};
+
+use super::Scanned;
+use crate::{Bucket, Error, Found, Lookup, found::Origin};
+
+pub(crate) struct Reading {
+    pub(crate) bucket: Bucket,
+    /// `None` for all buckets.
+    pub(super) only: Option<String>,
+    values: bool,
+    consistency: Consistency,
+    pub(crate) layout: Arc<Layout>,
+}
+
+/// A key in the list of one owner.
+pub(crate) struct ListedKey {
+    pub(crate) address: Address,
+    pub(crate) siblings: u16,
+    pub(crate) value_bytes: u64,
+}
+
+impl Reading {
+    pub(crate) fn new(
+        bucket: Bucket,
+        only: Option<String>,
+        values: bool,
+        consistency: Consistency,
+    ) -> Result<Self, Error> {
+        let layout = bucket.handle().shared.layout();
+        let is_default = matches!(consistency, Consistency { level: None | Some(Level::Quorum), r: 0, n: 0, .. });
+        if !is_default && only.as_ref().is_some_and(|name| layout.is_strong(name)) {
+            return Err(Error::invalid(
+                "the bucket is strong and is always read from a majority of the owners, so a scan or list takes no \
+                 level, r or n; omit them",
+            ));
+        }
+        Ok(Self { bucket, only, values, consistency, layout })
+    }
+
+    /// How many owners' lists are needed.
+    pub(crate) fn owners_needed(&self, owners: usize) -> usize {
+        let by_level = match self.level() {
+            Level::One => 1,
+            Level::Available | Level::Quorum => owners / 2 + 1,
+            Level::All => owners,
+        };
+        match usize::from(self.consistency.r) {
+            0 => by_level,
+            _ if self.consistency.is_atomic() => by_level,
+            r => r.min(owners),
+        }
+        .max(1)
+    }
+
+    /// Whether a page may rest on fewer owners than are needed, if no more can be reached.
+    pub(crate) fn accepts_fewer_owners(&self) -> bool {
+        let has_strong = || self.layout.has_strong_bucket();
+        self.level() == Level::Available && self.consistency.r == 0 && (self.only.is_some() || !has_strong())
+    }
+
+    fn level(&self) -> Level {
+        if self.only.as_ref().is_some_and(|name| self.layout.is_strong(name)) {
+            return Level::Quorum;
+        }
+        let of_bucket = || self.only.as_ref().map(|name| self.layout.bucket(name).level).unwrap_or_default();
+        self.consistency.level.unwrap_or_else(of_bucket)
+    }
+
+    /// Reads the keys as far as that is needed: their values, or whether they are live at the level.
+    pub(crate) async fn read(&self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
+        let as_told = !self.values && self.level() == Level::One && self.consistency.r <= 1;
+        if as_told {
+            let live = keys.into_iter().filter(|key| key.siblings > 0);
+            return Ok(live.map(|key| key.into_scanned(None)).collect());
+        }
+        let action = Action::Get { without_values: !self.values };
+        let operations = keys.iter().map(|key| {
+            Ok(Operation {
+                address: key.address.clone(),
+                consistency: Consistency { w: 0, ..self.consistency }.in_bucket(&key.address.bucket, &self.layout),
+                action: action.clone(),
+            })
+        });
+        let answers = self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await;
+        let mut scanned = Vec::with_capacity(keys.len());
+        for (key, found) in keys.into_iter().zip(answers) {
+            if let Some(found) = found? {
+                let found = found.with_origin(Origin::of(&key.address));
+                scanned.push(key.into_scanned(Some(found)));
+            }
+        }
+        if !self.values {
+            scanned.iter_mut().for_each(|key| key.found = None);
+        }
+        Ok(scanned)
+    }
+}
+
+impl ListedKey {
+    pub(super) fn into_scanned(self, found: Option<Found>) -> Scanned {
+        let (siblings, value_bytes) = match &found {
+            Some(found) => {
+                (found.siblings().len(), found.siblings().iter().map(|sibling| u64::from(sibling.value_bytes)).sum())
+            }
+            None => (self.siblings.into(), self.value_bytes),
+        };
+        let bucket = String::from_utf8_lossy(&self.address.bucket).into_owned();
+        Scanned { bucket, key: self.address.key, siblings, value_bytes, found }
+    }
+}

@@ -1,0 +1,307 @@
+//! `quorate kv counter`, `kv set` and `kv map`: values that merge by themselves.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use admin::kv::{stored_as_json, typed_as_json};
+use clap::{Args, Subcommand, ValueEnum};
+use dynamo::crdt::{self, State};
+use import::readable;
+use serde_json::{Value, json, value::RawValue};
+
+use super::KeyArguments;
+use crate::{
+    arguments::{self, Cluster, Replicas},
+    client::{Edit, Error, Key, Kind, Update},
+    encoding::{cell, escaped},
+    exit::{CommandError, Exit},
+    output::{self, Output, Rows},
+    user_session::SessionFile,
+};
+
+/// Change and read counters that merge by themselves.
+#[derive(Debug, Subcommand)]
+pub enum Counter {
+    /// Add to a counter.
+    #[command(after_help = "A key without a value counts as 0. The bucket must keep siblings; to count in a strong \
+        bucket, use `quorate kv increment`.
+
+Examples:
+  quorate kv counter add visits
+  quorate kv counter add stock -3 --bucket shop --ttl 7d")]
+    Add {
+        #[command(flatten)]
+        change: Change,
+
+        /// Amount to add, which may be negative.
+        #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+    },
+    /// Print the total of a counter; 0 if the key has no value.
+    Get(Subject),
+    /// Delete a counter. Concurrent increments survive.
+    Delete(Subject),
+}
+
+/// Change and read sets of strings that merge by themselves.
+#[derive(Debug, Subcommand)]
+pub enum Set {
+    /// Add members to a set.
+    #[command(after_help = "Example:
+  quorate kv set add tags green loose")]
+    Add {
+        #[command(flatten)]
+        change: Change,
+
+        /// The members to add.
+        #[arg(value_name = "MEMBER", required = true, allow_negative_numbers = true)]
+        members: Vec<String>,
+    },
+    /// Remove members from a set. A concurrent addition wins.
+    Remove {
+        #[command(flatten)]
+        change: Change,
+
+        /// The members to remove.
+        #[arg(value_name = "MEMBER", required = true, allow_negative_numbers = true)]
+        members: Vec<String>,
+    },
+    /// Print the members of a set, one per line; none if the key has no value.
+    Get(Subject),
+    /// Delete a set. Concurrent additions survive.
+    Delete(Subject),
+}
+
+/// Change and read maps of JSON values and counters that merge by themselves.
+#[derive(Debug, Subcommand)]
+pub enum Map {
+    /// Set a field of a map.
+    #[command(after_help = "Of concurrent puts of one field, the last one wins.
+
+Examples:
+  quorate kv map put ann city Oslo
+  quorate kv map put ann address '{\"street\":\"Main\",\"number\":3}'
+  quorate kv map put ann zip 10115 --type string")]
+    Put {
+        #[command(flatten)]
+        change: Change,
+
+        /// The name of the field.
+        #[arg(value_name = "FIELD", allow_negative_numbers = true)]
+        field: String,
+
+        /// The value: JSON, or any other text as a string.
+        #[arg(value_name = "VALUE", allow_negative_numbers = true)]
+        value: String,
+
+        /// How to interpret VALUE.
+        #[arg(long = "type", value_name = "TYPE", default_value = "auto", ignore_case = true)]
+        notation: Notation,
+    },
+    /// Add to a field of a map that is absent or an integer.
+    Increment {
+        #[command(flatten)]
+        change: Change,
+
+        /// The name of the field.
+        #[arg(value_name = "FIELD", allow_negative_numbers = true)]
+        field: String,
+
+        /// Amount to add, which may be negative.
+        #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+    },
+    /// Remove fields from a map.
+    Remove {
+        #[command(flatten)]
+        change: Change,
+
+        /// The fields to remove.
+        #[arg(value_name = "FIELD", required = true, allow_negative_numbers = true)]
+        fields: Vec<String>,
+    },
+    /// Print a map as a JSON object; an empty one if the key has no value.
+    Get(Subject),
+    /// Print the highest integer fields of a map, the highest first.
+    Top {
+        #[command(flatten)]
+        subject: Subject,
+
+        /// How many fields to print.
+        #[arg(value_name = "COUNT", default_value_t = 10)]
+        limit: usize,
+    },
+    /// Delete a map. Concurrent changes survive.
+    Delete(Subject),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Notation {
+    /// JSON if it is valid JSON, otherwise a string.
+    Auto,
+    /// JSON; anything else is an error.
+    Json,
+    /// A string, even if it looks like JSON.
+    String,
+}
+
+/// The key of a counter, set or map, and how to reach it.
+#[derive(Debug, Args)]
+pub struct Subject {
+    #[command(flatten)]
+    key: KeyArguments,
+
+    #[command(flatten)]
+    replicas: Replicas,
+
+    #[command(flatten)]
+    session: SessionFile,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+#[derive(Debug, Args)]
+pub struct Change {
+    /// Time to live of the whole key, such as 10s, 12h or 7d. Default: the key keeps its expiry.
+    #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+    ttl: Option<Duration>,
+
+    #[command(flatten)]
+    subject: Subject,
+}
+
+impl Counter {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Add { change, by } => change.apply(Kind::Counter, [Ok(Edit::Increment(String::new(), by))]),
+            Self::Get(subject) => subject.show(crdt::Kind::Counter),
+            Self::Delete(subject) => subject.edit(Kind::Counter, vec![Edit::Clear], None),
+        }
+    }
+}
+
+impl Set {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Add { change, members } => {
+                change.apply(Kind::Set, members.iter().map(|member| change.text("member", member).map(Edit::Add)))
+            }
+            Self::Remove { change, members } => {
+                change.apply(Kind::Set, members.iter().map(|member| change.text("member", member).map(Edit::Remove)))
+            }
+            Self::Get(subject) => subject.show(crdt::Kind::Set),
+            Self::Delete(subject) => subject.edit(Kind::Set, vec![Edit::Clear], None),
+        }
+    }
+}
+
+impl Map {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Put { change, field, value, notation } => {
+                let json = notation.json(change.text("value", &value)?)?;
+                change.apply(Kind::Map, [change.text("field", &field).map(|field| Edit::Put(field, json))])
+            }
+            Self::Increment { change, field, by } => {
+                change.apply(Kind::Map, [change.text("field", &field).map(|field| Edit::Increment(field, by))])
+            }
+            Self::Remove { change, fields } => {
+                change.apply(Kind::Map, fields.iter().map(|field| change.text("field", field).map(Edit::Remove)))
+            }
+            Self::Get(subject) => subject.show(crdt::Kind::Map),
+            Self::Top { subject, limit } => subject.show_top(limit),
+            Self::Delete(subject) => subject.edit(Kind::Map, vec![Edit::Clear], None),
+        }
+    }
+}
+
+impl Notation {
+    fn json(self, value: String) -> Result<String, CommandError> {
+        match (self, readable::compact(&value)) {
+            (Self::Auto | Self::Json, Ok(json)) => Ok(json),
+            (Self::Json, Err(error)) => Err(CommandError::usage(format!("the value is not JSON: {error}"))),
+            (Self::Auto | Self::String, _) => Ok(Value::from(value).to_string()),
+        }
+    }
+}
+
+impl Change {
+    fn apply(
+        &self,
+        kind: Kind,
+        edits: impl IntoIterator<Item = Result<Edit, CommandError>>,
+    ) -> Result<Exit, CommandError> {
+        self.subject.edit(kind, edits.into_iter().collect::<Result<_, _>>()?, self.ttl)
+    }
+
+    fn text(&self, what: &str, argument: &str) -> Result<String, CommandError> {
+        String::from_utf8(self.subject.key.value(what, argument)?.into())
+            .map_err(|_| CommandError::usage(format!("the {what} is not UTF-8 text")))
+    }
+}
+
+impl Subject {
+    fn edit(&self, kind: Kind, edits: Vec<Edit>, ttl: Option<Duration>) -> Result<Exit, CommandError> {
+        let (address, consistency) = (self.key.address()?, self.replicas.consistency());
+        let did = if edits == [Edit::Clear] { "deleted" } else { "stored" };
+        self.session.run(&self.cluster, async |connection| {
+            let update = connection.bucket(Key::from(&address), consistency).edit(address.key.clone(), kind, edits);
+            let written = ttl.into_iter().fold(update.n(consistency.n), Update::ttl).await?;
+            let receipt = connection.describe(&written.receipt);
+            match self.cluster.output {
+                Output::Json => output::print_json(&stored_as_json(did, &written, &receipt))?,
+                Output::Table => output::say!("{did}: {receipt}")?,
+            }
+            Ok(Exit::Done)
+        })
+    }
+
+    fn show(&self, kind: crdt::Kind) -> Result<Exit, CommandError> {
+        let (value, report) = self.read(kind)?;
+        let text = readable::text(&value)
+            .map_err(|error| CommandError::failed(format!("the {kind} is malformed: {error}")))?;
+        match (self.cluster.output, value) {
+            (Output::Json, _) => print_report(&report, &kind.to_string(), text)?,
+            (Output::Table, crdt::Value::Set(members)) => {
+                members.iter().try_for_each(|member| output::print_line(escaped(member)))?;
+            }
+            (Output::Table, crdt::Value::Counter(_) | crdt::Value::Map(_)) => output::print_line(text)?,
+        }
+        Ok(Exit::Done)
+    }
+
+    fn show_top(&self, limit: usize) -> Result<Exit, CommandError> {
+        let (value, report) = self.read(crdt::Kind::Map)?;
+        match self.cluster.output {
+            Output::Json => print_report(&report, "top", json!(readable::top(&value, limit)).to_string())?,
+            Output::Table => {
+                let mut rows = Rows::new("FIELD | >NUMBER");
+                for (field, number) in readable::top(&value, limit) {
+                    rows.push([cell(field.as_bytes()), number.to_string()]);
+                }
+                rows.print()?;
+            }
+        }
+        Ok(Exit::Done)
+    }
+
+    /// The value, and the rest of the JSON output.
+    fn read(&self, kind: crdt::Kind) -> Result<(crdt::Value, Value), CommandError> {
+        let address = self.key.address()?;
+        self.session.run(&self.cluster, async |connection| {
+            let got = connection.get(Key::from(&address), self.replicas.consistency()).await?;
+            let states = got.siblings().iter().map(|sibling| State::decode(&sibling.value));
+            let value = crdt::read(states, kind).map_err(Error::from_failure)?;
+            Ok((value, typed_as_json(address.name(), &got, &connection.describe(got.receipt()))))
+        })
+    }
+}
+
+/// Prints a report with one more field, whose JSON text is not parsed: that would round long numbers.
+fn print_report(report: &Value, name: &str, json: String) -> std::io::Result<()> {
+    let report = report.to_string();
+    let (mut fields, json): (BTreeMap<&str, &RawValue>, _) =
+        (serde_json::from_str(&report)?, RawValue::from_string(json)?);
+    fields.insert(name, &json);
+    output::print_json(&fields)
+}

@@ -1,0 +1,26 @@
+//! Refuses the operations that the cluster version does not have yet, before any other node hears of them.
+
+use dynamo::{
+    condition::Condition,
+    operation::{Failure, Operation},
+    upgrade::Feature,
+};
+
+use super::Driver;
+
+impl Driver {
+    /// Passes an operation on if the cluster has the feature that it needs.
+    pub(super) fn enabled(&self, operation: Operation) -> Result<Operation, Failure> {
+        // The version never falls, so the lock that all workers share is not taken again.
+        if let Some(feature) = needed_feature(&operation).filter(|feature| feature.since() > self.version.get()) {
+            self.node.membership.check_enabled(feature)?;
+            self.version.set(feature.since());
+        }
+        Ok(operation)
+    }
+}
+
+fn needed_feature(operation: &Operation) -> Option<Feature> {
+    let is_typed = matches!(Condition::of(&operation.action), Some(Condition::Update { .. } | Condition::Touch));
+    (is_typed || operation.address.is_item()).then_some(Feature::DataTypes)
+}

@@ -1,0 +1,125 @@
+//! The steps for counters, sets, maps, groups, TTLs, codecs and the management of buckets.
+
+use quorate::{Bucket, Client, ConflictRule, Error, Stored};
+use serde_json::{Value, json};
+
+use super::{
+    Scenario,
+    calls::{Called, level, milliseconds},
+    pattern::{bytes, show},
+    results,
+};
+
+const RULES: [(&str, ConflictRule); 3] = [
+    ("siblings", ConflictRule::Siblings),
+    ("last-writer-wins", ConflictRule::LastWriterWins),
+    ("strong", ConflictRule::Strong),
+];
+
+impl Scenario<'_> {
+    /// A method of a counter, set or map.
+    pub(super) async fn data_type(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
+        self.check_call(step, &["key", "call", "by", "members", "field", "fields", "value", "count", "ttl_ms"])?;
+        let (bucket, key) = (self.with_defaults(bucket, step)?, bytes(&step["key"])?);
+        let (counter, set, map) = (bucket.counter(key.clone()), bucket.set(key.clone()), bucket.map(key));
+        let (by, field) = (step["by"].as_i64().unwrap_or(1), step["field"].as_str().unwrap_or_default());
+        let texts = |list: &str| step[list].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let stored = |stored: Result<Stored, Error>| stored.map(|stored| results::stored(&stored, &client.ring()));
+        Ok(match (name, step["call"].as_str().unwrap_or_default()) {
+            ("counter", "add") => stored(counter.add(by).await),
+            ("counter", "delete") => stored(counter.delete().await),
+            ("counter", "get") => counter.get().await.map(|total| value(json!(total))),
+            ("set", "add") => stored(set.add(texts("members")).await),
+            ("set", "remove") => stored(set.remove(texts("members")).await),
+            ("set", "delete") => stored(set.delete().await),
+            ("set", "get") => set.get().await.map(|members| value(json!(members))),
+            ("map", "put") => stored(map.put(field, &step["value"]).await),
+            ("map", "increment") => stored(map.increment(field, by).await),
+            ("map", "remove") => stored(map.remove(texts("fields")).await),
+            ("map", "delete") => stored(map.delete().await),
+            ("map", "get") => map.get().await.map(|fields| value(json!(Vec::from_iter(fields)))),
+            ("map", "top") => map.top(step["count"].as_u64().unwrap_or(0) as usize).await.map(|top| value(json!(top))),
+            (_, unknown) => return Err(format!("a {name} has no method {unknown}")),
+        })
+    }
+
+    pub(super) async fn touch(&self, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["key", "ttl_ms"])?;
+        let ttl = milliseconds(step, "ttl_ms").ok_or("ttl_ms is a number")?;
+        Ok(bucket.touch(bytes(&step["key"])?, ttl).await.map(|exists| json!({ "is": "exists", "exists": exists })))
+    }
+
+    /// A put or a `get_value` through a codec.
+    pub(super) async fn with_codec(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
+        self.check_call(step, &["key", "codec", "value"])?;
+        let (bucket, key) = (self.with_defaults(bucket, step)?, bytes(&step["key"])?);
+        let stored = match (name, step["codec"].as_str().unwrap_or_default()) {
+            ("get_value", "json") => return Ok(bucket.json::<Value>().get_value(key).await.map(|it| value(json!(it)))),
+            ("get_value", "text") => return Ok(bucket.text().get_value(key).await.map(|it| value(json!(it)))),
+            ("put", "json") => bucket.json::<Value>().put(key, &step["value"]).await,
+            ("put", "text") => bucket.text().put(key, &step["value"].as_str().unwrap_or_default().to_owned()).await,
+            (_, unknown) => return Err(format!("no codec is called {unknown}")),
+        };
+        Ok(stored.map(|stored| results::stored(&stored, &client.ring())))
+    }
+
+    pub(super) async fn list(&self, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["prefix", "start", "end", "after", "limit", "reverse", "values"])?;
+        let mut list = self.with_defaults(bucket, step)?.group(bytes(&step["group"])?).list();
+        for (name, given) in step.as_object().into_iter().flatten() {
+            list = match name.as_str() {
+                "prefix" => list.prefix(bytes(given)?),
+                "start" => list.start(bytes(given)?),
+                "end" => list.end(bytes(given)?),
+                "after" => list.after(&self.cursor(given)?),
+                "limit" => list.limit(given.as_u64().ok_or("limit is a number")? as usize),
+                "reverse" if given == true => list.reverse(),
+                "values" if given == true => list.values(),
+                _ => list,
+            };
+        }
+        Ok(list.await.map(|page| {
+            let keys: Vec<Value> = page.items.iter().map(|item| show(&item.key)).collect();
+            let values = page.items.iter().map(|item| Some(show(item.found.as_ref()?.value().ok()?)));
+            let shown =
+                json!({ "is": "page", "keys": keys, "values": Vec::from_iter(values), "more": page.next.is_some() });
+            self.save_cursor(step, page.next);
+            shown
+        }))
+    }
+
+    pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
+        self.check_call(step, &["conflict_rule"])?;
+        let done = |_| json!({ "is": "done" });
+        Ok(match name {
+            "ensure_bucket" => {
+                let mut ensure = client.ensure_bucket(bucket.name());
+                if let Some((_, rule)) = RULES.iter().find(|(name, _)| step["conflict_rule"] == *name) {
+                    ensure = ensure.conflict_rule(*rule);
+                }
+                level(step)?.into_iter().fold(ensure, |ensure, level| ensure.level(level)).await.map(drop).map(done)
+            }
+            "empty_bucket" => client.empty_bucket(bucket.name()).await.map(|count| value(json!(count))),
+            "drop_bucket" => client.drop_bucket(bucket.name()).await.map(done),
+            _ => client.buckets().await.map(|buckets| {
+                let own = buckets.iter().find(|info| info.name == bucket.name());
+                let rule = own.and_then(|own| RULES.iter().find(|(_, rule)| *rule == own.conflict_rule));
+                value(json!(rule.map(|(name, _)| name)))
+            }),
+        })
+    }
+
+    /// The token that a scan or a listing has saved under this name.
+    pub(super) fn cursor(&self, name: &Value) -> Result<String, String> {
+        let saved = self.cursors.lock().unwrap().get(name.as_str().unwrap_or_default()).cloned();
+        saved.ok_or_else(|| format!("no cursor was saved as {name}"))
+    }
+
+    pub(super) fn save_cursor(&self, step: &Value, cursor: Option<String>) {
+        self.cursors.lock().unwrap().extend(step["save"].as_str().map(str::to_owned).zip(cursor));
+    }
+}
+
+fn value(value: Value) -> Value {
+    json!({ "is": "value", "value": value })
+}

@@ -1,0 +1,118 @@
+//! Staged plans for the failpoints of counters, sets, maps, touches and groups. Each has only the operations and the faults
+//! that its mistake needs.
+
+use dynamo::{bug::Bug, crdt::update::Bounds};
+
+use crate::plan::{Extended, Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
+
+const ONE: Levels = Levels { one: 1, available: 0, quorum: 0, all: 0, explicit: 0 };
+const AVAILABLE: Levels = Levels { one: 0, available: 1, ..ONE };
+const QUORUM: Levels = Levels { one: 0, quorum: 1, ..ONE };
+
+/// Updates of counters, sets and maps that add, and nothing else.
+const ADDITIONS: Extended = Extended {
+    typed_keys: 2,
+    items: 0,
+    typed: 1_000,
+    removals: 0,
+    deletes: 0,
+    expiring: 0,
+    touches: 0,
+    listings: 0,
+    bounds: Bounds::DEFAULT,
+};
+
+/// Attempts that end with an unknown outcome, and replicas that miss them.
+const DOUBTS: &[(Fault, u32)] = &[(Fault::Loss, 100), (Fault::Stall, 100), (Fault::Isolate, 2_000)];
+
+/// `None` for the failpoints of other features.
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let (mut plan, mut extended) = (staged(seed), ADDITIONS);
+    let faults: &[(Fault, u32)] = match bug {
+        Bug::UpdateWithoutId | Bug::RetryAsFirstAttempt | Bug::LaneContinuesAfterRetry => DOUBTS,
+        Bug::PendingTwinsDropEachOther => {
+            (extended.typed_keys, plan.levels, plan.clients) = (1, Levels { one: 2, ..ONE }, 6);
+            (plan.think_ms, plan.timeout_ms) = (100, 1_000);
+            &[(Fault::Loss, 250), (Fault::Delay, 600)]
+        }
+        // Only a node that has stopped knows the first attempt, so no replica can have forgotten it.
+        Bug::MarksEvictedBeforeSettling => {
+            (extended.bounds.marks, plan.think_ms) = (2, 100);
+            &[(Fault::CommitFailure, 60)]
+        }
+        Bug::UpdateSentBeforeCommit => &[(Fault::CommitFailure, 30), (Fault::DiskFull, 2_000)],
+        Bug::NodeResendsUpdate => {
+            plan.levels = ONE;
+            &[(Fault::SlowDisk, 500), (Fault::Loss, 150), (Fault::Delay, 500)]
+        }
+        Bug::FallbackKeepsWriter => {
+            (plan.replicas, plan.levels) = (1, AVAILABLE);
+            &[(Fault::Crash, 1_500)]
+        }
+        // The damaged record has an update that no other owner has yet.
+        Bug::RebuildKeepsWriter => {
+            (extended.typed_keys, plan.timeout_ms, plan.clients, plan.repair.scrub_every_ms) = (1, 400, 2, 100);
+            (plan.nodes, plan.founders) = (3, 3);
+            &[(Fault::BitRot, 100), (Fault::Delay, 600)]
+        }
+        // A replica starts over, while another has extended what it takes for expired.
+        Bug::WriterNotReborn => {
+            (extended.expiring, extended.touches) = (700, 100);
+            plan.levels = Levels { one: 3, ..QUORUM };
+            &[(Fault::Isolate, 1_500), (Fault::Cut, 500)]
+        }
+        Bug::RemovedShareReturns | Bug::RemovedRetryForgotten => {
+            (extended.removals, plan.levels) = (100, Levels { one: 1, ..QUORUM });
+            DOUBTS
+        }
+        // At `quorum`, the coordinator of any write catches up with a majority first.
+        Bug::RemoveWithoutRead => {
+            (extended.removals, plan.levels) = (300, Levels { all: 1, explicit: 1, ..ONE });
+            &[(Fault::Loss, 150), (Fault::Delay, 300)]
+        }
+        Bug::UpdateTrustsOwnClock => {
+            (extended.expiring, plan.reaping.wrong_clock) = (1_000, Some((0, 3_600_000)));
+            &[(Fault::Crash, 2_000)]
+        }
+        Bug::TouchMints | Bug::TouchRevivesExpired | Bug::TouchCountsFallback => {
+            (extended.typed, extended.touches, plan.expiring, plan.mix.put) = (0, 400, 1_000, 2);
+            &[(Fault::Crash, 2_000)]
+        }
+        Bug::ListPassesCut
+        | Bug::EmptyPageEndsList
+        | Bug::ListIgnoresNames
+        | Bug::ListCountsUnreadable
+        | Bug::ItemsHaveOwnProperties => {
+            extended = Extended { typed: 0, items: 20, listings: 500, ..extended };
+            plan.mix = Mix { get: 1, put: 10, beside: 3, delete: 6, ..plan.mix };
+            if bug == Bug::ListCountsUnreadable {
+                (plan.think_ms, plan.repair.scrub_every_ms) = (100, 30_000);
+                &[(Fault::Delay, 400), (Fault::Loss, 100), (Fault::BitRot, 20)]
+            } else {
+                &[(Fault::Delay, 300), (Fault::BitRot, 100)]
+            }
+        }
+        _ => return None,
+    };
+    faults.iter().for_each(|(fault, rate)| plan.faults.set(*fault, *rate));
+    Some(Plan { keys: extended.typed_keys + extended.items + 2, extended: Some(extended), ..plan })
+}
+
+fn staged(seed: u64) -> Plan {
+    Plan {
+        nodes: 5,
+        founders: 5,
+        replicas: 3,
+        clients: 4,
+        operations: 200,
+        think_ms: 300,
+        timeout_ms: 2_000,
+        expiring: 0,
+        mix: Mix { get: 10, put: 10, beside: 0, over: 0, stale: 0, foreign: 0, delete: 1, delete_over: 0 },
+        levels: QUORUM,
+        limits: Limits::WIDE,
+        faults: Faults::NONE,
+        reaping: Reaping::OFF,
+        ..Plan::new(seed)
+    }
+}

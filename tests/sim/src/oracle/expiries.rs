@@ -1,0 +1,219 @@
+//! Touches: an expiry moves only to where a touch asked for it, and only while its value was live. Once a touch is
+//! acknowledged, every read of a majority sees the later expiry. That no touch undoes a delete follows from the invariants of
+//! versions, because it may mint none.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use dynamo::{
+    condition::Condition,
+    hlc,
+    operation::{Action, Consistency, Outcome, Sibling},
+    version::{Dot, Version},
+};
+
+use super::{Demand, KeyNumber, Oracle, Request};
+use crate::invariant::Invariant;
+
+/// The earliest and the latest expiry that a version may have in a reply; [`u64::MAX`] for never.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lifetime {
+    pub(super) low: u64,
+    pub(super) high: u64,
+}
+
+/// The expiries of one key. A version is named by its dot and its clock.
+#[derive(Debug, Default)]
+pub(super) struct Expiries {
+    /// Every touch that a node has received: that node's clock, and the expiry that it asks for.
+    touches: Vec<(u64, u64)>,
+    /// All expiries that copies of a version have had.
+    seen: HashMap<(Dot, u64), Vec<u64>>,
+    promises: Vec<Promise>,
+    /// By version: the latest expiry with which it was stripped.
+    pub(super) stripped: HashMap<Dot, u64>,
+    /// In a strong bucket: the highest clock on any disk.
+    latest: u64,
+}
+
+/// An acknowledged touch of one version. In a strong bucket, the clock alone names it.
+#[derive(Clone, Copy, Debug)]
+struct Promise {
+    dot: Option<Dot>,
+    clock: u64,
+    until: u64,
+    at_us: u64,
+}
+
+impl Lifetime {
+    pub(super) fn exactly(expires: u64) -> Self {
+        let end = if expires == 0 { u64::MAX } else { expires };
+        Self { low: end, high: end }
+    }
+}
+
+impl Request {
+    /// If it is a touch: the expiry that it asks for.
+    pub(super) fn touches_until(&self) -> Option<u64> {
+        let action = &self.operation.action;
+        let Action::Put { ttl_ms, .. } = action else { return None };
+        (Condition::of(action) == Some(Condition::Touch)).then(|| hlc::clock_of(self.wall_ms + ttl_ms))
+    }
+}
+
+impl Expiries {
+    /// Notes the expiry of a version's copy. Returns whether it is the first one, or one that a touch justifies.
+    pub(super) fn observe(&mut self, dot: Dot, clock: u64, expires: u64) -> bool {
+        let seen = self.seen.entry((dot, clock)).or_default();
+        if seen.contains(&expires) {
+            return true;
+        }
+        let extends =
+            |&(now, until): &(u64, u64)| until == expires && seen.iter().any(|old| (now + 1..until).contains(old));
+        let is_justified = seen.is_empty() || self.touches.iter().any(extends);
+        seen.push(expires);
+        is_justified
+    }
+}
+
+impl Oracle {
+    /// A request has arrived at a node. `is_clock_steady` unless the node's clock may jump.
+    pub fn arrived(&mut self, request: &Request, is_clock_steady: bool) {
+        let Some(until) = request.touches_until() else { return };
+        let key = self.number(&request.operation.address.store_key);
+        // A round of a strong bucket decides several requests by the clock of one, which may have arrived before a jump.
+        // Otherwise that clock differs from this one by rounding.
+        let now_ms = match (self.registers.is_some(), is_clock_steady) {
+            (false, _) => request.wall_ms,
+            (true, true) => request.wall_ms - 1,
+            (true, false) => 0,
+        };
+        self.keys[key].expiries.touches.push((hlc::clock_of(now_ms), until));
+    }
+
+    /// Whether a record has an extension that the other lacks.
+    pub fn is_touched_beyond(&self, key: KeyNumber, record: &Bytes, other: Option<&Bytes>) -> bool {
+        let truth = &self.keys[key];
+        let Some(object) = self.object(key, record).filter(|_| !truth.expiries.touches.is_empty()) else {
+            return false;
+        };
+        let other = other.and_then(|other| self.object(key, other)).unwrap_or_default();
+        object.live().any(|version| {
+            let first = truth.expiries.seen.get(&(version.dot, version.clock)).and_then(|seen| seen.first());
+            let is_behind = match other.versions.iter().find(|theirs| theirs.dot == version.dot) {
+                Some(theirs) => theirs.expires < version.expires,
+                None => !other.context.covers(version.dot),
+            };
+            first != Some(&version.expires) && is_behind
+        })
+    }
+
+    pub(super) fn check_expiry(&mut self, key: KeyNumber, version: &Version) {
+        if !self.keys[key].expiries.observe(version.dot, version.clock, version.expires) {
+            self.broken(Invariant::I16, || {
+                format!("no touch of a live value gave {version:?} of key {key} its expiry")
+            });
+        }
+    }
+
+    /// The expiries that the version with this dot may have for a read that began then.
+    pub(super) fn lifetime(&self, key: KeyNumber, number: usize, demand: &Demand, began_us: u64) -> Lifetime {
+        let (truth, minting) = (&self.keys[key], &self.keys[key].minted[number]);
+        let mut life = Lifetime::exactly(minting.expires);
+        if !truth.expiries.touches.is_empty() {
+            let seen = truth.expiries.seen.get(&(minting.dot, minting.clock)).into_iter().flatten();
+            life.high = seen.copied().fold(life.high, u64::max);
+            let is_bound = truth.ownership.must_meet(&self.demand(&Consistency::ATOMIC), demand) && self.is_whole(key);
+            let promises = truth.expiries.promises.iter().filter(|_| is_bound);
+            let promises = promises.filter(|promise| promise.dot == Some(minting.dot) && promise.at_us < began_us);
+            life.low = promises.map(|promise| promise.until).fold(life.low, u64::max);
+        }
+        life
+    }
+
+    /// Whether a version with at least this expiry may be stripped at some replica.
+    pub(super) fn may_be_stripped(&self, key: KeyNumber, number: usize, expires: u64) -> bool {
+        let truth = &self.keys[key];
+        truth.expiries.stripped.get(&truth.minted[number].dot).is_some_and(|stripped| *stripped >= expires)
+    }
+
+    /// Checks the expiries in a reply, given the versions that it must know. Those that a touch has found keep their new
+    /// expiry from now on.
+    pub(super) fn judge_expiries(
+        &mut self,
+        key: KeyNumber,
+        request: &Request,
+        lives: &[(usize, Lifetime)],
+        siblings: &[Sibling],
+    ) {
+        let (now, until) = (hlc::clock_of(request.wall_ms), request.touches_until());
+        let live = lives.iter().filter(|(_, life)| life.low > now);
+        for sibling in siblings {
+            let truth = &self.keys[key];
+            let shown = live.clone().filter(|(number, _)| truth.minted[*number].clock == sibling.clock);
+            // A joined state has the latest expiry of all. Plain values with one clock can't be told apart.
+            let least = match truth.states {
+                Some(_) => live.clone().map(|(_, life)| life.low).max(),
+                None if truth.minted.iter().filter(|minting| minting.clock == sibling.clock).count() > 1 => None,
+                None => shown.map(|(_, life)| life.low).min(),
+            };
+            self.check_shown_expiry(key, sibling, least.max(until));
+        }
+        if let Some(until) = until.filter(|_| !siblings.is_empty()) {
+            self.seen.touched += 1;
+            let truth = &mut self.keys[key];
+            for minting in live.map(|(number, _)| &truth.minted[*number]) {
+                let (dot, clock) = (Some(minting.dot), minting.clock);
+                truth.expiries.promises.push(Promise { dot, clock, until, at_us: self.now_us });
+            }
+        }
+    }
+
+    /// A record of a strong bucket is on a disk.
+    pub(super) fn note_register(&mut self, key: KeyNumber, record: &Bytes) {
+        for version in self.object(key, record).map(|object| object.versions).unwrap_or_default() {
+            self.check_expiry(key, &version);
+            self.keys[key].expiries.latest = self.keys[key].expiries.latest.max(version.clock);
+        }
+    }
+
+    /// Checks a reply of a strong bucket against the touches that were acknowledged before its request.
+    pub(super) fn judge_register_expiry(&mut self, request: &Request, outcome: &Outcome) {
+        let key = self.number(&request.operation.address.store_key);
+        let Expiries { promises, latest, .. } = &self.keys[key].expiries;
+        let promised = |clock: u64| {
+            let earlier =
+                promises.iter().filter(|promise| promise.clock == clock && promise.at_us < request.arrived_us);
+            earlier.map(|promise| promise.until).max()
+        };
+        match outcome {
+            Outcome::Found { siblings, .. } => {
+                let (until, Some(sibling)) = (request.touches_until(), siblings.first()) else { return };
+                self.check_shown_expiry(key, sibling, promised(sibling.clock).max(until));
+                self.seen.touched += u64::from(until.is_some());
+                let promise = until.map(|until| Promise { dot: None, clock: sibling.clock, until, at_us: self.now_us });
+                self.keys[key].expiries.promises.extend(promise);
+            }
+            Outcome::NotFound { .. } => {
+                // The coordinator's clock has advanced since the request arrived, and may run fast.
+                let now = hlc::clock_of(request.wall_ms + (self.now_us - request.arrived_us) / 800 + 2);
+                if promised(*latest).is_some_and(|until| until > now) {
+                    self.broken(Invariant::I16, || format!("key {key} has expired although a touch has extended it"));
+                }
+            }
+            Outcome::Stored { .. } | Outcome::Failed(_) => {}
+        }
+    }
+
+    fn check_shown_expiry(&mut self, key: KeyNumber, sibling: &Sibling, least: Option<u64>) {
+        if Some(Lifetime::exactly(sibling.expires).low) < least {
+            let expires = sibling.expires;
+            self.broken(Invariant::I16, || format!("a value of key {key} expires at {expires}, before {least:?}"));
+        }
+    }
+
+    /// Whether no operator has given up any of a key's writes.
+    pub(super) fn is_whole(&self, key: KeyNumber) -> bool {
+        !self.keys[key].was_bereft && self.keys[key].abandoned.is_empty()
+    }
+}

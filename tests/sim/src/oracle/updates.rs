@@ -1,0 +1,270 @@
+//! Counters, sets and maps: follows each call of an application into the update that the client sends for it, and checks
+//! every state that is minted or read against the model of [`super::states`].
+//!
+//! An update is a write like any other, so the other invariants cover its acknowledgement, its durability, and the reads
+//! and removals that must see it.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use dynamo::{
+    crdt::{
+        Kind, State, Value,
+        update::{Bounds, Change, Update},
+    },
+    hlc,
+    ident::OpId,
+    operation::{Action, Operation, Sibling},
+    record,
+    replica::{Minted, UpdateTerms, Write},
+    version::{EXPIRES_EMPTIED, Object, Version},
+};
+
+use super::{
+    ClientResult, Dots, Entitled, KeyNumber, OpNumber, Oracle, WriteStatus,
+    expiries::Lifetime,
+    states::{Applied, Attempt, Effects, History, States},
+};
+use crate::invariant::Invariant;
+
+/// Most versions that an update leaves: its own, and some of earlier lives.
+const VERSIONS_MAX: usize = 4;
+
+/// The calls of applications. Each makes one change.
+#[derive(Debug, Default)]
+pub(super) struct Calls {
+    calls: Vec<Call>,
+    /// By update: the calls that it carries.
+    carried: HashMap<OpNumber, Vec<usize>>,
+    /// By node: how often it has had a reason to take a new writer.
+    generations: HashMap<usize, u64>,
+}
+
+#[derive(Debug)]
+struct Call {
+    client: usize,
+    key: KeyNumber,
+    change: Change,
+    began_us: u64,
+    op: Option<OpNumber>,
+    result: Option<ClientResult>,
+}
+
+/// The replica that mints a version.
+#[derive(Clone, Copy, Debug)]
+pub struct Minter {
+    pub node: usize,
+    pub is_fallback: bool,
+}
+
+impl Oracle {
+    /// From now on, this key holds a counter, set or map.
+    pub fn declare(&mut self, key: KeyNumber, kind: Kind, bounds: Bounds) {
+        self.keys[key].states = Some(States::new(kind, bounds));
+    }
+
+    pub fn kind(&self, key: KeyNumber) -> Option<Kind> {
+        self.keys[key].states.as_ref().map(|states| states.kind)
+    }
+
+    /// A node has rebuilt a record or moved a partition.
+    pub fn may_take_writer(&mut self, node: usize) {
+        *self.calls.generations.entry(node).or_default() += 1;
+    }
+
+    /// Whether a client has asked for this change since then. Two such calls could not be told apart in an update.
+    pub fn has_called(&self, client: usize, key: KeyNumber, change: &Change, since_us: u64) -> bool {
+        self.call_of(client, key, change).is_some_and(|call| self.calls.calls[call].began_us >= since_us)
+    }
+
+    /// An application makes a call; returns its number.
+    pub fn called(&mut self, client: usize, key: KeyNumber, change: Change) -> usize {
+        self.calls.calls.push(Call { client, key, change, began_us: self.now_us, op: None, result: None });
+        self.calls.calls.len() - 1
+    }
+
+    /// A client sends an attempt of an update.
+    pub fn sent(&mut self, client: usize, operation: &Operation) {
+        let Action::Put { value, op_id, .. } = &operation.action else { return };
+        if self.by_op_id.contains_key(op_id) {
+            return;
+        }
+        let key = self.number(&operation.address.store_key);
+        let op = self.add_write(*op_id, operation, Some(value.clone()), Entitled::State);
+        let changes = Update::decode(value).map(|update| update.changes).unwrap_or_default();
+        self.seen.updates += 1;
+        self.seen.updates_combined += u64::from(changes.len() > 1);
+        let mut carried = Vec::new();
+        for change in changes {
+            let call = self.call_of(client, key, &change).filter(|call| !carried.contains(call));
+            let Some(call) = call else {
+                return self.broken(Invariant::I15, || format!("c{client} sends {change:?}, which no call asks for"));
+            };
+            carried.push(call);
+            // A call may move on to another update only if the first was refused.
+            if let Some(first) = self.calls.calls[call].op.replace(op) {
+                self.deny(first);
+            }
+            if self.calls.calls[call].result == Some(ClientResult::Denied) {
+                self.deny(op);
+            }
+        }
+        self.calls.carried.insert(op, carried);
+    }
+
+    /// A call has ended.
+    pub fn call_ended(&mut self, call: usize, result: ClientResult) {
+        self.calls.calls[call].result = Some(result);
+        let op = self.calls.calls[call].op;
+        if result == ClientResult::Stored && !op.is_some_and(|op| self.ops[op].acknowledged) {
+            let change = self.calls.calls[call].change.clone();
+            return self.broken(Invariant::I15, || format!("{change:?} succeeded, but no node has acknowledged it"));
+        }
+        let Some(op) = op else { return };
+        let has_ended = |call: &usize| self.calls.calls[*call].result.is_some();
+        if result == ClientResult::Denied {
+            self.deny(op);
+        } else if self.ops[op].status == WriteStatus::Open && self.calls.carried[&op].iter().all(has_ended) {
+            self.ops[op].status = WriteStatus::Unclear;
+        }
+    }
+
+    fn call_of(&self, client: usize, key: KeyNumber, change: &Change) -> Option<usize> {
+        self.calls.calls.iter().rposition(|call| (call.client, call.key, &call.change) == (client, key, change))
+    }
+
+    /// The mint that has made this record, for one that its replica withholds until the commit.
+    pub fn withheld(&mut self, key: KeyNumber, record: &Bytes) -> Option<Minted> {
+        let object = record::decode_of(&self.keys[key].address, record).ok()?;
+        let Some(version) = object.versions.iter().find(|version| !self.dots.contains_key(&version.dot)) else {
+            self.broken(Invariant::I5, || format!("a mint of key {key} has used no new dot"));
+            return None;
+        };
+        let (record, dot, clock) = (record.clone(), Some(version.dot), version.clock);
+        Some(Minted { record, dot, retried: false, clock, siblings: 0, seen: None, is_held: true })
+    }
+
+    /// Checks the version of an update, which has the dot with this number. Returns it, with the dots of the versions that
+    /// it has kept.
+    pub(super) fn updated(
+        &mut self,
+        (key, op, number): (KeyNumber, OpNumber, usize),
+        minter: Minter,
+        (write, terms): (&Write, &UpdateTerms),
+        (before, known): (&Object, &Dots),
+        minted: &Minted,
+    ) -> Option<(Version, Dots)> {
+        let after = self.object(key, &minted.record)?;
+        let version = after.versions.iter().find(|version| Some(version.dot) == minted.dot)?.clone();
+        let now = hlc::clock_of(write.wall_ms);
+        let is_live = |version: &&Version| !version.is_expired(now);
+        let mut lives = Vec::new();
+        for version in before.live() {
+            lives.push((*self.keys[key].numbers.get(&version.dot)?, Lifetime::exactly(version.expires)));
+        }
+        let history = self.history(key, &lives, now, known);
+        let generation = match minter.is_fallback {
+            true => version.dot.actor.0,
+            false => self.calls.generations.get(&minter.node).copied().unwrap_or(0),
+        };
+        let effects = Effects::of(&Update::decode(write.content.bytes()?)?.changes);
+        let (OpId { client: lane, .. }, clears) = (write.op_id, effects.clears);
+        let (is_retry, clock, node) = (terms.is_retry, version.clock, minter.node);
+        let attempt = Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone() };
+        let states = self.keys[key].states.as_mut()?;
+        let applied = states.add(number, attempt);
+        self.seen.updates_repeated += u64::from(applied == Applied::No);
+        self.seen.updates_forgotten += u64::from(applied == Applied::Maybe);
+        self.seen.updates_by_fallback += u64::from(minter.is_fallback);
+
+        let value = value_of(version.content.bytes()?, states.kind);
+        let latest = before.live().filter(is_live).map(|version| Lifetime::exactly(version.expires).low).max();
+        let is_expiry_right = match Lifetime::exactly(version.expires).low {
+            _ if value.is_none() => version.expires == EXPIRES_EMPTIED,
+            kept if Some(kept) == latest && (write.expires == 0 || applied != Applied::Yes) => true,
+            _ => version.expires == write.expires && (write.expires != 0 || states.check(&history, None).is_ok()),
+        };
+        let (history, bytes) = (states.history(number), version.content.len() as usize);
+        let (checked, bytes_max) = (states.check(&history, value.as_ref()), states.bytes_max(&history));
+        let kept: Vec<&Version> = after.versions.iter().filter(|other| other.dot != version.dot).collect();
+        let problem = match checked {
+            Err(problem) => Some(problem),
+            Ok(()) if !is_expiry_right => Some(format!("it expires at {}, after {latest:?}", version.expires)),
+            Ok(()) if bytes > bytes_max => Some(format!("it has {bytes} bytes, but needs at most {bytes_max}")),
+            Ok(()) if after.versions.len() > VERSIONS_MAX || kept.iter().any(is_live) => {
+                Some(format!("it leaves {} other versions", kept.len()))
+            }
+            // One clock does not decide that a key has expired, and that its content can be dropped.
+            Ok(()) => match &before.versions[..] {
+                [only] if kept.is_empty() && !clears && !is_live(&only) && self.is_within_ttl(key, only) => {
+                    Some("it drops a state that has expired by its coordinator's clock alone".to_owned())
+                }
+                _ => None,
+            },
+        };
+        if let Some(problem) = problem {
+            let text = self.text(op);
+            self.broken(Invariant::I15, || format!("n{node} mints {text}: {problem}"));
+        }
+        let kept = kept.iter().filter_map(|version| self.keys[key].numbers.get(&version.dot).copied()).collect();
+        Some((version, kept))
+    }
+
+    /// Checks what a read returns of a counter, set or map whose versions have these lifetimes.
+    pub(super) fn judge_state(
+        &mut self,
+        key: KeyNumber,
+        (lives, now): (&[(usize, Lifetime)], u64),
+        known: &Dots,
+        (shown, count): (Option<&[Sibling]>, usize),
+    ) {
+        let history = self.history(key, lives, now, known);
+        let Some(states) = &self.keys[key].states else { return };
+        let checked = match (shown, count) {
+            (_, 0) if lives.iter().all(|(_, life)| life.low <= now) => Ok(()),
+            (_, 0) => states.check(&history, None),
+            _ if lives.iter().all(|(_, life)| life.high <= now) => Err("it has expired or was deleted".to_owned()),
+            (None, 1) => Ok(()),
+            (Some([only]), _) => match value_of(&only.value, states.kind) {
+                Some(value) => states.check(&history, Some(&value)),
+                None => Err("it has no value".to_owned()),
+            },
+            _ => Err(format!("it has {count} siblings")),
+        };
+        if let Err(problem) = checked {
+            self.broken(Invariant::I15, || format!("a read of key {key}: {problem}"));
+        }
+    }
+
+    /// What the join of these versions includes. An expired one counts for nothing, or may count beside a live one.
+    fn history(&self, key: KeyNumber, lives: &[(usize, Lifetime)], now: u64, known: &Dots) -> History {
+        let (truth, mut history) = (&self.keys[key], History::default());
+        let Some(states) = &truth.states else { return history };
+        let may_live = lives.iter().any(|(_, life)| life.high > now);
+        for (number, life) in lives {
+            let own = states.history(*number);
+            if life.low > now || life.low == EXPIRES_EMPTIED {
+                history.unite(&own);
+            } else if may_live || life.high == EXPIRES_EMPTIED {
+                history.possible.unite(&own.possible);
+            }
+        }
+        // A plain delete knows nothing of states: a concurrent update may bring back any part of what it has deleted.
+        for delete in known.iter().map(|number| &truth.minted[number]).filter(|minting| minting.value.is_none()) {
+            history.sure.subtract(&delete.removes);
+        }
+        history
+    }
+
+    /// Whether an update gave this version a TTL that has not passed in real time.
+    fn is_within_ttl(&self, key: KeyNumber, version: &Version) -> bool {
+        let minting = self.keys[key].numbers.get(&version.dot).map(|number| &self.keys[key].minted[*number]);
+        let op = minting.filter(|_| version.content.bytes().is_some()).map(|minting| &self.ops[minting.op]);
+        version.expires != EXPIRES_EMPTIED && op.is_some_and(|op| self.now_us < op.began_us + 1_000 * op.ttl_ms)
+    }
+}
+
+/// `None` for an empty state, and for other bytes.
+fn value_of(bytes: &Bytes, kind: Kind) -> Option<Value> {
+    State::decode(bytes).filter(|state| state.kind().is_some()).map(|state| state.value(kind))
+}

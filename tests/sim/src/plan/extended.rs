@@ -1,0 +1,73 @@
+//! What only extended runs draw: counters, sets and maps, touches, and groups. The numbers are from a stream of their own, so
+//! other runs do not depend on them.
+
+use dynamo::crdt::update::Bounds;
+
+use super::{Fault, Plan};
+use crate::random::Random;
+
+const STREAM: u64 = 0xe87e;
+
+/// Fewer than in other runs, because every update rewrites a whole state.
+const OPERATIONS: u32 = 300;
+
+/// Rates are out of a thousand operations.
+#[derive(Clone, Copy, Debug)]
+pub struct Extended {
+    /// The first so many keys are counters, sets and maps, in turn.
+    pub typed_keys: usize,
+    /// The next so many are items of groups.
+    pub items: usize,
+    /// Operations on counters, sets and maps.
+    pub typed: u32,
+    /// Of those, the ones that remove or replace something.
+    pub removals: u32,
+    /// Of those, plain deletes.
+    pub deletes: u32,
+    /// Of the updates, the ones that set a TTL.
+    pub expiring: u32,
+    pub touches: u32,
+    /// How often a client starts a listing beside an operation.
+    pub listings: u32,
+    pub bounds: Bounds,
+}
+
+impl Plan {
+    /// This plan with all other kinds of operations. A strong bucket gains only touches.
+    #[must_use]
+    pub fn extend(mut self) -> Self {
+        let random = &mut Random::new(self.seed ^ STREAM);
+        let mut bound = |usual| if random.chance(250) { random.between(1, 4) as usize } else { usual };
+        let Bounds { marks, retries, resets } = Bounds::DEFAULT;
+        let bounds = Bounds { marks: bound(marks), retries: bound(retries), resets: bound(resets) };
+        let mut extended = Extended {
+            typed_keys: random.between(1, 3) as usize,
+            items: *random.pick(&[0, 8, 20]),
+            typed: *random.pick(&[200, 600, 900]),
+            removals: *random.pick(&[0, 30, 200]),
+            deletes: *random.pick(&[0, 0, 0, 20]),
+            expiring: *random.pick(&[0, 0, 100, 1_000]),
+            touches: *random.pick(&[0, 50, 200]),
+            listings: 100,
+            bounds,
+        };
+        if self.is_strong {
+            extended = Extended { typed_keys: 0, items: 0, typed: 0, touches: 200, ..extended };
+            (self.strong.has_numbers, self.expiring) = (true, 600);
+        } else {
+            self.keys = extended.typed_keys + extended.items + self.keys.min(4);
+            // Updates are combined only while one of their key is in flight.
+            self.strong.overlaps = random.chance(300);
+            // A state needs more room than a plain value. Tiny limits still refuse some updates.
+            self.limits.value_bytes_max *= 10;
+            self.limits.hint_bytes_max *= 4;
+            if extended.touches > 0 {
+                self.expiring = self.expiring.max(*random.pick(&[200, 800]));
+            }
+            if random.chance(300) {
+                self.faults.set(Fault::Stall, random.between(5, 100) as u32);
+            }
+        }
+        Self { extended: Some(extended), operations: OPERATIONS, ..self }
+    }
+}

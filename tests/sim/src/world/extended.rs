@@ -1,0 +1,115 @@
+//! The operations of extended runs: updates and reads of counters, sets and maps, and touches.
+
+use bytes::Bytes;
+use dynamo::{
+    condition::Condition,
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
+    ident::OpId,
+    operation::{Action, Basis, Consistency, Operation},
+};
+
+use super::World;
+use crate::plan::Extended;
+
+/// Members of a set, and fields of a map: few, so that changes of one meet.
+const MEMBERS: u64 = 6;
+const FIELDS: u64 = 3;
+
+/// Amounts are below this: large enough to identify an increment in a sum, and small enough never to overflow.
+const AMOUNT_END: u64 = 1 << 40;
+
+const TTL_MS_MAX: u64 = 20_000;
+
+impl World {
+    /// Tells the oracle which keys are counters, sets and maps.
+    pub(super) fn declare_kinds(&mut self) {
+        let Some(Extended { typed_keys, bounds, .. }) = self.plan.extended else { return };
+        for key in 0..typed_keys {
+            let kind = [Kind::Counter, Kind::Map, Kind::Set][(self.plan.seed as usize + key) % 3];
+            self.oracle.declare(key, kind, bounds);
+        }
+    }
+
+    pub(super) fn draw_extended(&mut self, client: usize, extended: &Extended) -> (Operation, bool) {
+        if extended.items > 0 && self.random.chance(extended.listings) {
+            self.begin_listing(client, extended.items);
+        }
+        let key = match self.random.chance(extended.typed) {
+            true => self.random.index(extended.typed_keys),
+            false => extended.typed_keys + self.random.index(self.plan.keys - extended.typed_keys),
+        };
+        let (action, is_forged) = match self.oracle.kind(key) {
+            _ if self.random.chance(extended.touches) => {
+                let ttl_ms = self.random.between(1, TTL_MS_MAX);
+                (self.conditional(client, Condition::Touch, Bytes::new(), ttl_ms), false)
+            }
+            _ if self.plan.is_strong => return (self.draw_number(client), false),
+            Some(kind) => (self.draw_typed(client, (key, kind), extended), false),
+            None => self.draw_action(client, key),
+        };
+        let consistency = if self.plan.is_strong { Consistency::default() } else { self.draw_consistency() };
+        (Operation { address: self.oracle.address(key).clone(), consistency, action }, is_forged)
+    }
+
+    fn draw_typed(&mut self, client: usize, (key, kind): (usize, Kind), extended: &Extended) -> Action {
+        if self.random.chance(extended.deletes) {
+            return self.delete(client, Basis::Local);
+        }
+        let change = self.draw_change(kind, extended);
+        // A combined update lasts until the deadline of its last call.
+        let since_us = self.now_us.saturating_sub(2_100 * self.plan.timeout_ms);
+        if self.random.chance(250) || self.oracle.has_called(client, key, &change, since_us) {
+            return Action::Get { without_values: false };
+        }
+        // Few different TTLs, because only updates with the same one are combined.
+        let ttl_ms =
+            if self.random.chance(extended.expiring) { *self.random.pick(&[500, 4_000, TTL_MS_MAX]) } else { 0 };
+        let update = Update { kind, changes: vec![change] };
+        self.conditional(client, Condition::Update { is_retry: false }, update.encode(), ttl_ms)
+    }
+
+    fn draw_change(&mut self, kind: Kind, extended: &Extended) -> Change {
+        let name = Bytes::from(match kind {
+            Kind::Counter => String::new(),
+            Kind::Set => format!("m{}", self.random.below(MEMBERS)),
+            Kind::Map => format!("f{}", self.random.below(FIELDS)),
+        });
+        let amount = self.random.below(AMOUNT_END) as i64 - AMOUNT_END as i64 / 4;
+        match (kind, self.random.chance(extended.removals).then(|| self.random.below(5))) {
+            (Kind::Set, None) => Change::Add(name),
+            (Kind::Counter | Kind::Map, None) => Change::Increment(name, amount),
+            (Kind::Counter, Some(_)) | (_, Some(0)) => Change::Clear,
+            (Kind::Map, Some(1 | 2)) => Change::Put(name, amount.to_string().into()),
+            (Kind::Set | Kind::Map, Some(_)) => Change::Remove(name),
+        }
+    }
+
+    /// The client's engine chooses the operation id of an update.
+    fn conditional(&mut self, client: usize, condition: Condition, value: Bytes, ttl_ms: u64) -> Action {
+        let op_id = if condition == Condition::Touch { self.op_id(client) } else { OpId::NONE };
+        let (basis, seen_clock) = (Basis::Context(condition.context()), self.clients[client].seen_clock);
+        Action::Put { value, hash: None, basis, op_id, seen_clock, ttl_ms }
+    }
+}
+
+/// The one change of an application's update.
+pub(super) fn change_of(action: &Action) -> Option<Change> {
+    let Action::Put { value, .. } = action else { return None };
+    Update::decode(value).filter(|_| Condition::is_update(action))?.changes.pop()
+}
+
+/// A touch or an update, for the event log.
+pub(super) fn outline(action: &Action) -> Option<String> {
+    let Action::Put { value, op_id: OpId { client, sequence }, ttl_ms, .. } = action else { return None };
+    match Condition::of(action)? {
+        Condition::Touch => Some(format!("touch for {ttl_ms} ms")),
+        Condition::Update { is_retry } => {
+            let (changes, lane) = (Update::decode(value)?.changes, *client as u16);
+            Some(format!("update {lane:x}/{sequence} {changes:?} ttl={ttl_ms} retry={is_retry}"))
+        }
+        Condition::Absent(_) | Condition::Increment(_) => None,
+    }
+}

@@ -1,0 +1,191 @@
+//! Clients that list groups at `quorum`, page by page. Owners select and clients merge with the real code, and the merged
+//! items are read through the client's engine. Only the calls to the owners are the simulator's own: it asks all of them, and
+//! gives up a listing that no majority answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use dynamo::{
+    group::{Merge, Merged, OwnerList, Query, Selection},
+    hlc,
+    ident::GROUP_BITS,
+    layout::Level,
+    operation::{Action, Consistency, Operation, Outcome, Reply},
+};
+use quorate::Error;
+
+use super::{
+    BUCKET_LWW, World,
+    queue::{Body, Party},
+    ring::number,
+};
+use crate::{invariant::Invariant, oracle::KeyNumber, plan::Plan};
+
+/// Buckets and names of groups. The ids of the first two begin with the same 32 bits.
+const GROUPS: [(&str, &str); 4] =
+    [("default", "user 24733"), ("default", "user 70552"), ("default", "user 24733"), (BUCKET_LWW, "user 24733")];
+
+/// The page that a client is listing.
+#[derive(Debug)]
+pub(super) struct Listing {
+    query: Query,
+    /// Also identifies its calls.
+    began_us: u64,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Merging { merge: Merge, needed: usize },
+    Reading { merged: Merged, reads: BTreeMap<u64, KeyNumber>, found: BTreeSet<KeyNumber>, has_failed: bool },
+}
+
+/// The bucket, group and sort key of a key that is an item.
+pub(super) fn item_of(plan: &Plan, key: KeyNumber) -> Option<(&'static str, &'static str, Bytes)> {
+    let extended = plan.extended?;
+    let item = key.checked_sub(extended.typed_keys).filter(|item| *item < extended.items)?;
+    let (bucket, group) = GROUPS[item % GROUPS.len()];
+    // Some sort keys are prefixes of others.
+    Some((bucket, group, item.to_string().into()))
+}
+
+impl Listing {
+    /// Whether it waits for the read with this token.
+    pub(super) fn reads(&self, token: u64) -> bool {
+        matches!(&self.stage, Stage::Reading { reads, .. } if reads.contains_key(&token))
+    }
+}
+
+impl World {
+    pub(super) fn begin_listing(&mut self, client: usize, items: usize) {
+        let is_busy = |other: &Listing| other.began_us == self.now_us || matches!(other.stage, Stage::Reading { .. });
+        if self.clients[client].listing.as_ref().is_some_and(is_busy) {
+            return;
+        }
+        let random = &mut self.random;
+        let (bucket, group) = *random.pick(&GROUPS);
+        let mut bound =
+            || Bytes::from(if random.chance(200) { random.index(items).to_string() } else { String::new() });
+        let (start, end) = (bound(), bound());
+        let (reverse, limit) = (random.chance(500), *random.pick(&[1, 2, 3, 100]));
+        self.begin_page(client, Query { bucket: bucket.to_owned(), group: group.into(), start, end, reverse, limit });
+    }
+
+    fn begin_page(&mut self, client: usize, query: Query) {
+        self.trace.line(self.now_us, || format!("c{client} lists {query:?}"));
+        let layout = self.clients[client].machine.layout();
+        let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
+        let owners: Vec<usize> =
+            owners.filter_map(|owner| layout.member(owner)).map(|owner| number(owner.id)).collect();
+        let (epoch, began_us) = (layout.epoch, self.now_us);
+        for &owner in &owners {
+            self.send(self.plan.nodes + client, owner, 0, Body::AskList { began_us, epoch, query: query.clone() });
+        }
+        let stage = Stage::Merging { merge: Merge::new(&query), needed: owners.len() / 2 + 1 };
+        self.clients[client].listing = Some(Listing { query, began_us, stage });
+    }
+
+    /// An owner answers if it has the whole partition, and the client counts its quorum among the same owners.
+    pub(super) fn serve_list(&mut self, node: usize, client: Party, (began_us, epoch): (u64, u64), query: Query) {
+        let (state, store_key) = (&self.nodes[node], query.any_address().store_key);
+        let layout = state.ring.newest();
+        let partition = layout.partition(&store_key.id());
+        let me = self.position(node, node).filter(|me| layout.owners(partition).any(|owner| owner == *me));
+        let row =
+            state.disk.row_of(&store_key, layout.partition_bits).filter(|row| row.view.bits == layout.partition_bits);
+        if !layout.has_same_owners_at(partition, epoch) {
+            return self.serve_client_layout(node, client);
+        }
+        if !me.zip(row).is_some_and(|(me, row)| row.status().is_complete(me, &state.ring)) {
+            return;
+        }
+        let prefix = query.prefix();
+        let mut selection = Selection::new(query, hlc::clock_of(state.wall_ms(self.now_us)));
+        for (store_key, record) in state.disk.records.iter().filter(|(key, _)| key.id().prefix(GROUP_BITS) == prefix) {
+            selection.offer(store_key, record).expect("groups are small");
+        }
+        self.send(node, client, 0, Body::AnswerList { began_us, list: selection.finish() });
+    }
+
+    pub(super) fn hear_list(&mut self, client: usize, began_us: u64, list: OwnerList) {
+        let listing = self.clients[client].listing.as_mut().filter(|listing| listing.began_us == began_us);
+        let Some(Listing { query, stage: Stage::Merging { merge, needed }, .. }) = listing else { return };
+        merge.add(list);
+        if merge.lists() < *needed || !self.is_stormy {
+            return;
+        }
+        let (merged, query) = (std::mem::replace(merge, Merge::new(query)).finish(), query.clone());
+        let (items, mut reads) = (self.items_in(&query), BTreeMap::new());
+        // At the level `one` these would be the page, without a read.
+        let mut allowed = items.iter();
+        for item in &merged.items {
+            let Some((_, key)) = allowed.find(|(sort_key, _)| *sort_key == item.sort_key) else {
+                let problem = || format!("{item:?} is out of order in {merged:?}, or is no item of {query:?}");
+                return self.oracle.broken(Invariant::I17, problem);
+            };
+            let (address, action) = (query.address(item.sort_key.clone()), Action::Get { without_values: false });
+            let consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
+            let read = Operation { address, consistency, action };
+            reads.insert(self.submit_operation(client, read, false, self.plan.timeout_ms), *key);
+        }
+        let stage = Stage::Reading { merged, reads, found: BTreeSet::new(), has_failed: false };
+        self.clients[client].listing = Some(Listing { query, began_us, stage });
+        self.end_page(client);
+    }
+
+    /// A read has ended. Returns whether it was part of a listing.
+    pub(super) fn hear_item(&mut self, client: usize, token: u64, result: &Result<Reply, Error>) -> bool {
+        let stage = self.clients[client].listing.as_mut().map(|listing| &mut listing.stage);
+        let Some(Stage::Reading { reads, found, has_failed, .. }) = stage else { return false };
+        let Some(key) = reads.remove(&token) else { return false };
+        found.extend(matches!(result, Ok(Reply { outcome: Outcome::Found { .. }, .. })).then_some(key));
+        *has_failed |= result.is_err();
+        self.end_page(client);
+        true
+    }
+
+    /// Once all its items were read, checks a page and begins the next.
+    fn end_page(&mut self, client: usize) {
+        let is_read =
+            |listing: &mut Listing| matches!(&listing.stage, Stage::Reading { reads, .. } if reads.is_empty());
+        let listing = self.clients[client].listing.take_if(is_read);
+        let Some(Listing { mut query, began_us, stage: Stage::Reading { merged, found, has_failed: false, .. } }) =
+            listing
+        else {
+            return;
+        };
+        let (items, next) = (self.items_in(&query), merged.next(found.len()));
+        self.figures.sometimes.pages += 1;
+        self.figures.sometimes.pages_empty += u64::from(found.is_empty() && next.is_some());
+        let (covered, rest) = items
+            .split_at(items.iter().position(|(key, _)| Some(key) == next.as_ref()).map_or(items.len(), |at| at + 1));
+        let missing =
+            covered.iter().find(|(_, key)| !found.contains(key) && self.oracle.must_be_listed(*key, began_us));
+        if let Some((sort_key, key)) = missing {
+            self.oracle
+                .broken(Invariant::I17, || format!("{sort_key:?} (key {key}) is missing: {merged:?} of {query:?}"));
+        }
+        if let Some(last) = next.filter(|_| self.is_stormy) {
+            query.resume_after(&last);
+            if self.items_in(&query) != rest {
+                self.oracle.broken(Invariant::I17, || format!("{query:?} does not continue after {last:?}"));
+            }
+            self.begin_page(client, query);
+        }
+    }
+
+    /// All keys of the run in the range of a query, in its order, with their sort keys.
+    fn items_in(&self, query: &Query) -> Vec<(Bytes, KeyNumber)> {
+        let item = |key| {
+            let (bucket, group, sort_key) = item_of(&self.plan, key)?;
+            let is_in_range = sort_key >= query.start && (query.end.is_empty() || sort_key < query.end);
+            (bucket == query.bucket && group == query.group && is_in_range).then_some((sort_key, key))
+        };
+        let mut items: Vec<(Bytes, KeyNumber)> = (0..self.plan.keys).filter_map(item).collect();
+        items.sort();
+        if query.reverse {
+            items.reverse();
+        }
+        items
+    }
+}
