@@ -59,6 +59,12 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Deletes the keys of a bucket in this node's partitions, and reports the progress.
   compact @24 (request :JsonRequest) -> (reply :JsonReply);
   # Returns the free space in this node's data files to the file system, and reports the progress.
+  backups @25 (request :JsonRequest) -> (reply :JsonReply);
+  # The cluster's backup history; begins or finishes a restore, on request (server/src/backup_report.rs).
+  exportRecords @26 (request :ExportRequest) -> (reply :ExportReply);
+  # A page of this node's records, from a partition that it owns completely.
+  importRecords @27 (request :ImportRequest) -> (reply :ImportReply);
+  # Durably merges records into this node's replicas. Only during a restore.
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {
@@ -639,4 +645,45 @@ struct HotKeysReply @0x80f15bdf26e7fa21 {
   keys @3 :List(HotKey);
   # At most 100, those with most operations first.
   buckets @4 :List(HotKey);
+}
+
+struct ExportRequest @0xd41b7e92c6a3f058 {
+  header @0 :Common.RequestHeader;
+  epoch @1 :UInt64;
+  # The partition must have the same owners as in the layout of this epoch.
+  after @2 :Data;
+  last @3 :Data;
+  # Store keys, 32 bytes each. `after` is exclusive, `last` inclusive.
+  known @4 :Data;
+  # Records whose bytes the caller does not need, ascending: the first 8 bytes of the store key, then `digest`, big-endian.
+}
+
+struct ExportedRecord @0xb86c20f5d9e7143a {
+  storeKey @0 :Data;
+  digest @1 :UInt64;
+  # The low 64 bits of the record's digest.
+  record @2 :Data;
+  # Absent if it is known.
+}
+
+struct ExportReply @0xe59a3d07b1c48f62 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
+  records @2 :List(ExportedRecord);
+  last @3 :Data;
+  # The page has every record up to this store key.
+  floorClock @4 :UInt64;
+  # The highest clock of the partition's reaped strong keys.
+}
+
+struct ImportRequest @0x9c73f1a8e0526bd4 {
+  header @0 :Common.RequestHeader;
+  epoch @1 :UInt64;
+  # As in `ExportRequest`.
+  records @2 :List(Data);
+}
+
+struct ImportReply @0xa2e84b6f37d0c195 {
+  header @0 :Common.ReplyHeader;
+  error @1 :Common.Error;
 }

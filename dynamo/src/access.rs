@@ -242,6 +242,14 @@ impl User {
         user
     }
 
+    /// The entries that grant everything that the user has.
+    fn grants(&self, stamp: Stamp) -> impl Iterator<Item = (Grant, Entry<u64>)> {
+        let rights = self.rights.iter().map(|right| (Grant::Right(right.clone()), 0));
+        let all = rights.chain(self.tokens.iter().map(|token| (Grant::Token(token.hash), token.expires_ms)));
+        let all = all.chain(self.is_token_only.then_some((Grant::TokenOnly, 0)));
+        all.map(move |(grant, expires)| (grant, Entry { stamp, value: Some(expires) }))
+    }
+
     fn change(&mut self, change: UserChange) -> Result<(), AccessError> {
         change.rights().try_for_each(Right::check)?;
         self.rights.retain(|right| !change.revoke.contains(right));
@@ -481,6 +489,27 @@ impl AccessTable {
         self.list_users();
     }
 
+    /// Creates the users and bucket limits of a backup, except those that exist here. They count as new changes, so no
+    /// earlier removal hides them.
+    pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
+        let (stamp, mut table) = (self.next_stamp(wall_ms, node), self.clone());
+        table.keep_rescued(stamp);
+        for (name, user) in backup.users().filter(|(name, _)| self.user(name).is_none()) {
+            let limits = Entry { stamp, value: Some(user.limits) };
+            table.accounts.insert(name.into(), Account { since: stamp, limits, grants: user.grants(stamp).collect() });
+        }
+        for (name, limits) in backup.limited_buckets().filter(|(name, _)| self.bucket_limits(name) == Limits::default())
+        {
+            table.buckets.insert(name.into(), Entry { stamp, value: Some(limits) });
+        }
+        if table.accounts.len().max(table.buckets.len()) > ENTRIES_MAX {
+            return Err(AccessError::TooMany);
+        }
+        *self = table;
+        self.list_users();
+        Ok(())
+    }
+
     fn list_users(&mut self) {
         let users = self.accounts.iter().filter_map(|(name, account)| Some((name.clone(), account.user()?)));
         self.users = users.collect();
@@ -506,10 +535,7 @@ impl AccessTable {
                 continue;
             }
             account.limits = Entry { stamp, value: Some(user.limits) };
-            let rights = user.rights.iter().map(|right| (Grant::Right(right.clone()), 0));
-            let all = rights.chain(user.tokens.iter().map(|token| (Grant::Token(token.hash), token.expires_ms)));
-            let all = all.chain(user.is_token_only.then_some((Grant::TokenOnly, 0)));
-            account.grants.extend(all.map(|(grant, expires)| (grant, Entry { stamp, value: Some(expires) })));
+            account.grants.extend(user.grants(stamp));
         }
     }
 

@@ -86,6 +86,23 @@ impl StoreKey {
         u64::from_be_bytes(first)
     }
 
+    /// The greatest key that shares its first `bits` bits, at most 64, with `position`.
+    pub fn last_with(position: u64, bits: u8) -> Self {
+        let mut key = [u8::MAX; 32];
+        key[..8].copy_from_slice(&(position | u64::MAX.unbounded_shr(bits.into())).to_be_bytes());
+        Self(key)
+    }
+
+    /// The next key; the greatest key is its own successor.
+    #[must_use]
+    pub fn successor(mut self) -> Self {
+        if let Some(at) = self.0.iter().rposition(|byte| *byte != u8::MAX) {
+            self.0[at] += 1;
+            self.0[at + 1..].fill(0);
+        }
+        self
+    }
+
     /// A 64-bit number that seeds checksums with this key, so that a record copied to another key does not verify there.
     pub fn seed(&self) -> u64 {
         let mut seed = [0; 8];

@@ -29,6 +29,8 @@ pub enum Feature {
     Stamps,
     /// Users who must show a token: older nodes can't read a table that has one.
     TokenOnlyUsers,
+    /// Restores and the backup history: older nodes would serve clients from partial data.
+    Restores,
     /// Reaping by audits: older nodes send no marks, and would undo stripping.
     Reaping,
     /// Counters, sets, maps, groups and `touch`: older nodes refuse their operations and their records.
@@ -85,7 +87,9 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes => ClusterVersion::SETTINGS,
+            Self::Restores | Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes => {
+                ClusterVersion::SETTINGS
+            }
         }
     }
 }
@@ -145,6 +149,7 @@ impl fmt::Display for Feature {
         formatter.write_str(match self {
             Self::StrongBuckets => "strong buckets",
             Self::Users => "users and limits",
+            Self::Restores => "restores and the backup history",
             Self::Stamps => "stamped writes",
             Self::Reaping => "reaping audits",
             Self::TokenOnlyUsers => "token-only users",

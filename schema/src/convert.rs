@@ -21,6 +21,7 @@ mod moves;
 mod operation;
 mod peer;
 mod reap;
+mod records;
 mod reply;
 mod ring;
 mod status;
@@ -50,7 +51,7 @@ pub use changes::{
 pub use failure::{decode_failure, decode_optional_failure, encode_failure, error_code};
 pub use header::{ReplyHeader, RequestHeader};
 pub use hello::{HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role, decode_positions, encode_positions};
-pub use json::{JsonMethod, decode_json_reply, decode_json_request, encode_json_reply};
+pub use json::{JsonMethod, decode_json_reply, decode_json_request, decode_long_json_request, encode_json_reply};
 pub use layout::{
     LAYOUT_PIECE_BYTES, LayoutPiece, LayoutRequest, STAGED_BYTES_MAX, StageReply, decode_stage, encode_stage,
 };
@@ -66,6 +67,10 @@ pub use peer::{
     decode_peer_operations, decode_peer_results, encode_peer_operations, encode_peer_results, peer_operation_bytes,
 };
 pub use reap::{decode_audit_reply, decode_audit_request, encode_audit_reply, encode_audit_request};
+pub use records::{
+    ExportPage, ExportRequest, ExportedRecord, RECORDS_MAX, RecordId, decode_import, decode_imported, encode_import,
+    encode_imported,
+};
 pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};
 pub use status::{

@@ -288,6 +288,20 @@ impl Node {
         admin_call!(self, finalize_upgrade_request => convert::decode_finalized)
     }
 
+    /// Returns a page of the node's records. For `quorate backup`.
+    #[doc(hidden)]
+    pub async fn export_records(&self, request: convert::ExportRequest) -> Result<convert::ExportPage, Error> {
+        admin_call!(self, export_records_request => convert::ExportPage::decode, |wire| request.encode(wire))
+    }
+
+    /// Merges records into the node's replicas during a restore. For `quorate backup`.
+    #[doc(hidden)]
+    pub async fn import_records(&self, epoch: u64, records: Vec<Bytes>) -> Result<(), Error> {
+        admin_call!(self, import_records_request => convert::decode_imported, |wire| {
+            convert::encode_import(wire, epoch, &records)
+        })
+    }
+
     /// Calls an administrative method whose request and reply are JSON. For the `quorate` command.
     #[doc(hidden)]
     pub async fn call_json(&self, method: JsonMethod, json: Vec<u8>) -> Result<Vec<u8>, Error> {
@@ -297,6 +311,7 @@ impl Node {
             };
         }
         match method {
+            JsonMethod::Backups => call!(backups_request),
             JsonMethod::Reaping => call!(reaping_request),
             JsonMethod::Settings => call!(settings_request),
             JsonMethod::BucketUsage => call!(bucket_usage_request),

@@ -195,6 +195,11 @@ impl Access {
         snapshot.table.users().filter(|(_, user)| user.is_token_only).map(|(name, _)| name.to_owned()).collect()
     }
 
+    /// Adds the users and limits of a backup. Blocks until that is durable.
+    pub(crate) fn restore(&self, backup: &AccessTable) -> Result<(), Failure> {
+        self.change(|table| table.restore(backup, wall_ms(), self.me).map_err(refused))
+    }
+
     /// Remembers who committed a layout. If it can't be stored, only the name in the history is lost.
     pub(crate) fn note_commit(&self, epoch: u64, user: &str) {
         let noted = self.change(|table| {

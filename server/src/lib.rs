@@ -10,6 +10,7 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
+pub mod backup_report;
 mod buckets;
 pub mod certificates;
 mod clock;

@@ -26,6 +26,7 @@ pub(crate) use self::{
     latency::{Distribution, LatencyHistogram},
     reading::read_all,
 };
+pub(crate) use spread::compare_users;
 
 use self::driver::Driver;
 use crate::{

@@ -13,6 +13,7 @@ use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
 
 use crate::{
     access::Stored,
+    backup_report::BackupHistory,
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
@@ -58,6 +59,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_peers(node, &known, &hints));
     metrics.extend(about_store(node, &store));
     metrics.extend(about_stored_limits(node));
+    metrics.extend(about_backups(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(about_reaping(node, &known));
     metrics.extend(COUNTED.iter().map(|(counter, name, help)| {
@@ -360,6 +362,19 @@ fn about_maintenance(node: &NodeParts, hints: &HintStatus) -> Vec<Metric> {
         Metric::counter("quorate_hints_kept", "Hints stored for other nodes", hints.kept as f64),
         Metric::counter("quorate_hints_delivered", "Hints delivered to their owners", hints.delivered as f64),
         Metric::counter("quorate_hints_refused", "Hints refused by this node", hints.refused as f64),
+    ]
+}
+
+fn about_backups(node: &NodeParts) -> [Metric; 2] {
+    let history = BackupHistory::of(&node.membership.settings());
+    let age_ms = history.backups.first().map(|backup| crate::clock::wall_ms().saturating_sub(backup.started_ms));
+    [
+        Metric {
+            name: "quorate_backup_age_seconds",
+            help: "Time since the last successful backup began; absent before the first backup",
+            values: Values::Gauge(age_ms.map(|ms| (Vec::new(), ms as f64 / 1e3)).into_iter().collect()),
+        },
+        Metric::gauge("quorate_restoring", "Whether a backup is being restored", yes(history.restoring.is_some())),
     ]
 }
 

@@ -3,6 +3,7 @@
 mod cli {
     mod arguments;
     mod auth;
+    mod backup;
     mod bucket;
     mod bucket_contents;
     mod certificates;

@@ -140,6 +140,29 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "tokio",
         ],
     ),
+    // A client of the cluster. Only this crate talks to backup storage.
+    (
+        "server/backup",
+        &[
+            "base64",
+            "blake3",
+            "bytes",
+            "chacha20poly1305",
+            "flate2",
+            "futures-util",
+            "getrandom",
+            "object_store",
+            "quorate",
+            "quorate-admin",
+            "quorate-dynamo",
+            "quorate-schema",
+            "serde",
+            "serde_json",
+            "time",
+            "tokio",
+            "tokio-rustls",
+        ],
+    ),
     // No argument parser and no terminal.
     (
         "server/http",
@@ -274,6 +297,7 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("release", 0),
     ("signals", 0),
     ("units", 0),
+    ("backup_report", 1),
     ("compact_report", 1),
     ("config", 1),
     ("upgrade_state", 1),

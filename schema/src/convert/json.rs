@@ -12,6 +12,7 @@ const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// The methods of `Admin` that take and return JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JsonMethod {
+    Backups,
     Reaping,
     Settings,
     BucketUsage,
@@ -21,6 +22,11 @@ pub enum JsonMethod {
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {
     bounded_data("json", wire.get_json(), REQUEST_BYTES_MAX)
+}
+
+/// For a request of an operator that may carry all users. Only the frame size limits it.
+pub fn decode_long_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {
+    bounded_data("json", wire.get_json(), usize::MAX)
 }
 
 pub fn encode_json_reply(result: &Result<Vec<u8>, Failure>, header: &ReplyHeader, mut wire: json_reply::Builder<'_>) {

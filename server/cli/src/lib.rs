@@ -3,6 +3,7 @@
 
 pub mod arguments;
 pub mod auth;
+pub mod backup;
 pub mod bench;
 pub mod bucket;
 pub mod certs;
@@ -84,6 +85,9 @@ Examples:
     /// List, configure, limit and empty buckets.
     #[command(subcommand)]
     Bucket(bucket::Bucket),
+    /// Back up a running cluster to a folder or S3, and restore it.
+    #[command(subcommand, after_help = backup::HELP)]
+    Backup(backup::Backup),
     /// Create TLS certificates.
     #[command(subcommand)]
     Certs(certs::Certs),
@@ -129,6 +133,7 @@ impl Cli {
             Command::Kv(kv) => conclude(kv.run()),
             Command::Ring(ring) => conclude(ring.run()),
             Command::Bucket(bucket) => conclude(bucket.run()),
+            Command::Backup(backup) => conclude(backup.run()),
             Command::Certs(certs) => conclude(certs.run()),
             Command::Auth(auth) => conclude(auth.run()),
             Command::Clients(clients) => conclude(clients.run()),

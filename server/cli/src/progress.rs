@@ -28,6 +28,8 @@ pub struct Progress {
 pub enum Unit {
     Bytes,
     Partitions,
+    /// Parts of a total that means nothing to users, so only a percentage is shown.
+    Share,
 }
 
 impl Progress {
@@ -62,7 +64,10 @@ impl Progress {
         let mut text = format!("{}: {}", self.doing, self.unit.show(position));
         if let Some(total) = self.total {
             let percent = if total == 0 { 100.0 } else { position as f64 * 100.0 / total as f64 };
-            text.push_str(&format!(" of {} ({percent:.0} %)", self.unit.show(total)));
+            text.push_str(&match self.unit {
+                Unit::Share => format!("{percent:.0} %"),
+                unit => format!(" of {} ({percent:.0} %)", unit.show(total)),
+            });
         }
         text.push_str(&format!(", {records}"));
         if !remaining.is_zero() {
@@ -82,6 +87,7 @@ impl Unit {
     fn show(self, position: u64) -> String {
         match self {
             Self::Bytes => output::bytes(position),
+            Self::Share => String::new(),
             Self::Partitions => format!("{} partitions", output::grouped(position)),
         }
     }
@@ -92,6 +98,7 @@ fn bar(doing: &'static str, unit: Unit, total: Option<u64>, skipped: u64) -> Pro
     let bar = ProgressBar::with_draw_target(total, target).with_prefix(doing).with_message("0 records");
     let amount = match unit {
         Unit::Bytes => "{binary_bytes} of {binary_total_bytes}",
+        Unit::Share => "{elapsed}",
         Unit::Partitions => "{human_pos} of {human_len} partitions",
     };
     let template = match total {

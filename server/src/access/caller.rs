@@ -165,6 +165,7 @@ impl Caller {
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
     /// buckets if what they read counts for limits.
     pub(crate) fn admit(&self, operations: &mut [Result<Operation, Failure>]) -> Result<Vec<Bytes>, Failure> {
+        self.access.membership.check_not_restoring()?;
         let snapshot = self.current()?;
         if !snapshot.is_open {
             if self.entry(&snapshot).is_none() {
@@ -200,6 +201,7 @@ impl Caller {
 
     /// Whether the caller may read what is stored under a name, or under all.
     pub(crate) fn check_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
+        self.access.membership.check_not_restoring()?;
         self.check(Role::Read, bucket.map_or("*", bucket_of_str))
     }
 

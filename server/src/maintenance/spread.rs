@@ -96,7 +96,7 @@ async fn compare(access: &Access, membership: &Arc<Membership>, client: &RingCli
 }
 
 /// Sends the table to a node that has another one, and merges that. Returns whether the node's table is pending.
-async fn compare_users(access: &Access, client: &RingClient, member: &Member) -> Result<bool, Failure> {
+pub(crate) async fn compare_users(access: &Access, client: &RingClient, member: &Member) -> Result<bool, Failure> {
     let table = access.snapshot().table.encode();
     let hash = xxh3_128(&table);
     let (mut theirs, mut is_pending) = client.access(member, hash, &[]).await?;

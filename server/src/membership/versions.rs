@@ -3,7 +3,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use dynamo::{
@@ -19,6 +22,7 @@ use tokio::sync::watch;
 
 use super::{Membership, is_asked};
 use crate::{
+    backup_report::restoring,
     clock::wall_ms,
     release,
     upgrade_state::{Program, UpgradeState},
@@ -29,6 +33,8 @@ pub(super) struct Versions {
     own: watch::Sender<NodeVersions>,
     /// Locked while the directory or the settings are written.
     settings: Mutex<Settings>,
+    /// What the settings say, readable without their lock.
+    is_restoring: AtomicBool,
     /// The last report of each member since this process started.
     heard: Mutex<BTreeMap<NodeId, Report>>,
 }
@@ -44,7 +50,8 @@ impl Versions {
         let (settings, prepared) = (store.settings()?, store.prepared_at_open());
         let own =
             NodeVersions { supported: ClusterVersion::NEWEST, prepared, cluster: settings.version().min(prepared) };
-        Ok(Self { own: watch::Sender::new(own), settings: Mutex::new(settings), heard: Mutex::default() })
+        let is_restoring = AtomicBool::new(restoring(&settings).is_some());
+        Ok(Self { is_restoring, own: watch::Sender::new(own), settings: Mutex::new(settings), heard: Mutex::default() })
     }
 
     fn heard(&self) -> MutexGuard<'_, BTreeMap<NodeId, Report>> {
@@ -198,6 +205,17 @@ impl Membership {
         UpgradeState(members.iter().map(|member| (member.name.clone(), program(member.id))).collect())
     }
 
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.versions.is_restoring.load(Ordering::Acquire)
+    }
+
+    /// Keeps clients from reading partial data, and from writing beside the restored values.
+    pub(crate) fn check_not_restoring(&self) -> Result<(), Failure> {
+        let message = "a backup is being restored, and clients are refused until `quorate backup restore` completes; \
+                       if it was interrupted, run it again";
+        if self.is_restoring() { Err(Failure::new(ErrorCode::Unavailable, message)) } else { Ok(()) }
+    }
+
     /// Waits while the settings are written.
     pub(crate) fn settings(&self) -> Settings {
         self.versions.settings.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -256,6 +274,7 @@ impl Membership {
                 RaiseStep::StoreSettings if settings != *stored => {
                     self.store.put_settings(&settings).map_err(|error| self.unsaved_version(&error))?;
                     stored.clone_from(&settings);
+                    self.versions.is_restoring.store(restoring(&settings).is_some(), Ordering::Release);
                 }
                 RaiseStep::StoreSettings => {}
             }

@@ -1,12 +1,13 @@
 //! `Admin`: requests of operators, about this node and about changes of the ring. None of them is frequent or fast; all of them are
 //! bounded, and every answer describes the state as it is, not as it should be.
 
+mod backups;
 mod json;
 mod reaping;
 mod ring_changes;
 mod settings;
 
-use std::{rc::Rc, sync::Arc};
+use std::{cell::Cell, rc::Rc, sync::Arc};
 
 use capnp::Error;
 use dynamo::{
@@ -22,11 +23,11 @@ use schema::{
     admin_capnp::{admin, plan_reply},
     bucket_report::{DropRequest, UsageRequest},
     convert::{
-        ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, INSPECT_BYTES_MAX,
-        InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket, StagedPlan, TokenOnly,
-        Users, UsersRequest, decode_absent, decode_changes, decode_forget, decode_inspect, decode_json_request,
-        decode_reap, encode_drained, encode_finalized, encode_forgotten, encode_history, encode_reapable,
-        encode_reaped,
+        ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest,
+        INSPECT_BYTES_MAX, InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket,
+        StagedPlan, TokenOnly, Users, UsersRequest, decode_absent, decode_changes, decode_forget, decode_import,
+        decode_inspect, decode_json_request, decode_long_json_request, decode_reap, encode_drained, encode_finalized,
+        encode_forgotten, encode_history, encode_imported, encode_reapable, encode_reaped,
     },
 };
 use store::CompactionScope;
@@ -51,8 +52,10 @@ pub(super) struct Admin {
     connection: ConnectionHandle,
     /// `None` for another node.
     caller: Option<Rc<Caller>>,
-    /// Held during an inspection.
+    /// Held during an inspection or an export.
     turn: Mutex<()>,
+    /// Whether the audit log says that this connection exports records.
+    has_exported: Cell<bool>,
     buckets: BucketPages,
 }
 
@@ -60,7 +63,7 @@ impl Admin {
     /// Makes the interface for a connection.
     pub(super) fn new(driver: Rc<Driver>, connection: ConnectionHandle, caller: Option<Rc<Caller>>) -> Self {
         let buckets = BucketPages::new(&driver, caller.clone());
-        Self { driver, connection, caller, buckets, turn: Mutex::new(()) }
+        Self { driver, connection, caller, buckets, turn: Mutex::new(()), has_exported: Cell::new(false) }
     }
 
     /// Notes an act of the caller in the audit log.
@@ -385,6 +388,45 @@ impl admin::Server for Admin {
             reaper::answer_operator(&self.driver.node, request).await.inspect(|_| self.note(act))
         };
         self.answer_json(request, wire.get().init_reply(), handle).await;
+        Ok(())
+    }
+
+    async fn backups(
+        self: Rc<Self>,
+        params: admin::BackupsParams,
+        mut wire: admin::BackupsResults,
+    ) -> Result<(), Error> {
+        let request = decode_long_json_request(params.get()?.get_request()?);
+        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_backups(action).await).await;
+        Ok(())
+    }
+
+    async fn export_records(
+        self: Rc<Self>,
+        params: admin::ExportRecordsParams,
+        mut wire: admin::ExportRecordsResults,
+    ) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.driver);
+        // As for `inspect`: a caller that does not read must not make this node build many pages.
+        let _turn = self.turn.lock().await;
+        self.connection.wait_for_outgoing_space().await;
+        let request = arrival.lifecycle().check_serving().and(ExportRequest::decode(params.get()?.get_request()?));
+        let page = async { self.export(request?).await }.await;
+        ExportPage::encode(&page, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        Ok(())
+    }
+
+    async fn import_records(
+        self: Rc<Self>,
+        params: admin::ImportRecordsParams,
+        mut wire: admin::ImportRecordsResults,
+    ) -> Result<(), Error> {
+        let arrival = Arrival::now(&self.driver);
+        let imported = match arrival.lifecycle().check_serving().and(decode_import(params.get()?.get_request()?)) {
+            Ok((epoch, records)) => self.import(epoch, records).await,
+            Err(failure) => Err(failure),
+        };
+        encode_imported(&imported, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
         Ok(())
     }
 

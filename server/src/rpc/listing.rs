@@ -118,15 +118,17 @@ fn read_chunk(driver: &Driver, prefix: u32, bits: u8, after: Option<StoreKey>) -
 
 /// Fails unless this node has all of a key's partition, and the caller counts its quorum among the same owners as this
 /// node. Epoch 0 means that the caller does not say.
-fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
+pub(super) fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
     let known = driver.ring_snapshot();
     let (layout, partition) = (known.layout(), known.layout().partition(&key.id()));
     if epoch > layout.epoch {
         driver.node.membership.fetch_layout(epoch, None);
     }
     if epoch != 0 && !layout.has_same_owners_at(partition, epoch) {
-        let message =
-            format!("the group's owners may differ between epoch {} and epoch {epoch}; fetch the ring", layout.epoch);
+        let message = format!(
+            "the partition's owners may differ between epoch {} and epoch {epoch}; fetch the ring",
+            layout.epoch
+        );
         return Err(Failure::with_message(ErrorCode::StaleView, message));
     }
     check_complete(driver, partition)

@@ -72,6 +72,9 @@ pub(super) const ADMIN: Rules = &[
     ("bucketUsage", Rule::User),
     ("dropBucket", Rule::User),
     ("compact", Rule::Operator),
+    ("backups", Rule::Operator),
+    ("exportRecords", Rule::Operator),
+    ("importRecords", Rule::Operator),
 ];
 
 /// The gate in front of an interface.

@@ -177,6 +177,7 @@ fn warnings(
         ),
     }
     warnings.extend(security_warnings(node));
+    warnings.extend(node.membership.check_not_restoring().err().map(|failure| failure.message.into_owned()));
     warnings.extend(unenforced(node, known));
     if node.config.gossip.enabled && !node.gossip.is_running() {
         warnings.push(

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Most members that are told of a change at the same time.
-const CALLS_MAX: usize = 32;
+pub(super) const CALLS_MAX: usize = 32;
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {
@@ -33,7 +33,7 @@ impl Admin {
     }
 
     /// Returns the names of the members that did not confirm.
-    async fn spread_settings(&self) -> Vec<String> {
+    pub(super) async fn spread_settings(&self) -> Vec<String> {
         let (membership, peers) = (&self.driver.node.membership, &self.driver.node.ring_client());
         let layout = membership.layout();
         let members = membership.counted_members(&layout);

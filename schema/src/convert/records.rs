@@ -1,0 +1,162 @@
+//! Whole records, as backups read them from one replica and restores write them to one.
+
+use bytes::Bytes;
+use dynamo::{ident::StoreKey, operation::Failure};
+
+use super::{
+    ReplyHeader, bounded_data, decode_fixed, decode_optional_failure, encode_failure, invalid, list_length, malformed,
+};
+use crate::admin_capnp::{export_reply, export_request, import_reply, import_request};
+
+/// Most records in an import or a page of an export, and most known records in a request: a few pages of a scan.
+pub const RECORDS_MAX: usize = 4096;
+
+/// Identifies one state of one key: the first 64 bits of the store key, then the low 64 bits of the record's digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RecordId(pub u128);
+
+/// Asks for the records in `(after, last]`, as far as one page of one partition reaches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExportRequest {
+    /// The epoch of the layout by which the caller counts its majority.
+    pub epoch: u64,
+    pub after: StoreKey,
+    pub last: StoreKey,
+    /// Ascending. These records are listed without their bytes.
+    pub known: Vec<RecordId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExportPage {
+    pub records: Vec<ExportedRecord>,
+    /// The page has every record up to this key.
+    pub last: StoreKey,
+    /// The highest clock of the partition's reaped strong keys.
+    pub floor_clock: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExportedRecord {
+    pub key: StoreKey,
+    pub id: RecordId,
+    /// `None` if the caller knows the record.
+    pub bytes: Option<Bytes>,
+}
+
+impl RecordId {
+    /// The id of a valid record.
+    pub fn of(key: &StoreKey, record: &[u8]) -> Self {
+        Self::new(key, dynamo::record::digest(record) as u64)
+    }
+
+    pub fn new(key: &StoreKey, digest: u64) -> Self {
+        Self(u128::from(key.first_bits()) << 64 | u128::from(digest))
+    }
+
+    /// The first 64 bits of the store key.
+    pub fn position(self) -> u64 {
+        (self.0 >> 64) as u64
+    }
+
+    pub fn encode_all(ids: &[Self]) -> Vec<u8> {
+        ids.iter().flat_map(|id| id.0.to_be_bytes()).collect()
+    }
+
+    pub fn decode_all(bytes: &[u8]) -> Option<Vec<Self>> {
+        let (ids, rest) = bytes.as_chunks();
+        rest.is_empty().then(|| ids.iter().map(|id| Self(u128::from_be_bytes(*id))).collect())
+    }
+}
+
+impl ExportRequest {
+    /// The entry of a valid record in the reply.
+    pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
+        let id = RecordId::of(&key, &record);
+        ExportedRecord { key, id, bytes: self.known.binary_search(&id).is_err().then_some(record) }
+    }
+
+    pub fn encode(&self, mut wire: export_request::Builder<'_>) {
+        wire.set_epoch(self.epoch);
+        wire.set_after(&self.after.0);
+        wire.set_last(&self.last.0);
+        wire.set_known(&RecordId::encode_all(&self.known));
+    }
+
+    pub fn decode(wire: export_request::Reader<'_>) -> Result<Self, Failure> {
+        let (after, last) = (store_key("after", wire.get_after())?, store_key("last", wire.get_last())?);
+        let known = bounded_data("known", wire.get_known(), RECORDS_MAX * size_of::<RecordId>())?;
+        let known = RecordId::decode_all(&known).ok_or_else(|| invalid("known", "expected 16 bytes per record"))?;
+        if after >= last {
+            return Err(invalid("last", "must be greater than after"));
+        }
+        Ok(Self { epoch: wire.get_epoch(), after, last, known })
+    }
+}
+
+impl ExportPage {
+    pub fn encode(result: &Result<Self, Failure>, header: &ReplyHeader, mut wire: export_reply::Builder<'_>) {
+        header.encode(wire.reborrow().init_header());
+        let page = match result {
+            Ok(page) => page,
+            Err(failure) => return encode_failure(wire.init_error(), failure),
+        };
+        wire.set_last(&page.last.0);
+        wire.set_floor_clock(page.floor_clock);
+        let mut list = wire.init_records(list_length(page.records.len()));
+        for (at, record) in (0..).zip(&page.records) {
+            let mut entry = list.reborrow().get(at);
+            entry.set_store_key(&record.key.0);
+            entry.set_digest(record.id.0 as u64);
+            record.bytes.iter().for_each(|bytes| entry.set_record(bytes));
+        }
+    }
+
+    pub fn decode(wire: export_reply::Reader<'_>) -> Result<Self, Failure> {
+        decode_optional_failure(wire.has_error(), wire.get_error())?;
+        let list = wire.get_records().map_err(|error| malformed("records", error))?;
+        let mut records = Vec::with_capacity(checked_count(list.len())?);
+        for entry in list {
+            let key = store_key("storeKey", entry.get_store_key())?;
+            let bytes = entry.has_record().then(|| record(entry.get_record())).transpose()?;
+            records.push(ExportedRecord { key, id: RecordId::new(&key, entry.get_digest()), bytes });
+        }
+        Ok(Self { records, last: store_key("last", wire.get_last())?, floor_clock: wire.get_floor_clock() })
+    }
+}
+
+pub fn encode_import(mut wire: import_request::Builder<'_>, epoch: u64, records: &[Bytes]) {
+    wire.set_epoch(epoch);
+    let mut list = wire.init_records(list_length(records.len()));
+    (0..).zip(records).for_each(|(at, record)| list.set(at, record));
+}
+
+/// The caller's epoch and the records.
+pub fn decode_import(wire: import_request::Reader<'_>) -> Result<(u64, Vec<Bytes>), Failure> {
+    let list = wire.get_records().map_err(|error| malformed("records", error))?;
+    checked_count(list.len())?;
+    Ok((wire.get_epoch(), list.iter().map(record).collect::<Result<_, _>>()?))
+}
+
+pub fn encode_imported(result: &Result<(), Failure>, header: &ReplyHeader, mut wire: import_reply::Builder<'_>) {
+    header.encode(wire.reborrow().init_header());
+    if let Err(failure) = result {
+        encode_failure(wire.init_error(), failure);
+    }
+}
+
+pub fn decode_imported(wire: import_reply::Reader<'_>) -> Result<(), Failure> {
+    decode_optional_failure(wire.has_error(), wire.get_error())
+}
+
+fn checked_count(count: u32) -> Result<usize, Failure> {
+    let too_many = || invalid("records", format!("{count} are more than {RECORDS_MAX}"));
+    Some(count as usize).filter(|count| *count <= RECORDS_MAX).ok_or_else(too_many)
+}
+
+fn record(wire: capnp::Result<&[u8]>) -> Result<Bytes, Failure> {
+    wire.map(Bytes::copy_from_slice).map_err(|error| malformed("record", error))
+}
+
+fn store_key(field: &'static str, wire: capnp::Result<&[u8]>) -> Result<StoreKey, Failure> {
+    decode_fixed(field, wire).map(StoreKey)
+}

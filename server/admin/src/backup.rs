@@ -1,0 +1,24 @@
+//! What a cluster remembers of its backups. The crate `backup` creates and restores them.
+
+pub use server::backup_report::{BackupAction, BackupHistory, BackupReport, BackupSummary};
+
+use crate::{
+    AdminError,
+    client::{ClusterConnection, NodeReply},
+    json_call::{JsonMethod, call},
+};
+
+pub async fn history(connection: &ClusterConnection) -> Result<BackupHistory, AdminError> {
+    Ok(apply(connection, &BackupAction::Status).await?.history)
+}
+
+/// Carries out an action through any node.
+pub async fn apply(connection: &ClusterConnection, action: &BackupAction) -> Result<BackupReport, AdminError> {
+    Ok(connection.ask_for_feature(async |node| call(&node, JsonMethod::Backups, action).await).await?)
+}
+
+/// Sends a request that changes nothing to every node.
+pub async fn ask_all(connection: &ClusterConnection, action: &BackupAction) -> Vec<NodeReply<BackupReport>> {
+    connection.refresh_overview().await;
+    connection.ask(&connection.present(), async |node| call(&node, JsonMethod::Backups, action).await).await
+}

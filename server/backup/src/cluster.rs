@@ -1,0 +1,108 @@
+//! What moving records needs from a cluster. The simulation in the tests is the other implementation.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use admin::{
+    AdminError, ErrorKind,
+    client::{ClusterConnection, Context, Key},
+};
+use bytes::Bytes;
+use dynamo::{
+    hlc,
+    ident::StoreKey,
+    layout::{Level, NodeIndex},
+    operation::{Address, Consistency, Sibling},
+};
+use schema::convert::{ExportPage, ExportRequest};
+
+use crate::Result;
+
+/// The pause between attempts doubles from the first to the last of these.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A partition in one layout.
+pub(crate) struct Placement {
+    pub(crate) epoch: u64,
+    pub(crate) owners: Vec<NodeIndex>,
+    pub(crate) last: StoreKey,
+}
+
+pub(crate) trait Cluster {
+    fn placement(&self, key: &StoreKey) -> Placement;
+    fn is_strong(&self, bucket: &[u8]) -> bool;
+    async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage>;
+    async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()>;
+    /// A read at `quorum`, or a strong one.
+    async fn read(&self, address: &Address) -> Result<Vec<Sibling>>;
+    /// Replaces a key's values by new writes of these, each with its expiry.
+    async fn replace(&self, address: &Address, values: &[(Bytes, u64)]) -> Result<()>;
+}
+
+impl Cluster for ClusterConnection {
+    fn placement(&self, key: &StoreKey) -> Placement {
+        let layout = self.layout();
+        let owners = layout.owners(layout.partition(&key.id())).collect();
+        Placement { epoch: layout.epoch, owners, last: StoreKey::last_with(key.first_bits(), layout.partition_bits) }
+    }
+
+    fn is_strong(&self, bucket: &[u8]) -> bool {
+        str::from_utf8(bucket).is_ok_and(|name| self.layout().is_strong(name))
+    }
+
+    async fn export(&self, node: NodeIndex, request: ExportRequest) -> Result<ExportPage> {
+        self.patient_node(node).export_records(request).await.map_err(|error| of_node(self, node, error))
+    }
+
+    async fn import(&self, node: NodeIndex, epoch: u64, records: Vec<Bytes>) -> Result<()> {
+        self.patient_node(node).import_records(epoch, records).await.map_err(|error| of_node(self, node, error))
+    }
+
+    async fn read(&self, address: &Address) -> Result<Vec<Sibling>> {
+        Ok(self.get(address.into(), quorum(self, address)).await?.siblings().to_vec())
+    }
+
+    async fn replace(&self, address: &Address, values: &[(Bytes, u64)]) -> Result<()> {
+        let (key, consistency) = (Key::from(address), quorum(self, address));
+        let mut context = None;
+        if !self.is_strong(&address.bucket) {
+            // The context also covers tombstones, which could win where the last writer wins.
+            let read = self.bucket(key, consistency).get(address.key.clone()).without_values();
+            context = Some(read.lookup().await?.context().clone());
+        }
+        for (value, expires) in values {
+            let (value, context) = (value.clone(), context.replace(Context::EMPTY));
+            match Duration::from_millis(hlc::wall_ms_of(*expires)) {
+                Duration::ZERO => self.put(key, value, context, consistency, None).await?,
+                time => self.put_until(key, value, context, consistency, UNIX_EPOCH + time).await?,
+            };
+        }
+        Ok(())
+    }
+}
+
+fn quorum(connection: &ClusterConnection, address: &Address) -> Consistency {
+    Consistency { level: Some(Level::Quorum), ..Consistency::default() }
+        .in_bucket(&address.bucket, &connection.layout())
+}
+
+fn of_node(connection: &ClusterConnection, node: NodeIndex, error: quorate::Error) -> AdminError {
+    let name = connection.layout().member(node).map(|member| member.name.clone()).unwrap_or_default();
+    let (is_transient, error) = (error.retryable() && error.code() != "unsupported", AdminError::from(error));
+    let kind = if is_transient { ErrorKind::Unavailable } else { error.kind };
+    AdminError { kind, message: format!("{name}: {}", error.message), ..error }
+}
+
+/// Repeats an idempotent step for up to `wait` while nodes are unavailable.
+pub(crate) async fn retry<T>(wait: Duration, step: impl AsyncFn() -> Result<T>) -> Result<T> {
+    let (mut failing_since, mut pause) = (None, PAUSE_MIN);
+    loop {
+        match step().await {
+            Err(AdminError { kind: ErrorKind::Unavailable | ErrorKind::MaybeApplied, .. })
+                if failing_since.get_or_insert_with(Instant::now).elapsed() < wait => {}
+            result => return result,
+        }
+        tokio::time::sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}

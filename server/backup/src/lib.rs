@@ -1,0 +1,78 @@
+//! Backups of a running cluster (`docs/guides/backups.md`). This is a client: nodes hold no storage credentials and know
+//! nothing of the format.
+//!
+//! A backup is a *manifest* that divides the key space into *ranges*. Each range is a chain of immutable *segments*: one
+//! with all its records, then one for each backup that found changes. Backups share segments.
+//!
+//! From the bottom up: `envelope`, `repository`, `lock`, `manifest` and `segment` are the storage; `cluster` is what is
+//! needed from the nodes; `majority`, `export` and `import` move records; `create`, `verify`, `restore` and `prune` are
+//! the operations.
+
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
+mod bug;
+mod cluster;
+mod create;
+mod envelope;
+mod export;
+mod import;
+mod location;
+mod lock;
+mod majority;
+mod manifest;
+mod prune;
+mod repository;
+mod restore;
+mod segment;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+use admin::{AdminError, ErrorKind};
+
+pub use create::{CreateOptions, Created, create};
+pub use envelope::Key;
+pub use import::Selection;
+pub use manifest::{ids, summary};
+pub use prune::{Pruned, Retention, prune};
+pub use repository::Repository;
+pub use restore::{RestoreOptions, Restored, restore};
+pub use verify::{Verified, verify};
+
+type Result<T> = std::result::Result<T, AdminError>;
+
+/// Ranges that are processed concurrently: enough to overlap the nodes, compression and storage. It bounds the memory.
+const RANGES_IN_FLIGHT: usize = 4;
+
+/// Receives the progress of an operation.
+pub trait Observer {
+    /// A phase such as "verifying" begins.
+    fn phase(&self, name: &'static str);
+    /// Another `share` of the phase, out of 1, is done.
+    fn advance(&self, share: f64, records: u64);
+    /// Something that the operator should know, although the operation continues.
+    fn note(&self, message: &str);
+}
+
+/// The error code of a missing, truncated or altered object.
+pub const DAMAGED: &str = "corrupt";
+
+fn damaged(name: &str, problem: &str) -> AdminError {
+    let error = AdminError::failed(format!("the backup is damaged: {name} {problem}"));
+    AdminError { code: DAMAGED, ..error.next("choose another with --backup, or run `quorate backup create --full`") }
+}
+
+fn refused(message: impl Into<String>) -> AdminError {
+    AdminError::new(ErrorKind::Refused, message)
+}
+
+fn random<const BYTES: usize>() -> Result<[u8; BYTES]> {
+    let mut bytes = [0; BYTES];
+    getrandom::fill(&mut bytes).map_err(|error| AdminError::failed(format!("can't get random numbers: {error}")))?;
+    Ok(bytes)
+}
+
+/// Runs CPU-bound work on another thread.
+async fn compute<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| AdminError::failed(error.to_string()))?
+}

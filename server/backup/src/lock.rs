@@ -1,0 +1,138 @@
+//! Lets one `create` or `prune` at a time use a location; otherwise pruning would delete segments whose manifest is not
+//! written yet.
+//!
+//! A folder has a file lock, which ends with its process. In S3 each contender writes a lease and then lists the others,
+//! so at least one of two sees its rival. That needs consistent listings, but no conditional writes.
+
+use std::{
+    cell::Cell,
+    collections::BTreeMap,
+    fs::{self, File, TryLockError},
+    path::Path,
+    time::{Duration, Instant, SystemTime},
+};
+
+use admin::{AdminError, ErrorKind};
+use tokio::time::sleep;
+
+use crate::{
+    Observer, Repository, Result,
+    repository::{LOCKS, SEGMENTS, is_random_name},
+};
+
+/// How long the lease of a killed process blocks the next one.
+pub(crate) const LEASE: Duration = Duration::from_secs(60);
+
+/// Renewals per lease. A contender waits for one to tell a live holder from a dead one.
+const RENEWALS: u32 = 20;
+
+pub(crate) struct Lock {
+    lease: Duration,
+    /// When the last successful renewal began; `None` for a file lock. The monotonic clock stops during a suspend, and the
+    /// wall clock can be set back.
+    renewed: Cell<Option<(Instant, SystemTime)>>,
+}
+
+impl Lock {
+    /// Fails once another process may soon take over.
+    pub(crate) fn check(&self) -> Result<()> {
+        let age = |(instant, time): (Instant, SystemTime)| instant.elapsed().max(time.elapsed().unwrap_or_default());
+        if self.renewed.get().is_some_and(|renewed| age(renewed) > self.lease * 3 / 4) {
+            let message = "the lock on the backup location has expired, because this process or the storage stalled";
+            return Err(AdminError::new(ErrorKind::Unavailable, message).next("run the command again"));
+        }
+        Ok(())
+    }
+}
+
+impl Repository {
+    pub(crate) async fn locked<T>(
+        &self,
+        lease: Duration,
+        observer: &dyn Observer,
+        work: impl AsyncFnOnce(&Lock) -> Result<T>,
+    ) -> Result<T> {
+        let lock = Lock { lease, renewed: Cell::new(None) };
+        if let Some(folder) = &self.location.folder {
+            let _file = self.lock_folder(folder)?;
+            return work(&lock).await;
+        }
+        self.renew(&lock).await?;
+        let renewals = async {
+            loop {
+                sleep(lease / RENEWALS).await;
+                lock.check()?;
+                // A renewal that keeps failing ends at the check.
+                drop(self.renew(&lock).await);
+            }
+        };
+        let work = async {
+            self.outwait_rivals(lease, observer).await?;
+            work(&lock).await
+        };
+        let result = tokio::select! { biased; result = work => result, result = renewals => result };
+        self.unlock().await;
+        result
+    }
+
+    /// Gives up the lease of a cancelled operation. If that fails, the lease expires.
+    pub async fn unlock(&self) {
+        drop(tokio::time::timeout(LEASE / RENEWALS, self.delete(&self.holder)).await);
+    }
+
+    async fn renew(&self, lock: &Lock) -> Result<()> {
+        let began = (Instant::now(), SystemTime::now());
+        self.put(&self.holder, "lease").await?;
+        lock.check()?;
+        lock.renewed.set(Some(began));
+        Ok(())
+    }
+
+    /// Returns when all other leases are gone or have expired by the storage's clock, and fails if one is renewed.
+    async fn outwait_rivals(&self, lease: Duration, observer: &dyn Observer) -> Result<()> {
+        let mut first_seen = BTreeMap::new();
+        loop {
+            let mut leases = self.list(LOCKS).await?;
+            let unlisted = || AdminError::failed("the storage does not list an object that was just written");
+            let now = leases.remove(&self.holder).ok_or_else(unlisted)?.last_modified;
+            leases.retain(|name, _| is_random_name(name));
+            if leases.is_empty() {
+                return Ok(());
+            }
+            for (name, rival) in leases {
+                if (now - rival.last_modified).to_std().is_ok_and(|age| age > lease) {
+                    self.delete(&name).await?;
+                    continue;
+                }
+                match first_seen.insert(name, rival.last_modified) {
+                    None => observer.note(&format!("waiting up to {lease:?} for the lock of another process")),
+                    Some(before) if before != rival.last_modified => return Err(self.busy()),
+                    Some(_) => {}
+                }
+            }
+            sleep(lease / RENEWALS).await;
+        }
+    }
+
+    fn lock_folder(&self, folder: &Path) -> Result<File> {
+        let file = File::options().append(true).create(true).open(folder.join("lock"));
+        let file = file.map_err(|error| self.failed("write to", &error))?;
+        file.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => self.busy(),
+            TryLockError::Error(error) => self.failed("lock", &error),
+        })?;
+        // A killed process leaves partial files named `NAME#1`, which listings hide.
+        for entry in fs::read_dir(folder.join(SEGMENTS)).into_iter().flatten().flatten() {
+            let name = format!("{SEGMENTS}/{}", entry.file_name().display());
+            if name.split_once('#').is_some_and(|(name, _)| is_random_name(name)) {
+                drop(fs::remove_file(entry.path()));
+            }
+        }
+        Ok(file)
+    }
+
+    fn busy(&self) -> AdminError {
+        let message = format!("another backup or prune is running in {}; nothing was changed", self.location.name);
+        AdminError::new(ErrorKind::Unavailable, message).next("try again when it has finished")
+    }
+}

@@ -1,0 +1,241 @@
+//! `backup restore`: verifies the backup and checks the cluster, and only then changes anything.
+
+use std::time::Duration;
+
+use admin::{
+    AdminError,
+    backup::{self, BackupAction, BackupReport},
+    bucket::create::{check_absent, replace_limits, set_properties},
+    client::{ClusterConnection, Limits, clock_now, wall_ms},
+    format,
+};
+use dynamo::{
+    hlc,
+    layout::{BucketProperties, ConflictRule},
+};
+use quorate::buckets::rule_name;
+use serde::Serialize;
+
+use crate::{
+    Observer, Repository, Result, Selection, Verified,
+    cluster::retry,
+    import::Source,
+    manifest::{Manifest, decode_users},
+    refused,
+};
+
+pub struct RestoreOptions {
+    /// `None` for the latest backup.
+    pub id: Option<String>,
+    pub selection: Selection,
+    /// Restore although a node's clock is behind the backup's fencing tokens.
+    pub ignores_clocks: bool,
+    /// How long to retry while a node is unavailable.
+    pub wait: Duration,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Restored {
+    pub id: String,
+    /// Neither deleted nor expired.
+    pub keys: u64,
+    pub buckets: usize,
+    pub users: usize,
+}
+
+struct Restore<'a> {
+    connection: &'a ClusterConnection,
+    source: Source<'a>,
+    options: &'a RestoreOptions,
+}
+
+/// The nodes' names and reports.
+type Reports = Vec<(String, BackupReport)>;
+
+pub async fn restore(
+    connection: &ClusterConnection,
+    repository: &Repository,
+    options: &RestoreOptions,
+    observer: &dyn Observer,
+) -> Result<Restored> {
+    let (manifest, selection) = (&Manifest::find(repository, options.id.as_deref()).await?, &options.selection);
+    let source = Source { repository, manifest, selection, observer, now: clock_now() };
+    let restore = Restore { connection, source, options };
+    let verified = if selection.is_everything() { restore.everything().await? } else { restore.selected().await? };
+    let (keys, buckets) = (verified.buckets.values().sum(), verified.buckets.len());
+    Ok(Restored { id: verified.summary.id, keys, buckets, users: verified.users })
+}
+
+impl Restore<'_> {
+    async fn everything(&self) -> Result<Verified> {
+        let Self { connection, source: Source { manifest, .. }, .. } = *self;
+        // Before the verification, which may take long, and again after it.
+        self.check_target(&self.reports().await?)?;
+        let verified = self.source.verify().await?;
+        let reports = self.reports().await?;
+        let is_resumed = self.check_target(&reports)?;
+        self.check_fit(&reports, &verified)?;
+        let apply = async |action| retry(self.options.wait, async || backup::apply(connection, &action).await).await;
+        let unfinished =
+            |error: AdminError| error.next("run the command again; clients are refused until it completes");
+        apply(BackupAction::BeginRestore { id: manifest.summary.id.clone() }).await?;
+        let prepared = async {
+            if !is_resumed {
+                // A client may have written since the last check.
+                check_empty(&self.reports().await?)?;
+            }
+            for bucket in verified.buckets.keys() {
+                self.configure(bucket, bucket).await?;
+            }
+            Ok(())
+        };
+        if let Err(error) = prepared.await {
+            let is_cancelled = !is_resumed && apply(BackupAction::CancelRestore).await.is_ok();
+            return Err(if is_cancelled { error } else { unfinished(error) });
+        }
+        self.source.import(connection, self.options.wait).await.map_err(unfinished)?;
+        let finish = BackupAction::FinishRestore { backup: manifest.summary.clone(), users: manifest.users.clone() };
+        let next = "the users may be restored already: with an operator's token, check `quorate status` and run the command again";
+        apply(finish).await.map_err(|error| error.next(next))?;
+        Ok(verified)
+    }
+
+    async fn selected(&self) -> Result<Verified> {
+        let Self { connection, source: Source { manifest, selection, .. }, .. } = *self;
+        if let Some(id) = backup::history(connection).await?.restoring {
+            return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
+        }
+        let verified = Verified { users: 0, ..self.source.verify().await? };
+        check_found(selection, &verified)?;
+        self.check_fit(&self.reports().await?, &verified)?;
+        let mut new = Vec::new();
+        for bucket in &selection.buckets {
+            let target = selection.target.as_ref().unwrap_or(bucket);
+            let rules = [manifest.properties(bucket.as_bytes()), connection.layout().bucket(target)];
+            let [saved, current] = rules.map(|properties| rule_name(properties.conflict_rule));
+            let limits = decode_users(&manifest.users)?.bucket_limits(bucket);
+            let is_configured = manifest.buckets.contains_key(bucket) || limits != Limits::default();
+            if is_configured && is_absent(connection, target).await? {
+                new.push((bucket, target, limits));
+            } else if saved != current {
+                let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
+                return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
+            }
+        }
+        for (bucket, target, limits) in new {
+            self.configure(bucket, target).await?;
+            if limits != Limits::default() {
+                replace_limits(connection, target, limits).await?;
+            }
+        }
+        let written = self.source.overwrite(connection, self.options.wait).await;
+        written
+            .map_err(|error| error.next("some keys may be restored already; it is safe to run the command again"))?;
+        Ok(verified)
+    }
+
+    /// A whole restore needs every node; a selective one uses those that respond.
+    async fn reports(&self) -> Result<Reports> {
+        let mut reports = Vec::new();
+        for reply in backup::ask_all(self.connection, &BackupAction::Users).await {
+            match reply.answer.map_err(AdminError::from) {
+                Ok(report) => reports.push((reply.name, report)),
+                Err(error) if self.source.selection.is_everything() => {
+                    return Err(AdminError { message: format!("can't restore to {}: {error}", reply.name), ..error });
+                }
+                Err(_) => {}
+            }
+        }
+        Ok(reports)
+    }
+
+    /// Returns whether an interrupted restore of this backup is being resumed.
+    fn check_target(&self, reports: &Reports) -> Result<bool> {
+        let (manifest, users) = (self.source.manifest, decode_users(&self.source.manifest.users)?);
+        for (name, report) in reports {
+            if !users.is_open() && !report.has_secret {
+                let message = format!("the backup has users, but {name} has no cluster secret; nothing was changed");
+                return Err(refused(message).next("set cluster.secret on all nodes"));
+            }
+            let merged = decode_users(&report.users)?.restore(&users, wall_ms(), dynamo::ident::NodeId(0));
+            merged.map_err(|error| refused(format!("{error}; nothing was changed")))?;
+        }
+        // Once any node has finished, clients may have deleted keys that an import would bring back.
+        let is_restoring = |report: &BackupReport| report.history.restoring.as_ref() == Some(&manifest.summary.id);
+        if reports.iter().all(|(_, report)| is_restoring(report)) {
+            return Ok(true);
+        }
+        check_empty(reports).map(|()| false)
+    }
+
+    fn check_fit(&self, reports: &Reports, verified: &Verified) -> Result<()> {
+        let Source { manifest, selection, .. } = self.source;
+        let is_strong = |name: &String| manifest.properties(name.as_bytes()).conflict_rule == ConflictRule::Strong;
+        let checks_clocks = verified.buckets.keys().any(is_strong) && !self.options.ignores_clocks;
+        for (name, report) in reports {
+            let is_too_large = selection.is_everything() && verified.record_bytes_max > report.record_bytes_max;
+            if is_too_large || verified.value_bytes_max > report.value_bytes_max {
+                let bytes = if is_too_large { verified.record_bytes_max } else { verified.value_bytes_max };
+                let message =
+                    format!("a key in the backup holds {bytes} bytes, more than {name} accepts; nothing was changed");
+                return Err(refused(message).next("raise value_bytes_max on all nodes"));
+            }
+            if checks_clocks && hlc::clock_of(report.wall_ms) <= manifest.strong_clock {
+                let message = format!(
+                    "the clock of {name} is behind the backup's latest fencing token ({}), so tokens could go back; \
+                     nothing was changed",
+                    format::clock(manifest.strong_clock)
+                );
+                return Err(refused(message).next("correct the clock, wait until then, or pass --ignore-clocks"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives `target` the properties of the backup's `bucket`, with at most as many replicas as this cluster has.
+    async fn configure(&self, bucket: &str, target: &str) -> Result<()> {
+        let (saved, layout) = (self.source.manifest.properties(bucket.as_bytes()), self.connection.layout());
+        let fitted = BucketProperties { r: saved.r.min(layout.replicas), w: saved.w.min(layout.replicas), ..saved };
+        if fitted != saved {
+            self.source.observer.note(&format!("bucket {target}: r and w are capped at N = {}", layout.replicas));
+        }
+        if layout.bucket(target) != fitted {
+            let set = async || set_properties(self.connection, target, |_| Ok(fitted.clone())).await;
+            self.connection.layout_since(retry(self.options.wait, set).await?.epoch).await;
+        }
+        Ok(())
+    }
+}
+
+fn check_empty(reports: &Reports) -> Result<()> {
+    let Some((name, report)) = reports.iter().find(|(_, report)| report.records > 0) else { return Ok(()) };
+    let records = format::grouped(report.records);
+    let message =
+        format!("the cluster is not empty: {name} has {records} records, counting deleted keys; nothing was changed");
+    Err(refused(message).next(match &report.history.restoring {
+        Some(id) => format!("finish the interrupted restore with --backup {id}, or restore into a new cluster"),
+        None => "restore into a new cluster, or restore single buckets with --bucket".to_owned(),
+    }))
+}
+
+/// A mistyped name must not look like a successful restore.
+fn check_found(selection: &Selection, verified: &Verified) -> Result<()> {
+    let text = |bytes: &[u8]| format!("{:?}", String::from_utf8_lossy(bytes));
+    let group = selection.group.as_ref().filter(|_| verified.buckets.values().all(|keys| *keys == 0));
+    let bucket = selection.buckets.iter().find(|bucket| !verified.buckets.contains_key(*bucket));
+    let missing = match (verified.absent.first(), group, bucket) {
+        (Some(key), _, _) => format!("no value for the key {}", text(key)),
+        (None, Some(group), _) => format!("no items in the group {}", text(group)),
+        (None, None, Some(bucket)) => format!("no keys in the bucket {bucket}"),
+        (None, None, None) => return Ok(()),
+    };
+    let error = AdminError::invalid(format!("backup {} has {missing}; nothing was changed", verified.summary.id));
+    Err(error.next("check the name, or choose an earlier backup with --backup"))
+}
+
+async fn is_absent(connection: &ClusterConnection, bucket: &str) -> Result<bool> {
+    match check_absent(connection, bucket).await {
+        Err(error) if error.kind == admin::ErrorKind::Refused && error.code.is_empty() => Ok(false),
+        checked => checked.map(|()| true),
+    }
+}

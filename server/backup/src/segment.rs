@@ -1,0 +1,155 @@
+//! Segments: the records that one backup added to a range, and the ids of those that it removed. A changed key is both.
+//!
+//! A segment is two envelopes in one object, so that the next backup can read the index alone. Integers are big-endian.
+//!
+//! ```text
+//! index   added u32 | the ids of the added records | the ids of the removed records
+//! data    for each added record: length u32 | the record, packed as in a store
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::{Buf, Bytes};
+use dynamo::{ident::StoreKey, record};
+use flate2::Compression;
+use futures_util::future::try_join_all;
+use object_store::PutPayload;
+use schema::convert::RecordId;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Key, Repository, Result,
+    bug::Bug,
+    compute, damaged, envelope,
+    manifest::{Range, Span},
+    repository::{SEGMENTS, random_name},
+};
+
+/// A segment's entry in a manifest.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Segment {
+    pub(crate) name: String,
+    pub(crate) bytes: u64,
+    pub(crate) index_bytes: u64,
+    /// The size of its records before packing and compression.
+    pub(crate) record_bytes: u64,
+}
+
+/// A segment that is being filled.
+#[derive(Default)]
+pub(crate) struct Draft {
+    pub(crate) index: Index,
+    pub(crate) record_bytes: u64,
+    data: Vec<u8>,
+    scratch: Vec<u8>,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    pub(crate) added: Vec<RecordId>,
+    pub(crate) removed: Vec<RecordId>,
+}
+
+/// Verified records, in the order of their partitions.
+pub(crate) type Records = Vec<(StoreKey, Bytes)>;
+
+impl Draft {
+    pub(crate) fn add(&mut self, id: RecordId, record: &[u8]) {
+        let stored = record::pack(record, &mut self.scratch).unwrap_or(record);
+        self.data.extend((stored.len() as u32).to_be_bytes());
+        self.data.extend_from_slice(stored);
+        self.record_bytes += record.len() as u64;
+        self.index.added.push(id);
+    }
+
+    /// Stores it, unless it is empty.
+    pub(crate) async fn write(self, repository: &Repository) -> Result<Option<Segment>> {
+        let Self { index: Index { added, removed }, record_bytes, data, .. } = self;
+        if added.is_empty() && removed.is_empty() {
+            return Ok(None);
+        }
+        let (name, key) = (random_name(SEGMENTS)?, repository.key.clone());
+        let (segment, parts) = compute(move || {
+            let count = (added.len() as u32).to_be_bytes().to_vec();
+            let index = [count, RecordId::encode_all(&added), RecordId::encode_all(&removed)].concat();
+            let index = envelope::seal(key.as_ref(), &index_name(&name), &index, Compression::none())?;
+            let data = envelope::seal(key.as_ref(), &name, &data, Compression::fast())?;
+            let (index_bytes, bytes) = (index.len() as u64, (index.len() + data.len()) as u64);
+            Ok((Segment { name, bytes, index_bytes, record_bytes }, [index, data].map(Bytes::from)))
+        })
+        .await?;
+        repository.put(&segment.name, PutPayload::from_iter(parts)).await?;
+        Ok(Some(segment))
+    }
+}
+
+impl Range {
+    /// The ids of its records, ascending.
+    pub(crate) async fn ids(&self, repository: &Repository) -> Result<Vec<RecordId>> {
+        let reads = self.segments.iter().map(|segment| repository.get(&segment.name, Some(segment.index_bytes)));
+        let mut ids = BTreeSet::new();
+        for (segment, sealed) in self.segments.iter().zip(try_join_all(reads).await?) {
+            let index = segment.open_index(repository.key.as_ref(), &sealed)?;
+            for id in &index.removed {
+                ids.remove(id);
+            }
+            ids.extend(index.added);
+        }
+        Ok(ids.into_iter().collect())
+    }
+
+    /// Each key's newest record. Older ones must not be merged in: a key that was reaped and written again has lost the
+    /// context that covered its old value.
+    pub(crate) async fn read(&self, repository: &Repository, span: Span) -> Result<Records> {
+        let objects = try_join_all(self.segments.iter().map(|segment| repository.get(&segment.name, None))).await?;
+        let (range, key, merges) = (self.clone(), repository.key.clone(), Bug::RestoreMergesIncrements.is_on());
+        compute(move || {
+            let mut records = BTreeMap::new();
+            for (segment, object) in range.segments.iter().zip(objects) {
+                let (Index { added, removed }, new) = segment.open(key.as_ref(), &object, span)?;
+                let is_merged = |old: &RecordId| merges && added.iter().any(|new| new.position() == old.position());
+                for id in removed.iter().filter(|id| !is_merged(id)) {
+                    records.remove(id);
+                }
+                records.extend(added.into_iter().zip(new));
+            }
+            if records.len() as u64 != range.records && !merges {
+                return Err(damaged("a range", &format!("has {} records instead of {}", records.len(), range.records)));
+            }
+            Ok(records.into_values().collect())
+        })
+        .await
+    }
+}
+
+impl Segment {
+    fn open_index(&self, key: Option<&Key>, sealed: &[u8]) -> Result<Index> {
+        let plain = envelope::open(key, &index_name(&self.name), sealed)?;
+        let index = plain.split_first_chunk().and_then(|(count, ids)| {
+            let (added, removed) = ids.split_at_checked(u32::from_be_bytes(*count) as usize * size_of::<RecordId>())?;
+            Some(Index { added: RecordId::decode_all(added)?, removed: RecordId::decode_all(removed)? })
+        });
+        index.ok_or_else(|| damaged(&self.name, "has a malformed index"))
+    }
+
+    fn open(&self, key: Option<&Key>, object: &[u8], span: Span) -> Result<(Index, Records)> {
+        let parts = object.split_at_checked(self.index_bytes as usize).filter(|_| object.len() as u64 == self.bytes);
+        let (index, data) = parts
+            .ok_or_else(|| damaged(&self.name, &format!("has {} bytes instead of {}", object.len(), self.bytes)))?;
+        let (index, data) = (self.open_index(key, index)?, envelope::open(key, &self.name, data)?);
+        let (mut rest, mut scratch) = (&data[..], Vec::new());
+        let next = |id: &RecordId| {
+            let length = rest.try_get_u32().ok()? as usize;
+            let record = record::unpacked(rest.split_off(..length)?, &mut scratch);
+            let key = record::claimed_key(record).filter(|key| span.contains(key))?;
+            let digest = record::verify(&key, record).ok()?;
+            (RecordId::new(&key, digest as u64) == *id).then(|| (key, Bytes::copy_from_slice(record)))
+        };
+        let records: Option<Records> = index.added.iter().map(next).collect();
+        Ok((index, records.ok_or_else(|| damaged(&self.name, "has an invalid record"))?))
+    }
+}
+
+fn index_name(segment: &str) -> String {
+    format!("{segment} (index)")
+}

@@ -1,0 +1,81 @@
+//! The real export, storage and import against a simulated cluster and an in-memory object store. `tests/e2e` has the
+//! same on real processes.
+
+mod limits;
+mod model;
+mod simulation;
+
+use std::{sync::Arc, time::Duration};
+
+use admin::backup::BackupSummary;
+use dynamo::{
+    access::AccessTable,
+    layout::{BucketProperties, ConflictRule},
+};
+use object_store::memory::InMemory;
+
+use self::model::{Model, STRONG};
+use crate::{
+    Observer, Repository, Result, Selection,
+    export::Export,
+    import::Source,
+    location::Location,
+    lock::LEASE,
+    majority::MajorityReader,
+    manifest::{Manifest, Properties, encode_users},
+    repository::{LOCKS, random_name},
+};
+
+struct Silent;
+
+impl Observer for Silent {
+    fn phase(&self, _: &'static str) {}
+    fn advance(&self, _: f64, _: u64) {}
+    fn note(&self, _: &str) {}
+}
+
+/// One location, as two processes see it.
+fn repositories() -> [Repository; 2] {
+    let store = Arc::new(InMemory::new());
+    [(); 2].map(|()| Repository {
+        location: Location { store: store.clone(), name: "memory".to_owned(), folder: None },
+        key: None,
+        holder: random_name(LOCKS).unwrap(),
+    })
+}
+
+async fn back_up(cluster: &Model, repository: &Repository) -> Result<BackupSummary> {
+    back_up_with(cluster, repository, LEASE, async || ()).await
+}
+
+/// `meanwhile` runs between the last segment and the manifest.
+async fn back_up_with(
+    cluster: &Model,
+    to: &Repository,
+    lease: Duration,
+    meanwhile: impl AsyncFnOnce(),
+) -> Result<BackupSummary> {
+    let complete = async |manifest: &mut Manifest| {
+        meanwhile().await;
+        let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
+        manifest.buckets.insert(STRONG.to_owned(), Properties(strong));
+        manifest.users = encode_users(&AccessTable::default());
+        Ok(())
+    };
+    let summary = BackupSummary { started_ms: cluster.tick(), ..BackupSummary::default() };
+    let reader = MajorityReader::new(cluster, Duration::ZERO);
+    to.locked(lease, &Silent, async |lock| {
+        Export::begin(to, reader, summary, false, &Silent).await?.run(lock, complete).await
+    })
+    .await
+}
+
+async fn restore(repository: &Repository, id: &str, selection: &Selection, cluster: &Model) -> Result<()> {
+    let manifest = &Manifest::find(repository, Some(id)).await?;
+    let source =
+        Source { repository, manifest, selection, observer: &Silent, now: dynamo::hlc::clock_of(cluster.tick()) };
+    match selection.is_everything() {
+        true => source.import(cluster, Duration::ZERO).await,
+        false => source.overwrite(cluster, Duration::ZERO).await,
+    }
+}

@@ -1,0 +1,343 @@
+//! `quorate backup`: arguments, progress and output. The crate `backup` does the work.
+
+use std::{cell::RefCell, fs::File, io::Read, path::PathBuf, time::Duration};
+
+use admin::{AdminError, backup::BackupSummary};
+use backup::{CreateOptions, Key, Observer, Repository, RestoreOptions, Retention, Selection};
+use clap::{ArgGroup, Args, Subcommand, value_parser};
+use serde::Serialize;
+use serde_json::json;
+use server::signals::TerminationSignals;
+
+use crate::{
+    arguments::{self, Cluster},
+    client,
+    encoding::{self, Encoding},
+    exit::{CommandError, Exit},
+    output::{self, Output, Rows, bytes, grouped},
+    progress::{Progress, Unit},
+};
+
+pub const HELP: &str = "S3 is configured by AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL.
+
+Examples:
+  quorate backup create s3://backups/shop --key-file backup.key
+  quorate backup list /var/backups/quorate
+  quorate backup restore /var/backups/quorate
+  quorate backup restore /var/backups/quorate --bucket carts --key ann
+  quorate backup prune /var/backups/quorate --keep 7 --keep-within 30d";
+
+/// A longer file is not a key, and may be a device that never ends.
+const KEY_FILE_BYTES_MAX: u64 = 4096;
+
+/// The resolution of the progress bar.
+const PROGRESS_STEPS: u64 = 1_000_000;
+
+#[derive(Debug, Subcommand)]
+pub enum Backup {
+    Create(Create),
+    /// List the backups in a location, oldest first.
+    List(Offline),
+    Verify(Verify),
+    Restore(Restore),
+    Prune(Prune),
+}
+
+/// Back up all keys, bucket properties, users and limits.
+///
+/// Only what changed since the latest backup is copied. An interrupted backup resumes when you run the command again.
+#[derive(Debug, Args)]
+pub struct Create {
+    /// Copy everything, and share no files with earlier backups.
+    #[arg(long)]
+    full: bool,
+
+    #[command(flatten)]
+    online: Online,
+}
+
+/// Read a whole backup and check every record. No cluster is needed.
+#[derive(Debug, Args)]
+pub struct Verify {
+    /// The backup to verify; the latest by default.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+
+    #[command(flatten)]
+    offline: Offline,
+}
+
+/// Restore a backup into an empty cluster, or some buckets or keys into a running one.
+///
+/// The backup is verified before anything is changed. If the command is interrupted, run it again.
+#[derive(Debug, Args)]
+pub struct Restore {
+    /// The backup to restore; the latest by default.
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+
+    /// Restore only this bucket, overwriting the keys that have a value in the backup. Can be repeated.
+    #[arg(long = "bucket", short, value_name = "NAME", value_delimiter = ',', value_parser = arguments::bucket)]
+    buckets: Vec<String>,
+
+    /// Restore only this ordered group of the bucket.
+    #[arg(long, value_name = "NAME", requires = "buckets", value_parser = arguments::group)]
+    group: Option<String>,
+
+    /// Restore only this key of the bucket or group. Can be repeated.
+    #[arg(long, value_name = "KEY", requires = "buckets", allow_negative_numbers = true)]
+    key: Vec<String>,
+
+    /// Interpret each --key as hexadecimal.
+    #[arg(long, requires = "key")]
+    key_hex: bool,
+
+    /// Write to this bucket, and leave the original as it is.
+    #[arg(long, value_name = "NAME", requires = "buckets", value_parser = arguments::bucket)]
+    as_bucket: Option<String>,
+
+    /// Restore even if a node's clock is behind the backup's fencing tokens, which may then go back.
+    #[arg(long)]
+    ignore_clocks: bool,
+
+    #[command(flatten)]
+    online: Online,
+}
+
+/// Delete old backups. A backup stays if either option keeps it, and the latest always stays.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("retention").required(true).multiple(true)))]
+pub struct Prune {
+    /// Keep this many of the latest backups.
+    #[arg(long, value_name = "COUNT", group = "retention", value_parser = value_parser!(u32).range(1..))]
+    keep: Option<u32>,
+
+    /// Keep the backups that are younger than this, such as 30d.
+    #[arg(long, value_name = "TIME", group = "retention", value_parser = arguments::duration)]
+    keep_within: Option<Duration>,
+
+    /// Only show what would be deleted.
+    #[arg(long)]
+    dry_run: bool,
+
+    #[command(flatten)]
+    offline: Offline,
+}
+
+#[derive(Debug, Args)]
+struct Storage {
+    /// A folder, or s3://BUCKET/PREFIX.
+    #[arg(value_name = "LOCATION")]
+    location: String,
+
+    /// The encryption key: a file with at least 32 random characters.
+    #[arg(long, value_name = "FILE", env = "QUORATE_BACKUP_KEY_FILE")]
+    key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+struct Online {
+    #[command(flatten)]
+    storage: Storage,
+
+    /// How long to keep retrying while too few nodes respond.
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = arguments::duration)]
+    wait_timeout: Duration,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+#[derive(Debug, Args)]
+pub struct Offline {
+    #[command(flatten)]
+    storage: Storage,
+
+    /// Output format.
+    #[arg(long, value_name = "FORMAT", env = "QUORATE_OUTPUT", default_value = "table", ignore_case = true)]
+    output: Output,
+}
+
+impl Backup {
+    pub fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Create(create) => create.run(),
+            Self::List(offline) => list(&offline),
+            Self::Verify(verify) => verify.run(),
+            Self::Restore(restore) => restore.run(),
+            Self::Prune(prune) => prune.run(),
+        }
+    }
+}
+
+impl Create {
+    fn run(self) -> Result<Exit, CommandError> {
+        let Online { storage, wait_timeout, cluster } = self.online;
+        let options = CreateOptions { is_full: self.full, wait: wait_timeout };
+        let created = client::with_connection(&cluster, async |connection| {
+            storage.run(true, async |to, terminal| backup::create(connection, to, &options, terminal).await).await
+        })?;
+        if created.hints > 0 {
+            eprintln!(
+                "quorate: {} hints were undelivered; writes below `quorum` may be missing",
+                grouped(created.hints)
+            );
+        }
+        let summary = &created.summary;
+        let text = format!(
+            "created backup {} ({}{}): {} records, {} written, {} in total",
+            summary.id,
+            kind(summary),
+            if created.resumed { ", resumed" } else { "" },
+            grouped(summary.records),
+            bytes(summary.bytes_written),
+            bytes(summary.bytes_total)
+        );
+        print(cluster.output, &created, &text)
+    }
+}
+
+fn list(Offline { storage, output }: &Offline) -> Result<Exit, CommandError> {
+    let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+    client::block_on(storage.run(false, async |repository, terminal| {
+        for id in backup::ids(repository).await? {
+            match backup::summary(repository, &id).await {
+                Err(error) if error.code == backup::DAMAGED => {
+                    terminal.note(&error.message);
+                    damaged.push(id);
+                }
+                summary => backups.push(summary?),
+            }
+        }
+        Ok(())
+    }))?;
+    let mut rows = Rows::new("ID | >AGE | KIND | >RECORDS | >WRITTEN | >TOTAL");
+    for it in &backups {
+        let age = output::duration(client::wall_ms().saturating_sub(it.started_ms) / 1000);
+        rows.push([it.id.clone(), age, kind(it), grouped(it.records), bytes(it.bytes_written), bytes(it.bytes_total)]);
+    }
+    let text = if backups.is_empty() { "no backups".to_owned() } else { rows.to_string() };
+    print(*output, &json!({"backups": backups, "damaged": damaged}), &text)?;
+    Ok(if damaged.is_empty() { Exit::Done } else { Exit::Failed })
+}
+
+impl Verify {
+    fn run(self) -> Result<Exit, CommandError> {
+        let (Offline { storage, output }, id) = (self.offline, self.backup.as_deref());
+        let verified =
+            client::block_on(storage.run(false, async |from, terminal| backup::verify(from, id, terminal).await))?;
+        let mut rows = Rows::new("BUCKET | >KEYS");
+        verified.buckets.iter().for_each(|(name, keys)| rows.push([name.clone(), grouped(*keys)]));
+        let (id, records) = (&verified.summary.id, grouped(verified.summary.records));
+        print(
+            output,
+            &verified,
+            &format!("{rows}\n\nbackup {id} is intact: {records} records, {} users", verified.users),
+        )
+    }
+}
+
+impl Restore {
+    fn run(self) -> Result<Exit, CommandError> {
+        if self.buckets.len() > 1 && (self.as_bucket.is_some() || self.group.is_some() || !self.key.is_empty()) {
+            return Err(CommandError::usage("--key, --group and --as-bucket need exactly one --bucket"));
+        }
+        let notation = if self.key_hex { Encoding::Hex } else { Encoding::Text };
+        let selection = Selection {
+            buckets: self.buckets.into_iter().collect(),
+            group: self.group.map(Into::into),
+            keys: self.key.iter().map(|key| encoding::parse("key", key, notation)).collect::<Result<_, _>>()?,
+            target: self.as_bucket,
+        };
+        let Online { storage, wait_timeout: wait, cluster } = self.online;
+        let options = RestoreOptions { id: self.backup, selection, ignores_clocks: self.ignore_clocks, wait };
+        let restored = client::with_connection(&cluster, async |connection| {
+            storage.run(false, async |from, terminal| backup::restore(connection, from, &options, terminal).await).await
+        })?;
+        let mut text =
+            format!("restored backup {}: {} keys in {} buckets", restored.id, grouped(restored.keys), restored.buckets);
+        if restored.users > 0 {
+            text += &format!(", {} users", restored.users);
+            eprintln!("quorate: tokens that were revoked after this backup are valid again\n  next: quorate auth list");
+        }
+        print(cluster.output, &restored, &text)
+    }
+}
+
+impl Prune {
+    fn run(self) -> Result<Exit, CommandError> {
+        let Offline { storage, output } = self.offline;
+        let rules =
+            Retention { count: self.keep.unwrap_or(1) as usize, within: self.keep_within, is_dry_run: self.dry_run };
+        let pruned =
+            client::block_on(storage.run(false, async |from, terminal| backup::prune(from, &rules, terminal).await))?;
+        let (remove, free) = if self.dry_run { ("would remove", "would free") } else { ("removed", "freed") };
+        let mut lines: Vec<String> = pruned.removed.iter().map(|id| format!("{remove} {id}")).collect();
+        lines.push(format!("{free} {}; {} backups remain", bytes(pruned.bytes_freed), pruned.kept.len()));
+        print(output, &pruned, &lines.join("\n"))
+    }
+}
+
+impl Storage {
+    /// Opens the location, and runs an operation until it ends or a signal arrives.
+    async fn run<T>(
+        &self,
+        creates: bool,
+        operation: impl AsyncFnOnce(&Repository, &Terminal) -> Result<T, AdminError>,
+    ) -> Result<T, CommandError> {
+        let (repository, terminal) = (Repository::open(&self.location, self.key()?, creates)?, Terminal::default());
+        let mut signals = TerminationSignals::listen()?;
+        tokio::select! {
+            result = operation(&repository, &terminal) => Ok(result?),
+            _ = signals.next() => {
+                repository.unlock().await;
+                Err(CommandError::new(Exit::Interrupted, "interrupted").next("run the command again to continue"))
+            }
+        }
+    }
+
+    fn key(&self) -> Result<Option<Key>, CommandError> {
+        let Some(path) = &self.key_file else { return Ok(None) };
+        let mut contents = Vec::new();
+        let read = File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut contents));
+        if read.map_err(|error| CommandError::file("read", path, &error))? as u64 > KEY_FILE_BYTES_MAX {
+            return Err(CommandError::usage(format!("--key-file: a key has at most {KEY_FILE_BYTES_MAX} bytes")));
+        }
+        Ok(Some(Key::new(&contents)?))
+    }
+}
+
+/// The progress of the current phase, with the share and the records that are done. Dropping it clears the bar.
+#[derive(Default)]
+struct Terminal(RefCell<Option<(Progress, f64, u64)>>);
+
+impl Observer for Terminal {
+    fn phase(&self, name: &'static str) {
+        self.0.take();
+        self.0.replace(Some((Progress::new(name, Unit::Share, Some(PROGRESS_STEPS), 0), 0.0, 0)));
+    }
+
+    fn advance(&self, share: f64, records: u64) {
+        if let Some((progress, done, count)) = &mut *self.0.borrow_mut() {
+            (*done, *count) = (*done + share, *count + records);
+            progress.show((*done * PROGRESS_STEPS as f64) as u64, *count);
+        }
+    }
+
+    fn note(&self, message: &str) {
+        eprintln!("quorate: {message}");
+    }
+}
+
+fn kind(backup: &BackupSummary) -> String {
+    [if backup.incremental { "incremental" } else { "full" }, if backup.encrypted { ", encrypted" } else { "" }]
+        .concat()
+}
+
+fn print(format: Output, report: &impl Serialize, text: &str) -> Result<Exit, CommandError> {
+    match format {
+        Output::Json => output::print_json(report)?,
+        Output::Table => output::print_line(text)?,
+    }
+    Ok(Exit::Done)
+}

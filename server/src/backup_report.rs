@@ -1,0 +1,121 @@
+//! What a cluster remembers of backups and restores, and the JSON of `Admin.backups`. Nodes never touch the backups
+//! themselves: the command reads and writes them.
+
+use dynamo::settings::Settings;
+use serde::{Deserialize, Serialize};
+
+/// The cluster setting with the latest backups, as JSON.
+pub(crate) const SETTING_HISTORY: &str = "backup.history";
+
+/// The cluster setting with the id of the backup that is being restored; empty otherwise.
+pub(crate) const SETTING_RESTORING: &str = "backup.restoring";
+
+/// Most backups in the history, and most characters in each of their texts: nodes exchange their settings regularly.
+const HISTORY_MAX: usize = 20;
+const TEXT_CHARS_MAX: usize = 256;
+
+/// Each request is answered by a [`BackupReport`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+pub enum BackupAction {
+    Status,
+    /// Also return the users and limits.
+    Users,
+    /// Add a completed backup to the history.
+    Record(BackupSummary),
+    /// Make all nodes refuse clients and accept imports.
+    BeginRestore {
+        id: String,
+    },
+    /// Undo `BeginRestore` before anything was imported.
+    CancelRestore,
+    /// Give all nodes the backup's users, then admit clients. It is one request because the caller may not be a user.
+    FinishRestore {
+        backup: BackupSummary,
+        users: String,
+    },
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupReport {
+    pub history: BackupHistory,
+    /// The encoded [`dynamo::access::AccessTable`] in base64, if it was asked for.
+    pub users: String,
+    /// The records on this node, including tombstones and hints.
+    pub records: u64,
+    pub wall_ms: u64,
+    pub value_bytes_max: u64,
+    pub record_bytes_max: u64,
+    /// Whether `cluster.secret` is set.
+    pub has_secret: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupHistory {
+    /// The id of the backup that is being restored.
+    pub restoring: Option<String>,
+    /// Newest first. Pruning does not remove entries.
+    pub backups: Vec<BackupSummary>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupSummary {
+    pub id: String,
+    pub location: String,
+    /// The id of the ring that was backed up, in hexadecimal.
+    pub cluster: String,
+    pub started_ms: u64,
+    pub finished_ms: u64,
+    /// Including tombstones.
+    pub records: u64,
+    /// The size of the segments that it added, and of all that a restore reads.
+    pub bytes_written: u64,
+    pub bytes_total: u64,
+    pub incremental: bool,
+    pub encrypted: bool,
+}
+
+impl BackupHistory {
+    pub(crate) fn of(settings: &Settings) -> Self {
+        let backups = settings.get(SETTING_HISTORY).and_then(|json| serde_json::from_slice(json).ok());
+        Self { restoring: restoring(settings), backups: backups.unwrap_or_default() }
+    }
+
+    /// The value of [`SETTING_HISTORY`] with one more backup.
+    pub(crate) fn with(mut self, mut backup: BackupSummary) -> Vec<u8> {
+        for text in [&mut backup.id, &mut backup.location, &mut backup.cluster] {
+            *text = text.chars().take(TEXT_CHARS_MAX).collect();
+        }
+        self.backups.retain(|known| *known != backup);
+        self.backups.insert(0, backup);
+        self.backups.truncate(HISTORY_MAX);
+        serde_json::to_vec(&self.backups).expect("strings and numbers are serializable")
+    }
+}
+
+pub(crate) fn restoring(settings: &Settings) -> Option<String> {
+    settings.get(SETTING_RESTORING).filter(|id| !id.is_empty()).map(|id| String::from_utf8_lossy(id).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::ident::NodeId;
+
+    use super::*;
+
+    #[test]
+    fn the_history_keeps_the_latest_backups_once_each() {
+        let mut settings = Settings::default();
+        for id in (0..=HISTORY_MAX).chain([HISTORY_MAX]) {
+            let location = "é".repeat(TEXT_CHARS_MAX + 1);
+            let backup = BackupSummary { id: id.to_string(), location, ..BackupSummary::default() };
+            settings.set(SETTING_HISTORY, &BackupHistory::of(&settings).with(backup), 0, NodeId(1));
+        }
+        let backups = BackupHistory::of(&settings).backups;
+        assert!(backups.iter().map(|backup| backup.id.parse::<usize>().unwrap()).eq((1..=HISTORY_MAX).rev()));
+        assert_eq!(backups[0].location, "é".repeat(TEXT_CHARS_MAX));
+    }
+}

@@ -1,0 +1,169 @@
+//! This node's part in backups and restores: it exports and imports the records of its own replicas, and keeps the
+//! cluster closed to clients during a restore. The caller chooses the replicas and counts their replies.
+
+use std::sync::Arc;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use bytes::Bytes;
+use dynamo::{
+    access::AccessTable,
+    ident::StoreKey,
+    operation::{ErrorCode, Failure},
+    record,
+    replica::{ReplicaReply, WriteOperation},
+    upgrade::Feature,
+};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use schema::convert::{ExportPage, ExportRequest};
+
+use super::{Admin, settings::CALLS_MAX};
+use crate::{
+    backup_report::{BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_RESTORING},
+    clock::wall_ms,
+    maintenance::compare_users,
+    membership::{unblocked, upgrading},
+    name_list::list,
+    rpc::listing::check_owner_of,
+};
+
+impl Admin {
+    pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
+        let (node, first) = (&self.driver.node, request.after.successor());
+        node.membership.check_not_restoring()?;
+        check_owner_of(&self.driver, request.epoch, &first)?;
+        self.note((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
+        let (store, bits) = (Arc::clone(&node.store), node.membership.layout().partition_bits);
+        let (partition, after) = (first.id().prefix(bits), request.after);
+        let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
+        let scan = move || store.snapshot().scan(partition, bits, Some(after)).map_err(|why| corrupt(why.to_string()));
+        let chunk = unblocked(scan).await?;
+        // The partition may have been handed off and removed during the read.
+        check_owner_of(&self.driver, request.epoch, &first)?;
+        let mut last = chunk.next.unwrap_or(StoreKey::last_with(first.first_bits(), bits)).min(request.last);
+        if let Some(&damaged) = chunk.unreadable.first().filter(|key| **key <= last) {
+            node.maintenance.corrupt(damaged);
+            // The page ends before the damage, so that other owners only have to cover the rest.
+            let before = chunk.records.iter().map(|(key, _)| *key).rfind(|key| *key < damaged);
+            last = before.ok_or_else(|| corrupt(format!("partition {partition} has damaged records")))?;
+        }
+        let records = chunk.records.into_iter().take_while(|(key, _)| *key <= last);
+        let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
+        Ok(ExportPage { records: records.map(|(key, record)| request.entry(key, record)).collect(), last, floor_clock })
+    }
+
+    pub(super) async fn import(&self, epoch: u64, records: Vec<Bytes>) -> Result<(), Failure> {
+        let (node, layout) = (&self.driver.node, self.driver.node.membership.layout());
+        // In a serving cluster, an old record could bring back a value whose tombstone was reaped.
+        if !node.membership.is_restoring() {
+            return Err(Failure::new(ErrorCode::Unavailable, "this node knows of no restore in progress"));
+        }
+        let (mut merges, mut checked) = (Vec::with_capacity(records.len()), None);
+        for record in records {
+            let store_key = record::claimed_key(&record).ok_or_else(|| invalid("a record is malformed"))?;
+            let partition = layout.partition(&store_key.id());
+            if checked.replace(partition) != Some(partition) {
+                check_owner_of(&self.driver, epoch, &store_key)?;
+            }
+            merges.push(WriteOperation::Merge { view: layout.settled_view(partition), store_key, record });
+        }
+        let moving =
+            || Failure::new(ErrorCode::StaleView, "the partition is moving; wait for the ring change to finish");
+        // A write under the settled view must not be what retires a partition's previous owners.
+        let is_settled = |merge: &WriteOperation| {
+            let view = layout.settled_view(layout.partition(&merge.store_key().id()));
+            node.store.partition_status(view.bits, view.prefix).is_some_and(|status| status.view == view)
+        };
+        if !merges.iter().all(is_settled) {
+            return Err(moving());
+        }
+        node.store.write_all(merges).await.into_iter().try_for_each(|reply| match reply? {
+            ReplicaReply::Stored => Ok(()),
+            ReplicaReply::Failed(failure) => Err(failure),
+            ReplicaReply::Corrupt => Err(record::RecordError::Damaged.failure()),
+            _ => Err(moving()),
+        })
+    }
+
+    pub(super) async fn answer_backups(&self, action: BackupAction) -> Result<BackupReport, Failure> {
+        let (node, mut users) = (&self.driver.node, String::new());
+        if !matches!(action, BackupAction::Status | BackupAction::Users) {
+            upgrading::require(&node.membership, &node.ring_client(), Feature::Restores, false).await?;
+        }
+        match action {
+            BackupAction::Status => {}
+            BackupAction::Users => {
+                self.note(Some("export users".to_owned()));
+                users = STANDARD.encode(node.access.snapshot().table.encode());
+            }
+            BackupAction::Record(backup) => {
+                self.note(Some(format!("record backup {:?}", backup.id)));
+                self.remember(backup).await?;
+                self.spread_settings().await;
+            }
+            BackupAction::BeginRestore { id } => {
+                self.note(Some(format!("begin restoring backup {id:?}")));
+                let unconfirmed = self.set_restoring(id).await?;
+                if !unconfirmed.is_empty() {
+                    let message = format!("{} did not confirm the start of the restore", list(&unconfirmed));
+                    return Err(Failure::with_message(ErrorCode::Unavailable, message));
+                }
+            }
+            BackupAction::CancelRestore => {
+                self.note(Some("cancel the restore".to_owned()));
+                self.set_restoring(String::new()).await?;
+            }
+            BackupAction::FinishRestore { backup, users } => self.finish_restore(backup, &users).await?,
+        }
+        let hints: u64 = node.store.hints().status().backlog.iter().map(|(_, usage)| usage.records).sum();
+        Ok(BackupReport {
+            history: self.backup_history().await?,
+            users,
+            records: node.store.status().records() + hints,
+            wall_ms: wall_ms(),
+            value_bytes_max: node.config.value_bytes_max.into(),
+            record_bytes_max: node.membership.record_bytes_max() as u64,
+            has_secret: !node.membership.secrets.known().current.is_default(),
+        })
+    }
+
+    async fn finish_restore(&self, backup: BackupSummary, users: &str) -> Result<(), Failure> {
+        let (node, history) = (&self.driver.node, self.backup_history().await?);
+        match history.restoring {
+            Some(id) if id == backup.id => {}
+            None if history.backups.iter().any(|known| known.id == backup.id) => return Ok(()),
+            Some(_) | None => return Err(invalid("this backup is not being restored")),
+        }
+        let table = STANDARD.decode(users).ok().and_then(|bytes| AccessTable::decode(&bytes).ok());
+        let (table, access) = (table.ok_or_else(|| invalid("the users are malformed"))?, Arc::clone(&node.access));
+        self.note(Some(format!("finish restoring backup {:?}", backup.id)));
+        unblocked(move || access.restore(&table)).await?;
+        // A node that admitted clients before it had the users would be open to everyone.
+        let (layout, peers) = (node.membership.layout(), node.ring_client());
+        let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
+        let told = stream::iter(others).map(|member| compare_users(&node.access, &peers, member));
+        told.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        self.remember(backup).await?;
+        self.set_restoring(String::new()).await.map(drop)
+    }
+
+    async fn backup_history(&self) -> Result<BackupHistory, Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        unblocked(move || Ok(BackupHistory::of(&membership.settings()))).await
+    }
+
+    async fn remember(&self, backup: BackupSummary) -> Result<(), Failure> {
+        let (history, membership) = (self.backup_history().await?, Arc::clone(&self.driver.node.membership));
+        unblocked(move || membership.set_setting(SETTING_HISTORY, &history.with(backup))).await
+    }
+
+    /// Returns the names of the members that did not confirm.
+    async fn set_restoring(&self, id: String) -> Result<Vec<String>, Failure> {
+        let membership = Arc::clone(&self.driver.node.membership);
+        unblocked(move || membership.set_setting(SETTING_RESTORING, id.as_bytes())).await?;
+        Ok(self.spread_settings().await)
+    }
+}
+
+fn invalid(what: &str) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("{what}; nothing was done"))
+}
