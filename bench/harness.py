@@ -21,11 +21,12 @@ Contender = TypeVar("Contender")
 Result = TypeVar("Result")
 
 
-def parser(description: str | None, *, rounds: int, seconds: int) -> argparse.ArgumentParser:
+def parser(description: str | None, *, rounds: int, seconds: int | None = None) -> argparse.ArgumentParser:
     """A parser with the options of every comparison, and these defaults."""
     made = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     made.add_argument("--rounds", type=int, default=rounds, choices=range(1, 100), metavar="COUNT")
-    made.add_argument("--seconds", type=int, default=seconds, help=f"of each turn (default: {seconds})")
+    if seconds is not None:
+        made.add_argument("--seconds", type=int, default=seconds, help=f"of each turn (default: {seconds})")
     return made
 
 

@@ -222,6 +222,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateReapingWaiting"}', value: 1 }
 
+  - name: an old backup, and a node that missed the latest
+    interval: 1m
+    input_series:
+      - { series: 'quorate_backup_age_seconds{job="quorate", instance="n1"}', values: '129000+60x30' }
+      - { series: 'quorate_backup_age_seconds{job="quorate", instance="n2"}', values: '215400+60x30' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="QuorateBackupOld"}', value: 1 }
+
   - name: a slow disk
     interval: 1m
     input_series:

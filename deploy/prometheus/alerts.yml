@@ -177,6 +177,17 @@ groups:
             Free disk space, raise `max_bytes`, or add a node with `quorate serve --join HOST:PORT`. `quorate status`
             shows whether reaping is waiting for a node.
 
+      # For daily backups that take up to twelve hours. The metric is absent until the first backup.
+      - alert: QuorateBackupOld
+        expr: min by (job) (quorate_backup_age_seconds) > 36 * 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last successful backup began {{ $value | humanizeDuration }} ago"
+          description: Writes since then would be lost with the cluster.
+          action: Check the log of the backup timer or CronJob, then run `quorate backup create LOCATION`.
+
       # Two hours leave time for maintenance on a node.
       - alert: QuorateReapingWaiting
         expr: max by (job, node) (quorate_reap_waiting) == 1

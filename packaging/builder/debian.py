@@ -55,9 +55,10 @@ def installed_files(release: Release, version: str) -> Tree:
         "changelog.gz": gzipped(text(changelog)),
         "copyright": text(f"{(SOURCE / 'copyright').read_text()}\n{(ROOT / 'LICENSE-MIT').read_text()}"),
     }
+    units = ("quorate.service", "quorate-backup.service", "quorate-backup.timer")
     return {
         CONFIGURATION: file(ROOT / "deploy/systemd/quorate.toml"),
-        "lib/systemd/system/quorate.service": file(ROOT / "deploy/systemd/quorate.service"),
+        **under("lib/systemd/system", {name: file(ROOT / "deploy/systemd" / name) for name in units}),
         "usr/bin/quorate": executable(release.binaries.server),
         **under("usr/share", release.shared_files | under("doc/quorate", documents)),
     }

@@ -8,7 +8,7 @@ from .release import Release
 def build(release: Release) -> None:
     documents = dict(release.server_licenses)
     if release.platform.is_linux:
-        documents |= {name: file(ROOT / "deploy/systemd" / name) for name in ("quorate.service", "quorate.toml")}
+        documents |= {path.name: file(path) for path in sorted((ROOT / "deploy/systemd").iterdir())}
     # Only Debian's zsh searches vendor-completions.
     shared = {
         path.replace("zsh/vendor-completions", "zsh/site-functions"): entry

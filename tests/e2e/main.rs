@@ -3,7 +3,6 @@
 mod cli {
     mod arguments;
     mod auth;
-    mod backup;
     mod bucket;
     mod bucket_contents;
     mod certificates;

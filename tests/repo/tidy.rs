@@ -374,6 +374,7 @@ const ADMIN_RANKS: &[(&str, u8)] = &[
     ("format", 0),
     ("client", 1),
     ("clients", 2),
+    ("backup", 2),
     ("coverage", 2),
     ("drain", 2),
     ("hot_keys", 2),

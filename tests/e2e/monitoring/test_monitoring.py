@@ -50,6 +50,7 @@ CONNECTIONS_MAX = 100
 
 # Alerts whose cause no test makes.
 WITHOUT_A_CAUSE = {
+    "QuorateBackupOld": "it takes 36 hours; tests/e2e/backup checks its metric",
     "QuorateUpgradeUnfinished": "it needs a ring of an older version; tests/compat checks its metric",
     "QuorateReapingWaiting": "several causes of other alerts make it fire; tests/e2e/cli/reaping.rs checks its metric",
     "QuoratePanics": "it needs a bug, and none is known",
