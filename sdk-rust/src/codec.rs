@@ -55,18 +55,18 @@ pub struct TypedBucket<C> {
 
 impl Bucket {
     /// Returns a handle whose values are `T`, stored as JSON. It keeps this handle's options.
-    pub fn json<T: Serialize + DeserializeOwned>(self) -> TypedBucket<Json<T>> {
+    pub fn json<T: Serialize + DeserializeOwned>(&self) -> TypedBucket<Json<T>> {
         self.codec(Json::default())
     }
 
     /// Returns a handle whose values are strings. It keeps this handle's options.
-    pub fn text(self) -> TypedBucket<Text> {
+    pub fn text(&self) -> TypedBucket<Text> {
         self.codec(Text)
     }
 
     /// Returns a handle whose values pass through `codec`. It keeps this handle's options.
-    pub fn codec<C: Codec>(self, codec: C) -> TypedBucket<C> {
-        TypedBucket { bucket: self, codec }
+    pub fn codec<C: Codec>(&self, codec: C) -> TypedBucket<C> {
+        TypedBucket { bucket: self.clone(), codec }
     }
 }
 
@@ -90,8 +90,17 @@ impl<C: Codec> TypedBucket<C> {
 
     /// Reads a key's value. Returns `None` if it has none, and [`Error::Siblings`] if it has several.
     pub async fn get_value(&self, key: impl IntoBytes) -> Result<Option<C::Value>, Error> {
-        let Some(found) = self.bucket.get(key).await? else { return Ok(None) };
-        self.decode(found.origin(), found.value()?).map(Some)
+        self.bucket.get(key).await?.map(|found| self.value_of(&found)).transpose()
+    }
+
+    /// Decodes the result of another call, such as a renewing read, a scan or a group's list.
+    pub fn value_of(&self, found: &Found) -> Result<C::Value, Error> {
+        self.decode_at(found.origin(), found.value()?)
+    }
+
+    /// Decodes stored bytes, such as a sibling or the value of a watched change.
+    pub fn decode(&self, bytes: &[u8]) -> Result<C::Value, Error> {
+        self.decode_at(None, bytes)
     }
 
     /// Writes a value. See [`Bucket::put`].
@@ -116,7 +125,7 @@ impl<C: Codec> TypedBucket<C> {
         let key = key.into_bytes();
         let origin = Origin::of(&self.bucket.address(key.clone()));
         let merge_bytes = |values: &[Bytes]| {
-            let values = values.iter().map(|bytes| self.decode(Some(&origin), bytes)).collect::<Result<_, _>>()?;
+            let values = values.iter().map(|bytes| self.decode_at(Some(&origin), bytes)).collect::<Result<_, _>>()?;
             self.encode(&merge(values))
         };
         self.bucket.try_update(key, merge_bytes).await
@@ -127,7 +136,7 @@ impl<C: Codec> TypedBucket<C> {
         self.codec.encode(value).map_err(invalid)
     }
 
-    fn decode(&self, origin: Option<&Origin>, bytes: &[u8]) -> Result<C::Value, Error> {
+    fn decode_at(&self, origin: Option<&Origin>, bytes: &[u8]) -> Result<C::Value, Error> {
         self.codec.decode(bytes).map_err(|why| undecodable::<C::Value>(origin, &why))
     }
 }

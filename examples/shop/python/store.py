@@ -51,7 +51,7 @@ class Store:
         self.catalogue.put(sku, product)
 
     def products(self, prefix: str, after: str, limit: int) -> dict[str, object]:
-        page = self.catalogue.list(start=max(prefix, f"{after}\0"), end=f"{prefix}\U0010ffff", limit=limit, values=True)
+        page = self.catalogue.list(prefix=prefix, start=f"{after}\0", limit=limit, values=True)
         return {item.key.decode(): item.found.value for item in page.items if item.found}
 
     def sold(self, sku: str, count: int) -> None:
@@ -71,7 +71,7 @@ class Store:
 
     def product(self, sku: str) -> object:
         # `setdefault` keeps a newer value that the watch has stored during the read.
-        return self.cache.get(sku) or self.cache.setdefault(sku, self.catalogue.get_value(sku))
+        return self.cache.get(sku) or ((read := self.catalogue.get_value(sku)) and self.cache.setdefault(sku, read))
 
     def _follow(self, changes: Watch[object]) -> None:
         for change in changes:

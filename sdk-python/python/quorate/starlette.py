@@ -6,6 +6,7 @@ app.add_middleware(SessionMiddleware, store=SessionStore("quorate://127.0.0.1:76
 from __future__ import annotations
 
 from contextvars import ContextVar
+from datetime import timedelta
 
 import starsessions
 
@@ -24,14 +25,16 @@ class SessionStore(starsessions.SessionStore):
     """Keeps sessions in a strong bucket, which it creates on first use.
 
     `db` is a client or a URL. The default bucket is the one in the URL's path, or `starlette-sessions`. `idle_ttl` is
-    how many seconds a session without a lifetime is kept after its last request.
+    how long a session without a lifetime is kept after its last request.
     """
 
-    def __init__(self, db: AsyncClient | str, *, bucket: str | None = None, idle_ttl: float = 30 * 24 * 3600) -> None:
+    def __init__(
+        self, db: AsyncClient | str, *, bucket: str | None = None, idle_ttl: float | timedelta = timedelta(days=30)
+    ) -> None:
         if isinstance(db, str):
             db = connect_async(db, lazy=True)
-            if bucket is None and db.name != "default":
-                bucket = db.name
+        if bucket is None and db.name != "default":
+            bucket = db.name
         self._db, self._name, self._idle_ttl = db, bucket or _BUCKET, idle_ttl
         self._exists = False
 

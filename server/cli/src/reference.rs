@@ -117,7 +117,7 @@ fn option_row(arg: &Arg) -> String {
     let mut parts: Vec<String> =
         arg.get_long_help().or(arg.get_help()).map(|help| cell(&help.to_string())).into_iter().collect();
     let defaults: Vec<_> = arg.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
-    if arg.get_action().takes_values() && !defaults.is_empty() {
+    if arg.get_action().takes_values() && defaults.iter().any(|value| !value.is_empty()) {
         parts.push(format!("Default: `{}`.", defaults.join(",")));
     }
     if let Some(variable) = arg.get_env() {

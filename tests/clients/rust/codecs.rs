@@ -45,7 +45,7 @@ fn typed_values_are_stored_and_undecodable_ones_are_named_and_kept() {
     let cluster = Cluster::start(1);
     run(async {
         let raw = cluster.client().await.bucket("products");
-        let products = raw.clone().json::<Product>();
+        let products = raw.json::<Product>();
         assert_eq!(products.get_value("tea").await.unwrap(), None);
         products.put("tea", &Product { price: 420, ..Product::default() }).await.unwrap();
         products.put("tea", &Product { price: 1, ..Product::default() }).as_sibling().await.unwrap();
@@ -54,9 +54,9 @@ fn typed_values_are_stored_and_undecodable_ones_are_named_and_kept() {
         products.update("tea", sum).await.unwrap();
         assert_eq!(products.get_value("tea").await.unwrap().unwrap().price, 421);
         assert_eq!(raw.get("tea").await.unwrap().unwrap().json::<Product>().unwrap().price, 421);
-        let refused = raw.clone().codec(Refusing).put("tea", &()).await.unwrap_err();
+        let refused = raw.codec(Refusing).put("tea", &()).await.unwrap_err();
         assert!(refused.code() == "invalid_request" && refused.message().contains("never"), "{refused}");
-        assert!(raw.clone().text().get_value("tea").await.unwrap().unwrap().contains("421"));
+        assert!(raw.text().get_value("tea").await.unwrap().unwrap().contains("421"));
         products.delete("tea").await.unwrap();
 
         raw.put("odd\n", b"\xff").await.unwrap();
@@ -74,5 +74,17 @@ fn typed_values_are_stored_and_undecodable_ones_are_named_and_kept() {
         }
         assert_eq!(raw.get("odd\n").await.unwrap().unwrap().value().unwrap(), &b"\xff"[..]);
         raw.update("odd\n", |_| "the failed update has given up its turn").await.unwrap();
+    });
+}
+
+#[test]
+fn a_group_has_typed_items() {
+    let cluster = Cluster::start(1);
+    run(async {
+        let group = cluster.client().await.bucket("prices").group("tea");
+        let prices = group.json::<u32>();
+        prices.put("green", &420).await.unwrap();
+        let found = group.list().values().await.unwrap().items.remove(0).found.unwrap();
+        assert_eq!((prices.value_of(&found).unwrap(), prices.decode(b"7").unwrap()), (420, 7));
     });
 }
