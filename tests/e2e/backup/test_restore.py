@@ -34,6 +34,11 @@ def populate(command):
     command("kv delete deleted --bucket shop --level all")
 
 
+def state(command):
+    buckets = [command(f"bucket describe {name}") for name in ("shop", "seats", "prefs")]
+    return command.dump(), command("auth list"), [(it["conflict_rule"], it["level"]) for it in buckets]
+
+
 def fencing_token(cluster, **options):
     with quorate.connect(cluster.endpoints, timeout=60, **options) as db, db.bucket("seats").lock("job", ttl=60) as lock:
         return lock.token
@@ -51,7 +56,7 @@ def test_a_cluster_of_another_size_gets_the_data_rules_and_users(tmp_path):
         assert not command("backup create", folder)["incremental"]
         command("kv put 1A eve --bucket seats")
         fencing_token(old, token=token)
-        expected = command.dump(), command("auth list"), command("ring show")["buckets"]
+        expected = state(command)
         old.nodes[0].kill()
         assert command("backup create", folder)["incremental"]
         last_token = fencing_token(old, token=token)
@@ -63,7 +68,7 @@ def test_a_cluster_of_another_size_gets_the_data_rules_and_users(tmp_path):
         for node in new.nodes:
             assert "authentication" in anonymous.run(f"kv get 1A --endpoints {node.address}", code=8)
         command = Command(new, QUORATE_TOKEN=token, QUORATE_BACKUP_KEY_FILE=str(key))
-        assert (command.dump(), command("auth list"), command("ring show")["buckets"]) == expected
+        assert state(command) == expected
         assert fencing_token(new, token=token) > last_token
         with quorate.connect(new.endpoints, token=token, timeout=60) as db:
             visits, seats = db.bucket("shop").counter("visits"), db.bucket("seats")
@@ -84,7 +89,7 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
     with Cluster(1) as cluster:
         command = Command(cluster)
         populate(command)
-        expected = command.dump(), command("auth list"), command("ring show")["buckets"]
+        expected = state(command)
         command("backup create", tmp_path)
         metrics = build_opener(ProxyHandler({})).open(f"{cluster.nodes[0].url}/metrics").read().decode()
         assert re.search(r"^quorate_backup_age_seconds\S* \d", metrics, re.MULTILINE)
@@ -101,7 +106,7 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
             assert len(command.dump()) == count
         command("kv put session newer --bucket shop")
         command("backup restore --bucket shop,seats --bucket prefs", tmp_path)
-        assert (command.dump(), command("auth list"), command("ring show")["buckets"]) == expected
+        assert state(command) == expected
         command("backup restore --bucket seats --as-bucket copy", tmp_path)
         assert command("bucket describe copy")["conflict_rule"] == "strong"
         assert command.dump("--bucket copy") == [it.replace("seats", "copy") for it in command.dump("--bucket seats")]
