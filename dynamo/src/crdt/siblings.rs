@@ -1,8 +1,10 @@
 //! The state of a key: the join of the states among its versions.
 //!
-//! A TTL is for the whole key. An expired version takes part in the join if it is related to one that has not expired,
-//! because then a concurrent update has extended the key's life. Otherwise it belongs to an earlier life, and is ignored. A
-//! version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and reaping treat it like a
+//! A TTL is for the whole key. An expired version takes part in the join if a live one was born before it expired, or is
+//! related to it, because then a concurrent update has extended the key's life. Otherwise it belongs to an earlier life,
+//! and is ignored.
+//!
+//! A version whose state is empty is stored as expired ([`Version::is_emptied`]), so that reads and reaping treat it like a
 //! tombstone. It always takes part: it says what was removed.
 
 use alloc::vec::Vec;
@@ -33,6 +35,8 @@ pub struct Joined {
     pub expires: Option<u64>,
     /// The highest clock of its versions.
     pub clock: u64,
+    /// The earliest birth of its live versions. A loaded state has none.
+    live_since: Option<u64>,
     /// Whether the key also has a live value that is no state.
     has_plain: bool,
     /// The versions of earlier lives.
@@ -66,6 +70,10 @@ impl Joined {
                 Some(state) => joined.expired.push((version.clone(), state)),
             }
         }
+        if let Some(since) = joined.live_since {
+            let overlapping: Vec<_> = joined.expired.extract_if(.., |(version, _)| since < version.expires).collect();
+            overlapping.into_iter().for_each(|(version, state)| joined.add(&version, state, false));
+        }
         if joined.expires.is_some() {
             let relatives: Vec<_> =
                 joined.expired.extract_if(.., |(_, state)| state.is_related(&joined.state)).collect();
@@ -75,6 +83,9 @@ impl Joined {
     }
 
     fn add(&mut self, version: &Version, state: State, is_live: bool) {
+        if is_live && state.born != 0 {
+            self.live_since = Some(self.live_since.map_or(state.born, |since| since.min(state.born)));
+        }
         if self.state.seen.is_empty() {
             self.state = state;
         } else {

@@ -14,8 +14,8 @@ use super::{
 use crate::{
     bug::{Bug, assert_noticed},
     ident::OpId,
-    operation::{ErrorCode, Failure},
-    version::{Actor, Dot, Object, Version},
+    operation::{ErrorCode, Failure, value_hash},
+    version::{Actor, Content, Dot, Object, Version},
 };
 
 const SMALL: Bounds = Bounds { marks: 2, retries: 2, resets: 2 };
@@ -277,6 +277,38 @@ fn a_removed_retry_stays_removed_when_its_first_attempt_arrives() {
 }
 
 #[test]
+fn a_removal_covers_only_the_attempts_that_it_has_seen() {
+    let member = Update { kind: Kind::Set, changes: vec![Change::Add(text("x"))] };
+    for update in [member, add(5)] {
+        let [mut a, mut b] = replicas(Bounds::DEFAULT);
+        a.try_apply(&update, lane(1), false).unwrap();
+        b.try_apply(&update, lane(1), true).unwrap();
+        let once = b.state.value(update.kind);
+        b.change(update.kind, [Change::Clear]).unwrap();
+        b.hear(&a);
+        assert_eq!(b.state.value(update.kind), once);
+        b.change(update.kind, [Change::Clear]).unwrap();
+        a.hear(&b);
+        assert_eq!(a.state.kind(), None);
+    }
+}
+
+/// Both cases would lose the member if a join dropped a first attempt whose retry has no entry left.
+#[test]
+fn a_late_first_attempt_stands_for_the_addition_that_it_has_replaced() {
+    let update = |change: fn(Bytes) -> Change| Update { kind: Kind::Set, changes: vec![change(text("x"))] };
+    for (after_retry, its_lane) in [(update(Change::Remove), 3), (update(Change::Add), 2)] {
+        let [mut a, mut b] = replicas(Bounds::DEFAULT);
+        b.try_apply(&update(Change::Add), lane(1), true).unwrap();
+        b.try_apply(&after_retry, lane(its_lane), false).unwrap();
+        a.try_apply(&update(Change::Add), lane(2), true).unwrap();
+        a.try_apply(&update(Change::Add), lane(1), false).unwrap();
+        a.hear(&b);
+        assert_eq!(a.state.value(Kind::Set), Value::Set(vec![text("x")]));
+    }
+}
+
+#[test]
 fn a_state_does_not_grow_with_operations_clients_or_removed_entries() {
     let [mut a, mut b] = replicas(Bounds::DEFAULT);
     for number in 0..1_000 {
@@ -356,11 +388,15 @@ fn the_encoding_is_frozen() {
     assert_eq!(add(-2).encode(), b"\x01\x04\0\x03"[..]);
 }
 
-/// Increments the counter in an object at the clock `now`, as a replica's mint does.
 fn increment(object: &mut Object, replica: &mut Replica, by: i64, now: u64, expires: u64) {
+    mint(object, replica, &add(by), now, expires);
+}
+
+/// Updates an object at the clock `now`, as a replica does.
+fn mint(object: &mut Object, replica: &mut Replica, update: &Update, now: u64, expires: u64) {
     let clock = object.versions.iter().map(|version| version.clock + 1).fold(now, u64::max);
     let attempt = Attempt { clock, ..replica.attempt(OpId::NONE, false) };
-    let updated = Joined::of(object, now).update(&add(by), &attempt, now, expires).unwrap();
+    let updated = Joined::of(object, now).update(update, &attempt, now, expires).unwrap();
     object.versions = updated.kept;
     let (expires, content) = (updated.expires, updated.content);
     object.add(Version { dot: attempt.dot, op_id: OpId::NONE, clock, expires, content });
@@ -396,6 +432,58 @@ fn a_replica_that_missed_an_extension_loses_nothing() {
     increment(&mut stale, &mut a, 1_000, 250, 400);
     extended.merge(&stale);
     assert_eq!(total_at(&extended, 300), Some((Value::Counter(1_111), 900)));
+}
+
+#[test]
+fn keys_created_apart_share_the_later_expiry_if_their_lives_overlap() {
+    for (born, total) in [(50, 11), (199, 11), (200, 10)] {
+        let ([mut a, mut b], mut short, mut long) = (replicas(Bounds::DEFAULT), Object::new(), Object::new());
+        increment(&mut short, &mut a, 1, 100, 200);
+        increment(&mut long, &mut b, 10, born, 900);
+        long.merge(&short);
+        assert_eq!(total_at(&long, 300), Some((Value::Counter(total), 900)));
+        assert_eq!(total_at(&long, 900), None);
+        // A third life does not hide the overlap, and an update makes it permanent.
+        increment(&mut short, &mut a, 100, 310, 800);
+        long.merge(&short);
+        increment(&mut long, &mut b, 1_000, 320, 0);
+        assert_eq!(total_at(&long, 899), Some((Value::Counter(1_100 + total), 900)));
+    }
+}
+
+#[test]
+fn a_loaded_state_does_not_revive_an_expired_one() {
+    let ([mut a], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+    increment(&mut object, &mut a, 1, 100, 200);
+    let bytes = Bytes::from(State::from_value(Value::Counter(10), 9).unwrap().encode());
+    let (dot, content) = (Dot { actor: Actor(9), seq: 1 }, Content::Value { hash: value_hash(&bytes), bytes });
+    object.add(Version { dot, op_id: OpId::NONE, clock: 250, expires: 0, content });
+    assert_eq!(total_at(&object, 300), Some((Value::Counter(10), 0)));
+}
+
+#[test]
+fn an_increment_that_missed_a_plain_delete_brings_the_old_total_back() {
+    let ([mut a], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+    increment(&mut stale, &mut a, 100, 100, 0);
+    let mut deleted = stale.clone();
+    deleted.overwrite(&stale.seen(), 110, None);
+    assert_eq!(total_at(&deleted, 110), None);
+    increment(&mut stale, &mut a, 1, 120, 0);
+    deleted.merge(&stale);
+    assert_eq!(total_at(&deleted, 130), Some((Value::Counter(101), 0)));
+}
+
+#[test]
+fn an_increment_that_missed_a_typed_delete_keeps_the_old_expiry_unless_it_has_a_ttl() {
+    for (expires, expected) in [(0, 200), (900, 900)] {
+        let ([mut a, mut b], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
+        increment(&mut stale, &mut a, 100, 100, 200);
+        let mut deleted = stale.clone();
+        mint(&mut deleted, &mut b, &Update { kind: Kind::Counter, changes: vec![Change::Clear] }, 110, 0);
+        increment(&mut stale, &mut a, 1, 120, expires);
+        deleted.merge(&stale);
+        assert_eq!(total_at(&deleted, 130), Some((Value::Counter(1), expected)));
+    }
 }
 
 #[test]
