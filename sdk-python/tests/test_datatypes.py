@@ -23,6 +23,16 @@ def test_members_are_whole_strings_or_utf8(db: Client, key: str) -> None:
     assert tags.get() == frozenset({"green", "thé"})
 
 
+def test_a_zero_ttl_is_refused(db: Client, key: str) -> None:
+    visits = db.bucket("default", level="quorum").counter(key)
+    visits.add(5)
+    with pytest.raises(InvalidRequestError, match="ttl"):
+        visits.add(ttl=0)
+    with pytest.raises(InvalidRequestError, match="ttl"):
+        db.bucket("default", ttl=0).counter(key).add()
+    assert visits.get() == 5
+
+
 def test_a_map_holds_json_and_counters(run: Run[None], key: str) -> None:
     async def main(db: AsyncClient) -> None:
         cart = db.bucket("default", level="quorum", codec=codecs.text).map(key)

@@ -8,7 +8,7 @@ use std::{
 };
 
 use clap::Args;
-use dynamo::operation::Consistency;
+use dynamo::{layout::ConflictRule, operation::Consistency};
 use import::{Line, Position, Record};
 use serde_json::json;
 
@@ -294,6 +294,10 @@ impl RecordHandler for Writer<'_> {
         }
         let address = record.address();
         let key = Key::from(&address);
+        if record.is_readable && self.connection.layout().bucket(key.bucket).conflict_rule != ConflictRule::Siblings {
+            let reason = "counters, sets and maps need a bucket with the conflict rule siblings; use another bucket";
+            return Err(NotDone::Refused(reason.into()));
+        }
         let (mut retries, mut blind) = (RetryPolicy::new(self.wait_timeout), self.blind);
         loop {
             if unexpired_values(&record).is_empty() {
