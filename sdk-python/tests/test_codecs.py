@@ -5,11 +5,13 @@ from __future__ import annotations
 import enum
 import json
 import pickle
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from typing import Any, Literal, NewType, assert_type, get_args
+from typing import Any, Generic, Literal, NewType, TypeVar, assert_type, get_args
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
@@ -19,6 +21,7 @@ import quorate
 from quorate import Bucket, Client, Context, DecodeError, Found, codecs
 
 Sku = NewType("Sku", str)
+T = TypeVar("T")
 
 
 class Size(enum.Enum):
@@ -52,6 +55,22 @@ class Order:
     signature: bytes
     parent: Order | None = None
     notes: list[Any] = field(default_factory=list[Any])
+
+
+@dataclass
+class Gift(Product):
+    pass
+
+
+@dataclass
+class Box(Generic[T]):
+    item: T
+    more: list[T] | None = None
+
+
+@dataclass
+class ProductBox(Box[Product]):
+    pass
 
 
 class PydanticProduct(pydantic.BaseModel):
@@ -127,6 +146,68 @@ def test_what_could_not_be_read_back_is_not_written(db: Client, key: str) -> Non
         with pytest.raises(TypeError, match="codec: expected"):
             db.bucket("default", codec=codec)
     assert not db.exists(key, level="all")
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Product | Gift, Gift(1)),
+        (list[Product], [Gift(1)]),
+        (str | bytes, b"abc"),
+        (Box[int], Box("a")),
+        (Box, Box(Product(1))),
+        (dict[str, Any], {"a": Decimal(1)}),
+        (dict[int | str, int], {1: 1, "1": 2}),
+        (float, 2**53 + 1),
+    ],
+)
+def test_a_value_that_would_change_is_refused(hint: Any, value: object) -> None:
+    kind: Any = make_dataclass("Holder", [("held", hint, field(compare=False))])
+    with pytest.raises(TypeError, match=r"read back.*Holder\.held"):
+        codecs.model(kind).encode(kind(value))
+
+
+def test_pydantic_and_msgspec_values_that_would_change_are_refused() -> None:
+    class Login(pydantic.BaseModel):
+        password: pydantic.SecretStr | None = None
+        cached: int = pydantic.Field(default=0, exclude=True)
+
+    class Note(msgspec.Struct):
+        body: Any
+
+    assert codecs.model(Login).encode(Login(cached=1)) == '{"password":null}'
+    with pytest.raises(TypeError, match=r"Login\.password"):
+        codecs.model(Login).encode(Login(password=pydantic.SecretStr("masked in JSON")))
+    with pytest.raises(TypeError, match=r"Note\.body: bytes would become str"):
+        codecs.model(Note).encode(Note(b"abc"))
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "stored"),
+    [
+        (float, 1, 1),
+        (Sequence[int], (1,), [1]),
+        (Decimal, Decimal("NaN"), "NaN"),
+        (datetime, datetime(2025, 10, 26, 2, 30, tzinfo=ZoneInfo("Europe/Oslo")), "2025-10-26T02:30:00+02:00"),
+    ],
+)
+def test_equivalent_values_are_accepted(hint: Any, value: object, stored: object) -> None:
+    kind: Any = make_dataclass("Holder", [("held", hint)], eq=False)
+    assert codecs.model(kind).encode(kind(value)) == codecs.json.encode({"held": stored})
+
+
+@pytest.mark.parametrize("kind", [Box[Product], ProductBox])
+def test_generic_dataclasses_follow_their_arguments(kind: Any) -> None:
+    codec, box = codecs.model(kind), kind(Product(1), [Product(2)])
+    assert codec.decode(str(codec.encode(box)).encode()) == box
+    with pytest.raises(ValueError, match="item: expected Product, not int"):
+        codec.decode(b'{"item":1}')
+
+
+def test_json_sorts_keys_as_strings() -> None:
+    assert codecs.json.encode([{"a": 0.1, 9: "é", 10: 10**20}]) == '[{"10":100000000000000000000,"9":"é","a":0.1}]'
+    with pytest.raises(ValueError, match="same name"):
+        codecs.json.encode({1: 2, "1": 3})
 
 
 def test_an_undecodable_value_names_its_place_and_can_be_replaced(db: Client, key: str) -> None:

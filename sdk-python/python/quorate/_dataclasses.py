@@ -11,8 +11,9 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import partial
+from inspect import get_annotations
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Annotated, Any, Generic, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 from uuid import UUID
 from weakref import WeakKeyDictionary
 
@@ -104,14 +105,15 @@ def load(hint: Any, value: Any, path: str) -> Any:
         items = value.items()
         return {_load_name(name_hint, name, path): load(item_hint, item, f"{path}[{name!r}]") for name, item in items}
     elif is_typeddict(origin) and found is dict:
-        return _load_fields(origin, value, path)
+        return _load_fields(hint, value, path)
     elif hasattr(origin, "__dataclass_fields__") and found is dict:
-        return _load_dataclass(origin, value, path)
+        return _load_dataclass(hint, value, path)
     raise ValueError(f"{path}: expected {hint.__name__ if origin is hint else hint}, not {found.__name__}")
 
 
-def _load_dataclass(kind: Any, value: dict[str, Any], path: str) -> object:
-    loaded = _load_fields(kind, value, path)
+def _load_dataclass(hint: Any, value: dict[str, Any], path: str) -> object:
+    kind: Any = get_origin(hint) or hint
+    loaded = _load_fields(hint, value, path)
     fields = [field for field in dataclasses.fields(kind) if field.name in loaded]
     try:
         instance = kind(**{field.name: loaded[field.name] for field in fields if field.init})
@@ -123,7 +125,7 @@ def _load_dataclass(kind: Any, value: dict[str, Any], path: str) -> object:
     return instance
 
 
-def _load_fields(kind: type, value: dict[str, Any], path: str) -> dict[str, object]:
+def _load_fields(kind: Any, value: dict[str, Any], path: str) -> dict[str, object]:
     return {name: load(hint, value[name], f"{path}.{name}") for name, hint in _hints(kind).items() if name in value}
 
 
@@ -163,9 +165,28 @@ def _parsed(parse: Callable[[Any], object], value: object, path: str) -> object:
         raise ValueError(f"{path}: {cause}") from cause
 
 
-def _hints(kind: type) -> dict[str, Any]:
+def _hints(kind: Any) -> dict[str, Any]:
+    """The annotations of a class, or of a generic one with arguments, such as `Box[int]`."""
+    origin: Any = get_origin(kind)
+    if origin is not None:
+        arguments = dict(zip(getattr(origin, "__parameters__", ()), get_args(kind), strict=False))
+        return {name: _substituted(hint, arguments) for name, hint in _hints(origin).items()}
     if kind not in _HINTS:
         # A class that is defined in a function may refer to itself.
         local = {kind.__name__: kind} if "<locals>" in kind.__qualname__ else None
-        _HINTS[kind] = get_type_hints(kind, localns=local)
+        hints = get_type_hints(kind, localns=local)
+        own = get_annotations(kind)
+        bases: tuple[Any, ...] = kind.__dict__.get("__orig_bases__", kind.__bases__)
+        for base in reversed(bases):
+            parent: Any = get_origin(base) or base
+            if hasattr(parent, "__dataclass_fields__") and Generic in parent.__mro__:
+                hints.update({name: hint for name, hint in _hints(base).items() if name not in own})
+        _HINTS[kind] = hints
     return _HINTS[kind]
+
+
+def _substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
+    if hint.__class__ is TypeVar:
+        return arguments.get(hint, hint)
+    parameters = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return hint[tuple(arguments.get(parameter, parameter) for parameter in parameters)] if parameters else hint

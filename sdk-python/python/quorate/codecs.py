@@ -11,9 +11,9 @@ import json as _json
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, Protocol, TypeVar, get_origin
 
-from quorate import _dataclasses
+from quorate import _dataclasses, _round_trip
 from quorate._types import Data
 
 __all__ = ["Codec", "json", "model", "text"]
@@ -42,6 +42,10 @@ def model(kind: type[_T]) -> Codec[_T]:
     dataclasses, collections, unions, literals, enums, dates and times, `timedelta`, `UUID`, `Decimal` and `bytes`.
     Unknown fields are ignored and missing ones get their defaults, so old and new code can share a bucket.
 
+    Writing a value that would be read back as a different one raises `TypeError`. JSON does not record classes, so give
+    the members of a union with equal fields a `Literal` tag. Lists and tuples count as equal, and a time zone is stored
+    as its offset.
+
     >>> @dataclasses.dataclass
     ... class Product:
     ...     price: int
@@ -50,15 +54,16 @@ def model(kind: type[_T]) -> Codec[_T]:
     """
     plain: Callable[[Any], object]
     decode: Callable[[bytes], _T]
-    if hasattr(kind, "__pydantic_validator__"):
+    origin: Any = get_origin(kind) or kind
+    if hasattr(origin, "__pydantic_validator__"):
         adapter = import_module("pydantic").TypeAdapter(kind)
         plain = partial(adapter.dump_python, mode="json", by_alias=True, round_trip=True)
         decode = adapter.validate_json
-    elif hasattr(kind, "__struct_fields__"):
+    elif hasattr(origin, "__struct_fields__"):
         msgspec = import_module("msgspec")
         plain = partial(msgspec.to_builtins, str_keys=True, order="deterministic")
         decode = msgspec.json.Decoder(kind).decode
-    elif _is_dataclass(kind):
+    elif _is_dataclass(origin):
         plain = _dataclasses.dump
 
         def load(data: bytes) -> Any:
@@ -69,12 +74,12 @@ def model(kind: type[_T]) -> Codec[_T]:
         raise TypeError(f"expected a dataclass, a pydantic model or a msgspec struct, not {kind!r}")
 
     def encode(value: _T) -> str:
-        if not isinstance(value, kind):
+        if not isinstance(value, origin):
             raise TypeError(f"value: expected {kind.__name__}, not {type(value).__name__}")
         encoded = _dumps(plain(value))
         # An instance may violate its own annotations, and storing it would break every reader.
         try:
-            decode(encoded.encode())
+            _round_trip.check(value, decode(encoded.encode()), kind.__name__)
         except Exception as cause:
             raise TypeError(f"value: it could not be read back, so nothing was sent: {cause}") from cause
         return encoded
@@ -101,6 +106,18 @@ def _loads(data: bytes) -> Any:
     return _json.loads(data.decode())
 
 
+def _canonical(value: object) -> str:
+    # The standard encoder sorts names before it converts them to strings, so a first pass converts them.
+    return _dumps(_json.loads(_json.dumps(value, allow_nan=False), object_pairs_hook=_unique))
+
+
+def _unique(members: list[tuple[str, object]]) -> dict[str, object]:
+    unique = dict(members)
+    if len(unique) < len(members):
+        raise ValueError("value: two keys of a dict have the same name in JSON, as 1 and '1' do")
+    return unique
+
+
 def _checked_text(value: object) -> str:
     if not isinstance(value, str):
         raise TypeError(f"value: expected str, not {type(value).__name__}")
@@ -110,5 +127,5 @@ def _checked_text(value: object) -> str:
 text: Codec[str] = _Functions[str](_checked_text, bytes.decode)
 """Stores `str` as UTF-8."""
 
-json: Codec[Any] = _Functions[Any](_dumps, _loads)
-"""Stores anything that the standard `json` module accepts, except NaN and infinities."""
+json: Codec[Any] = _Functions[Any](_canonical, _loads)
+"""Stores anything that the standard `json` module accepts, except NaN and infinities. Keys become strings."""

@@ -1,0 +1,56 @@
+"""Checks that a model is read back as it was written. For `quorate.codecs.model`."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections import abc
+from datetime import datetime
+from decimal import Decimal
+from typing import Any
+
+__all__ = ["check"]
+
+
+def check(written: Any, read: Any, path: str) -> None:
+    """Raises `ValueError`, which names the `path`, at the first difference. Lists and tuples are interchangeable.
+
+    Models are compared field by field, because their own `==` may skip fields or compare identities.
+    """
+    kind: type = written.__class__
+    found: type = read.__class__
+    if kind in (list, tuple) and found in (list, tuple) and len(written) == len(read):
+        for at, item in enumerate(written):
+            check(item, read[at], f"{path}[{at}]")
+    elif issubclass(kind, abc.Mapping) and issubclass(found, abc.Mapping) and written.keys() == read.keys():
+        for name, item in written.items():
+            check(item, read[name], f"{path}[{name!r}]")
+    elif kind is found and (names := _stored_fields(written)) is not None:
+        for name in names:
+            check(getattr(written, name), getattr(read, name), f"{path}.{name}")
+    elif not _is_equal(written, read):
+        raise ValueError(f"{path}: {kind.__name__} would become {'a different ' * (kind is found)}{found.__name__}")
+
+
+def _stored_fields(value: Any) -> list[str] | None:
+    """`None` if the value is not a model."""
+    kind = value.__class__
+    if hasattr(kind, "__pydantic_validator__"):
+        fields = kind.model_fields if hasattr(kind, "model_fields") else kind.__pydantic_fields__
+        extra = getattr(value, "model_extra", None) or ()
+        return [*(name for name, field in fields.items() if not field.exclude), *extra]
+    if hasattr(kind, "__struct_fields__"):
+        return list(kind.__struct_fields__)
+    if hasattr(kind, "__dataclass_fields__"):
+        return [field.name for field in dataclasses.fields(value)]
+    return None
+
+
+def _is_equal(written: Any, read: Any) -> bool:
+    kind: Any = written.__class__
+    if kind is not read.__class__:
+        return bool(written == read)
+    # NaN, and a local time that daylight saving repeats, do not equal their own copies.
+    if kind in (datetime, Decimal) and str(written) == str(read):
+        return True
+    # A type with a custom serializer may have no usable `==`.
+    return kind.__eq__ is object.__eq__ or (written == read) is not False
