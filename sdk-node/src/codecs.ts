@@ -3,15 +3,12 @@
 import { isUtf8 } from 'node:buffer';
 
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
-import { type Codec, wrongType } from './options.js';
+import { type Codec, wellFormed, wrongType } from './options.js';
 
 /** Strings, stored as UTF-8. */
 export const text: Codec<string> = {
   encode(value) {
-    if (typeof value !== 'string') {
-      throw wrongType('value', 'a string', value);
-    }
-    return value;
+    return wellFormed('value', value);
   },
   decode(data) {
     if (!isUtf8(data)) {

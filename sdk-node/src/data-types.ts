@@ -9,7 +9,7 @@ import { ask, type Scope } from './ask.js';
 import { readStored, type Stored } from './found.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
 import { native } from './native.js';
-import { integer, itemCount, milliseconds, wrongType } from './options.js';
+import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { Ask, itemsOf, kept, type RequestWriter, textOf } from './request.js';
@@ -123,12 +123,12 @@ export class ReplicatedMap<T = Json> {
 
   /** Sets a field. */
   put(field: string, value: T, options?: PutManyOptions): Promise<Stored> {
-    return this.#key.edit(options, () => [[Change.Put, nameOf('field', field), stringifyJson(value)]]);
+    return this.#key.edit(options, () => [[Change.Put, wellFormed('field', field), stringifyJson(value)]]);
   }
 
   /** Adds `by` to a field that is absent or an integer. */
   increment(field: string, by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
-    return this.#key.edit(options, () => [[Change.Increment, nameOf('field', field), integer('by', by)]]);
+    return this.#key.edit(options, () => [[Change.Increment, wellFormed('field', field), integer('by', by)]]);
   }
 
   /** Removes fields, as far as a read at the same consistency level finds them. A string is one field. */
@@ -247,14 +247,7 @@ function pairs<V, U>(texts: readonly V[], convert: (value: V) => U): [string, U]
 }
 
 function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {
-  return itemsOf(`${what}s`, typeof names === 'string' ? [names] : names, (name) => [change, nameOf(what, name)]);
-}
-
-function nameOf(what: string, name: string): string {
-  if (typeof name !== 'string') {
-    throw wrongType(what, 'a string', name);
-  }
-  return name;
+  return itemsOf(`${what}s`, typeof names === 'string' ? [names] : names, (name) => [change, wellFormed(what, name)]);
 }
 
 function writeEdit(request: RequestWriter, [change, name, argument]: Edit): void {

@@ -15,7 +15,7 @@ import { Store } from 'express-session';
 import type { SessionData } from 'express-session';
 
 import { Client } from './client.js';
-import { Namespace, lazyStrongBucket } from './namespace.js';
+import { bucketInUrl, Namespace, lazyStrongBucket } from './namespace.js';
 import { milliseconds, wrongType } from './options.js';
 
 /** A cookie without an expiry lasts until the browser closes, which the server never learns. */
@@ -28,7 +28,7 @@ const MAX_AGE_DRIFT_MS = 100;
 export interface SessionStoreOptions {
   /** The client, which may be lazy. The store never closes it. */
   readonly client: Client;
-  /** The strong bucket to use, which is created if necessary. The default is `express-sessions`. */
+  /** The strong bucket to use, created if necessary. The default is the URL's bucket, or else `express-sessions`. */
   readonly bucket?: string | undefined;
   /** How long an idle session lives if its cookie has no expiry, in milliseconds. The default is one day. */
   readonly ttlMs?: number | undefined;
@@ -59,7 +59,8 @@ export class SessionStore extends Store {
     if (!(options?.client instanceof Client)) {
       throw wrongType('client', 'a Client, such as Client.lazy(url)', options?.client);
     }
-    this.#keys = new Namespace(lazyStrongBucket(options.client, options.bucket ?? 'express-sessions'), 'session');
+    const bucket = options.bucket ?? bucketInUrl(options.client) ?? 'express-sessions';
+    this.#keys = new Namespace(lazyStrongBucket(options.client, bucket), 'session');
     this.#defaultTtlMs = milliseconds('ttlMs', options.ttlMs) || DEFAULT_TTL_MS;
   }
 

@@ -13,7 +13,7 @@ import { EventEmitter } from 'node:events';
 
 import type { Bucket } from './bucket.js';
 import { Client } from './client.js';
-import { inBatches, Namespace, lazyStrongBucket } from './namespace.js';
+import { bucketInUrl, inBatches, Namespace, lazyStrongBucket } from './namespace.js';
 import { wrongType } from './options.js';
 
 /** Options for {@link KeyvQuorate}. */
@@ -49,8 +49,7 @@ export class KeyvQuorate extends EventEmitter {
       throw wrongType('KeyvQuorate', 'a quorate:// URL or a Client', client);
     }
     this.#ownClient = client === cluster ? undefined : client;
-    const inUrl = this.#ownClient?.name ?? 'default';
-    this.#bucket = lazyStrongBucket(client, options.bucket ?? (inUrl === 'default' ? 'keyv' : inUrl));
+    this.#bucket = lazyStrongBucket(client, options.bucket ?? bucketInUrl(client) ?? 'keyv');
   }
 
   // Keyv 6 detects an adapter's abilities by its methods being `async`, so all of them must be.

@@ -23,6 +23,11 @@ export interface Entry {
   readonly ttlMs: number | undefined;
 }
 
+/** The bucket that the client's URL names, if any. */
+export function bucketInUrl(client: Client): string | undefined {
+  return client.name === 'default' ? undefined : client.name;
+}
+
 /** Returns a function that creates the strong bucket at its first call, and tries again at the next if that fails. */
 export function lazyStrongBucket(client: Client, name: string): () => Promise<Bucket> {
   let bucket: Promise<Bucket> | undefined;

@@ -391,3 +391,18 @@ export function checkedSignal(signal: AbortSignal): AbortSignal {
 export function wrongType(name: string, expected: string, value: unknown): TypeError {
   return new TypeError(`${name}: expected ${expected}, not ${inspect(value, { depth: 0, breakLength: Infinity, maxStringLength: 40 })}`);
 }
+
+/**
+ * Checks that a string survives UTF-8, which turns every lone surrogate into U+FFFD.
+ *
+ * @internal
+ */
+export function wellFormed(name: string, text: string): string {
+  if (typeof text !== 'string') {
+    throw wrongType(name, 'a string', text);
+  }
+  if (/\p{Surrogate}/u.test(text)) {
+    throw wrongType(name, 'a string without lone surrogates', text);
+  }
+  return text;
+}

@@ -162,6 +162,16 @@ describe('counters, sets and maps', () => {
     for (const by of [2 ** 53, 0.5, 2n ** 63n]) await assert.rejects(counter.add(by), TypeError);
   });
 
+  it('refuse lone surrogates, which UTF-8 would merge', async () => {
+    const faces = db.set('faces');
+    await faces.add(['😀', '\ufffd']);
+    await assert.rejects(faces.add(['a', '\ud800']), /member: .*lone surrogates/);
+    await assert.rejects(faces.remove('\udc00'), /lone surrogates/);
+    await assert.rejects(db.map('moods').increment('\ud800'), /field: .*lone surrogates/);
+    assert.throws(() => codecs.text.encode('\ud800'), /lone surrogates/);
+    assert.deepEqual(await faces.get(), new Set(['😀', '\ufffd']));
+  });
+
   it('take the TTL of the call or of the bucket', async () => {
     const bucket = db.bucket('expiring', { ttlMs: HOUR });
     await Promise.all([bucket.counter('a').add(), bucket.set('b').add('x', { ttlMs: 2 * HOUR })]);

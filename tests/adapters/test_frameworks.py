@@ -327,3 +327,13 @@ def test_a_logout_is_forgotten_after_its_time(url, monkeypatch):
     cache.delete("forgotten")
     time.sleep(0.5)
     assert cache.set("forgotten", "again")
+
+
+@pytest.mark.parametrize(("bucket", "expected"), [(None, "in-url"), ("chosen", "chosen")])
+def test_starlette_uses_the_bucket_in_the_url_of_its_client(endpoints, bucket, expected):
+    async def use():
+        async with await quorate.connect_async(f"quorate://{endpoints}/in-url?timeout=30s") as db:
+            await quorate.starlette.SessionStore(db, bucket=bucket).write(expected, b"ann", 600, 600)
+            return await db.bucket(expected).get_value(f"session:{expected}")
+
+    assert asyncio.run(use()) == b"ann"

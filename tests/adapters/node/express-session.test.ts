@@ -189,3 +189,12 @@ it('fails a request instead of logging the user out when the store fails', async
   await app.client.close();
   await expect(app.visit('', cookie)).rejects.toThrow(/^500: .*ClientClosedError/s);
 });
+
+it('keeps applications apart whose URLs name different buckets', async () => {
+  const client = Client.lazy(`quorate://${inject('endpoints')}/admin-sessions?timeout=30s`);
+  onTestFinished(() => client.close());
+  const [admin, shop] = [await serve({}, { client }), await serve()];
+  const { id, cookie } = await admin.visit('login=ann');
+  expect(await client.exists(`session/${id}`)).toBe(true);
+  expect((await shop.visit('', cookie)).user).toBeUndefined();
+});

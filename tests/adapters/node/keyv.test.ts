@@ -4,7 +4,7 @@ import Keyv5 from 'keyv';
 import Keyv6 from 'keyv6';
 import { Client, ClientClosedError, ConflictError, TooLargeError } from 'quorate';
 import { KeyvQuorate } from 'quorate/keyv';
-import { afterAll, describe, expect, inject, it } from 'vitest';
+import { afterAll, describe, expect, inject, it, onTestFinished } from 'vitest';
 
 const url = (path = '') => `quorate://${inject('endpoints')}${path}?timeout=30s`;
 const client = Client.lazy(url());
@@ -119,6 +119,14 @@ it("uses the URL's bucket, and closes only a client of its own", async () => {
   expect((await client.bucket('named').get('/key'))?.text()).toBe('named');
   expect((await client.bucket('keyv').get('/key'))?.text()).toBe('unnamed');
   await expect(named.get('key')).rejects.toThrow(ClientClosedError);
+});
+
+it('uses the bucket in the URL of a given client, unless an option names another', async () => {
+  const given = Client.lazy(url('/given'));
+  onTestFinished(() => given.close());
+  await new KeyvQuorate(given).set('where', 'given');
+  await new KeyvQuorate(given, { bucket: 'keyv' }).set('where', 'keyv');
+  for (const name of ['given', 'keyv']) expect((await given.bucket(name).get('/where'))?.text()).toBe(name);
 });
 
 it('creates its bucket at the first call, and tries again after a failure', async () => {
