@@ -301,8 +301,11 @@ impl Put {
 }
 
 impl Update {
-    /// Sets the TTL of the whole key. Without one, the key keeps its expiry.
+    /// Sets the TTL of the whole key. Without one, the key keeps its expiry. Zero is refused.
     pub fn ttl(self, ttl: Duration) -> Self {
+        if let Err(error) = crate::types::check_ttl(ttl) {
+            return Self(self.0.failing(error));
+        }
         Self(self.0.change(|operation| expire(&mut operation.action, ttl)))
     }
 }

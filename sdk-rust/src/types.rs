@@ -31,7 +31,7 @@ use serde::Serialize;
 
 pub use crate::request::Update;
 use crate::{Bucket, Error, Found, Get, IntoBytes};
-pub(crate) use edit::action;
+pub(crate) use edit::{action, check_ttl};
 pub use edit::{Edit, Kind};
 pub use value::Value;
 pub(crate) use value::{flatten, read, top};

@@ -130,6 +130,19 @@ fn dumps_carry_states_exactly_or_as_their_content() {
 }
 
 #[test]
+fn a_counter_is_not_loaded_into_a_bucket_that_cannot_merge_it() {
+    let cluster = Cluster::start(1);
+    let input = b"{\"key\":\"q\",\"counter\":3}\n{\"key\":\"plain\",\"value\":\"3\"}\n";
+    for rule in ["strong", "lww"] {
+        cluster.run(&["bucket", "ensure", rule, "--conflict-rule", rule]).expect(0);
+        let loaded = run_with(cluster.command(&["kv", "load", "-", "--bucket", rule]), input).expect(5);
+        assert!(loaded.err.contains("conflict rule siblings"), "{}", loaded.err);
+        cluster.run(&["kv", "get", "q", "--bucket", rule]).expect(3);
+        cluster.run(&["kv", "get", "plain", "--bucket", rule]).expect(0);
+    }
+}
+
+#[test]
 fn a_full_bucket_still_takes_removals_and_renewals() {
     let cluster = Cluster::start(1);
     let (run, ask) = (|line: &str| cluster.run(&words(line)), |line: &str| cluster.ask(&words(line)));
