@@ -664,6 +664,8 @@ struct ExportedRecord @0xb86c20f5d9e7143a {
   # The low 64 bits of the record's digest.
   record @2 :Data;
   # Absent if it is known.
+  accepted @3 :Bool;
+  # It is a strong key whose value this node has accepted, and not merely copied.
 }
 
 struct ExportReply @0xe59a3d07b1c48f62 {

@@ -133,6 +133,11 @@ pub fn digest(record: &[u8]) -> u128 {
     u128::from_le_bytes(checksum)
 }
 
+/// Whether a valid record is a register whose value its replica has accepted.
+pub fn is_accepted(record: &[u8]) -> bool {
+    record[1] == FLAGS_REGISTER && record[record.len() - size_of::<u64>() - 1] != 0
+}
+
 /// The checksum that a record of this key must have; `bytes` must be at least as long as the header.
 fn checksum(store_key: &StoreKey, bytes: &[u8]) -> u128 {
     xxhash_rust::xxh3::xxh3_128_with_seed(&bytes[COUNTS_AT..], store_key.seed())

@@ -10,6 +10,13 @@ pub(crate) const SETTING_HISTORY: &str = "backup.history";
 /// The cluster setting with the id of the backup that is being restored; empty otherwise.
 pub(crate) const SETTING_RESTORING: &str = "backup.restoring";
 
+/// The cluster setting with the id of the backup whose import has begun. From then on, no other can be restored.
+pub(crate) const SETTING_IMPORTING: &str = "backup.importing";
+
+/// The cluster setting with a random id that a cluster shares with those restored from it. The ring's id won't do: a new
+/// cluster with the same configuration has the same one.
+pub(crate) const SETTING_LINEAGE: &str = "backup.lineage";
+
 /// Most backups in the history, and most characters in each of their texts: nodes exchange their settings regularly.
 const HISTORY_MAX: usize = 20;
 const TEXT_CHARS_MAX: usize = 256;
@@ -21,14 +28,24 @@ pub enum BackupAction {
     Status,
     /// Also return the users and limits.
     Users,
+    /// Give the cluster this lineage, unless it has one.
+    Identify {
+        lineage: String,
+    },
     /// Add a completed backup to the history.
     Record(BackupSummary),
-    /// Make all nodes refuse clients and accept imports.
+    /// Make all nodes refuse clients.
     BeginRestore {
         id: String,
     },
-    /// Undo `BeginRestore` before anything was imported.
-    CancelRestore,
+    /// Commit to the restore, after the closed cluster was found to be empty.
+    BeginImport {
+        id: String,
+    },
+    /// Undo `BeginRestore`, unless the import has begun.
+    CancelRestore {
+        id: String,
+    },
     /// Give all nodes the backup's users, then admit clients. It is one request because the caller may not be a user.
     FinishRestore {
         backup: BackupSummary,
@@ -40,6 +57,8 @@ pub enum BackupAction {
 #[serde(default)]
 pub struct BackupReport {
     pub history: BackupHistory,
+    pub lineage: Option<String>,
+    pub importing: Option<String>,
     /// The encoded [`dynamo::access::AccessTable`] in base64, if it was asked for.
     pub users: String,
     /// The records on this node, including tombstones and hints.
@@ -65,7 +84,7 @@ pub struct BackupHistory {
 pub struct BackupSummary {
     pub id: String,
     pub location: String,
-    /// The id of the ring that was backed up, in hexadecimal.
+    /// The cluster's lineage, or its ring's id if an upgrade was not finalized.
     pub cluster: String,
     pub started_ms: u64,
     pub finished_ms: u64,
@@ -97,7 +116,11 @@ impl BackupHistory {
 }
 
 pub(crate) fn restoring(settings: &Settings) -> Option<String> {
-    settings.get(SETTING_RESTORING).filter(|id| !id.is_empty()).map(|id| String::from_utf8_lossy(id).into_owned())
+    text_of(settings, SETTING_RESTORING)
+}
+
+pub(crate) fn text_of(settings: &Settings, name: &str) -> Option<String> {
+    settings.get(name).filter(|text| !text.is_empty()).map(|text| String::from_utf8_lossy(text).into_owned())
 }
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub struct ExportPage {
 pub struct ExportedRecord {
     pub key: StoreKey,
     pub id: RecordId,
+    /// See [`dynamo::record::is_accepted`].
+    pub is_accepted: bool,
     /// `None` if the caller knows the record.
     pub bytes: Option<Bytes>,
 }
@@ -72,7 +74,8 @@ impl ExportRequest {
     /// The entry of a valid record in the reply.
     pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
         let id = RecordId::of(&key, &record);
-        ExportedRecord { key, id, bytes: self.known.binary_search(&id).is_err().then_some(record) }
+        let is_accepted = dynamo::record::is_accepted(&record);
+        ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
     }
 
     pub fn encode(&self, mut wire: export_request::Builder<'_>) {
@@ -107,6 +110,7 @@ impl ExportPage {
             let mut entry = list.reborrow().get(at);
             entry.set_store_key(&record.key.0);
             entry.set_digest(record.id.0 as u64);
+            entry.set_accepted(record.is_accepted);
             record.bytes.iter().for_each(|bytes| entry.set_record(bytes));
         }
     }
@@ -118,7 +122,12 @@ impl ExportPage {
         for entry in list {
             let key = store_key("storeKey", entry.get_store_key())?;
             let bytes = entry.has_record().then(|| record(entry.get_record())).transpose()?;
-            records.push(ExportedRecord { key, id: RecordId::new(&key, entry.get_digest()), bytes });
+            records.push(ExportedRecord {
+                key,
+                id: RecordId::new(&key, entry.get_digest()),
+                is_accepted: entry.get_accepted(),
+                bytes,
+            });
         }
         Ok(Self { records, last: store_key("last", wire.get_last())?, floor_clock: wire.get_floor_clock() })
     }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use admin::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Context, Key},
+    client::{ClusterConnection, Context, Key, clock_now},
 };
 use bytes::Bytes;
 use dynamo::{
@@ -70,7 +70,8 @@ impl Cluster for ClusterConnection {
             let read = self.bucket(key, consistency).get(address.key.clone()).without_values();
             context = Some(read.lookup().await?.context().clone());
         }
-        for (value, expires) in values {
+        // A value that has expired during the restore must not replace a live one.
+        for (value, expires) in values.iter().filter(|(_, expires)| *expires == 0 || *expires > clock_now()) {
             let (value, context) = (value.clone(), context.replace(Context::EMPTY));
             match Duration::from_millis(hlc::wall_ms_of(*expires)) {
                 Duration::ZERO => self.put(key, value, context, consistency, None).await?,

@@ -17,7 +17,7 @@ use crate::{
     lock::LEASE,
     majority::MajorityReader,
     manifest::{Manifest, Properties, decode_users, encode_users},
-    refused,
+    random, refused,
 };
 
 /// How long a backup waits for hinted handoff. Under load, new hints may keep arriving.
@@ -51,7 +51,13 @@ pub async fn create(
         return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was written")));
     }
     let layout = connection.layout();
-    let cluster = format!("{:032x}", layout.cluster);
+    let ring = format!("{:032x}", layout.cluster);
+    let identify = BackupAction::Identify { lineage: format!("{:032x}", u128::from_be_bytes(random()?)) };
+    let cluster = match backup::apply(connection, &identify).await {
+        Err(error) if error.code == "unsupported" => None,
+        report => report?.lineage,
+    };
+    let cluster = cluster.unwrap_or_else(|| ring.clone());
     let summary = BackupSummary { cluster: cluster.clone(), started_ms: wall_ms(), ..BackupSummary::default() };
     let complete = async |manifest: &mut Manifest| {
         manifest.users = encode_users(&retry(options.wait, async || users(connection).await).await?);
@@ -64,15 +70,15 @@ pub async fn create(
     };
     let created = repository.locked(LEASE, observer, async |lock| {
         let reader = MajorityReader::new(connection, options.wait);
-        let export = Export::begin(repository, reader, summary, options.is_full, observer).await?;
+        let export = Export::begin(repository, lock, reader, summary, options.is_full, observer).await?;
         // Otherwise the schedule of an empty replacement cluster would bury, and then prune, the backups that it needs.
-        let is_related = |ring: &String| *ring == cluster || history.backups.iter().any(|known| known.cluster == *ring);
+        let is_related = |previous: &String| [&cluster, &ring].contains(&previous);
         if !options.is_full && !export.previous_cluster.as_ref().is_none_or(is_related) {
             return Err(refused("the latest backup in this location is of another cluster; nothing was written")
                 .next("restore it first, use another location, or take this one over with --full"));
         }
         let hints = await_handoff(connection, options.wait.min(HINTS_WAIT_MAX)).await;
-        Ok(Created { summary: export.run(lock, complete).await?, resumed: export.is_resumed, hints })
+        Ok(Created { summary: export.run(complete).await?, resumed: export.is_resumed, hints })
     });
     let created = created.await?;
     if let Err(error) = backup::apply(connection, &BackupAction::Record(created.summary.clone())).await {

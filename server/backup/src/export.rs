@@ -20,7 +20,6 @@ use crate::{
     lock::Lock,
     majority::MajorityReader,
     manifest::{self, CHECKPOINT, Manifest, Range, Span},
-    repository::SEGMENTS,
     segment::Draft,
 };
 
@@ -38,6 +37,7 @@ const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Export<'a, C> {
     repository: &'a Repository,
+    lock: &'a Lock,
     reader: MajorityReader<'a, C>,
     observer: &'a dyn Observer,
     summary: BackupSummary,
@@ -48,15 +48,16 @@ pub(crate) struct Export<'a, C> {
     ranges: RefCell<BTreeMap<[u8; 32], Range>>,
     /// `None` while a checkpoint is being written.
     checkpoint_due: Cell<Option<Instant>>,
-    /// The ring that the latest complete backup is of.
+    /// The cluster that the latest complete backup is of.
     pub(crate) previous_cluster: Option<String>,
     pub(crate) is_resumed: bool,
 }
 
 impl<'a, C: Cluster> Export<'a, C> {
-    /// Chooses the id and the base. The caller holds the lock, and has set the summary's cluster and start.
+    /// Chooses the id and the base. The caller has set the summary's cluster and start.
     pub(crate) async fn begin(
         repository: &'a Repository,
+        lock: &'a Lock,
         reader: MajorityReader<'a, C>,
         mut summary: BackupSummary,
         is_full: bool,
@@ -84,10 +85,9 @@ impl<'a, C: Cluster> Export<'a, C> {
         let inherited = previous.iter().flat_map(Manifest::segments).map(|segment| segment.name.clone()).collect();
         let is_resumed = checkpoint.is_some();
         let mut base = checkpoint.or(previous).unwrap_or_else(empty_base);
-        let stored = repository.list(SEGMENTS).await?;
+        let stored = repository.sizes().await?;
         for range in &mut base.ranges {
-            if range.segments.iter().any(|segment| stored.get(&segment.name).is_none_or(|it| it.size != segment.bytes))
-            {
+            if range.segments.iter().any(|segment| stored.get(&segment.name) != Some(&segment.bytes)) {
                 observer.note("a segment of an earlier backup is missing or truncated; copying its range again");
                 range.segments.clear();
             }
@@ -97,6 +97,7 @@ impl<'a, C: Cluster> Export<'a, C> {
         let checkpoint_due = Cell::new(Some(Instant::now()));
         Ok(Self {
             repository,
+            lock,
             reader,
             observer,
             summary,
@@ -110,12 +111,8 @@ impl<'a, C: Cluster> Export<'a, C> {
     }
 
     /// Copies all ranges, has `complete` add what is not a record, and publishes the manifest.
-    pub(crate) async fn run(
-        &self,
-        lock: &Lock,
-        complete: impl AsyncFnOnce(&mut Manifest) -> Result<()>,
-    ) -> Result<BackupSummary> {
-        let name = manifest::name_of(&self.summary.id);
+    pub(crate) async fn run(&self, complete: impl AsyncFnOnce(&mut Manifest) -> Result<()>) -> Result<BackupSummary> {
+        let (lock, name) = (self.lock, manifest::name_of(&self.summary.id));
         if Bug::ManifestBeforeSegments.is_on() {
             self.manifest().write(self.repository, &name).await?;
         }
@@ -127,17 +124,13 @@ impl<'a, C: Cluster> Export<'a, C> {
             });
         let copied = copies.buffer_unordered(RANGES_IN_FLIGHT).try_collect::<()>().await;
         let mut manifest = self.manifest();
-        if let Err(error) = async {
-            copied.and(lock.check())?;
-            complete(&mut manifest).await
-        }
-        .await
-        {
+        let completed = if copied.is_ok() { complete(&mut manifest).await } else { copied };
+        lock.check()?;
+        if let Err(error) = completed {
             // If the storage is what failed, the last checkpoint will do.
             drop(manifest.write(self.repository, CHECKPOINT).await);
             return Err(error);
         }
-        lock.check()?;
         manifest.write(self.repository, &name).await?;
         if let Err(error) = lock.check() {
             // A prune may have taken over before the manifest arrived.
@@ -212,6 +205,7 @@ impl<'a, C: Cluster> Export<'a, C> {
     }
 
     async fn finish_range(&self, span: Span, range: Range) -> Result<()> {
+        self.lock.check()?;
         self.observer.advance(span.share(), range.records);
         self.ranges.borrow_mut().insert(range.last, range);
         let now = Instant::now();

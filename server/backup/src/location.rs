@@ -77,6 +77,7 @@ fn s3(path: &str) -> Result<Location> {
         Some(_) | None => {}
     }
     // This fails only if a provider is installed already.
+    #[expect(deprecated, reason = "`ring` lacks only post-quantum key exchange, and builds everywhere")]
     drop(tokio_rustls::rustls::crypto::ring::default_provider().install_default());
     let name = format!("s3://{bucket}/{prefix}");
     let store = builder.with_bucket_name(bucket).build();

@@ -59,15 +59,15 @@ impl Repository {
         }
         self.renew(&lock).await?;
         let renewals = async {
-            loop {
+            while lock.check().is_ok() {
                 sleep(lease / RENEWALS).await;
-                lock.check()?;
-                // A renewal that keeps failing ends at the check.
                 drop(self.renew(&lock).await);
             }
+            // The work fails at its own next check, where it can clean up.
+            std::future::pending().await
         };
         let work = async {
-            self.outwait_rivals(lease, observer).await?;
+            self.outwait_rivals(&lock, observer).await?;
             work(&lock).await
         };
         let result = tokio::select! { biased; result = work => result, result = renewals => result };
@@ -89,9 +89,10 @@ impl Repository {
     }
 
     /// Returns when all other leases are gone or have expired by the storage's clock, and fails if one is renewed.
-    async fn outwait_rivals(&self, lease: Duration, observer: &dyn Observer) -> Result<()> {
-        let mut first_seen = BTreeMap::new();
+    async fn outwait_rivals(&self, lock: &Lock, observer: &dyn Observer) -> Result<()> {
+        let (lease, mut first_seen) = (lock.lease, BTreeMap::new());
         loop {
+            lock.check()?;
             let mut leases = self.list(LOCKS).await?;
             let unlisted = || AdminError::failed("the storage does not list an object that was just written");
             let now = leases.remove(&self.holder).ok_or_else(unlisted)?.last_modified;

@@ -74,7 +74,9 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         for entry in &mut records {
             let Some(bytes) = &entry.bytes else { continue };
             let record = decode(&entry.key, bytes)?;
-            if record.object.register.is_some() || self.cluster.is_strong(&record.bucket) {
+            if entry.is_accepted {
+                record.object.versions.iter().for_each(|version| self.note_token(version.clock));
+            } else if record.object.register.is_some() || self.cluster.is_strong(&record.bucket) {
                 strong.push(self.decide(entry, record));
             }
         }
@@ -82,13 +84,13 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         Ok((records, last))
     }
 
-    /// The distinct copies that a majority has, sorted by key.
+    /// The distinct copies that a majority has, sorted by key. One counts as accepted if all of them accepted it.
     async fn copies(&self, Span { after, last }: Span, known: &[RecordId]) -> Result<Page> {
         let Placement { epoch, mut owners, .. } = self.cluster.placement(&after.successor());
         owners.sort_by_key(|owner| self.suspects.borrow().contains(owner));
-        let mut missing = if Bug::BackupReadsOneOwner.is_on() { 1 } else { owners.len() / 2 + 1 };
+        let majority = if Bug::BackupReadsOneOwner.is_on() { 1 } else { owners.len() / 2 + 1 };
         let mut request = ExportRequest { epoch, after, last, known: known.to_vec() };
-        let (mut copies, mut errors) = (Vec::new(), Vec::new());
+        let (mut copies, mut errors, mut missing) = (Vec::new(), Vec::new(), majority);
         for owner in owners {
             let page = match self.cluster.export(owner, request.clone()).await {
                 Ok(page) => page,
@@ -110,6 +112,9 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
                 copies.retain(|copy| copy.key <= request.last);
                 // The sort is stable, so the copy with the bytes stays.
                 copies.sort_by_key(|copy| (copy.key, copy.id));
+                for equal in copies.chunk_by_mut(|one, other| (one.key, one.id) == (other.key, other.id)) {
+                    equal[0].is_accepted = equal.iter().filter(|copy| copy.is_accepted).count() == majority;
+                }
                 copies.dedup_by_key(|copy| (copy.key, copy.id));
                 return Ok((copies, request.last));
             }
@@ -168,7 +173,12 @@ fn merge(copies: &[ExportedRecord]) -> Result<Option<ExportedRecord>> {
 
 fn encode(address: &Address, object: &Object) -> ExportedRecord {
     let bytes = record::encode(address, object);
-    ExportedRecord { key: address.store_key, id: RecordId::of(&address.store_key, &bytes), bytes: Some(bytes.into()) }
+    ExportedRecord {
+        key: address.store_key,
+        is_accepted: false,
+        id: RecordId::of(&address.store_key, &bytes),
+        bytes: Some(bytes.into()),
+    }
 }
 
 pub(crate) fn decode(key: &StoreKey, bytes: &Bytes) -> Result<Record> {

@@ -13,7 +13,7 @@ use flate2::Compression;
 use serde::{Deserialize, Serialize};
 use time::{OffsetDateTime, format_description::well_known::Iso8601};
 
-use crate::{Repository, Result, damaged, envelope, repository::MANIFESTS, segment::Segment};
+use crate::{Repository, Result, compute, damaged, envelope, repository::MANIFESTS, segment::Segment};
 
 /// The manifest of an interrupted backup. It can't be restored; the next backup builds on it.
 pub(crate) const CHECKPOINT: &str = "checkpoint";
@@ -152,7 +152,9 @@ impl Manifest {
 
     pub(crate) async fn write(&self, repository: &Repository, name: &str) -> Result<()> {
         let json = serde_json::to_vec(self).map_err(|error| AdminError::failed(error.to_string()))?;
-        repository.put(name, envelope::seal(repository.key.as_ref(), name, &json, Compression::default())?).await
+        let (key, sealed_name) = (repository.key.clone(), name.to_owned());
+        let sealed = compute(move || envelope::seal(key.as_ref(), &sealed_name, &json, Compression::default()));
+        repository.put(name, sealed.await?).await
     }
 
     pub(crate) fn spans(&self) -> impl Iterator<Item = (Span, &Range)> {

@@ -13,7 +13,7 @@ use crate::{
     damaged,
     lock::{LEASE, Lock},
     manifest::{self, CHECKPOINT, Manifest},
-    repository::{SEGMENTS, is_random_name},
+    repository::is_random_name,
 };
 
 /// Deletes carry no data, so many can be in flight.
@@ -47,7 +47,7 @@ async fn sweep(repository: &Repository, retention: &Retention, lock: Option<&Loc
     let since = retention.within.map(|within| manifest::id_at(wall_ms().saturating_sub(within.as_millis() as u64)));
     let old = removed.partition_point(|id| since.as_ref().is_none_or(|since| id < since));
     let kept = removed.split_off(old.min(removed.len().saturating_sub(retention.count.max(1))));
-    let stored = repository.list(SEGMENTS).await?;
+    let stored = repository.sizes().await?;
     let mut garbage = stored.clone();
     garbage.retain(|name, _| is_random_name(name) && !kept.is_empty());
     // Intact backups must not make way for damaged ones.
@@ -58,7 +58,7 @@ async fn sweep(repository: &Repository, retention: &Retention, lock: Option<&Loc
             _ => error,
         };
         for segment in Manifest::read(repository, &name).await.map_err(advise)?.segments() {
-            if stored.get(&segment.name).is_none_or(|object| object.size != segment.bytes) {
+            if stored.get(&segment.name) != Some(&segment.bytes) {
                 return Err(advise(damaged(&segment.name, "is missing or truncated")));
             }
             garbage.remove(&segment.name);
@@ -77,6 +77,6 @@ async fn sweep(repository: &Repository, retention: &Retention, lock: Option<&Loc
             stream::iter(names).map(&delete).buffer_unordered(DELETES_IN_FLIGHT).try_collect::<()>().await?;
         }
     }
-    let bytes_freed = garbage.values().map(|object| object.size).sum();
+    let bytes_freed = garbage.values().sum();
     Ok(Pruned { removed, kept, bytes_freed, dry_run: retention.is_dry_run })
 }

@@ -66,6 +66,12 @@ impl Repository {
         objects.try_collect().await.map_err(|error| self.failed("list", &error))
     }
 
+    /// The size of each stored segment.
+    pub(crate) async fn sizes(&self) -> Result<BTreeMap<String, u64>> {
+        let sizes = self.location.store.list(Some(&SEGMENTS.into())).map_ok(|meta| (meta.location.into(), meta.size));
+        sizes.try_collect().await.map_err(|error| self.failed("list", &error))
+    }
+
     pub(crate) fn failed(&self, verb: &str, error: &(dyn std::error::Error + 'static)) -> AdminError {
         AdminError::failed(format!("can't {verb} {}: {}", self.location.name, explain(error)))
     }

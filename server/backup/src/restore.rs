@@ -5,9 +5,9 @@ use std::time::Duration;
 use admin::{
     AdminError,
     backup::{self, BackupAction, BackupReport},
-    bucket::create::{check_absent, replace_limits, set_properties},
-    client::{ClusterConnection, Limits, clock_now, wall_ms},
-    format,
+    bucket::create::{is_empty, replace_limits, set_properties},
+    client::{ClusterConnection, Limits, UsersRequest, clock_now, wall_ms},
+    format, users,
 };
 use dynamo::{
     hlc,
@@ -69,35 +69,45 @@ pub async fn restore(
 impl Restore<'_> {
     async fn everything(&self) -> Result<Verified> {
         let Self { connection, source: Source { manifest, .. }, .. } = *self;
-        // Before the verification, which may take long, and again after it.
-        self.check_target(&self.reports().await?)?;
-        let verified = self.source.verify().await?;
-        let reports = self.reports().await?;
-        let is_resumed = self.check_target(&reports)?;
-        self.check_fit(&reports, &verified)?;
-        let apply = async |action| retry(self.options.wait, async || backup::apply(connection, &action).await).await;
         let unfinished =
             |error: AdminError| error.next("run the command again; clients are refused until it completes");
-        apply(BackupAction::BeginRestore { id: manifest.summary.id.clone() }).await?;
-        let prepared = async {
-            if !is_resumed {
-                // A client may have written since the last check.
-                check_empty(&self.reports().await?)?;
+        let verified = match self.prepare().await {
+            Ok(verified) => verified,
+            Err(error) => {
+                let cancel = BackupAction::CancelRestore { id: manifest.summary.id.clone() };
+                if backup::apply(connection, &cancel).await.is_ok_and(|report| report.history.restoring.is_some()) {
+                    self.source.observer.note("the cluster refuses clients until its restore is completed");
+                }
+                return Err(error);
             }
-            for bucket in verified.buckets.keys() {
-                self.configure(bucket, bucket).await?;
-            }
-            Ok(())
         };
-        if let Err(error) = prepared.await {
-            let is_cancelled = !is_resumed && apply(BackupAction::CancelRestore).await.is_ok();
-            return Err(if is_cancelled { error } else { unfinished(error) });
-        }
         self.source.import(connection, self.options.wait).await.map_err(unfinished)?;
         let finish = BackupAction::FinishRestore { backup: manifest.summary.clone(), users: manifest.users.clone() };
         let next = "the users may be restored already: with an operator's token, check `quorate status` and run the command again";
-        apply(finish).await.map_err(|error| error.next(next))?;
+        self.apply(finish).await.map_err(|error| error.next(next))?;
         Ok(verified)
+    }
+
+    /// Closes the cluster to clients, and sets the bucket properties.
+    async fn prepare(&self) -> Result<Verified> {
+        let (id, reports) = (&self.source.manifest.summary.id, self.reports().await?);
+        self.check_target(&reports)?;
+        let verified = self.source.verify().await?;
+        // The verification may have taken long, and a cluster that is in use by now must not be closed.
+        let reports = self.reports().await?;
+        self.check_target(&reports)?;
+        self.check_fit(&reports, &verified)?;
+        self.apply(BackupAction::BeginRestore { id: id.clone() }).await?;
+        self.check_target(&self.reports().await?)?;
+        for bucket in verified.buckets.keys() {
+            self.configure(bucket, bucket).await?;
+        }
+        self.apply(BackupAction::BeginImport { id: id.clone() }).await?;
+        Ok(verified)
+    }
+
+    async fn apply(&self, action: BackupAction) -> Result<BackupReport> {
+        retry(self.options.wait, async || backup::apply(self.connection, &action).await).await
     }
 
     async fn selected(&self) -> Result<Verified> {
@@ -108,23 +118,28 @@ impl Restore<'_> {
         let verified = Verified { users: 0, ..self.source.verify().await? };
         check_found(selection, &verified)?;
         self.check_fit(&self.reports().await?, &verified)?;
-        let mut new = Vec::new();
+        let (users, limited) =
+            (decode_users(&manifest.users)?, users::ask(connection, UsersRequest::List).await?.buckets);
+        let mut recreated = Vec::new();
         for bucket in &selection.buckets {
             let target = selection.target.as_ref().unwrap_or(bucket);
-            let rules = [manifest.properties(bucket.as_bytes()), connection.layout().bucket(target)];
-            let [saved, current] = rules.map(|properties| rule_name(properties.conflict_rule));
-            let limits = decode_users(&manifest.users)?.bucket_limits(bucket);
-            let is_configured = manifest.buckets.contains_key(bucket) || limits != Limits::default();
-            if is_configured && is_absent(connection, target).await? {
-                new.push((bucket, target, limits));
-            } else if saved != current {
+            let (saved, current) = (manifest.properties(bucket.as_bytes()), connection.layout().bucket(target));
+            let lacks_properties = saved != current && current == BucketProperties::default();
+            let limits = Some(users.bucket_limits(bucket)).filter(|limits| *limits != Limits::default());
+            let lacking_limits = limits.filter(|_| limited.iter().all(|(name, _)| name != target));
+            let is_recreated = (lacks_properties || lacking_limits.is_some()) && is_empty(connection, target).await?;
+            if saved.conflict_rule != current.conflict_rule && !(is_recreated && lacks_properties) {
+                let [saved, current] = [saved.conflict_rule, current.conflict_rule].map(rule_name);
                 let message = format!("bucket {target} has the conflict rule {current}, but the backup has {saved}");
                 return Err(refused(format!("{message}; nothing was changed")).next("use --as-bucket with a new name"));
             }
+            recreated.extend(is_recreated.then_some((bucket, target, lacks_properties, lacking_limits)));
         }
-        for (bucket, target, limits) in new {
-            self.configure(bucket, target).await?;
-            if limits != Limits::default() {
+        for (bucket, target, lacks_properties, lacking_limits) in recreated {
+            if lacks_properties {
+                self.configure(bucket, target).await?;
+            }
+            if let Some(limits) = lacking_limits {
                 replace_limits(connection, target, limits).await?;
             }
         }
@@ -149,8 +164,8 @@ impl Restore<'_> {
         Ok(reports)
     }
 
-    /// Returns whether an interrupted restore of this backup is being resumed.
-    fn check_target(&self, reports: &Reports) -> Result<bool> {
+    /// The cluster must be empty, or hold an interrupted import of this backup.
+    fn check_target(&self, reports: &Reports) -> Result<()> {
         let (manifest, users) = (self.source.manifest, decode_users(&self.source.manifest.users)?);
         for (name, report) in reports {
             if !users.is_open() && !report.has_secret {
@@ -161,11 +176,9 @@ impl Restore<'_> {
             merged.map_err(|error| refused(format!("{error}; nothing was changed")))?;
         }
         // Once any node has finished, clients may have deleted keys that an import would bring back.
-        let is_restoring = |report: &BackupReport| report.history.restoring.as_ref() == Some(&manifest.summary.id);
-        if reports.iter().all(|(_, report)| is_restoring(report)) {
-            return Ok(true);
-        }
-        check_empty(reports).map(|()| false)
+        let is_ours = |id: &Option<String>| id.as_ref() == Some(&manifest.summary.id);
+        let is_resumed = reports.iter().all(|(_, it)| is_ours(&it.history.restoring) && is_ours(&it.importing));
+        if is_resumed { Ok(()) } else { check_empty(reports) }
     }
 
     fn check_fit(&self, reports: &Reports, verified: &Verified) -> Result<()> {
@@ -212,7 +225,7 @@ fn check_empty(reports: &Reports) -> Result<()> {
     let records = format::grouped(report.records);
     let message =
         format!("the cluster is not empty: {name} has {records} records, counting deleted keys; nothing was changed");
-    Err(refused(message).next(match &report.history.restoring {
+    Err(refused(message).next(match &report.importing {
         Some(id) => format!("finish the interrupted restore with --backup {id}, or restore into a new cluster"),
         None => "restore into a new cluster, or restore single buckets with --bucket".to_owned(),
     }))
@@ -231,11 +244,4 @@ fn check_found(selection: &Selection, verified: &Verified) -> Result<()> {
     };
     let error = AdminError::invalid(format!("backup {} has {missing}; nothing was changed", verified.summary.id));
     Err(error.next("check the name, or choose an earlier backup with --backup"))
-}
-
-async fn is_absent(connection: &ClusterConnection, bucket: &str) -> Result<bool> {
-    match check_absent(connection, bucket).await {
-        Err(error) if error.kind == admin::ErrorKind::Refused && error.code.is_empty() => Ok(false),
-        checked => checked.map(|()| true),
-    }
 }

@@ -65,7 +65,7 @@ async fn back_up_with(
     let summary = BackupSummary { started_ms: cluster.tick(), ..BackupSummary::default() };
     let reader = MajorityReader::new(cluster, Duration::ZERO);
     to.locked(lease, &Silent, async |lock| {
-        Export::begin(to, reader, summary, false, &Silent).await?.run(lock, complete).await
+        Export::begin(to, lock, reader, summary, false, &Silent).await?.run(complete).await
     })
     .await
 }

@@ -2,8 +2,10 @@
 
 import json
 import os
+import re
 import subprocess
 import time
+from urllib.request import ProxyHandler, build_opener
 
 from cluster import WAIT_SECONDS, binary
 
@@ -23,6 +25,7 @@ class Command:
 
     def run(self, line, *arguments, code=0, stdin=""):
         """Returns standard output, or standard error if a failure is expected."""
+        print(time.strftime("%X"), line)
         with self.start(line, *arguments) as process:
             out, err = process.communicate(stdin)
         assert process.returncode == code, f"{line}: {err}{out}"
@@ -42,6 +45,12 @@ class Command:
 
 def lines(keys, value_bytes=100):
     return "".join(f'{{"key":"{key}","value":"{str(key).ljust(value_bytes, "v")}"}}\n' for key in range(keys))
+
+
+def metric(node, name):
+    with build_opener(ProxyHandler({})).open(f"{node.url}/metrics") as response:
+        found = re.search(rf"^{name}\S* (\S+)", response.read().decode(), re.MULTILINE)
+    return found and float(found[1])
 
 
 def wait_until(holds):

@@ -6,7 +6,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from backups import Command, lines, wait_until
+from backups import Command, lines, metric, wait_until
 from cluster import Cluster
 
 import quorate
@@ -91,11 +91,12 @@ def test_a_killed_backup_resumes_and_a_killed_restore_keeps_clients_out(tmp_path
                 backup.kill()
         assert "no complete backup" in command.run("backup verify", tmp_path, code=2)
         assert command("backup create", tmp_path)["resumed"]
+        earlier = command("backup list", tmp_path)["backups"][0]["id"]
+        command("backup create", tmp_path)
     with Cluster(2) as new:
         command = Command(new)
         with command.start("backup restore", tmp_path) as restore:
-            wait_until(lambda: any("begin restoring" in node.log() for node in new.nodes))
-            wait_until(lambda: "is being restored" in command.start("status").communicate()[0])
+            wait_until(lambda: all(metric(node, "quorate_store_records") for node in new.nodes))
             restore.kill()
         for node in new.nodes:
             node.start()
@@ -103,5 +104,7 @@ def test_a_killed_backup_resumes_and_a_killed_restore_keeps_clients_out(tmp_path
         for line in ("kv get 0", "kv put key value", "kv scan"):
             assert "being restored" in command.run(f"{line} --timeout 2s", code=6)
         assert "being restored" in command.run("backup create", tmp_path, code=8)
+        assert "finish the interrupted" in command.run(f"backup restore --backup {earlier}", tmp_path, code=8)
+        assert all(metric(node, "quorate_restoring") == 1 for node in new.nodes)
         command("backup restore", tmp_path)
         command.run("kv verify - --level all", stdin=lines(400, 300_000))

@@ -1,12 +1,12 @@
 """What a backup holds, and what a restore does and refuses, on real processes."""
 
 import re
+import shutil
 import subprocess
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
-from backups import Command
+from backups import Command, lines, metric
 from cluster import ROOT, Cluster
 
 import quorate
@@ -26,7 +26,7 @@ RECORDS = """\
 
 
 def populate(command):
-    command("bucket create seats --conflict-rule strong")
+    command("bucket create seats --conflict-rule strong --operations 5000")
     command("bucket create prefs --conflict-rule lww --level all --operations 5000")
     command.run("kv load -", stdin=RECORDS)
     command("kv put session value --bucket shop --ttl 1h --level all")
@@ -76,7 +76,7 @@ def test_a_cluster_of_another_size_gets_the_data_rules_and_users(tmp_path):
             assert visits.get() == 4
             seats.put("1A", "joe", context=seats.get("1A").context)
             with pytest.raises(quorate.ConflictError):
-                seats.put("lease", "other", if_absent=True)
+                seats.put("lease", "other", context=quorate.Context.ABSENT)
         assert "not empty" in command.run("backup restore", folder, code=8)
         assert command("backup create", folder)["incremental"]
     assert len(command("backup prune --keep 1 --dry-run", folder)["removed"]) == 2
@@ -90,9 +90,9 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
         command = Command(cluster)
         populate(command)
         expected = state(command)
+        assert metric(cluster.nodes[0], "quorate_backup_age_seconds") is None
         command("backup create", tmp_path)
-        metrics = build_opener(ProxyHandler({})).open(f"{cluster.nodes[0].url}/metrics").read().decode()
-        assert re.search(r"^quorate_backup_age_seconds\S* \d", metrics, re.MULTILINE)
+        assert metric(cluster.nodes[0], "quorate_backup_age_seconds") > 0
         for bucket in ("shop", "seats", "prefs"):
             command(f"bucket drop {bucket} --yes")
         for wrong in ("--bucket shops", "--bucket shop --key visits --key deleted", "--bucket shop --group bob"):
@@ -178,3 +178,23 @@ def test_the_commands_of_the_systemd_service_back_up_and_prune(tmp_path):
         commands = re.findall(r"^ExecStart=/usr/bin/quorate (.*)", unit, re.MULTILINE)
         created, pruned = (Command(cluster)(line.replace("$", "").format_map(variables)) for line in commands)
         assert pruned["kept"] == [created["id"]]
+
+
+@pytest.mark.long
+def test_an_empty_cluster_with_the_old_configuration_does_not_bury_the_backups(tmp_path):
+    with Cluster(2) as cluster:
+        command = Command(cluster)
+        command("bucket create seats --conflict-rule strong")
+        command.run("kv load - --bucket seats", stdin=lines(200))
+        # Decided keys need no reads, which would count toward this limit.
+        command("bucket set seats --operations 1")
+        command("backup create --wait-timeout 1s --timeout 10s", tmp_path)
+        for node in cluster.nodes:
+            node.kill()
+            shutil.rmtree(node.data)
+        for node in cluster.nodes:
+            node.start()
+        for node in cluster.nodes:
+            node.wait_for_peers(1)
+        assert "another cluster" in command.run("backup create", tmp_path, code=8)
+        assert command("backup restore", tmp_path)["keys"] == 200

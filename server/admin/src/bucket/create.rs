@@ -11,12 +11,14 @@ use crate::{
 
 /// Fails if the bucket has properties or keys.
 pub async fn check_absent(connection: &ClusterConnection, name: &str) -> Result<(), AdminError> {
-    if connection.layout().buckets.contains_key(name)
-        || buckets::count(connection.client(), Some(name), |_, _| ()).await?.keys() > 0
-    {
+    if connection.layout().buckets.contains_key(name) || !is_empty(connection, name).await? {
         return Err(exists(name));
     }
     Ok(())
+}
+
+pub async fn is_empty(connection: &ClusterConnection, name: &str) -> Result<bool, AdminError> {
+    Ok(buckets::count(connection.client(), Some(name), |_, _| ()).await?.keys() == 0)
 }
 
 /// Creates a bucket for which [`check_absent`] has succeeded.

@@ -75,7 +75,10 @@ impl Model {
         let version = Version { dot, op_id: OpId::NONE, clock: hlc::clock_of(now), expires, content };
         if self.is_strong(&address.bucket) {
             let ballot = Ballot::least(&View { prefix: 0, bits: 0, lo: self.epoch, hi: self.epoch }, now).next(1);
-            return Object::register_of(Some(Version { dot: ballot.dot(), ..version }), Register::default());
+            return Object::register_of(
+                Some(Version { dot: ballot.dot(), ..version }),
+                Register { is_accepted: true, ..Register::default() },
+            );
         }
         let mut object = if is_sibling { Object::new() } else { self.object(address) };
         object.put(&object.seen(), version);
@@ -124,7 +127,11 @@ pub(super) fn contents(replica: &Replica) -> Contents {
 }
 
 fn merge(replica: &mut Replica, address: &Address, object: &Object) {
-    replica.entry(address.store_key).or_insert_with(|| (address.clone(), Object::new())).1.merge(object);
+    let (_, stored) = replica.entry(address.store_key).or_insert_with(|| (address.clone(), Object::new()));
+    stored.merge(object);
+    if stored.ballot() == object.ballot() && object.register.is_some() {
+        stored.register.clone_from(&object.register);
+    }
 }
 
 impl Cluster for Model {

@@ -18,7 +18,10 @@ use schema::convert::{ExportPage, ExportRequest};
 
 use super::{Admin, settings::CALLS_MAX};
 use crate::{
-    backup_report::{BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_RESTORING},
+    backup_report::{
+        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
+        SETTING_RESTORING, text_of,
+    },
     clock::wall_ms,
     maintenance::compare_users,
     membership::{unblocked, upgrading},
@@ -100,23 +103,43 @@ impl Admin {
                 self.remember(backup).await?;
                 self.spread_settings().await;
             }
-            BackupAction::BeginRestore { id } => {
-                self.note(Some(format!("begin restoring backup {id:?}")));
-                let unconfirmed = self.set_restoring(id).await?;
-                if !unconfirmed.is_empty() {
-                    let message = format!("{} did not confirm the start of the restore", list(&unconfirmed));
-                    return Err(Failure::with_message(ErrorCode::Unavailable, message));
+            BackupAction::Identify { lineage } => {
+                // Another node may know of one.
+                if self.setting(SETTING_LINEAGE).await?.is_none() {
+                    self.spread_settings().await;
+                }
+                if self.setting(SETTING_LINEAGE).await?.is_none() {
+                    self.set(SETTING_LINEAGE, lineage).await?;
+                    self.spread_settings().await;
                 }
             }
-            BackupAction::CancelRestore => {
-                self.note(Some("cancel the restore".to_owned()));
-                self.set_restoring(String::new()).await?;
+            BackupAction::BeginRestore { id } => {
+                if let Some(other) = self.setting(SETTING_IMPORTING).await?.filter(|other| *other != id) {
+                    return Err(invalid(&format!("backup {other:?} is being restored")));
+                }
+                self.note(Some(format!("begin restoring backup {id:?}")));
+                self.advance_restore(SETTING_RESTORING, id).await?;
+            }
+            BackupAction::BeginImport { id } => {
+                self.check_restoring(&id).await?;
+                self.note(Some(format!("begin importing backup {id:?}")));
+                self.advance_restore(SETTING_IMPORTING, id).await?;
+            }
+            BackupAction::CancelRestore { id } => {
+                self.spread_settings().await;
+                if self.check_restoring(&id).await.is_ok() && self.setting(SETTING_IMPORTING).await?.is_none() {
+                    self.note(Some(format!("cancel restoring backup {id:?}")));
+                    self.set(SETTING_RESTORING, "").await?;
+                    self.spread_settings().await;
+                }
             }
             BackupAction::FinishRestore { backup, users } => self.finish_restore(backup, &users).await?,
         }
         let hints: u64 = node.store.hints().status().backlog.iter().map(|(_, usage)| usage.records).sum();
         Ok(BackupReport {
             history: self.backup_history().await?,
+            lineage: self.setting(SETTING_LINEAGE).await?,
+            importing: self.setting(SETTING_IMPORTING).await?,
             users,
             records: node.store.status().records() + hints,
             wall_ms: wall_ms(),
@@ -128,11 +151,10 @@ impl Admin {
 
     async fn finish_restore(&self, backup: BackupSummary, users: &str) -> Result<(), Failure> {
         let (node, history) = (&self.driver.node, self.backup_history().await?);
-        match history.restoring {
-            Some(id) if id == backup.id => {}
-            None if history.backups.iter().any(|known| known.id == backup.id) => return Ok(()),
-            Some(_) | None => return Err(invalid("this backup is not being restored")),
+        if history.restoring.is_none() && history.backups.iter().any(|known| known.id == backup.id) {
+            return Ok(());
         }
+        self.check_restoring(&backup.id).await?;
         let table = STANDARD.decode(users).ok().and_then(|bytes| AccessTable::decode(&bytes).ok());
         let (table, access) = (table.ok_or_else(|| invalid("the users are malformed"))?, Arc::clone(&node.access));
         self.note(Some(format!("finish restoring backup {:?}", backup.id)));
@@ -142,8 +164,30 @@ impl Admin {
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
         let told = stream::iter(others).map(|member| compare_users(&node.access, &peers, member));
         told.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;
-        self.set_restoring(String::new()).await.map(drop)
+        self.set(SETTING_RESTORING, "").await?;
+        self.set(SETTING_IMPORTING, "").await?;
+        self.spread_settings().await;
+        Ok(())
+    }
+
+    /// Stores a step of a restore on every member.
+    async fn advance_restore(&self, setting: &'static str, id: String) -> Result<(), Failure> {
+        self.set(setting, id.clone()).await?;
+        let unconfirmed = self.spread_settings().await;
+        if !unconfirmed.is_empty() {
+            let message = format!("{} did not confirm the start of the restore", list(&unconfirmed));
+            return Err(Failure::with_message(ErrorCode::Unavailable, message));
+        }
+        // The exchange may have revealed a concurrent restore.
+        self.check_restoring(&id).await
+    }
+
+    async fn check_restoring(&self, id: &str) -> Result<(), Failure> {
+        let (restoring, importing) = (self.setting(SETTING_RESTORING).await?, self.setting(SETTING_IMPORTING).await?);
+        let is_ours = restoring.as_deref() == Some(id) && importing.is_none_or(|importing| importing == id);
+        if is_ours { Ok(()) } else { Err(invalid("another command has cancelled or replaced this restore")) }
     }
 
     async fn backup_history(&self) -> Result<BackupHistory, Failure> {
@@ -152,15 +196,17 @@ impl Admin {
     }
 
     async fn remember(&self, backup: BackupSummary) -> Result<(), Failure> {
-        let (history, membership) = (self.backup_history().await?, Arc::clone(&self.driver.node.membership));
-        unblocked(move || membership.set_setting(SETTING_HISTORY, &history.with(backup))).await
+        self.set(SETTING_HISTORY, self.backup_history().await?.with(backup)).await
     }
 
-    /// Returns the names of the members that did not confirm.
-    async fn set_restoring(&self, id: String) -> Result<Vec<String>, Failure> {
+    async fn setting(&self, name: &'static str) -> Result<Option<String>, Failure> {
         let membership = Arc::clone(&self.driver.node.membership);
-        unblocked(move || membership.set_setting(SETTING_RESTORING, id.as_bytes())).await?;
-        Ok(self.spread_settings().await)
+        unblocked(move || Ok(text_of(&membership.settings(), name))).await
+    }
+
+    async fn set(&self, name: &'static str, value: impl Into<Vec<u8>>) -> Result<(), Failure> {
+        let (membership, value) = (Arc::clone(&self.driver.node.membership), value.into());
+        unblocked(move || membership.set_setting(name, &value)).await
     }
 }
 
