@@ -53,11 +53,7 @@ pub async fn create(
     let layout = connection.layout();
     let ring = format!("{:032x}", layout.cluster);
     let identify = BackupAction::Identify { lineage: format!("{:032x}", u128::from_be_bytes(random()?)) };
-    let cluster = match backup::apply(connection, &identify).await {
-        Err(error) if error.code == "unsupported" => None,
-        report => report?.lineage,
-    };
-    let cluster = cluster.unwrap_or_else(|| ring.clone());
+    let cluster = backup::apply(connection, &identify).await?.lineage.unwrap_or_else(|| ring.clone());
     let summary = BackupSummary { cluster: cluster.clone(), started_ms: wall_ms(), ..BackupSummary::default() };
     let complete = async |manifest: &mut Manifest| {
         manifest.users = encode_users(&retry(options.wait, async || users(connection).await).await?);

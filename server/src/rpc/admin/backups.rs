@@ -89,7 +89,7 @@ impl Admin {
 
     pub(super) async fn answer_backups(&self, action: BackupAction) -> Result<BackupReport, Failure> {
         let (node, mut users) = (&self.driver.node, String::new());
-        if !matches!(action, BackupAction::Status | BackupAction::Users) {
+        if !matches!(action, BackupAction::Status | BackupAction::Users | BackupAction::Identify { .. }) {
             upgrading::require(&node.membership, &node.ring_client(), Feature::Restores, false).await?;
         }
         match action {
@@ -103,6 +103,7 @@ impl Admin {
                 self.remember(backup).await?;
                 self.spread_settings().await;
             }
+            BackupAction::Identify { .. } if node.membership.own_versions().prepared < Feature::Restores.since() => {}
             BackupAction::Identify { lineage } => {
                 // Another node may know of one.
                 if self.setting(SETTING_LINEAGE).await?.is_none() {
