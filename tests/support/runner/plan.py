@@ -27,6 +27,7 @@ PYTEST_FOLDERS = (
     "tests/clients",
     "tests/compat",
     "tests/e2e",
+    "tests/kubernetes",
     "tests/repo/lint",
     "tests/support/runner",
 )
@@ -147,7 +148,7 @@ class Plan:
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
-                is_long = file.match(UPSTREAM_SUITES)
+                is_long = file.match(UPSTREAM_SUITES) or name.startswith("tests/kubernetes/")
                 yield Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
 
     def _node_files(self) -> Iterator[Job]:

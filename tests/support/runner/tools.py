@@ -18,7 +18,19 @@ DEFAULT_TIER = {
     "strace": "strace",
     "tc": "iproute2",
 }
-ALL = DEFAULT_TIER | {
+KUBERNETES = {
+    "/usr/bin/catatonit": "catatonit",
+    "/usr/lib/cni/bridge": "containernetworking-plugins",
+    "containerd": "containerd",
+    "ip": "iproute2",
+    "iptables": "iptables",
+    "openssl": "openssl",
+    "pgrep": "procps",
+    "runc": "runc",
+}
+ALL = {
+    **DEFAULT_TIER,
+    **KUBERNETES,
     "/usr/include/capnp/ez-rpc.h": "libcapnp-dev",
     "buildah": "buildah",
     "c++": "g++",

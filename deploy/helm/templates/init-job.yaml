@@ -1,0 +1,41 @@
+# Founds the ring unless it exists, then applies the autopilot's settings. It cannot be a post-install hook:
+# `helm install --wait` runs those once the pods are ready, and the pods are not ready without a ring.
+# A Job is immutable, so each revision gets a new one.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ include "quorate.name" . }}-init-{{ list .Release.Revision .Chart.Version .Values | toJson | sha256sum | trunc 8 }}
+  namespace: {{ quote .Release.Namespace }}
+  labels:
+    {{- include "quorate.labels" (list . "init") | nindent 4 }}
+spec:
+  template:
+    metadata:
+      labels:
+        {{- include "quorate.podLabels" (list . "init") | nindent 8 }}
+    spec:
+      {{- include "quorate.pod" . | nindent 6 }}
+      restartPolicy: Never
+      initContainers:
+        - name: init
+          args: [init, --nodes={{ .Values.replicas }}, --wait=1h, --secret-file=/etc/quorate/cluster/secret]
+          {{- include "quorate.adminContainer" . | nindent 10 }}
+            - { name: cluster, mountPath: /etc/quorate/cluster, readOnly: true }
+        {{- include "quorate.autopilotContainer" . | nindent 8 }}
+      containers:
+        # A node that has left stays out of the ring until it is asked back.
+        - name: join
+          args:
+            - node
+            - join
+            - --timeout=30s
+            {{- range until (int .Values.replicas) }}
+            - {{ include "quorate.name" $ }}-{{ . }}
+            {{- end }}
+          {{- include "quorate.adminContainer" . | nindent 10 }}
+      volumes:
+        - name: cluster
+          secret: { secretName: {{ quote .Values.clusterSecret }}, defaultMode: 0440 }
+        {{- if .Values.tlsSecret }}
+        {{- include "quorate.caVolume" . | nindent 8 }}
+        {{- end }}

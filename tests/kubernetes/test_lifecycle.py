@@ -1,0 +1,102 @@
+"""The chart on a real Kubernetes cluster. The ring is changed only through Helm and kubectl."""
+
+import json
+import secrets
+import subprocess
+
+from cluster import binary
+from kube import CHART, HERE
+from release import TIMEOUT, Release
+
+
+def test_the_api_server_accepts_every_option_under_the_longest_name(release: Release) -> None:
+    # The ServiceMonitor's schema is not part of Kubernetes.
+    values = [f"--values={HERE / 'config/every-option.yaml'}", "--set=serviceMonitor.enabled=false"]
+    manifests = release.kubernetes.run("helm", "template", "a" * 37, CHART, release.scope, *values)
+    options = ["--dry-run=server", "--validate=strict", "--warnings-as-errors"]
+    assert "cronjob.batch/" in release.kubectl("create", "--filename=-", *options, stdin=manifests)
+
+
+def test_no_operation_fails_while_a_cluster_with_tls_and_users_changes(release: Release) -> None:
+    release.add_certificates()
+    release.install("tlsSecret=tls")
+    assert release.members() == nodes("0", "1", "2")
+    release.add_operator()
+    with release.workload():
+        founders = release.addresses()
+        release.upgrade("replicas=5")
+        assert release.members() == nodes("0", "1", "2", "3", "4")
+        assert founders < release.addresses(), "scaling restarted a pod"
+
+        replace_volume(release, "quorate-0", bystander="quorate-1")
+        release.wait_for_pods(5)
+        assert release.members() == nodes("0.2", "1", "2", "3", "4")
+
+        before = release.addresses()
+        release.kubectl("rollout", "restart", "statefulset/quorate")
+        release.kubectl("rollout", "status", "statefulset/quorate", TIMEOUT)
+        release.wait_for_pods(5)
+        assert not before & release.addresses()
+
+        release.upgrade("replicas=3")
+        release.wait_for_pods(3)
+        assert release.members() == nodes("0.2", "1", "2")
+    release.verify()
+    check_backups(release)
+
+
+def test_a_rollback_scales_down_and_the_old_volume_can_return(release: Release) -> None:
+    release.install("insecure=true")
+    with release.workload():
+        release.upgrade("replicas=4")
+        release.helm("rollback", "quorate", "1")
+        release.wait_for_pods(3)
+        assert release.members() == nodes("0", "1", "2")
+        release.upgrade("replicas=4")
+        assert len(release.members()) == 4
+
+    # All addresses change at once, so no node can tell the others where their peers are.
+    before = release.addresses()
+    release.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=node")
+    release.wait_for_pods(4)
+    assert not before & release.addresses()
+    release.verify()
+
+
+def nodes(*suffixes: str) -> dict[str, str]:
+    return {f"quorate-{suffix}": "zone-a" for suffix in suffixes}
+
+
+def replace_volume(release: Release, pod: str, bystander: str) -> None:
+    release.kubectl("delete", "pvc", f"data-{pod}", "--wait=false")
+    evict(release, pod).check_returncode()
+    assert "disruption budget" in evict(release, bystander).stderr
+
+
+def evict(release: Release, pod: str) -> subprocess.CompletedProcess[str]:
+    """Sends the request that `kubectl drain` does."""
+    path = f"/api/v1/namespaces/{release.namespace}/pods/{pod}/eviction"
+    eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+    return release.kubernetes.attempt("kubectl", "create", f"--raw={path}", "--filename=-", stdin=eviction)
+
+
+def check_backups(release: Release) -> None:
+    """The CronJob writes an encrypted backup that can be restored, and prunes the previous one."""
+    key = release.folder / "key"
+    key.write_text(secrets.token_hex(32))
+    release.add_secret("key", {"key": key.read_text()})
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    release.kubernetes.create("PersistentVolumeClaim", "backups", claim, release.scope)
+    release.upgrade("backup.enabled=true,backup.claimName=backups,backup.keySecret=key,backup.keep=1")
+    release.kubectl("patch", "cronjob/quorate-backup", '--patch={"spec": {"suspend": true}}')
+    for job in ("first", "second"):
+        release.quorate("kv", "put", job, "saved")
+        release.kubectl("create", "job", job, "--from=cronjob/quorate-backup")
+        release.kubectl("wait", "--for=condition=Complete", f"job/{job}", TIMEOUT)
+
+    volume = release.kubectl("get", "pvc/backups", "--output=jsonpath={.spec.volumeName}")
+    location = [str(release.kubernetes.folder / volume / "quorate"), f"--key-file={key}"]
+    listed = json.loads(release.kubernetes.run(binary(), "backup", "list", *location, "--output=json"))
+    assert [backup["encrypted"] for backup in listed["backups"]] == [True]
+    release.quorate("backup", "restore", *location, "--bucket=default", "--as-bucket=restored")
+    assert release.quorate("kv", "get", "second", "--bucket=restored").strip() == "saved"
