@@ -16,7 +16,9 @@ def write_image(archive: Path, tag: str, program: str, *arguments: str) -> None:
     # ldd fails for a static program.
     linked = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
     libraries = {path[1:]: Path(path).read_bytes() for path in re.findall(r"(/\S+) \(0x", linked)}
-    layer = tar({f"usr/bin/{name}": Path(program).read_bytes(), "etc/nsswitch.conf": b"hosts: files dns\n", **libraries})
+    layer = tar(
+        {f"usr/bin/{name}": Path(program).read_bytes(), "etc/nsswitch.conf": b"hosts: files dns\n", **libraries}
+    )
     config = {
         "os": "linux",
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],

@@ -4,6 +4,7 @@ import json
 import secrets
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -31,10 +32,14 @@ class Release:
         return self.kubernetes.run("kubectl", self.scope, *arguments, stdin=stdin)
 
     def helm(self, *arguments: str) -> None:
+        print(time.strftime("%T"), "helm", *arguments, flush=True)
         self.kubernetes.run("helm", self.scope, *arguments, "--wait", "--wait-for-jobs", TIMEOUT)
 
     def quorate(self, *arguments: str) -> str:
         return self.kubernetes.run(binary(), *arguments, f"--endpoints={self.url}", "--timeout=30s")
+
+    def exec(self, *arguments: str) -> str:
+        return self.kubectl("exec", "quorate-0", "--", "quorate", *arguments, "--timeout=30s")
 
     def install(self, values: str) -> None:
         self.helm("install", "quorate", str(CHART), f"--values={HERE / 'config/values.yaml'}", f"--set={values}")
@@ -57,7 +62,7 @@ class Release:
         self.url += f"&tls_ca={self.folder / 'ca.crt'}"
 
     def add_operator(self) -> None:
-        token = self.kubectl("exec", "quorate-0", "--", "quorate", "auth", "add", "root", "--operator", "--timeout=30s")
+        token = self.exec("auth", "add", "root", "--operator")
         self.add_secret("quorate-operator", {"token": token})
         (self.folder / "token").write_text(token)
         self.url += f"&token_file={self.folder / 'token'}"

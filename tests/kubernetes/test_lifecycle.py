@@ -4,9 +4,11 @@ import json
 import secrets
 import subprocess
 
-from cluster import binary
+from cluster import ROOT, binary
 from kube import CHART, HERE
 from release import TIMEOUT, Release
+
+BACKUP_VALUES = "backup.enabled=true,backup.suspend=true,backup.claimName=backups,backup.keySecret=key,backup.keep=1"
 
 
 def test_the_api_server_accepts_every_option_under_the_longest_name(release: Release) -> None:
@@ -43,6 +45,7 @@ def test_no_operation_fails_while_a_cluster_with_tls_and_users_changes(release: 
         assert release.members() == nodes("0.2", "1", "2")
     release.verify()
     check_backups(release)
+    check_restore(release)
 
 
 def test_a_rollback_scales_down_and_the_old_volume_can_return(release: Release) -> None:
@@ -81,16 +84,14 @@ def evict(release: Release, pod: str) -> subprocess.CompletedProcess[str]:
 
 
 def check_backups(release: Release) -> None:
-    """The CronJob writes an encrypted backup that can be restored, and prunes the previous one."""
+    """The CronJob writes an encrypted backup, and prunes the previous one."""
     key = release.folder / "key"
     key.write_text(secrets.token_hex(32))
     release.add_secret("key", {"key": key.read_text()})
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     release.kubernetes.create("PersistentVolumeClaim", "backups", claim, release.scope)
-    release.upgrade("backup.enabled=true,backup.claimName=backups,backup.keySecret=key,backup.keep=1")
-    release.kubectl("patch", "cronjob/quorate-backup", '--patch={"spec": {"suspend": true}}')
+    release.upgrade(BACKUP_VALUES)
     for job in ("first", "second"):
-        release.quorate("kv", "put", job, "saved")
         release.kubectl("create", "job", job, "--from=cronjob/quorate-backup")
         release.kubectl("wait", "--for=condition=Complete", f"job/{job}", TIMEOUT)
 
@@ -98,5 +99,15 @@ def check_backups(release: Release) -> None:
     location = [str(release.kubernetes.folder / volume / "quorate"), f"--key-file={key}"]
     listed = json.loads(release.kubernetes.run(binary(), "backup", "list", *location, "--output=json"))
     assert [backup["encrypted"] for backup in listed["backups"]] == [True]
-    release.quorate("backup", "restore", *location, "--bucket=default", "--as-bucket=restored")
-    assert release.quorate("kv", "get", "second", "--bucket=restored").strip() == "saved"
+
+
+def check_restore(release: Release) -> None:
+    """The guide's commands restore the data and the users into a new installation."""
+    release.kubernetes.run("helm", "uninstall", "quorate", release.scope)
+    release.kubectl("delete", "pvc", "--selector=app.kubernetes.io/component=node")
+    release.install(f"tlsSecret=tls,{BACKUP_VALUES}")
+    guide = (ROOT / "docs/guides/kubernetes.md").read_text()
+    commands = guide.split("### Restoring")[1].split("```")[1].removeprefix("sh")
+    release.kubernetes.run("bash", "-ec", commands.replace("-n db", release.scope).replace("--timeout=12h", TIMEOUT))
+    release.verify()
+    assert "root" in release.exec("auth", "list", "--token-file=/etc/quorate/operator/token")

@@ -115,6 +115,7 @@ spec:
             - { name: data, mountPath: /var/lib/quorate }
             - { name: config, mountPath: /etc/quorate/config, readOnly: true }
             - { name: cluster, mountPath: /etc/quorate/cluster, readOnly: true }
+            - { name: operator, mountPath: /etc/quorate/operator, readOnly: true }
             {{- if .Values.tlsSecret }}
             - { name: tls, mountPath: /etc/quorate/tls, readOnly: true }
             {{- end }}
@@ -123,6 +124,9 @@ spec:
           configMap: { name: {{ include "quorate.name" . }} }
         - name: cluster
           secret: { secretName: {{ quote .Values.clusterSecret }}, defaultMode: 0440 }
+        # For `kubectl exec`. The pod has the cluster secret, so it has full access already.
+        - name: operator
+          secret: { secretName: {{ include "quorate.operatorSecret" . | quote }}, defaultMode: 0440, optional: true }
         {{- with .Values.tlsSecret }}
         - name: tls
           secret: { secretName: {{ quote . }}, defaultMode: 0440 }

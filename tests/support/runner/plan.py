@@ -43,10 +43,13 @@ PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 
 PACKAGES = "tests/packages"
 
+KUBERNETES = "tests/kubernetes/test_lifecycle.py"
+
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
 # The benchmark needs an operation of each peer within a short window, which etcd can miss on a disk that others use.
 # The packages take a full optimized build, and installing them has a time limit.
-ALONE = ("tests/proof row hostile", "bench/peers, every row once", PACKAGES, PARITY)
+# A Kubernetes cluster is one cgroup, so beside other jobs all of it would get the CPU share of a single thread.
+ALONE = ("tests/proof row hostile", "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
