@@ -13,6 +13,9 @@ HERE = Path(__file__).resolve().parent
 CHART = HERE.parents[1] / "deploy/helm"
 CGROUPS = Path("/sys/fs/cgroup")
 
+# A cgroup competes for CPU like a single thread. The cluster gets the share that its processes would have without one.
+PROCESSES = 12
+
 # Only a step that hangs takes this long.
 WAIT_SECONDS = 300
 
@@ -101,6 +104,9 @@ def cgroup(parent: Path) -> Iterator[Path]:
         for name in ("cpuset.cpus", "cpuset.mems"):
             if (parent / name).exists() and (group / name).exists():
                 (group / name).write_text((parent / name).read_text())
+        for name in ("cpu.shares", "cpu.weight"):
+            if (group / name).exists():
+                (group / name).write_text(str(PROCESSES * int((group / name).read_text())))
         yield group
     finally:
         wait_until("the cluster's processes exit", lambda: remove_cgroup(group))

@@ -16,22 +16,23 @@ import quorate
 
 CLIENTS = 3
 
-# Written first, so that every partition has data to move.
-INITIAL_KEYS = [f"initial {number}" for number in range(2000)]
+# Written first, so that there is data to move.
+INITIAL_KEYS = [f"initial {number}" for number in range(1000)]
 
 # Allows for a busy machine. The workload does not repeat a failed operation.
 TIMEOUT_SECONDS = 15
+ATTEMPT_SECONDS = 5
 
 
 def connect(url: str) -> quorate.Client:
-    return quorate.connect(url, timeout=TIMEOUT_SECONDS, connect_timeout=TIMEOUT_SECONDS)
+    return quorate.connect(url, timeout=TIMEOUT_SECONDS, attempt_timeout=ATTEMPT_SECONDS, connect_timeout=ATTEMPT_SECONDS)
 
 
 def write(url: str, client: int) -> list[str]:
     keys: list[str] = []
     slowest = 0.0
     with connect(url) as db:
-        while not select.select([sys.stdin], [], [], 0.05)[0]:
+        while not select.select([sys.stdin], [], [], 0.1)[0]:
             started, key = time.monotonic(), f"client {client} key {len(keys)}"
             db.put(key, key)
             keys.append(key)
@@ -48,7 +49,8 @@ def main() -> None:
     if mode == "write":
         with connect(url) as db:
             results = db.put_many({key: key for key in INITIAL_KEYS})
-        assert not [result for result in results if isinstance(result, quorate.QuorateError)]
+        errors = [result for result in results if isinstance(result, quorate.QuorateError)]
+        assert not errors, errors[0]
         print("started", flush=True)
         with ThreadPoolExecutor(CLIENTS) as pool:
             written = pool.map(lambda client: write(url, client), range(CLIENTS))

@@ -48,7 +48,7 @@ KUBERNETES = "tests/kubernetes/test_lifecycle.py"
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
 # The benchmark needs an operation of each peer within a short window, which etcd can miss on a disk that others use.
 # The packages take a full optimized build, and installing them has a time limit.
-# A Kubernetes cluster is one cgroup, so beside other jobs all of it would get the CPU share of a single thread.
+# The Kubernetes test allows no failed operation, and its control plane and pods need a core or two.
 ALONE = ("tests/proof row hostile", "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
