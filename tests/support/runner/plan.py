@@ -27,6 +27,7 @@ PYTEST_FOLDERS = (
     "tests/clients",
     "tests/compat",
     "tests/e2e",
+    "tests/kubernetes",
     "tests/repo/lint",
     "tests/support/runner",
 )
@@ -42,10 +43,13 @@ PARITY = "tests/clients::parity::the_table_of_clients_is_what_they_are"
 
 PACKAGES = "tests/packages"
 
+KUBERNETES = "tests/kubernetes/test_lifecycle.py"
+
 # These run alone, after all others. The memory that the row "hostile" bounds grows when the node gets too little CPU.
 # The benchmark needs an operation of each peer within a short window, which etcd can miss on a disk that others use.
 # The packages take a full optimized build, and installing them has a time limit.
-ALONE = ("tests/proof row hostile", "bench/peers, every row once", PACKAGES, PARITY)
+# The Kubernetes test allows no failed operation, and its control plane and pods need a core or two.
+ALONE = ("tests/proof row hostile", "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
@@ -147,7 +151,7 @@ class Plan:
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
-                is_long = file.match(UPSTREAM_SUITES)
+                is_long = file.match(UPSTREAM_SUITES) or name.startswith("tests/kubernetes/")
                 yield Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
 
     def _node_files(self) -> Iterator[Job]:
