@@ -321,6 +321,18 @@ bugs! {
     TouchRevivesExpired,
     /// A fallback counts towards the majority of a touch.
     TouchCountsFallback,
+    /// The autopilot commits a plan although partitions lack a majority of their copies.
+    AutopilotAcceptsLoss,
+    /// The autopilot commits everything that is staged, including an operator's changes.
+    AutopilotCommitsOperatorsChange,
+    /// The autopilot treats a node as dead that only the leader can't reach.
+    RemovesOnOwnSuspicion,
+    /// The autopilot removes the nodes of a zone that is down, including its last one.
+    RemovesWholeZone,
+    /// The autopilot replaces a node that still answers.
+    ReplacesLiveNode,
+    /// The autopilot's timers keep running while it is paused, suspended or not the leader.
+    TimerSurvivesPause,
 }
 
 /// Whether this failpoint is switched on.

@@ -18,6 +18,7 @@ extern crate std;
 
 pub mod acceptor;
 pub mod access;
+pub mod autopilot;
 pub mod bug;
 pub mod condition;
 pub mod coordinator;

@@ -205,6 +205,17 @@ impl StagedChanges {
         }
     }
 
+    /// Whether a pending join, replacement or address was staged on the node that it is about.
+    pub(crate) fn is_staged_by_its_node(&self, change: &Change) -> bool {
+        let (key, node) = match *change {
+            Change::Join(Member { id, .. }) => (Key::Membership(id), id),
+            Change::Replace { new, .. } => (Key::Replaces(new), new),
+            Change::Addresses { node, .. } => (Key::Addresses(node), node),
+            _ => return false,
+        };
+        self.entries.get(&key).is_some_and(|entry| entry.stamp.node == node)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }

@@ -33,6 +33,8 @@ pub enum Feature {
     Reaping,
     /// Counters, sets, maps, groups and `touch`: older nodes refuse their operations and their records.
     DataTypes,
+    /// The autopilot: older nodes neither store its policy nor send the reports that it needs.
+    Autopilot,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -85,7 +87,9 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes => ClusterVersion::SETTINGS,
+            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes | Self::Autopilot => {
+                ClusterVersion::SETTINGS
+            }
         }
     }
 }
@@ -149,6 +153,7 @@ impl fmt::Display for Feature {
             Self::Reaping => "reaping audits",
             Self::TokenOnlyUsers => "token-only users",
             Self::DataTypes => "counters, sets, maps, groups and touch",
+            Self::Autopilot => "automatic ring changes",
         })
     }
 }

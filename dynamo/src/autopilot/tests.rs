@@ -1,0 +1,1 @@
+//! Each rule of the autopilot at and just past its bound.
