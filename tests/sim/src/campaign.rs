@@ -122,7 +122,7 @@ impl Campaign {
         total.unclear += more.unclear;
         total.acknowledged += more.acknowledged;
         total.faults += more.faults;
-        total.struck.iter_mut().zip(more.struck).for_each(|(ours, theirs)| *ours += theirs);
+        more.struck.into_iter().for_each(|(fault, count)| *total.struck.entry(fault).or_default() += count);
         total.messages_cut += more.messages_cut;
         total.messages_lost += more.messages_lost;
         total.messages_doubled += more.messages_doubled;
@@ -139,10 +139,12 @@ impl Campaign {
         if self.seeds < SEEDS_TO_JUDGE {
             return Vec::new();
         }
-        let changes_ring = Fault::RING.into_iter().any(|fault| self.total.struck[fault as usize] > 0);
+        let changes_ring = Fault::RING.into_iter().any(|fault| self.total.struck.contains_key(&fault));
+        let has_autopilot = Fault::AUTOPILOT.iter().any(|fault| self.total.struck.contains_key(fault));
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
                 && (changes_ring || !RING_BRANCHES.contains(&name))
+                && (has_autopilot || !name.starts_with("autopilot_"))
                 && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
         };
         let branches = self.branches.iter().filter(|(name, _)| is_possible(name));
@@ -160,7 +162,7 @@ impl Campaign {
     }
 
     pub fn struck(&self) -> impl Iterator<Item = (Fault, u64)> + '_ {
-        Fault::ALL.into_iter().map(|fault| (fault, self.total.struck[fault as usize]))
+        Fault::ALL.into_iter().map(|fault| (fault, self.total.struck.get(&fault).copied().unwrap_or(0)))
     }
 }
 

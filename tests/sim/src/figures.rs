@@ -1,7 +1,7 @@
 //! The figures of one run or many: operations, faults, time, and how often interesting branches were taken. A branch
 //! that hardly any run takes is not tested, so one run in a hundred must take each.
 
-use std::ops::AddAssign;
+use std::{collections::BTreeMap, ops::AddAssign};
 
 use dynamo::{coordinator::Counters, maintenance, operation::Reply};
 use quorate::Error;
@@ -176,6 +176,20 @@ sometimes! {
     pages,
     /// Of those, the empty ones that were not the last.
     pages_empty,
+    /// Proposals of the autopilot that change addresses.
+    autopilot_addresses,
+    /// Those that replace nodes.
+    autopilot_replacements,
+    /// Those that add nodes.
+    autopilot_joins,
+    /// Those that serve leave requests.
+    autopilot_leaves,
+    /// Those that remove a dead node.
+    autopilot_removals,
+    /// Those that only forget departed nodes.
+    autopilot_forgets,
+    /// Those made by another node than the first acceptor.
+    autopilot_failovers,
     /// Retries of clients.
     retries,
 }
@@ -214,7 +228,7 @@ pub struct Figures {
     pub acknowledged: u64,
     /// Faults, without those of single messages.
     pub faults: u64,
-    pub struck: [u64; Fault::ALL.len()],
+    pub struck: BTreeMap<Fault, u64>,
     /// Messages dropped because of a network partition.
     pub messages_cut: u64,
     pub messages_lost: u64,

@@ -42,6 +42,10 @@ pub enum Invariant {
     I16,
     /// A listing has every acknowledged item of its range, in order, and nothing else.
     I17,
+    /// The autopilot proposes only what was requested or what its policy allows, and never a plan that risks data.
+    I18,
+    /// Once faults have ended, the autopilot serves every request that its policy allows.
+    I19,
     /// The code under test never panics.
     Panic,
 }
@@ -66,6 +70,8 @@ impl Invariant {
             Self::I15 => "a counter, set or map holds each update once, unless it was removed",
             Self::I16 => "an acknowledged touch holds, and no touch revives a value",
             Self::I17 => "a listing has the acknowledged items of its range, in order, and nothing else",
+            Self::I18 => "the autopilot proposes only justified and safe changes",
+            Self::I19 => "the autopilot eventually serves every permitted request",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -33,6 +33,8 @@ pub struct Options {
     pub is_strong: bool,
     /// Whether clients also use counters, sets, maps, touches and groups.
     pub is_extended: bool,
+    /// Whether the autopilot changes the ring; implies `is_ring`.
+    pub has_autopilot: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
     /// The number of clients, if not that of the seed.
@@ -54,6 +56,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --ring                       nodes join, leave and are replaced, N and Q change, two administrators at once
   --strong                     all keys are in a strong bucket; also with --ring
   --extended                   also counters, sets, maps, touches and groups; also with --ring and --strong
+  --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
     pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
@@ -69,6 +72,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             is_ring: false,
             is_strong: false,
             is_extended: false,
+            has_autopilot: false,
             operations: None,
             clients: None,
         };
@@ -84,6 +88,10 @@ quorate-sim                    2,000 seeds and a table of their figures
             }
             if argument == "--extended" {
                 options.is_extended = true;
+                continue;
+            }
+            if argument == "--autopilot" {
+                options.has_autopilot = true;
                 continue;
             }
             if argument == "--ring" {
@@ -127,11 +135,12 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
-        let plan = match (self.is_strong, self.is_ring) {
+        let plan = match (self.is_strong, self.is_ring || self.has_autopilot) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
             (false, true) => Plan::changing(seed),
             (false, false) => Plan::new(seed),
         };
+        let plan = if self.has_autopilot { plan.with_autopilot() } else { plan };
         self.limited(if self.is_extended { plan.extend() } else { plan })
     }
 

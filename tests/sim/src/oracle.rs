@@ -34,6 +34,7 @@ use rings::Ownership;
 use states::States;
 use updates::Calls;
 
+pub mod autopilot;
 pub mod dots;
 mod expiries;
 mod judging;

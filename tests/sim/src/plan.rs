@@ -2,8 +2,11 @@
 //! and the limits. Each run has its own mix (swarm testing), because a fault that is always on hides what happens
 //! without it.
 
+use dynamo::autopilot::Policy;
+
 use crate::random::Random;
 
+mod autopilot;
 mod extended;
 mod faults;
 mod reaping;
@@ -98,6 +101,8 @@ pub struct Plan {
     pub reaping: Reaping,
     /// `None` if clients only get, put and delete plain keys.
     pub extended: Option<Extended>,
+    /// `None` if only operators change the ring.
+    pub autopilot: Option<Policy>,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -155,6 +160,11 @@ impl Plan {
         }
     }
 
+    /// Whether operators or the autopilot may change the ring.
+    pub fn changes_ring(&self) -> bool {
+        self.faults.change_ring() || self.autopilot.is_some()
+    }
+
     fn draw(seed: u64, changes_ring: bool) -> Self {
         let mut random = Random::new(seed);
         let founders = random.between(3, 7) as usize;
@@ -197,6 +207,7 @@ impl Plan {
             strong: Strong::PLAIN,
             reaping: Reaping::OFF,
             extended: None,
+            autopilot: None,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

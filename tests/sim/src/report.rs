@@ -106,9 +106,10 @@ pub fn command(plan: &Plan) -> String {
         (false, true) => Plan::changing(plan.seed),
         (false, false) => Plan::new(plan.seed),
     };
+    let ring = if is_ring { " --ring" } else { "" };
+    let (usual, ring) = if plan.autopilot.is_some() { (usual.with_autopilot(), " --autopilot") } else { (usual, ring) };
     let (usual, extended) = if plan.extended.is_some() { (usual.extend(), " --extended") } else { (usual, "") };
     let kind = if plan.is_strong { " --strong" } else { "" };
-    let ring = if is_ring { " --ring" } else { "" };
     let mut command = format!("quorate-sim --seed {}{kind}{ring}{extended} --trace", plan.seed);
     let without: Vec<String> =
         usual.faults.on().filter(|fault| plan.faults.rate(*fault) == 0).map(Fault::name).collect();

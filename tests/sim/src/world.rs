@@ -23,6 +23,7 @@ use crate::{
     trace::Trace,
 };
 
+mod autopilot;
 mod background;
 mod clients;
 mod deciding;
@@ -51,6 +52,7 @@ mod serving;
 mod store;
 mod watching;
 
+use autopilot::Piloting;
 use clients::Client;
 use faults::FaultEnd;
 use network::Network;
@@ -90,6 +92,7 @@ pub struct World {
     network: Network,
     oracle: Oracle,
     watches: Watches,
+    piloting: Piloting,
     trace: Trace,
     figures: Figures,
     incarnations: u64,
@@ -121,6 +124,7 @@ impl World {
             now_us: 0,
             queue: Queue::default(),
             watches: Watches::new(plan.seed, &layout),
+            piloting: Piloting::default(),
             decided: BTreeMap::from([(1, layout)]),
             nodes,
             doomed: BTreeSet::new(),
@@ -148,6 +152,7 @@ impl World {
             world.schedule_strike(fault);
         }
         world.queue.push(1_000_000, Event::RequestAudit);
+        world.start_autopilot();
         world
     }
 
@@ -242,6 +247,7 @@ impl World {
                 self.wake_reaper(node, wake)
             }
             Event::RequestAudit => self.request_audit(),
+            Event::AutopilotRound => self.autopilot_round(),
             Event::Start(node) => self.start(node),
             Event::Strike(fault) => self.strike(fault),
             Event::Mend(mend) => self.mend(mend),
@@ -276,7 +282,7 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
         let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
         buckets.insert(registers::BUCKET_STRONG.to_owned(), strong);
     }
-    if plan.faults.change_ring() {
+    if plan.changes_ring() {
         let (replicas, partition_bits) = (plan.replicas, Some(plan.partition_bits));
         let desired = Desired { replicas, partition_bits, buckets, ..Desired::of(members) };
         return planner::plan(None, &desired).expect("a first ring can be planned").layout;

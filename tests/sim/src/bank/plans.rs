@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{extended, reaping};
+use super::{autopilot, extended, reaping};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Plan, Reaping},
@@ -151,7 +151,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed))
+    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed)).or_else(|| autopilot::plan(bug, seed))
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.
@@ -167,5 +167,5 @@ pub(super) fn has_own_ring(bug: Bug) -> bool {
 /// Whether this broken invariant proves that a failpoint was detected. A ring that does not become stable in time does
 /// not: that can have many reasons, since the run differs from the one without the failpoint from that point on.
 pub(super) fn shows(bug: Bug, invariant: Invariant) -> bool {
-    !(has_own_ring(bug) && invariant == Invariant::I9)
+    !(has_own_ring(bug) && matches!(invariant, Invariant::I9 | Invariant::I19))
 }

@@ -130,6 +130,12 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::ListIgnoresNames, 0),
     (Bug::ListCountsUnreadable, 0),
     (Bug::ItemsHaveOwnProperties, 0),
+    (Bug::AutopilotAcceptsLoss, 1),
+    (Bug::AutopilotCommitsOperatorsChange, 0),
+    (Bug::RemovesOnOwnSuspicion, 0),
+    (Bug::RemovesWholeZone, 0),
+    (Bug::ReplacesLiveNode, 0),
+    (Bug::TimerSurvivesPause, 9),
 ];
 
 /// The seed that detected a failpoint last.

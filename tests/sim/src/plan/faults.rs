@@ -62,10 +62,30 @@ pub enum Fault {
     Stall,
     /// A write or repair from one node to another, or an audit's request to remove records, arrives long after its call has timed out.
     Delay,
+    /// One or two new nodes ask to join.
+    ScaleUp,
+    /// An operator asks the autopilot to take out one or two nodes.
+    RequestLeave,
+    /// A new node asks to replace a member, which may be healthy.
+    RequestReplace,
+    /// One node, or every node, restarts at a new address.
+    Readdress,
+    /// A member is down for about as long as the autopilot waits for dead nodes.
+    LongCrash,
+    /// So are all members of a zone.
+    ZoneOutage,
+    /// Messages between the autopilot's leader and one member are lost for as long, in one direction.
+    LeaderCut,
+    /// An operator pauses the autopilot for a while.
+    PauseAutopilot,
+    /// An operator sets or clears a maintenance mark.
+    Maintenance,
+    /// An operator stages a change, and clears it later without committing it.
+    Stage,
 }
 
 impl Fault {
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 40] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -96,6 +116,30 @@ impl Fault {
         Self::ForceRemove,
         Self::Stall,
         Self::Delay,
+        Self::ScaleUp,
+        Self::RequestLeave,
+        Self::RequestReplace,
+        Self::Readdress,
+        Self::LongCrash,
+        Self::ZoneOutage,
+        Self::LeaderCut,
+        Self::PauseAutopilot,
+        Self::Maintenance,
+        Self::Stage,
+    ];
+
+    /// The faults of runs with the autopilot.
+    pub const AUTOPILOT: [Self; 10] = [
+        Self::ScaleUp,
+        Self::RequestLeave,
+        Self::RequestReplace,
+        Self::Readdress,
+        Self::LongCrash,
+        Self::ZoneOutage,
+        Self::LeaderCut,
+        Self::PauseAutopilot,
+        Self::Maintenance,
+        Self::Stage,
     ];
 
     pub const RING: [Self; 9] = [
@@ -146,7 +190,7 @@ impl Fault {
         Self::RING.contains(&self)
     }
 
-    fn draw(self, random: &mut Random) -> u32 {
+    pub(super) fn draw(self, random: &mut Random) -> u32 {
         let (low, high) = match self {
             Self::Crash | Self::Pause => (1_500, 12_000),
             Self::Cut | Self::OneWayCut => (700, 6_000),
@@ -164,6 +208,9 @@ impl Fault {
             Self::Reweight | Self::DoubleCommit => (6_000, 40_000),
             Self::ChangeN | Self::DoubleQ => (10_000, 60_000),
             Self::ForceRemove => (5_000, 40_000),
+            Self::ScaleUp | Self::RequestLeave | Self::Readdress | Self::Maintenance | Self::Stage => (8_000, 50_000),
+            Self::LongCrash | Self::LeaderCut | Self::PauseAutopilot => (10_000, 50_000),
+            Self::RequestReplace | Self::ZoneOutage => (25_000, 90_000),
         };
         random.between(low, high) as u32
     }
@@ -180,9 +227,10 @@ impl Faults {
         // Runs differ in the number of kinds, not only in the kinds.
         let share = *random.pick(&[100, 250, 400, 600]);
         let mut faults = Self::NONE;
-        for fault in
-            Fault::ALL.into_iter().filter(|fault| !matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay))
-        {
+        let is_drawn_elsewhere = |fault: &Fault| {
+            matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay) || Fault::AUTOPILOT.contains(fault)
+        };
+        for fault in Fault::ALL.into_iter().filter(|fault| !is_drawn_elsewhere(fault)) {
             let rate = fault.draw(random);
             let share = match fault {
                 Fault::Wipe | Fault::Restore => share / 2,

@@ -22,7 +22,7 @@ use super::{
 use crate::plan::Fault;
 
 /// How long an administrator waits.
-const PROPOSAL_TIMEOUT_MS: u64 = 3_000;
+pub(super) const PROPOSAL_TIMEOUT_MS: u64 = 3_000;
 
 /// How many of a thousand nodes answer an administrator in time while there are faults.
 const ANSWERS: u32 = 800;
@@ -64,13 +64,13 @@ impl World {
     }
 
     /// A node that an administrator can use: a running member.
-    fn administered_node(&mut self) -> Option<usize> {
+    pub(super) fn administered_node(&mut self) -> Option<usize> {
         let there: Vec<usize> =
             (0..self.plan.nodes).filter(|node| self.nodes[*node].process.is_some() && self.is_member(*node)).collect();
         (!there.is_empty()).then(|| *self.random.pick(&there))
     }
 
-    fn any_change(&mut self, node: usize) -> Vec<Change> {
+    pub(super) fn any_change(&mut self, node: usize) -> Vec<Change> {
         let fault = *self.random.pick(&[Fault::Join, Fault::Leave, Fault::Replace, Fault::Reweight]);
         self.changes_for(node, fault)
     }
@@ -104,21 +104,23 @@ impl World {
 
     /// A new node, started and ready to join.
     fn newcomer(&mut self, layout: &Arc<Layout>, zone: Option<String>) -> Option<Member> {
-        let node = (0..self.plan.nodes).find(|node| {
-            let is_known = self.decided.values().any(|layout| layout.index_of(identity(*node)).is_some());
-            !is_known && !self.nodes[*node].is_out
-        })?;
+        let node = (0..self.plan.nodes)
+            .find(|node| !self.was_member(*node) && !self.nodes[*node].is_out && !self.has_asked_to_join(*node))?;
+        Some(self.start_spare(node, layout, zone))
+    }
+
+    pub(super) fn start_spare(&mut self, node: usize, layout: &Arc<Layout>, zone: Option<String>) -> Member {
         let zones = self.plan.zones;
         if std::mem::take(&mut self.nodes[node].is_waiting) {
             self.nodes[node].ring = Arc::new(dynamo::ring::Ring::new(Arc::clone(layout)));
             self.start(node);
         }
-        Some(Member {
+        Member {
             id: identity(node),
             zone: zone.unwrap_or_else(|| format!("z{}", node % zones)),
             addresses: vec![format!("n{node}:1")],
             ..Member::numbered(node as u16)
-        })
+        }
     }
 
     pub(super) fn replacement(&mut self, layout: &Arc<Layout>, old: &Member) -> Vec<Change> {
@@ -128,12 +130,18 @@ impl World {
 
     /// Plans changes at a node and proposes them to the acceptors.
     pub(super) fn propose(&mut self, node: usize, changes: &[Change]) -> bool {
-        let old = Arc::clone(self.nodes[node].ring.newest());
         let Some(plan) = self.planned(node, changes) else { return false };
+        self.stage_for_operator(node, changes);
+        self.propose_layout(node, &plan.layout)
+    }
+
+    /// Proposes the successor of a node's newest layout.
+    pub(super) fn propose_layout(&mut self, node: usize, layout: &Layout) -> bool {
+        let old = Arc::clone(self.nodes[node].ring.newest());
         let (tick, random) = (self.nodes[node].tick(self.now_us), self.random.draw());
         let mut effects = Vec::new();
         let deadline = tick.after(PROPOSAL_TIMEOUT_MS);
-        let machine = Proposer::new(tick, deadline, identity(node), old, &plan.layout, random, &mut effects);
+        let machine = Proposer::new(tick, deadline, identity(node), old, layout, random, &mut effects);
         let Ok(machine) = machine else { return false };
         let number = random;
         let Some(process) = self.nodes[node].process.as_mut() else { return false };
@@ -200,12 +208,15 @@ impl World {
             if self.nodes[other].process.is_none() || !has_say {
                 continue;
             }
-            let has_hints = !self.nodes[other].hint_store.hints.is_empty();
-            let known = self.nodes[other].ring.newest();
-            let report = RebalanceReport::new(Some(index), known, &self.partition_statuses(other), has_hints);
-            reported.add_report(layout, index, &report);
+            reported.add_report(layout, index, &self.rebalance_report(other));
         }
         RebalanceProgress::Reported(reported)
+    }
+
+    pub(super) fn rebalance_report(&self, node: usize) -> RebalanceReport {
+        let has_hints = !self.nodes[node].hint_store.hints.is_empty();
+        let known = self.nodes[node].ring.newest();
+        RebalanceReport::new(self.position(node, node), known, &self.partition_statuses(node), has_hints)
     }
 
     /// Whether the ring is stable: every member has the newest layout and reports that no partition moves.

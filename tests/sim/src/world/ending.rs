@@ -21,11 +21,11 @@ use crate::{invariant::Invariant, oracle::Dots};
 const LEVEL_MS: u64 = 300_000;
 
 /// How long rebalances may take after the last fault, including the replacement of lost nodes.
-const SETTLE_MS: u64 = 300_000;
+pub(super) const SETTLE_MS: u64 = 300_000;
 
 /// How long operators wait for records to be rebuilt before they accept the loss: some scrubs, and twice the longest
 /// pause between two syncs of a partition.
-const REBUILD_MS: u64 = 80_000;
+pub(super) const REBUILD_MS: u64 = 80_000;
 
 /// How long the cluster is checked for further repairs.
 const WATCH_MS: u64 = 8_000;
@@ -43,7 +43,8 @@ impl World {
         if self.network.stalled_until_us > self.now_us {
             self.run_for((self.network.stalled_until_us - self.now_us).div_ceil(1_000));
         }
-        if self.plan.faults.change_ring() && !self.wait_until_stable() {
+        self.finish_autopilot();
+        if self.plan.changes_ring() && !self.wait_until_stable() {
             return;
         }
         let until_us = self.now_us + LEVEL_MS * 1_000;
@@ -128,7 +129,7 @@ impl World {
     }
 
     /// Whether most acceptors are running.
-    fn can_be_changed(&mut self) -> bool {
+    pub(super) fn can_be_changed(&mut self) -> bool {
         let newest = self.newest();
         let acceptors = newest.electors.iter().filter_map(|acceptor| newest.member(*acceptor));
         let destroyed = acceptors.filter(|member| self.nodes[number(member.id)].is_out).count();

@@ -39,7 +39,7 @@ impl World {
         }
         self.schedule_strike(fault);
         let node = self.random.index(self.plan.nodes);
-        if self.nodes[node].is_away() && !fault.is_ring() {
+        if self.nodes[node].is_away() && !fault.is_ring() && !Fault::AUTOPILOT.contains(&fault) {
             return;
         }
         let has_struck = match fault {
@@ -55,11 +55,12 @@ impl World {
             Fault::Wipe => self.wipe(node),
             Fault::Restore => self.restore(node),
             Fault::ClockJump => self.jump_clock(node),
+            _ if Fault::AUTOPILOT.contains(&fault) => self.strike_autopilot(fault),
             _ => fault.is_ring() && self.administrate(fault),
         };
         if has_struck {
             self.figures.faults += 1;
-            self.figures.struck[fault as usize] += 1;
+            *self.figures.struck.entry(fault).or_default() += 1;
             self.trace.line(self.now_us, || format!("fault: {} at n{node}", fault.name()));
         }
     }
@@ -112,7 +113,7 @@ impl World {
         self.cut_until(from, to, both, at_us);
     }
 
-    fn cut_until(&mut self, from: usize, to: usize, both: bool, at_us: u64) {
+    pub(super) fn cut_until(&mut self, from: usize, to: usize, both: bool, at_us: u64) {
         self.network.cut(from, to);
         self.queue.push(at_us, Event::Mend(FaultEnd::Join { from, to }));
         if both {
@@ -231,7 +232,7 @@ impl World {
     }
 
     fn may_lose_directory(&mut self, node: usize) -> bool {
-        let is_ring_fixed = !self.plan.faults.change_ring();
+        let is_ring_fixed = !self.plan.changes_ring();
         let is_first = self.nodes.iter().all(|node| !node.is_out) || !is_ring_fixed;
         if !is_ring_fixed && !self.survives_without(node) {
             return false;
@@ -255,6 +256,7 @@ impl World {
         }
         self.stop(node);
         self.lose_directory(node, Disk::default());
+        self.return_empty(node);
         true
     }
 

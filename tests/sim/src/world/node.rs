@@ -7,6 +7,7 @@ use std::{
 
 use dynamo::{
     acceptor::Acceptor,
+    autopilot::Autopilot,
     bug::{self, Bug},
     coordinator::{Coordinator, CoordinatorConfig, Effect, ForwardFailed, Input, PeerCallResult, RequestId},
     crdt::update::Bounds,
@@ -22,7 +23,7 @@ use dynamo::{
 };
 
 use super::{
-    WALL_MS, World,
+    WALL_MS, World, autopilot,
     background::is_read,
     deciding::Proposing,
     disk::Disk,
@@ -103,6 +104,7 @@ pub(super) struct Process {
     pub(super) next_batch: u64,
     pub(super) acceptor: Acceptor,
     pub(super) proposing: Vec<Proposing>,
+    pub(super) autopilot: Autopilot,
     /// The rows are not up to date with the ring yet.
     pub(super) is_follow_due: bool,
 }
@@ -221,13 +223,14 @@ impl World {
             next_batch: 0,
             acceptor,
             proposing: Vec::new(),
+            autopilot: Autopilot::new(autopilot::OPTIONS),
             is_follow_due: false,
         });
         let incarnation = self.incarnations;
         self.wake_reaper_in(node, 250_000, Wake::Schedule);
         let at_us = self.now_us + self.random.around(self.plan.repair.scrub_every_ms * 1_000);
         self.queue.push(at_us, Event::Scrub { node, incarnation });
-        if self.plan.faults.change_ring() {
+        if self.plan.changes_ring() {
             self.follow(node);
             self.gossip(node);
         } else if bug::is_on(Bug::WipedKeepsIdentity) {

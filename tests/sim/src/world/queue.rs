@@ -59,6 +59,8 @@ pub(super) enum Event {
     Start(usize),
     /// An operator requests a reaping audit.
     RequestAudit,
+    /// Every node runs a round of its autopilot.
+    AutopilotRound,
     /// A node's reaper is woken.
     WakeReaper { node: usize, incarnation: u64, wake: Wake },
     /// A fault strikes, and will strike again.
@@ -213,6 +215,7 @@ impl Event {
             Self::Mend(_) => (30, 0),
             Self::Rest => (35, 0),
             Self::RequestAudit => (37, 0),
+            Self::AutopilotRound => (42, 0),
             Self::WakeReaper { node, .. } => (38, *node as u64),
         }
     }

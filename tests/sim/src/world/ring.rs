@@ -68,6 +68,7 @@ impl World {
         }
         self.trace.line(self.now_us, || format!("n{node} learns layout {}", layout.epoch));
         self.figures.sometimes.layouts_learned += 1;
+        self.follow_departures(node, ring.newest());
         self.nodes[node].ring = Arc::new(ring);
         self.follow(node);
     }
@@ -218,6 +219,11 @@ impl World {
         self.fetched(node, layout);
         self.learn(node, layout);
         self.hear_gossip(node, from, newest);
+    }
+
+    /// Whether any layout has listed a node.
+    pub(super) fn was_member(&self, node: usize) -> bool {
+        self.decided.values().any(|layout| layout.index_of(identity(node)).is_some())
     }
 
     pub(super) fn is_member(&self, node: usize) -> bool {

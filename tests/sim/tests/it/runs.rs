@@ -51,7 +51,7 @@ fn no_seed_whose_ring_changes_while_it_serves_breaks_an_invariant() {
     let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
     assert!(broken.is_empty(), "replay with `quorate-sim --ring --seed SEED --trace`:\n{}", broken.join("\n"));
     for fault in Fault::RING {
-        assert!(campaign.total.struck[fault as usize] > 0, "{} never happens", fault.name());
+        assert!(campaign.total.struck.contains_key(&fault), "{} never happens", fault.name());
     }
     let seen = campaign.sometimes();
     assert!(seen.reaped > 0 && seen.refused_senders > 0, "reaping is not tested: {seen:?}");
@@ -91,6 +91,29 @@ fn no_seed_with_all_kinds_of_operations_breaks_an_invariant() {
         let seen = campaign.sometimes();
         let has_met_all = is_strong || seen.updates_combined > 0 && seen.updates_repeated > 0 && seen.pages > 0;
         assert!(seen.touched > 0 && has_met_all, "{seen:?}");
+    }
+}
+
+/// The number of seeds with the autopilot. `QUORATE_AUTOPILOT_SEEDS` sets another one.
+const AUTOPILOT_SEEDS: u64 = 24;
+
+#[test]
+fn no_seed_with_the_autopilot_breaks_an_invariant() {
+    let count = std::env::var("QUORATE_AUTOPILOT_SEEDS").ok().and_then(|text| text.parse().ok());
+    let count = count.unwrap_or(scaled(AUTOPILOT_SEEDS)).max(AUTOPILOT_SEEDS);
+    let campaign = campaign::run(0..count, &Options { has_autopilot: true, ..options() });
+    let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+    assert!(broken.is_empty(), "replay with `quorate-sim --autopilot --seed SEED --trace`:\n{}", broken.join("\n"));
+    for (name, seeds) in campaign.branches.iter().filter(|(name, _)| name.starts_with("autopilot_")) {
+        assert!(*seeds > 0, "no seed has {name}");
+    }
+}
+
+#[test]
+fn the_autopilot_commits_nothing_without_a_fault_or_request() {
+    for seed in 0..3 {
+        let run = sound(Plan { faults: Faults::NONE, ..Plan::new(seed).with_autopilot() });
+        assert_eq!(run.figures.sometimes.layouts_decided, 0, "seed {seed}");
     }
 }
 

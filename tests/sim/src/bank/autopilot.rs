@@ -1,0 +1,33 @@
+//! Staged plans for the failpoints of the autopilot: short runs with only the faults that each one needs.
+
+use dynamo::{autopilot::Policy, bug::Bug};
+
+use crate::plan::{Fault, Faults, Plan, Reaping};
+
+/// `None` for the failpoints of other features.
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let rates: &[(Fault, u32)] = match bug {
+        Bug::AutopilotAcceptsLoss => &[(Fault::Wipe, 5_000), (Fault::LongCrash, 8_000)],
+        Bug::AutopilotCommitsOperatorsChange => &[(Fault::Stage, 5_000), (Fault::ScaleUp, 5_000)],
+        Bug::RemovesOnOwnSuspicion => &[(Fault::LeaderCut, 8_000)],
+        Bug::RemovesWholeZone => &[(Fault::ZoneOutage, 8_000)],
+        Bug::ReplacesLiveNode => &[(Fault::RequestReplace, 5_000)],
+        Bug::TimerSurvivesPause => &[(Fault::PauseAutopilot, 2_000), (Fault::Crash, 1_500)],
+        _ => return None,
+    };
+    let mut faults = Faults::NONE;
+    rates.iter().for_each(|(fault, rate)| faults.set(*fault, *rate));
+    Some(Plan {
+        autopilot: Some(Policy { min_nodes: 3, join_delay_ms: 1_000, remove_dead_after_ms: Some(4_000) }),
+        nodes: 8,
+        founders: 5,
+        replicas: 3,
+        zones: 3,
+        clients: 1,
+        operations: 60,
+        think_ms: 800,
+        faults,
+        reaping: Reaping::OFF,
+        ..Plan::new(seed)
+    })
+}

@@ -1,0 +1,36 @@
+//! What only runs with the autopilot draw: its policy, and the requests and outages that it reacts to. The numbers are
+//! from a stream of their own, so other runs do not depend on them.
+
+use dynamo::autopilot::Policy;
+
+use super::{Fault, Plan};
+use crate::random::Random;
+
+const STREAM: u64 = 0xa070;
+
+/// Nodes outside the first ring: enough for a scale-up and a few replacements.
+const SPARES: usize = 6;
+
+impl Plan {
+    /// This plan with the autopilot on. Operators commit their own changes beside it if the plan has ring faults.
+    #[must_use]
+    pub fn with_autopilot(mut self) -> Self {
+        let random = &mut Random::new(self.seed ^ STREAM);
+        let policy = Policy {
+            min_nodes: random.between(3, 4) as u32,
+            join_delay_ms: random.between(0, 3_000),
+            remove_dead_after_ms: random.chance(700).then(|| random.between(1_500, 8_000)),
+        };
+        // An operator's cleanup would hide anything that the autopilot leaves among the staged changes.
+        let is_unattended = random.chance(600);
+        for fault in Fault::AUTOPILOT.into_iter().chain([Fault::Wipe]) {
+            if random.chance(450) {
+                self.faults.set(fault, fault.draw(random));
+            }
+        }
+        if is_unattended {
+            Fault::RING.into_iter().chain([Fault::Stage]).for_each(|fault| self.faults.set(fault, 0));
+        }
+        Self { autopilot: Some(policy), nodes: self.founders + SPARES, ..self }
+    }
+}

@@ -1,0 +1,91 @@
+//! Once the faults have ended, the autopilot must serve every request that its policy allows, without an operator (I19).
+
+use dynamo::{
+    autopilot::Policy,
+    departures::Departure,
+    ident::NodeId,
+    layout::{Member, MemberState},
+};
+
+use super::Piloting;
+use crate::{
+    invariant::Invariant,
+    oracle::autopilot::{Instruction, active, is_active, is_large_enough},
+    plan::Fault,
+    world::{
+        World,
+        deciding::PROPOSAL_TIMEOUT_MS,
+        ending::{REBUILD_MS, SETTLE_MS},
+        ring::number,
+    },
+};
+
+/// Longer than a process stays paused, so that all nodes hear the operators' last commands.
+const RESUME_MS: u64 = 6_000;
+
+impl World {
+    /// Waits for the autopilot to finish, then turns it off, so that the remaining checks see a ring at rest.
+    pub(in crate::world) fn finish_autopilot(&mut self) {
+        let Some(policy) = self.plan.autopilot else { return };
+        self.run_for(RESUME_MS);
+        if let Some(office) = self.last_office() {
+            self.instruct(office, Instruction::Pause(false));
+        }
+        if self.plan.faults.change_ring() || self.plan.faults.rate(Fault::Stage) > 0 {
+            self.piloting.clear_at_us = Some(self.now_us);
+        }
+        let began_us = self.now_us;
+        while let Some(owed) = self.owed(&policy).filter(|_| self.oracle.violation().is_none()) {
+            // Only an operator can repair a ring that has lost a majority of some partition or of its acceptors.
+            if !self.survives_without(self.plan.nodes) || !self.can_be_changed() {
+                break;
+            }
+            if self.now_us > began_us + SETTLE_MS * 1_000 {
+                let waits: Vec<&str> = self.piloting.tables.iter().map(|tables| tables.waits_for).collect();
+                self.oracle.broken(Invariant::I19, || format!("{owed}; nodes last waited for {waits:?}"));
+            }
+            self.accept_losses(began_us + REBUILD_MS * 1_000);
+            self.run_for(1_000);
+        }
+        self.piloting = Piloting::default();
+        self.run_for(PROPOSAL_TIMEOUT_MS);
+    }
+
+    /// A change that the autopilot has yet to commit.
+    fn owed(&self, policy: &Policy) -> Option<String> {
+        let (layout, Piloting { facts, tables, .. }) = (self.newest(), &self.piloting);
+        let is_out = |id: NodeId| self.nodes[number(id)].is_out;
+        let has_moved =
+            |member: &&Member| facts.addresses.get(&member.id).is_some_and(|now| !member.addresses.contains(now));
+        if let Some(member) = active(layout).filter(has_moved).find(|member| !is_out(member.id)) {
+            return Some(format!("{} keeps its old address", member.name));
+        }
+        let orders = self.orders(facts.instructions.len(), layout.epoch);
+        let can_spare = |goes: &dyn Fn(NodeId) -> bool| {
+            is_large_enough(layout, &active(layout).filter(|member| !goes(member.id)).collect::<Vec<_>>(), policy)
+        };
+        let waiting =
+            || facts.newcomers.values().filter(|(new, _)| !is_out(new.id) && !self.was_member(number(new.id)));
+        let mut dead = active(layout).filter(|member| is_out(member.id));
+        let is_alone = active(layout).filter(|member| is_out(member.id)).count() == 1;
+        // A dead node without a replacement may hold up a rebalance, and with it every other change.
+        if let Some(dead) = dead.find(|dead| waiting().all(|(_, old)| *old != Some(dead.id))) {
+            let reserved = tables.iter().filter_map(|tables| tables.settings.get("autopilot.removal.0"));
+            let has_budget = reserved.into_iter().all(|value| value.starts_with(format!("{} ", dead.id.0).as_bytes()));
+            let is_due = policy.remove_dead_after_ms.is_some() && has_budget && !orders.maintenance.contains(&dead.id);
+            return (is_due && is_alone && can_spare(&|id| id == dead.id))
+                .then(|| format!("{} is not removed", dead.name));
+        }
+        if let Some((new, _)) = waiting().find(|(_, old)| old.is_none_or(|old| is_out(old) || !is_active(layout, old)))
+        {
+            return Some(format!("{} has not joined", new.name));
+        }
+        if let Some(node) = orders.leaves.first().filter(|_| can_spare(&|id| orders.leaves.contains(&id))) {
+            return Some(format!("n{} has not left", number(*node)));
+        }
+        let departures = &tables[self.last_office()?].departures;
+        let mut leaving = layout.members.iter().filter(|member| member.state == MemberState::Leaving);
+        let departed = leaving.find(|member| departures.of(member.id) >= Some(Departure::Left));
+        departed.map(|member| format!("{} is not forgotten", member.name))
+    }
+}
