@@ -218,8 +218,14 @@ impl Autopilot {
     /// What remains to be stored after a commit. It is derived from the layout, so it survives the committing node's crash.
     fn bookkeeping(&self, seen: &Observation<'_>, policy: &Policy) -> Vec<Update> {
         let is_dead = |id| policy.remove_dead_after_ms.is_some_and(|ms| self.dead.remaining_ms(id, seen.now, ms) == 0);
-        let removed = (seen.silent(MemberState::Leaving).map(|member| member.id))
-            .filter(|id| seen.departures.of(*id).is_none() && (is_dead(*id) || stored::is_removed(seen, *id)));
+        // A node that loses its disk while leaving comes back as a plain newcomer, and can never report that it has left.
+        let is_displaced =
+            |old: &Member| active(seen.layout()).any(|new| new.addresses == old.addresses && seen.answers(new.id));
+        let removed = seen
+            .silent(MemberState::Leaving)
+            .filter(|member| seen.departures.of(member.id).is_none())
+            .filter(|member| is_dead(member.id) || stored::is_removed(seen, member.id) || is_displaced(member))
+            .map(|member| member.id);
         stored::served_leaves(seen).map(Update::Setting).chain(removed.map(Update::Replaced)).collect()
     }
 
@@ -301,6 +307,9 @@ impl Autopilot {
 
     fn propose(&self, seen: &Observation<'_>, policy: &Policy, action: Action, changes: Vec<Change>) -> Considered {
         guards::check_size(seen.layout(), policy, &changes)?;
+        if matches!(action, Action::Leave | Action::RemoveDead) {
+            guards::check_releases(seen)?;
+        }
         let plan = self.plan(seen, &changes).map_err(Wait::NoPlan)?;
         if plan.layout.members == seen.layout().members {
             return Ok(None);

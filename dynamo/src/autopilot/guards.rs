@@ -22,6 +22,12 @@ pub(super) fn check_cluster(seen: &Observation<'_>, requests: &Requests<'_>) -> 
     if requests.by_operators > 0 && !bug::is_on(Bug::AutopilotCommitsOperatorsChange) {
         return Err(Wait::OperatorChanges(requests.by_operators));
     }
+    Ok(())
+}
+
+/// No node is taken out during an upgrade, which restarts the others. Nodes may still join: an orchestrator does not
+/// continue an upgrade while a node waits to join, so each would wait for the other.
+pub(super) fn check_releases(seen: &Observation<'_>) -> Result<(), Wait> {
     let present = seen.reports.iter().filter(|(id, _)| seen.departures.of(**id).is_none());
     let releases: BTreeSet<_> = present.map(|(_, report)| &report.release).collect();
     if releases.len() > 1 { Err(Wait::MixedReleases(releases.into_iter().cloned().collect())) } else { Ok(()) }

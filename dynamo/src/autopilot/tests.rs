@@ -11,9 +11,9 @@ use super::{
 use crate::{
     departures::{Departure, Departures},
     ident::NodeId,
-    layout::{Layout, Member, MemberState},
+    layout::{Layout, Member, MemberState, NodeIndex},
     planner::{Desired, plan, plan_change},
-    rebalance_progress::{RebalanceProgress, ReportedProgress},
+    rebalance_progress::{RebalanceProgress, RebalanceReport, ReportedProgress},
     ring::Ring,
     settings::Settings,
     staging::{Change, StagedChanges},
@@ -292,13 +292,41 @@ fn addresses_change_at_once_even_during_an_outage_but_only_where_the_node_answer
 }
 
 #[test]
-fn an_operators_change_or_a_second_release_holds_up_everything() {
+fn during_an_upgrade_nodes_join_but_none_is_taken_out() {
+    let mut cluster = Cluster::new(4);
+    cluster.start(4);
+    cluster.up(4).release = "next".into();
+    cluster.expect_admission("join");
+    cluster.down(3);
+    cluster.expect_removal("mixed_releases");
+    cluster.mark(Mark::Leave, 3, true);
+    cluster.expect(&[(0, "mixed_releases")]);
+    (0..3).for_each(|node| cluster.up(node).release = "next".into());
+    cluster.expect(&[(0, "leave")]);
+}
+
+#[test]
+fn a_node_that_is_wiped_while_leaving_counts_as_replaced() {
+    let mut cluster = Cluster::new(4);
+    cluster.mark(Mark::Leave, 3, true);
+    cluster.expect(&[(0, "leave")]);
+    cluster.wipe(3, 4);
+    let layout = cluster.ring.newest();
+    let stable = RebalanceReport { epoch: layout.epoch, below: layout.partitions(), ..RebalanceReport::default() };
+    let mut progress = ReportedProgress::new(layout);
+    progress.add_report(layout, NodeIndex(0), &stable);
+    cluster.progress = RebalanceProgress::Reported(progress);
+    cluster.expect_admission("join");
+    assert_eq!(cluster.departures.of(id(3)), None);
+    cluster.expect(&[(0, "idle")]);
+    assert_eq!(cluster.departures.of(id(3)), Some(Departure::Replaced));
+}
+
+#[test]
+fn an_operators_change_holds_up_everything() {
     for change in [Change::Join(Member::numbered(7)), Change::Leave(id(0)), Change::Lost(id(3)), Change::Replicas(2)] {
         let mut cluster = Cluster::new(4);
         cluster.readdress(1);
-        cluster.up(2).release = "next".into();
-        cluster.expect(&[(0, "mixed_releases")]);
-        cluster.up(2).release.clear();
         cluster.stage(id(0), change);
         cluster.expect(&[(0, "operator_changes")]);
     }
