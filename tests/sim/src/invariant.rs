@@ -46,6 +46,8 @@ pub enum Invariant {
     I18,
     /// Once faults have ended, the autopilot serves every request that its policy allows.
     I19,
+    /// Distinct keys have distinct short ids, so that a session never takes one for another.
+    I20,
     /// The code under test never panics.
     Panic,
 }
@@ -72,6 +74,7 @@ impl Invariant {
             Self::I17 => "a listing has the acknowledged items of its range, in order, and nothing else",
             Self::I18 => "the autopilot proposes only justified and safe changes",
             Self::I19 => "the autopilot eventually serves every permitted request",
+            Self::I20 => "distinct keys have distinct ids in a session",
             Self::Panic => "the code under test never panics",
         }
     }

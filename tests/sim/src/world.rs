@@ -142,6 +142,7 @@ impl World {
             plan,
         };
         world.declare_kinds();
+        world.check_short_ids();
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {

@@ -92,6 +92,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
                 &[(Fault::Delay, 300), (Fault::BitRot, 100)]
             }
         }
+        // Enough items that some ids agree in their first 48 bits.
+        Bug::ItemsShareShortId => {
+            (extended.items, plan.operations) = (1_000, 0);
+            &[]
+        }
         _ => return None,
     };
     faults.iter().for_each(|(fault, rate)| plan.faults.set(*fault, *rate));

@@ -49,15 +49,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         Bug::ListTrustsFormerMinority,
         "a group must be listed just as its owners change, and by those that missed a write",
     ),
-    (Bug::ItemsShareShortId, "the simulated clients have no sessions"),
-    (
-        Bug::HandoverKeepsWriter,
-        "a partition must return with an old copy of the key; dynamo/tests/failpoints.rs stages that",
-    ),
+    (Bug::HandoverKeepsWriter, "a partition must return with an old copy of the key"),
 ];
-
-/// Runs these unit tests.
-pub(super) const ELSEWHERE_COMMAND: &str = "cargo test -p quorate-dynamo --lib noticed";
 
 /// Failpoints that matter only while owners change, each with the faults that are more frequent in its runs, as mean
 /// times between two in milliseconds.
@@ -157,6 +150,14 @@ fn staged(bug: Bug, seed: u64) -> Option<Plan> {
 /// Why a failpoint breaks no invariant in the simulator, if it does not.
 pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(other, _)| *other == bug).map(|(_, reason)| *reason)
+}
+
+/// The command that runs the test which detects such a failpoint.
+pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
+    match bug {
+        Bug::HandoverKeepsWriter => "cargo test -p quorate-dynamo --features bug-bank --test failpoints",
+        _ => "cargo test -p quorate-dynamo --lib noticed",
+    }
 }
 
 /// Whether a failpoint needs rings that change, or has a staged plan.

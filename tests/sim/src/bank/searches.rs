@@ -39,7 +39,7 @@ pub fn run(name: Option<&str>, options: &Options) -> bool {
     for (which, name, what) in bug::ALL.iter().filter(chosen) {
         count += 1;
         if let Some(reason) = plans::elsewhere(*which) {
-            print_elsewhere(name, what, reason, options.format);
+            print_elsewhere(name, what, reason, plans::elsewhere_command(*which), options.format);
             elsewhere += 1;
             continue;
         }
@@ -172,8 +172,7 @@ fn print(name: &str, what: &str, median: Option<&Caught>, format: Format) {
     }
 }
 
-fn print_elsewhere(name: &str, what: &str, reason: &str, format: Format) {
-    let command = plans::ELSEWHERE_COMMAND;
+fn print_elsewhere(name: &str, what: &str, reason: &str, command: &str, format: Format) {
     match format {
         Format::Text => {
             println!("{name:<27} {:>6}        {:<12} {}", "-", "elsewhere", what.trim());

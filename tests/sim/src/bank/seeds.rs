@@ -130,6 +130,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::ListIgnoresNames, 0),
     (Bug::ListCountsUnreadable, 0),
     (Bug::ItemsHaveOwnProperties, 0),
+    (Bug::ItemsShareShortId, 0),
     (Bug::AutopilotAcceptsLoss, 1),
     (Bug::AutopilotCommitsOperatorsChange, 0),
     (Bug::RemovesOnOwnSuspicion, 0),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dynamo::{
-    group::{Merge, Merged, OwnerList, Query, Selection},
+    group::{Merge, Merged, OwnerList, Query, Selection, short_id},
     hlc,
     ident::GROUP_BITS,
     layout::Level,
@@ -57,6 +57,15 @@ impl Listing {
 }
 
 impl World {
+    pub(super) fn check_short_ids(&mut self) {
+        let mut keys = BTreeMap::new();
+        for key in 0..self.plan.keys {
+            if let Some(other) = keys.insert(short_id(self.oracle.address(key)), key) {
+                self.oracle.broken(Invariant::I20, || format!("keys {other} and {key} have the same short id"));
+            }
+        }
+    }
+
     pub(super) fn begin_listing(&mut self, client: usize, items: usize) {
         let is_busy = |other: &Listing| other.began_us == self.now_us || matches!(other.stage, Stage::Reading { .. });
         if self.clients[client].listing.as_ref().is_some_and(is_busy) {
