@@ -35,6 +35,8 @@ pub enum Feature {
     Reaping,
     /// Counters, sets, maps, groups and `touch`: older nodes refuse their operations and their records.
     DataTypes,
+    /// The autopilot: older nodes neither store its policy nor send the reports that it needs.
+    Autopilot,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -87,7 +89,7 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Restores | Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes => {
+            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes | Self::Restores | Self::Autopilot => {
                 ClusterVersion::SETTINGS
             }
         }
@@ -154,6 +156,7 @@ impl fmt::Display for Feature {
             Self::Reaping => "reaping audits",
             Self::TokenOnlyUsers => "token-only users",
             Self::DataTypes => "counters, sets, maps, groups and touch",
+            Self::Autopilot => "automatic ring changes",
         })
     }
 }

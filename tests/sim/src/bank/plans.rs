@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{extended, reaping};
+use super::{autopilot, extended, reaping};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Plan, Reaping},
@@ -49,15 +49,8 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         Bug::ListTrustsFormerMinority,
         "a group must be listed just as its owners change, and by those that missed a write",
     ),
-    (Bug::ItemsShareShortId, "the simulated clients have no sessions"),
-    (
-        Bug::HandoverKeepsWriter,
-        "a partition must return with an old copy of the key; dynamo/tests/failpoints.rs stages that",
-    ),
+    (Bug::HandoverKeepsWriter, "a partition must return with an old copy of the key"),
 ];
-
-/// Runs these unit tests.
-pub(super) const ELSEWHERE_COMMAND: &str = "cargo test -p quorate-dynamo --lib noticed";
 
 /// Failpoints that matter only while owners change, each with the faults that are more frequent in its runs, as mean
 /// times between two in milliseconds.
@@ -151,12 +144,20 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed))
+    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed)).or_else(|| autopilot::plan(bug, seed))
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.
 pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
     ELSEWHERE.iter().find(|(other, _)| *other == bug).map(|(_, reason)| *reason)
+}
+
+/// The command that runs the test which detects such a failpoint.
+pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
+    match bug {
+        Bug::HandoverKeepsWriter => "cargo test -p quorate-dynamo --features bug-bank --test failpoints",
+        _ => "cargo test -p quorate-dynamo --lib noticed",
+    }
 }
 
 /// Whether a failpoint needs rings that change, or has a staged plan.
@@ -167,5 +168,5 @@ pub(super) fn has_own_ring(bug: Bug) -> bool {
 /// Whether this broken invariant proves that a failpoint was detected. A ring that does not become stable in time does
 /// not: that can have many reasons, since the run differs from the one without the failpoint from that point on.
 pub(super) fn shows(bug: Bug, invariant: Invariant) -> bool {
-    !(has_own_ring(bug) && invariant == Invariant::I9)
+    !(has_own_ring(bug) && matches!(invariant, Invariant::I9 | Invariant::I19))
 }
