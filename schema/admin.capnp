@@ -59,6 +59,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Deletes the keys of a bucket in this node's partitions, and reports the progress.
   compact @24 (request :JsonRequest) -> (reply :JsonReply);
   # Returns the free space in this node's data files to the file system, and reports the progress.
+  autopilot @25 (request :JsonRequest) -> (reply :JsonReply);
+  # The state of the autopilot. Changes its policy or makes a request for nodes first (server/src/autopilot_report.rs).
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

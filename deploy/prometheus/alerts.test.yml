@@ -222,6 +222,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateReapingWaiting"}', value: 1 }
 
+  - name: a blocked autopilot
+    interval: 1m
+    input_series:
+      - { series: 'quorate_autopilot_state{job="quorate", instance="n1", state="blocked", reason="min_nodes"}', values: '1x40' }
+      - { series: 'quorate_autopilot_state{job="other", instance="n1", state="waiting", reason="rebalancing"}', values: '1x40' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 29m
+      - expr: *firing
+        eval_time: 31m
+        exp_samples:
+          - { labels: '{alertname="QuorateAutopilotBlocked"}', value: 1 }
+
   - name: a slow disk
     interval: 1m
     input_series:

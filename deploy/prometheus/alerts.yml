@@ -178,6 +178,19 @@ groups:
             shows whether reaping is waiting for a node.
 
       # Two hours leave time for maintenance on a node.
+      - alert: QuorateAutopilotBlocked
+        expr: max by (job) (quorate_autopilot_state{state="blocked"}) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The autopilot is blocked"
+          description: >-
+            A safety check keeps the autopilot from changing the ring, so nodes may be waiting to join, leave or be
+            replaced.
+          action: >-
+            Run `quorate autopilot status` for the reason.
+
       - alert: QuorateReapingWaiting
         expr: max by (job, node) (quorate_reap_waiting) == 1
         for: 2h

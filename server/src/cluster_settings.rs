@@ -8,10 +8,7 @@ use dynamo::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::units::duration;
-
-/// A year, as for every duration that the command accepts.
-const DURATION_MS_MAX: u64 = 365 * 86_400_000;
+use crate::units::{DURATION_MS_MAX, duration};
 
 const DEFINITIONS: &[Definition] = &[
     Definition {

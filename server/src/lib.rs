@@ -10,6 +10,7 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
+pub mod autopilot_report;
 mod buckets;
 pub mod certificates;
 mod clock;
@@ -18,6 +19,7 @@ pub mod compact_report;
 pub mod config;
 mod counters;
 pub mod gossip;
+pub mod init;
 mod lifecycle;
 pub mod log;
 mod maintenance;

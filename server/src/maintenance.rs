@@ -33,7 +33,7 @@ use crate::{
     clock::Clock,
     config::Config,
     lifecycle::{Lifecycle, NodePhase},
-    membership::{Membership, decommission, layout_fetcher, own_changes, secrets},
+    membership::{Membership, autopilot, decommission, layout_fetcher, own_changes, secrets},
     peer::{Connector, RingClient, discovery},
     reap_state::ReapState,
 };
@@ -114,6 +114,7 @@ async fn serve(node: Arc<NodeParts>) {
     tasks.spawn_local(secrets::follow(Arc::clone(membership)));
     tasks.spawn_local(spread::spread(Arc::clone(access), Arc::clone(membership), Arc::clone(connector)));
     tasks.spawn_local(decommission::report_when_handed_over(Arc::clone(membership), ring_client()));
+    tasks.spawn_local(autopilot::run(Arc::clone(membership), ring_client()));
     let mut stage = node.lifecycle.phase();
     tokio::select! {
         _ = stage.wait_for(|stage| *stage != NodePhase::Serving) => {}

@@ -7,6 +7,7 @@
 mod acceptor;
 mod alive_peers;
 mod apply_layouts;
+pub(crate) mod autopilot;
 pub(crate) mod catch_up;
 pub(crate) mod change_descriptions;
 pub(crate) mod committing;
@@ -30,6 +31,7 @@ mod peer_addresses;
 pub(crate) mod planning;
 mod proposing;
 pub(crate) mod reachable;
+pub(crate) mod rejoining;
 mod ring_calls;
 mod ring_snapshot;
 pub(crate) mod rollout;
@@ -54,7 +56,7 @@ use dynamo::{
 use store::{OpenError, Store};
 use tokio::sync::watch;
 
-use crate::{clock::Clock, config::Config};
+use crate::{autopilot_report::Activity, clock::Clock, config::Config};
 
 pub(crate) use self::{
     apply_layouts::recall,
@@ -119,6 +121,8 @@ pub(crate) struct Membership {
     versions: Versions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
+    /// The result of the autopilot's last round on this node.
+    autopilot: watch::Sender<Option<Activity>>,
 }
 
 impl Membership {
@@ -156,6 +160,7 @@ impl Membership {
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
             moving_partitions: AtomicU32::new(0),
+            autopilot: watch::Sender::new(Some(Activity::default())),
             config,
             store,
             clock,

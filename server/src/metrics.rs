@@ -58,6 +58,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_peers(node, &known, &hints));
     metrics.extend(about_store(node, &store));
     metrics.extend(about_stored_limits(node));
+    metrics.push(about_autopilot(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(about_reaping(node, &known));
     metrics.extend(COUNTED.iter().map(|(counter, name, help)| {
@@ -361,6 +362,17 @@ fn about_maintenance(node: &NodeParts, hints: &HintStatus) -> Vec<Metric> {
         Metric::counter("quorate_hints_delivered", "Hints delivered to their owners", hints.delivered as f64),
         Metric::counter("quorate_hints_refused", "Hints refused by this node", hints.refused as f64),
     ]
+}
+
+fn about_autopilot(node: &NodeParts) -> Metric {
+    let activity = node.membership.autopilot_activity();
+    let (state, reason) = activity.map_or(("standby", None), |activity| (activity.state.word(), activity.reason));
+    let labels = vec![("state", state.to_owned()), ("reason", reason.unwrap_or_else(|| "none".to_owned()))];
+    Metric {
+        name: "quorate_autopilot_state",
+        help: "The state of the autopilot on this node, and why it is waiting or blocked",
+        values: Values::Gauge(vec![(labels, 1.0)]),
+    }
 }
 
 fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {

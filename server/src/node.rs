@@ -10,6 +10,7 @@ mod opening;
 mod running;
 mod stop;
 mod view;
+mod waiting;
 
 use std::{
     sync::Arc,

@@ -2,6 +2,9 @@
 
 pub use wire::{TIMES, parse_seconds};
 
+/// A year, as for every duration that the command accepts.
+pub(crate) const DURATION_MS_MAX: u64 = 365 * 86_400_000;
+
 /// A number of bytes in the unit that leaves one to four digits: 512 B, 3.4 MiB.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

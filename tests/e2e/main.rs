@@ -52,8 +52,12 @@ mod faults {
 }
 mod http;
 mod ring {
+    mod autopilot;
+    mod departed;
+    mod fleet;
     mod founding;
     mod growing;
+    mod init;
     mod pulling;
     mod replacing;
 }

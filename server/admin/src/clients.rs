@@ -6,6 +6,7 @@ use crate::client::{ClientsRequest, ClusterConnection, ConnectedClient, NodeRepl
 
 /// Lists the clients of all nodes, and ends the connections that the request names.
 pub async fn query(connection: &ClusterConnection, request: &ClientsRequest) -> Vec<NodeReply<Vec<ConnectedClient>>> {
+    connection.refresh_overview().await;
     connection.ask(&connection.present(), async |node| node.clients(request.clone()).await).await
 }
 

@@ -55,6 +55,7 @@ pub async fn busiest(
     time: Duration,
     count: usize,
 ) -> Result<HotKeysReport, AdminError> {
+    connection.refresh_overview().await;
     let until = Instant::now() + time;
     let mut begins = true;
     let replies = loop {

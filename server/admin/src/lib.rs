@@ -6,6 +6,7 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
+pub mod autopilot;
 pub mod bucket;
 pub mod client;
 pub mod clients;

@@ -11,12 +11,13 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
 };
-use futures_util::future::join;
+use futures_util::future::join3;
 use serde_json::{Value, json};
 use server::{reap_warnings, release, upgrade_state::UpgradeState};
 
 use crate::{
     AdminError, ErrorKind,
+    autopilot::{self, AutopilotReport},
     client::{Change, ClusterConnection, NodeStatus, StagedPlan, sleep, wall_ms},
     ring::names::Names,
     upgrade,
@@ -39,12 +40,15 @@ pub struct ClusterReport {
     /// The nodes that have left or were replaced.
     pub departed: Vec<NodeId>,
     pub upgrade: UpgradeState,
+    /// `None` if it is off.
+    pub autopilot: Option<AutopilotReport>,
 }
 
 /// Asks all nodes, and then what fails without those that are missing.
 pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let overview = async { Some((connection.overview(&[]).await?, wall_ms())) };
-    let (overview, staging) = join(overview, connection.staging_soon()).await;
+    let (overview, staging, autopilot) =
+        join3(overview, connection.staging_soon(), autopilot::status_if_on(connection)).await;
     let mut nodes = connection.status(&connection.present()).await;
     let layout = connection.layout();
     let mut apart = Isolation::of(&layout, &nodes);
@@ -52,6 +56,9 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         sleep(isolation::CONFIRM_AFTER).await;
         nodes = connection.status(&connection.present()).await;
         apart = Isolation::of(&layout, &nodes);
+    }
+    if overview.is_none() {
+        omit_departed(&layout, &mut nodes);
     }
     let losses = OwnerCoverage::query(connection, &layout, &nodes).await;
     let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
@@ -69,14 +76,36 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         deviations: deviations.unwrap_or_default(),
         departed,
         upgrade,
+        autopilot,
     }
+}
+
+/// For callers who may not see the overview: a node stops listing a peer that has departed and is down.
+fn omit_departed(layout: &Layout, nodes: &mut Vec<NodeStatus>) {
+    let answers =
+        || nodes.iter().filter_map(|node| node.answer.as_ref().ok()).filter(|answer| answer.epoch == layout.epoch);
+    let is_unlisted = |index| answers().any(|answer| answer.peers.iter().all(|peer| peer.node != index));
+    let silent = nodes.iter().filter(|node| node.answer.is_err()).map(|node| node.index);
+    let departed: Vec<_> = silent.filter(|index| !layout.is_active(*index) && is_unlisted(*index)).collect();
+    nodes.retain(|node| !departed.contains(&node.index));
 }
 
 /// The status of the nodes with these names. It does not depend on any other node.
 pub async fn query_nodes(connection: &ClusterConnection, names: &[String]) -> Result<Vec<NodeStatus>, AdminError> {
-    match connection.nodes(names) {
-        Ok(indexes) => Ok(connection.status(&indexes).await),
-        Err(name) => Err(not_in_the_ring(connection, &name).await),
+    let indexes = match connection.nodes(names) {
+        Ok(indexes) => indexes,
+        Err(name) => return Err(not_in_the_ring(connection, &name).await),
+    };
+    if indexes.iter().any(|index| !connection.layout().is_active(*index)) {
+        connection.refresh_overview().await;
+    }
+    let nodes = connection.status(&indexes).await;
+    match nodes.iter().find(|node| node.answer.is_ok() && connection.has_departed(node.index)) {
+        Some(NodeStatus { name, .. }) => {
+            Err(AdminError::new(ErrorKind::Unavailable, format!("{name} has left the ring"))
+                .next(format!("stop it, or add it again with quorate node join {name}")))
+        }
+        None => Ok(nodes),
     }
 }
 
@@ -138,6 +167,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     let deviations = report.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
     object["upgrade"] = upgrade::summary(&report.upgrade);
+    object["autopilot"] = json!(report.autopilot);
     object["reaping"] = json!({"waiting_for": reaping_waits_for(&report.nodes)});
     object
 }

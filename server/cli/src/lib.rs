@@ -3,6 +3,7 @@
 
 pub mod arguments;
 pub mod auth;
+pub mod autopilot;
 pub mod bench;
 pub mod bucket;
 pub mod certs;
@@ -13,6 +14,7 @@ pub mod config;
 pub mod dev;
 pub mod encoding;
 pub mod exit;
+pub mod init;
 pub mod kv;
 pub mod local;
 pub mod node;
@@ -60,6 +62,7 @@ pub struct Cli {
 pub enum Command {
     /// Run a node.
     Serve(serve::Serve),
+    Init(init::Init),
     /// Print the default configuration, or validate a configuration file.
     #[command(subcommand)]
     Config(config::Config),
@@ -81,6 +84,9 @@ Examples:
   quorate ring commit --epoch 2 --plan HASH --wait"
     )]
     Ring(ring::Ring),
+    /// Let the cluster commit joins, replacements, address changes and leaves by itself.
+    #[command(subcommand)]
+    Autopilot(autopilot::Autopilot),
     /// List, configure, limit and empty buckets.
     #[command(subcommand)]
     Bucket(bucket::Bucket),
@@ -92,7 +98,7 @@ Examples:
     Auth(auth::Auth),
     Clients(clients::Clients),
     Top(top::Top),
-    /// Prepare a node for a restart, or shrink its data files.
+    /// Drain, remove or re-add a node, mark it for maintenance, or shrink its data files.
     #[command(subcommand)]
     Node(node::Node),
     Status(status::Status),
@@ -123,6 +129,8 @@ impl Cli {
         }
         match self.command {
             Command::Serve(serve) => serve.run(),
+            Command::Init(init) => conclude(init.run()),
+            Command::Autopilot(autopilot) => conclude(autopilot.run()),
             Command::Config(config) => config.run(),
             Command::Dev(dev) => conclude(dev.run()),
             Command::Testkit(testkit) => conclude(testkit.run()),

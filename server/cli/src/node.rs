@@ -3,6 +3,7 @@
 //! too.
 
 mod compact;
+mod membership;
 
 use std::time::Duration;
 
@@ -19,6 +20,9 @@ use super::{
 #[derive(Debug, Subcommand)]
 pub enum Node {
     Drain(Drain),
+    Leave(membership::Leave),
+    Join(membership::Join),
+    Maintenance(membership::Maintenance),
     Compact(compact::Compact),
 }
 
@@ -26,6 +30,9 @@ impl Node {
     pub fn run(self) -> Result<Exit, CommandError> {
         match self {
             Self::Drain(command) => command.run(),
+            Self::Leave(command) => command.run(),
+            Self::Join(command) => command.run(),
+            Self::Maintenance(command) => command.run(),
             Self::Compact(command) => command.run(),
         }
     }
@@ -36,7 +43,7 @@ impl Node {
 #[command(
     after_help = "A drained node keeps working as a replica until its process stops: it stores writes from other \
         nodes and serves their reads. It accepts operations again after a restart. It also stays in the ring; to \
-        remove a node permanently, use `quorate ring stage leave`.
+        remove a node permanently, use `quorate node leave` or `quorate ring stage leave`.
 
 The exit code is 0 when the node has no operations in flight, and 5 while it has some. It is 8, and nothing is \
         changed, if other nodes are down or drained and stopping this one would make operations fail.

@@ -38,6 +38,8 @@ for a peer and requests to join:
   quorate serve --name n2 --listen 10.0.0.2:7601 --insecure --data /var/lib/quorate --join 10.0.0.1:7601,10.0.0.3:7601
   quorate ring plan
 
+Alternatively, start all nodes with the same --join list, and run `quorate init` once.
+
 A node that has neither data nor --join creates a new ring.
 
 Exit codes:
@@ -123,7 +125,7 @@ impl Serve {
             return ExitCode::from(EXIT_FAILED);
         }
         let manager = ServiceManager::starting();
-        match server::run_with(config, |node| HttpServer::start(node).map(|http| (manager.ready(), http))) {
+        match server::run_with(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 // With logging disabled, print the error to standard error.
@@ -191,7 +193,7 @@ fn exit_code(error: &ServeError) -> u8 {
 }
 
 /// The environment variables that are valid UTF-8. No other variable can be a setting.
-fn variables() -> impl Iterator<Item = (String, String)> {
+pub(crate) fn variables() -> impl Iterator<Item = (String, String)> {
     std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
 }
 

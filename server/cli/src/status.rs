@@ -121,6 +121,9 @@ impl Status {
         if found.upgrade.stage() != Stage::Complete {
             output::say!("upgrade: {}", found.upgrade.describe())?;
         }
+        if let Some(report) = &found.autopilot {
+            output::print_line(crate::autopilot::headline(report))?;
+        }
         moves(found).iter().try_for_each(output::print_line)?;
         if self.summary {
             // The full output has this among its warnings.

@@ -149,12 +149,23 @@ impl Membership {
         known.me.zip(row).is_some_and(|(me, row)| row.is_complete(me, &known.ring))
     }
 
+    /// Whether this node still lacks partitions that it got when it joined. Later gains do not count: they may concern all nodes at once.
+    pub(crate) fn is_filling(&self) -> bool {
+        let known = self.ring_snapshot();
+        let joined = known.ring.layouts().find(|layout| layout.index_of(self.id).is_some()).map(|layout| layout.epoch);
+        known.owned_partitions().any(|partition| {
+            let span = known.layout().spans.of(partition);
+            !span.is_stable() && Some(span.since) <= joined && !self.is_complete(&known, partition)
+        })
+    }
+
     /// Whether a layout in this node's store lists it as a member. If the newest one does not, it has left or was replaced, and can't
     /// return under the same identity. Reads the disk.
     pub(crate) fn was_member(&self) -> bool {
         let layouts = self.store.layouts().unwrap_or_default();
         let mut layouts = layouts.iter().filter_map(|(_, bytes)| Layout::decode(bytes).ok());
-        layouts.any(|layout| layout.index_of(self.id).is_some())
+        // Its layouts may have been deleted since, but only members get partitions.
+        layouts.any(|layout| layout.index_of(self.id).is_some()) || !self.partition_statuses().is_empty()
     }
 
     /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes need.
@@ -197,7 +208,8 @@ impl Membership {
                 tracing::warn!("this node has left the ring: all its data is on other nodes, and it may be stopped");
             }
             None if self.was_member() => tracing::warn!(
-                "this node is no longer a member of the ring: it may be stopped. To join again, start it on an empty directory"
+                "this node is no longer a member of the ring: it may be stopped. To join again, run `quorate node join`, or \
+                 start it on an empty directory"
             ),
             None => tracing::info!("this node is not a member of the ring yet; waiting for `quorate ring commit`"),
         }

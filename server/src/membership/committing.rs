@@ -127,7 +127,7 @@ pub(crate) async fn set_bucket(
 }
 
 /// Proposes a plan as the successor of `layout`.
-async fn decide(
+pub(super) async fn decide(
     node: &Arc<Membership>,
     peers: &impl RingCalls,
     layout: Arc<Layout>,

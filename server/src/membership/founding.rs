@@ -72,7 +72,11 @@ pub fn first_layout(config: &Config, me: NodeId) -> Result<Layout, PlanError> {
         addresses: vec![member.address],
         state: MemberState::Active,
     };
-    let members: Vec<Member> = config.members().into_iter().map(member).collect();
+    layout_of_founders(config, config.members().into_iter().map(member).collect())
+}
+
+/// The first layout of a ring with these members.
+pub(crate) fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layout, PlanError> {
     let desired = Desired {
         cluster: ring_id(&config.cluster.name, &members),
         members,

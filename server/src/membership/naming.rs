@@ -79,7 +79,10 @@ fn former_self<'l>(config: &Config, layout: &'l Layout) -> Option<&'l Member> {
     let is_one = |member: &&Member| {
         member.state != MemberState::Gone && is_called(config, &member.name) && member.addresses.contains(&own)
     };
-    layout.members.iter().filter(is_one).max_by_key(|member| member.state == MemberState::Active)
+    let at_address = layout.members.iter().filter(is_one).max_by_key(|member| member.state == MemberState::Active);
+    // A node that has left may return at any address.
+    let is_taken = |member: &Member| member.state == MemberState::Active && is_called(config, &member.name);
+    at_address.or_else(|| present(layout, &config.name).filter(|_| !layout.members.iter().any(is_taken)))
 }
 
 /// Whether a name is one that a node named `first` takes when it returns without its data.

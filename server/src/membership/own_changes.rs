@@ -1,10 +1,11 @@
 //! The changes of the ring that a node stages for itself when it starts: that it joins, or that its address has changed. It sends them to
-//! the members until one of them has them. Then an operator commits or discards them; a node does not stage them again while its process
+//! the members until one of them has them. Then an operator or the autopilot commits them; a node does not stage them again while its process
 //! runs, so that a discarded change does not come back.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use dynamo::{
+    autopilot::nodes_to_probe,
     layout::{Layout, Member, MemberState},
     operation::Failure,
     staging::{Change, Subject},
@@ -29,7 +30,7 @@ pub(crate) async fn announce(node: Arc<Membership>, peers: impl RingCalls) {
         announce_address(&node, &peers, &layout).await;
     } else if !node.config.join.through.is_empty() && !node.was_member() {
         say(&node, &peers, &layout, &changes(&node, &layout)).await;
-        tracing::info!(node = %node.id, "this node is staged to join the ring; next: quorate ring plan");
+        tracing::info!(node = %node.id, "this node is staged to join the ring; next: quorate ring plan, unless the autopilot is on");
     }
     drop(peers);
     // The tasks of this thread must not end.
@@ -54,6 +55,9 @@ async fn announce_address(node: &Arc<Membership>, peers: &impl RingCalls, layout
             "the ring lists this node at {before}, but it is now at {address}. The new address is staged, and \
              clients will find the node once it is committed; next: quorate ring plan"
         );
+    } else if node.staged().is_ok_and(|staged| nodes_to_probe(layout, &staged).iter().any(|moved| moved.id == node.id)) {
+        // It has moved back before its new address was committed.
+        say(node, peers, layout, &[Change::Addresses { node: node.id, addresses: member.addresses.clone() }]).await;
     }
 }
 
@@ -108,7 +112,7 @@ async fn stage(
     let wanted: Vec<Change> = former_selves(changes, &known).chain(missing).collect();
     if !wanted.is_empty() {
         let taker = Arc::clone(node);
-        let staged = tokio::task::spawn_blocking(move || taker.stage_changes(wanted)).await;
+        let staged = tokio::task::spawn_blocking(move || taker.stage_as(taker.id, wanted)).await;
         staged.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
     }
     let gathered = collect_reports(node, peers).await?;

@@ -5,6 +5,7 @@ use dynamo::{acceptor::AcceptorReply, layout::Member, operation::Failure};
 use schema::convert::{BallotRequest, LayoutPiece, LayoutRequest, SettingsReply, SettingsRequest, StageReply};
 
 use super::{Membership, fetching::Source};
+use crate::autopilot_report::NodeReport;
 
 pub(crate) trait RingCalls {
     /// Requests a piece of a decided layout.
@@ -15,6 +16,9 @@ pub(crate) trait RingCalls {
 
     /// Exchanges cluster settings with another node; the reply has the merged ones.
     async fn settings(&self, to: &Member, request: &SettingsRequest) -> Result<SettingsReply, Failure>;
+
+    /// Asks a node for what the autopilot needs beyond [`Self::stage`].
+    async fn autopilot(&self, to: &Member) -> Result<NodeReport, Failure>;
 
     /// Asks an acceptor for a promise, or to accept a layout.
     async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure>;

@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    ident::NodeId,
     layout::Member,
     operation::{ErrorCode, Failure},
     rebalance_progress::RebalanceReport,
@@ -52,11 +53,17 @@ impl Membership {
 
     /// Stages changes in this order. Blocks until they are durable.
     pub(crate) fn stage_changes(&self, changes: Vec<Change>) -> Result<StagedChanges, Failure> {
+        // The autopilot commits what a node stamps for itself, so an operator's change must not carry this node's id.
+        self.stage_as(NodeId(!self.id.0), changes)
+    }
+
+    /// The same with this id in the stamps.
+    pub(super) fn stage_as(&self, author: NodeId, changes: Vec<Change>) -> Result<StagedChanges, Failure> {
         let layout = self.layout();
         self.edit_staged("; nothing was staged", |staged| {
             staged.forget_completed(&layout);
             changes.into_iter().try_for_each(|change| {
-                let stamp = staged.next_stamp(wall_ms(), self.id);
+                let stamp = staged.next_stamp(wall_ms(), author);
                 staged.stage(change, stamp).map_err(|error| unsound(&error))
             })
         })

@@ -99,6 +99,14 @@ pub(crate) async fn exchange_settings(
     unblocked(move || merging.join_settings(&request).map(drop)).await
 }
 
+/// Exchanges settings with all members. Returns the names of those that did not confirm.
+pub(crate) async fn spread_settings(node: &Arc<Membership>, peers: &impl RingCalls) -> Vec<String> {
+    let layout = node.layout();
+    let exchanges = stream::iter(node.counted_members(&layout))
+        .map(async |member| exchange_settings(node, peers, member, None).await.err().map(|_| member.name.clone()));
+    exchanges.buffered(ASKED_TOGETHER_MAX).filter_map(std::future::ready).collect().await
+}
+
 /// Hears from the members of the newest layout that any of them has. A member that is merely busy may miss one round.
 async fn survey(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<MemberReports, Failure> {
     for round in 1..=SURVEY_ROUNDS {

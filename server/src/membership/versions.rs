@@ -227,7 +227,7 @@ impl Membership {
         Ok(())
     }
 
-    fn edit_settings(
+    pub(super) fn edit_settings(
         &self,
         prepare: Option<ClusterVersion>,
         edit: impl FnOnce(&mut Settings),

@@ -2,18 +2,20 @@
 //! when the layout is here; its identity is random. While no node answers it waits: a ring of its own would accept writes that the existing
 //! ring never sees.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
-    upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
-    convert::{HelloReply, HelloRequest, LayoutPiece, LayoutRequest, PeerIntroduction, RequestHeader, Role},
-    node_capnp::{PROTOCOL_VERSION, node},
+    convert::{HelloReply, LayoutPiece, LayoutRequest, RequestHeader},
+    node_capnp::node,
     peer_capnp::peer,
 };
 use tokio::{
@@ -22,15 +24,14 @@ use tokio::{
 };
 use wire::Tls;
 
-use super::{ServeError, StartCancellation};
+use super::{ServeError, StartCancellation, waiting::WaitingNode};
 use crate::{
     config::Config,
-    membership::{
-        founding::{cluster_id, drawn_id, peer_proof},
-        naming,
+    membership::{founding::drawn_id, naming},
+    peer::{
+        connecting::{Closing, outsider_introduction},
+        dial,
     },
-    peer::{connecting::Closing, dial},
-    release,
 };
 
 /// How often the log says that the node waits.
@@ -61,16 +62,20 @@ enum JoinError {
 }
 
 /// The newest layout of the ring that this node should join, from the configured addresses. `None` if no node answers and the configuration
-/// says to found a ring then; otherwise this waits without a limit.
+/// says to found a ring then; otherwise this waits without a limit, also for `quorate init`.
 pub(super) fn newest_layout(
     config: &Config,
-    tls: Option<&Tls>,
+    tls: Option<&Arc<Tls>>,
     me: NodeId,
     stop: &StartCancellation,
 ) -> Result<Option<Layout>, ServeError> {
+    // A ring that `init` founded has `me` as a member, and would remember that it came without a data directory.
+    let temporary_id = drawn_id().map_err(ServeError::System)?;
+    let waiting = WaitingNode::new(config, tls.cloned(), me);
     let layout = block_on(async {
         tokio::select! {
-            layout = ask_until_told(config, tls, me) => layout.map_err(ServeError::Join),
+            layout = ask_until_told(config, tls.map(|tls| &**tls), temporary_id, &waiting) => layout.map_err(ServeError::Join),
+            layout = waiting.serve() => layout.map(Some).map_err(ServeError::Listen),
             () = stop.requested() => Err(ServeError::Stopped),
         }
     })??;
@@ -128,20 +133,31 @@ fn others(config: &Config) -> impl Iterator<Item = &str> {
     config.join.through.iter().map(String::as_str).filter(move |address| *address != own && *address != listen)
 }
 
-async fn ask_until_told(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<Option<Layout>, String> {
+async fn ask_until_told(
+    config: &Config,
+    tls: Option<&Tls>,
+    me: NodeId,
+    waiting: &WaitingNode,
+) -> Result<Option<Layout>, String> {
     let mut said_at: Option<Instant> = None;
     loop {
-        let why = match ask_all(config, tls, me).await {
+        let answer = tokio::select! {
+            biased;
+            () = waiting.reserved.notified() => continue,
+            answer = ask_all(config, tls, me, waiting) => answer,
+        };
+        let why = match answer {
             Ok(layout) => return Ok(Some(layout)),
             Err(JoinError::Lasting(why)) => return Err(why),
             Err(JoinError::Passing(_)) if config.join.found => return Ok(None),
             Err(JoinError::Passing(why) | JoinError::Ambiguous(why)) => why,
         };
+        waiting.found_no_ring.notify_one();
         if said_at.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
             said_at = Some(Instant::now());
             tracing::warn!(
                 "this node has no data and is WAITING FOR ITS RING: {why}. Until then it will not serve requests or \
-                 found a ring. If there is no ring yet, start one of the nodes once with --found"
+                 found a ring. If there is no ring yet, run `quorate init`, or start one of the nodes once with --found"
             );
         }
         sleep(PAUSE).await;
@@ -149,7 +165,7 @@ async fn ask_until_told(config: &Config, tls: Option<&Tls>, me: NodeId) -> Resul
 }
 
 /// Asks all nodes at once and returns the newest layout among their answers.
-async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<Layout, JoinError> {
+async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &WaitingNode) -> Result<Layout, JoinError> {
     let mut asked: FuturesUnordered<_> = others(config)
         .map(|address| async move { (address, timeout(ATTEMPT, ask(config, tls, me, address)).await) })
         .collect();
@@ -158,6 +174,9 @@ async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId) -> Result<Layou
     loop {
         let limit = if newest.is_some() { OTHERS } else { ATTEMPT * 2 };
         let Ok(Some((address, answer))) = timeout(limit, asked.next()).await else { break };
+        if matches!(answer, Ok(Ok(_))) {
+            waiting.note_ring_at(address);
+        }
         match answer.unwrap_or_else(|_| Err(JoinError::Passing("timed out".to_owned()))) {
             Ok(layout) => match &newest {
                 Some((other, before)) if before.cluster != layout.cluster => {
@@ -194,7 +213,7 @@ async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> R
 async fn converse(config: &Config, me: NodeId, client: &node::Client) -> Result<Layout, JoinError> {
     let lost = |error: capnp::Error| JoinError::Passing(error.to_string());
     let mut request = client.hello_request();
-    introduction(config, me).encode(request.get().init_request());
+    outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
     let response = request.send().promise.await.map_err(lost)?;
     let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
     HelloReply::decode(reply).map_err(refused)?;
@@ -225,34 +244,6 @@ async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPie
     let response = request.send().promise.await.map_err(lost)?;
     let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
     LayoutPiece::decode(reply).map_err(refused)
-}
-
-/// The introduction of a node that has no data directory and no layout yet.
-fn introduction(config: &Config, me: NodeId) -> HelloRequest {
-    let cluster = cluster_id(&config.cluster.name);
-    let proof = peer_proof(&config.cluster.secret, cluster, me, 0);
-    HelloRequest {
-        protocol_min: PROTOCOL_VERSION,
-        protocol_max: PROTOCOL_VERSION,
-        client: release::software(),
-        role: Role::PeerBulk,
-        credentials: bytes::Bytes::copy_from_slice(proof.as_bytes()),
-        peer: Some(PeerIntroduction {
-            cluster,
-            node: me,
-            directory: 0,
-            epoch: 0,
-            layout_hash: [0; 16],
-            positions: Vec::new(),
-            process: 0,
-            expected: String::new(),
-            address: String::new(),
-            versions: Some(NodeVersions {
-                supported: ClusterVersion::NEWEST,
-                ..NodeVersions::unreported(ClusterVersion::FIRST)
-            }),
-        }),
-    }
 }
 
 /// An error that another name or secret of the cluster causes is permanent; others may pass.

@@ -3,11 +3,11 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use dynamo::{ident::NodeId, layout::Layout};
+use dynamo::{ident::NodeId, layout::Layout, operation::Failure};
 use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
 
-use super::{Node, ServeError, StartCancellation, joining};
+use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
 use crate::{
     access::Access,
     clock::Clock,
@@ -17,7 +17,7 @@ use crate::{
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::{
         Membership,
-        founding::{cluster_id, differences, first_layout, new_id},
+        founding::{cluster_id, differences, drawn_id, first_layout, new_id},
         naming::resolve_name,
         reachable::choose_own_address,
         recall,
@@ -41,7 +41,7 @@ impl Node {
             Some(identity) => (identity.node, None),
             None => {
                 choose_own_address(&mut config, None);
-                found(&config, tls.as_deref(), stop)?
+                found(&config, tls.as_ref(), stop)?
             }
         };
         let has_data = founding.is_none();
@@ -82,6 +82,12 @@ impl Node {
             if config.founders_have_same_release {
                 membership.raise_version(config.cluster.version).map_err(ServeError::Version)?;
             }
+        }
+        if let Some(reservation) = Reservation::read(&config)? {
+            if reservation.id == id.0 && membership.me().is_some() {
+                finish_init(&membership, &config, &reservation).map_err(ServeError::Version)?;
+            }
+            store.end_reservation()?;
         }
         if let Err(failure) = membership.advance_version() {
             tracing::warn!("{}", failure.message);
@@ -125,6 +131,12 @@ impl Node {
         let workers = Arc::new(worker::NodeParts::new(&maintenance, view));
         Self { gossip: Arc::new(gossip), maintenance: Arc::new(maintenance), workers }
     }
+}
+
+/// `init` has checked that all founders have the same version, so they need not meet first.
+fn finish_init(membership: &Membership, config: &Config, reservation: &Reservation) -> Result<(), Failure> {
+    membership.raise_version(config.cluster.version)?;
+    reservation.autopilot.iter().try_for_each(|action| membership.change_autopilot(action))
 }
 
 /// Compacts data files before the node serves. A file that can't be compacted is logged, and used as it is.
@@ -174,15 +186,20 @@ fn random() -> Result<u64, ServeError> {
 /// The identity and the first layout for a new data directory.
 fn found(
     config: &Config,
-    tls: Option<&Tls>,
+    tls: Option<&Arc<Tls>>,
     stop: &StartCancellation,
 ) -> Result<(NodeId, Option<Vec<u8>>), ServeError> {
-    let me = new_id(config).map_err(ServeError::System)?;
+    let me = match Reservation::read(config)?.filter(|_| !config.join.through.is_empty()) {
+        Some(reservation) => NodeId(reservation.id),
+        None => new_id(config).map_err(ServeError::System)?,
+    };
     let found = match config.join.through.is_empty() {
         true => None,
         false => joining::newest_layout(config, tls, me, stop)?,
     };
     let layout = found.map_or_else(|| first_layout(config, me), Ok)?;
+    // A founder that has missed changes of its ring replaces itself, like any node with an empty disk.
+    let me = if layout.epoch > 1 { drawn_id().map_err(ServeError::System)? } else { me };
     Ok((me, Some(layout.encode())))
 }
 

@@ -2,13 +2,16 @@
 
 use std::{io, net::SocketAddr, sync::Arc, thread};
 
-use tokio::sync::oneshot;
+use store::Store;
+use tokio::{runtime::Runtime, sync::oneshot};
 
 use super::{Node, NodeView, ServeError, StartCancellation};
 use crate::{
     config::Config,
     gossip::{self, Gossip},
-    maintenance, reaper,
+    maintenance,
+    membership::rejoining,
+    reaper,
     rpc::accepting,
     signals::TerminationSignals,
     worker::Worker,
@@ -29,13 +32,38 @@ pub fn run(config: Config) -> Result<(), ServeError> {
 }
 
 /// The same, with something beside the node that serves it as well: it is started when the node serves, and dropped when the node has drained.
-pub fn run_with<B>(config: Config, beside: impl FnOnce(NodeView) -> Result<B, ServeError>) -> Result<(), ServeError> {
+/// That repeats if the node has left its ring and starts anew to join it again.
+pub fn run_with<B>(
+    mut config: Config,
+    mut beside: impl FnMut(NodeView) -> Result<B, ServeError>,
+) -> Result<(), ServeError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
     // Before the node listens: a supervisor that sees it listen may send a signal.
     let mut endings = {
         let _context = runtime.enter();
         TerminationSignals::listen().map_err(ServeError::System)?
     };
+    while run_once(config.clone(), &runtime, &mut endings, &mut beside)? == Ending::Rejoin {
+        Store::discard(&config.data)?;
+        // These were meant for its first start.
+        config.join.found = false;
+        config.join.replaces.clear();
+    }
+    Ok(())
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum Ending {
+    Exit,
+    Rejoin,
+}
+
+fn run_once<B>(
+    config: Config,
+    runtime: &Runtime,
+    endings: &mut TerminationSignals,
+    beside: impl FnOnce(NodeView) -> Result<B, ServeError>,
+) -> Result<Ending, ServeError> {
     // On its own thread, because the start may wait for the ring while this thread waits for signals.
     let ((stop, stopped), (tell, mut started)) = (StartCancellation::new(), oneshot::channel());
     let start = move || drop(tell.send(RunningNode::start_until(config, &stopped)));
@@ -54,7 +82,7 @@ pub fn run_with<B>(config: Config, beside: impl FnOnce(NodeView) -> Result<B, Se
     let running = match started {
         Ok(Err(ServeError::Stopped)) => {
             tracing::info!(why = signal, "stopped during startup");
-            return Ok(());
+            return Ok(Ending::Exit);
         }
         Ok(started) => started?,
         // The thread ended without a result.
@@ -80,10 +108,14 @@ pub fn run_with<B>(config: Config, beside: impl FnOnce(NodeView) -> Result<B, Se
         tokio::select! {
             signal = endings.next() => signal,
             _ = failed.wait_for(|failed| *failed) => "the node can't continue after an error",
+            () = rejoining::invited(&running.node.workers.membership) => {
+                view.set_rejoining();
+                "this node has left the ring, and restarts with a new identity to join it again"
+            }
         }
     });
     tracing::info!(why, "stopping");
-    if let Some(time) = view.time_to_leave().filter(|_| !*failed.borrow()) {
+    if let Some(time) = view.time_to_leave().filter(|_| !*failed.borrow() && !view.is_rejoining()) {
         view.leave();
         runtime.block_on(async {
             tokio::select! {
@@ -105,7 +137,8 @@ pub fn run_with<B>(config: Config, beside: impl FnOnce(NodeView) -> Result<B, Se
         // The workers serve its connections, and the last answers take a moment.
         drop(beside);
     }
-    running.end()
+    running.end()?;
+    Ok(if view.is_rejoining() && !is_at_once { Ending::Rejoin } else { Ending::Exit })
 }
 
 impl RunningNode {

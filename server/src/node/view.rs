@@ -41,13 +41,21 @@ pub struct NodeView {
     asked_ms: Arc<AtomicU64>,
     /// The node stops soon, and serves until then.
     is_leaving: Arc<AtomicBool>,
+    is_rejoining: Arc<AtomicBool>,
     /// How many connections of other interfaces its workers were given.
     served: Arc<AtomicUsize>,
 }
 
 impl NodeView {
     pub(super) fn new(parts: Arc<NodeParts>, address: SocketAddr) -> Self {
-        Self { parts, address, asked_ms: Arc::default(), is_leaving: Arc::default(), served: Arc::default() }
+        Self {
+            parts,
+            address,
+            asked_ms: Arc::default(),
+            is_leaving: Arc::default(),
+            is_rejoining: Arc::default(),
+            served: Arc::default(),
+        }
     }
 
     pub fn config(&self) -> &Config {
@@ -97,6 +105,12 @@ impl NodeView {
         if self.parts.membership.ring_snapshot().me.is_none() {
             return Err("this node is not a member of the ring");
         }
+        if self.parts.membership.has_left() {
+            return Err("this node has left the ring");
+        }
+        if self.parts.membership.is_filling() {
+            return Err("this node has joined the ring and is still receiving its data");
+        }
         match rpc::state(&self.parts, &self.parts.store.status()) {
             "draining" => Err("this node is being drained"),
             "failed" => Err("this node's store has failed"),
@@ -109,6 +123,15 @@ impl NodeView {
         let known = self.parts.membership.ring_snapshot();
         known.others().any(|(_, member)| member.state == MemberState::Active)
             && !known.others().any(|(index, _)| is_reachable(&known, index))
+    }
+
+    /// Whether the node stops only to start again in the same process.
+    pub fn is_rejoining(&self) -> bool {
+        self.is_rejoining.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_rejoining(&self) {
+        self.is_rejoining.store(true, Ordering::Relaxed);
     }
 
     /// From now on load balancers should use other nodes. This one serves on.

@@ -4,13 +4,15 @@
 use std::{pin::pin, rc::Rc, time::Duration};
 
 use dynamo::{
+    ident::NodeId,
     layout::{Member, NodeIndex},
     operation::{ErrorCode, Failure},
     peer_health::DisconnectReason,
-    upgrade::ClusterVersion,
+    upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
+    admin_capnp::admin,
     convert::{HelloReply, HelloRequest, PeerIntroduction, ReplyHeader, Role},
     node_capnp::{PROTOCOL_VERSION, node},
 };
@@ -20,7 +22,11 @@ use wire::{ConnectionHandle, Limits};
 use super::{Connector, LinkOwner, fit_records, links::Capabilities, timeouts::answer_within};
 use crate::{
     clock::jitter,
-    membership::{DirectoryState, PeerHealth, ProcessId, founding::peer_proof},
+    config::{Config, Secret},
+    membership::{
+        DirectoryState, PeerHealth, ProcessId,
+        founding::{cluster_id, peer_proof},
+    },
     release,
 };
 
@@ -45,6 +51,7 @@ pub(crate) struct PeerConnection {
     pub(crate) node: node::Client,
     /// The capabilities that the peer gave to this node.
     pub(crate) capabilities: Capabilities,
+    pub(super) admin: capnp::Result<admin::Client>,
     /// What the peer calls itself.
     pub(super) software: String,
     /// Whether it runs release 0.2.0 or later.
@@ -204,7 +211,7 @@ async fn open_at(
     let capabilities =
         Capabilities { process, kv: reply.get_kv().map_err(lost)?, peer: reply.get_peer().map_err(lost)? };
     let (software, reports_versions) = (hello.server, hello.versions.is_some());
-    Ok(PeerConnection { connection, node: client, capabilities, software, reports_versions })
+    Ok(PeerConnection { connection, node: client, capabilities, admin: reply.get_admin(), software, reports_versions })
 }
 
 /// The introduction of this node to the member that it expects at the address.
@@ -230,6 +237,34 @@ fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloReque
             expected: expected.to_owned(),
             address: config.own_address(),
             versions: Some(membership.own_versions()),
+        }),
+    }
+}
+
+/// The introduction of a node that has no data directory and no layout yet.
+pub(crate) fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> HelloRequest {
+    let cluster = cluster_id(&config.cluster.name);
+    let proof = peer_proof(secret, cluster, me, 0);
+    HelloRequest {
+        protocol_min: PROTOCOL_VERSION,
+        protocol_max: PROTOCOL_VERSION,
+        client: release::software(),
+        role: Role::PeerBulk,
+        credentials: bytes::Bytes::copy_from_slice(proof.as_bytes()),
+        peer: Some(PeerIntroduction {
+            cluster,
+            node: me,
+            directory: 0,
+            epoch: 0,
+            layout_hash: [0; 16],
+            positions: Vec::new(),
+            process: 0,
+            expected: String::new(),
+            address: String::new(),
+            versions: Some(NodeVersions {
+                supported: ClusterVersion::NEWEST,
+                ..NodeVersions::unreported(ClusterVersion::FIRST)
+            }),
         }),
     }
 }

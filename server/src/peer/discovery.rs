@@ -6,13 +6,16 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use dynamo::operation::Failure;
 use schema::{
-    convert::{HelloReply, HelloRequest, Role},
-    node_capnp::{PROTOCOL_VERSION, node},
+    convert::{HelloReply, HelloRequest},
+    node_capnp::node,
 };
 use tokio::time::{sleep, timeout};
 
-use super::{Connector, connecting::Closing};
-use crate::membership::{PeerGauge, PeerHealth};
+use super::{
+    Connector,
+    connecting::{Closing, outsider_introduction},
+};
+use crate::membership::{PeerGauge, PeerHealth, founding::drawn_id};
 
 /// The pause between two attempts while a member is unreachable.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -65,24 +68,19 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
     }
 }
 
-/// Asks the node at an address to identify itself, as a client does.
+/// Asks the node at an address to identify itself, as a joining node does: a client would need a token.
 async fn greet(connector: &Connector, address: &str) -> Option<HelloReply> {
     let stream = connector.dial(address).await.ok()?;
     let (client, connection): (node::Client, _) =
         wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);
-    say_hello(&client).await.ok()?.ok()
+    let hello =
+        outsider_introduction(&connector.config, &connector.membership.secrets.known().current, drawn_id().ok()?);
+    say_hello(&client, &hello).await.ok()?.ok()
 }
 
-async fn say_hello(client: &node::Client) -> capnp::Result<Result<HelloReply, Failure>> {
+async fn say_hello(client: &node::Client, hello: &HelloRequest) -> capnp::Result<Result<HelloReply, Failure>> {
     let mut request = client.hello_request();
-    let hello = HelloRequest {
-        protocol_min: PROTOCOL_VERSION,
-        protocol_max: PROTOCOL_VERSION,
-        client: crate::release::software(),
-        role: Role::Client,
-        ..HelloRequest::default()
-    };
     hello.encode(request.get().init_request());
     let response = request.send().promise.await?;
     Ok(HelloReply::decode(response.get()?.get_reply()?))

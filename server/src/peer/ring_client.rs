@@ -14,7 +14,8 @@ use dynamo::{
 use futures_util::future::join_all;
 use schema::convert::{
     BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
-    decode_audit_reply, decode_ballot_answer, decode_optional_failure, encode_audit_request, encode_stage,
+    decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
+    encode_stage,
 };
 use tokio::time::timeout;
 
@@ -22,7 +23,7 @@ use super::{
     Connector,
     connecting::{ConnectError, PeerConnection, open_to},
 };
-use crate::membership::RingCalls;
+use crate::{autopilot_report::NodeReport, membership::RingCalls};
 
 /// The time for connecting and introducing this node, as for any connection between nodes.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -154,6 +155,16 @@ impl RingCalls for RingClient {
         let (header, reply) = SettingsReply::decode(reply)?;
         self.connector.membership.note_program(to.id, &connection.software, reply.versions, header.epoch)?;
         Ok(reply)
+    }
+
+    async fn autopilot(&self, to: &Member) -> Result<NodeReport, Failure> {
+        let connection = self.connection(to).await?;
+        let mut request = connection.admin.as_ref().map_err(|error| self.lost(to, error))?.autopilot_request();
+        request.get().init_request().set_json(b"null");
+        let reply = self.reply(to, request.send().promise).await?;
+        let json =
+            decode_json_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)?;
+        serde_json::from_slice(&json).map_err(|error| unanswered(to, &error.to_string()))
     }
 
     async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure> {

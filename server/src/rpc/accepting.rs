@@ -21,7 +21,7 @@ const PAUSE_BYTES: usize = 128 << 10;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long to pause after an error of the system, most likely because no file descriptors are left; trying at once would only take time.
-const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
 
 /// Starts the task that accepts a worker's connections, for ever. That of the first worker also monitors the node's certificate.
 pub(crate) fn start(driver: Rc<Driver>, listener: TcpListener) -> JoinHandle<()> {
@@ -92,20 +92,20 @@ async fn keep(place: ConnectionSlot, stream: TcpStream, address: SocketAddr) {
 }
 
 /// Begins TLS if the caller does. One that does not is told in `hello` what it lacks.
-async fn shake_hands(tls: &Tls, stream: TcpStream) -> io::Result<(Socket, Option<Certificate>)> {
-    match Tls::is_asked_for(&stream).await? {
-        true => tls.accept(stream).await,
-        false => Ok((Socket::Plain(stream), None)),
-    }
+pub(crate) async fn shake_hands(tls: Option<&Tls>, stream: TcpStream) -> io::Result<(Socket, Option<Certificate>)> {
+    wire::tune(&stream)?;
+    let handshake = async {
+        match tls {
+            Some(tls) if Tls::is_asked_for(&stream).await? => tls.accept(stream).await,
+            Some(_) | None => Ok((Socket::Plain(stream), None)),
+        }
+    };
+    timeout(HANDSHAKE_TIMEOUT, handshake).await?
 }
 
 async fn serve(driver: &Rc<Driver>, stream: TcpStream, address: SocketAddr) -> io::Result<CloseReason> {
-    wire::tune(&stream)?;
     let node = &driver.node;
-    let (stream, certificate) = match &node.connector.tls {
-        None => (Socket::Plain(stream), None),
-        Some(tls) => timeout(HANDSHAKE_TIMEOUT, shake_hands(tls, stream)).await.map_err(io::Error::from)??,
-    };
+    let (stream, certificate) = shake_hands(node.connector.tls.as_deref(), stream).await?;
     let origin = Origin { address, is_encrypted: matches!(stream, Socket::Encrypted(_)), certificate };
     let limits = fit_records(Limits::server(node.config.value_bytes_max as usize), node.membership.record_bytes_max());
     let limits = Limits { outgoing_pause_bytes: PAUSE_BYTES, ..limits };

@@ -1,6 +1,7 @@
 //! `Admin`: requests of operators, about this node and about changes of the ring. None of them is frequent or fast; all of them are
 //! bounded, and every answer describes the state as it is, not as it should be.
 
+mod autopilot;
 mod json;
 mod reaping;
 mod ring_changes;
@@ -407,6 +408,16 @@ impl admin::Server for Admin {
         let request = decode_json_request(params.get()?.get_request()?);
         let handle = async |request: DropRequest| self.buckets.delete(request).await;
         self.answer_json(request, wire.get().init_reply(), handle).await;
+        Ok(())
+    }
+
+    async fn autopilot(
+        self: Rc<Self>,
+        params: admin::AutopilotParams,
+        mut wire: admin::AutopilotResults,
+    ) -> Result<(), Error> {
+        let request = decode_json_request(params.get()?.get_request()?);
+        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_autopilot(action).await).await;
         Ok(())
     }
 

@@ -23,6 +23,7 @@ use wire::{ConnectionHandle, Limits, new_client, new_gated_client};
 use super::{Arrival, admin::Admin, kv::Kv, other_rings, peer::Peer, rules};
 use crate::{
     access::{self, Origin},
+    init::messages::Reply,
     membership::{
         DirectoryState, PeerRejection, ProcessId, RingSnapshot, forgotten,
         founding::{is_of_name, peer_proof},
@@ -289,6 +290,12 @@ impl node::Server for HelloService {
                 HelloReply::encode_refusal(&header, &failure, reply);
             }
         }
+        Ok(())
+    }
+
+    async fn init(self: Rc<Self>, _: node::InitParams, mut wire: node::InitResults) -> Result<(), Error> {
+        let is_ready = !self.driver.node.access.is_pending();
+        Reply::encode(Ok(Reply::InRing { is_ready }), wire.get().init_reply());
         Ok(())
     }
 

@@ -3,6 +3,7 @@
 //! ```text
 //! LOCK                 locked by the process that has the directory open
 //! ballast              deleted when the disk is full, so that deletes can still be written
+//! RESERVATION          the identity that `quorate init` reserved, until the store has been created
 //! founding/            a new store that is not complete; replaced at the next attempt
 //! data/FORMAT          the directory's format, for people and for other versions of the software
 //! data/node/           LMDB: the node's identity, its layouts, and other stamps
@@ -77,6 +78,7 @@ const FORMAT_FILE: &str = "FORMAT";
 
 const DATA: &str = "data";
 const FOUNDING: &str = "founding";
+const RESERVATION: &str = "RESERVATION";
 
 /// Stands for the hints where shards have numbers.
 pub(crate) const HINTS_NUMBER: u8 = 0xff;
@@ -166,6 +168,38 @@ impl Directory {
         }
         let node = with_ballast_released(&root, || Environment::open(&path, NODE_MAP_BYTES))?;
         read_identity(&path, &node).map(Some)
+    }
+
+    pub(crate) fn reservation(directory: &Path) -> Result<Option<String>, OpenError> {
+        let path = directory.join(RESERVATION);
+        let text = path.exists().then(|| fs::read_to_string(&path));
+        text.transpose().map_err(OpenError::io(&path, "could not read the file"))
+    }
+
+    pub(crate) fn reserve(directory: &Path, text: &str, is_filesystem_forced: bool) -> Result<(), OpenError> {
+        let root = create(directory)?;
+        if !is_filesystem_forced {
+            filesystem::check(&root)?;
+        }
+        let _lock = Lock::take(&root)?;
+        refuse_foreign_files(&root)?;
+        filesystem::write_durably(&root.join(RESERVATION), text)?;
+        filesystem::sync_parents(&root)
+    }
+
+    pub(crate) fn end_reservation(&self) -> Result<(), OpenError> {
+        let path = self.root.join(RESERVATION);
+        fs::remove_file(&path).map_err(OpenError::io(&path, "could not delete the file"))?;
+        filesystem::sync_directory(&self.root)
+    }
+
+    /// One rename makes it an unfinished store, which the next one replaces.
+    pub(crate) fn discard(directory: &Path) -> Result<(), OpenError> {
+        let root = create(directory)?;
+        let _lock = Lock::take(&root)?;
+        fs::rename(root.join(DATA), root.join(FOUNDING))
+            .map_err(OpenError::io(&root, "could not discard the store"))?;
+        filesystem::sync_directory(&root)
     }
 
     /// Opens all shards, and brings into their tables what only their journals have.
@@ -374,7 +408,8 @@ fn refuse_foreign_files(root: &Path) -> Result<(), OpenError> {
     for entry in entries {
         let entry = entry.map_err(OpenError::io(root, "could not list the data directory"))?;
         let name = entry.file_name();
-        let is_ours = [LOCK_FILE, FOUNDING, BALLAST_FILE, "lost+found"].iter().any(|known| name == **known);
+        let is_ours = [LOCK_FILE, FOUNDING, BALLAST_FILE, "lost+found"].iter().any(|known| name == **known)
+            || Path::new(&name).file_stem().is_some_and(|stem| stem == RESERVATION);
         if !is_ours {
             return Err(OpenError::ForeignFiles { path: root.to_owned(), found: name.to_string_lossy().into_owned() });
         }

@@ -35,7 +35,8 @@ fn the_usual_line_waits_for_the_ring_when_the_disk_is_new_and_takes_its_old_plac
     nodes[0].start(&["--join", &all]);
     nodes[0].wait_for_log("WAITING FOR ITS RING");
     thread::sleep(Duration::from_secs(2));
-    assert!(!nodes[0].listens() && nodes[0].exit_status().is_none(), "it serves nothing and goes on waiting");
+    let refused = ask(&nodes[0].address, &["kv", "get", "old", "--timeout", "2s"]).expect(6);
+    assert!(nodes[0].exit_status().is_none(), "it goes on waiting: {}", refused.err);
     assert!(!nodes[0].data.join("data").exists(), "it founds nothing");
     assert_eq!(nodes[0].stop().code(), Some(0), "it can be told to stop meanwhile");
     nodes[0].start(&["--join", &all]);

@@ -213,7 +213,7 @@ impl ClusterConnection {
     }
 
     /// Asks one node, another one soon after, and so on until one answers: for requests that change nothing.
-    async fn ask_hedged<T>(&self, question: impl AsyncFn(quorate::Node) -> Result<T, Error>) -> Option<T> {
+    pub(crate) async fn ask_hedged<T>(&self, question: impl AsyncFn(quorate::Node) -> Result<T, Error>) -> Option<T> {
         let (mut waiting, mut asked) = (self.asked().into_iter(), FuturesUnordered::new());
         loop {
             match waiting.next() {

@@ -1,9 +1,24 @@
 //! The layout: each node's share of the ring.
 
+use std::sync::Arc;
+
 use dynamo::layout::{Layout, MemberState, NodeIndex};
 use serde_json::{Value, json};
 
 use super::percent;
+use crate::client::ClusterConnection;
+
+/// The layout for reports: nodes that have finished leaving are gone, although only a later commit records that.
+pub async fn query(connection: &ClusterConnection) -> Arc<Layout> {
+    connection.refresh_overview().await;
+    let (mut layout, present) = (connection.layout(), connection.present());
+    for (index, member) in (0..).map(NodeIndex).zip(&mut Arc::make_mut(&mut layout).members) {
+        if member.state == MemberState::Leaving && !present.contains(&index) {
+            member.state = MemberState::Gone;
+        }
+    }
+    layout
+}
 
 /// Partitions that were not known to be stable when the layout was decided.
 pub fn unstable_partitions(layout: &Layout) -> u64 {

@@ -63,6 +63,7 @@ impl Compact {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let is_table = matches!(self.cluster.output, Output::Table);
         let nodes = client::with_connection(&self.cluster, async |connection| {
+            connection.refresh_overview().await;
             let (layout, mut results) = (connection.layout(), Vec::new());
             for index in connection.find_nodes(&self.names)? {
                 let node = layout.member(index).map(|member| member.name.clone()).unwrap_or_default();

@@ -31,11 +31,9 @@ pub struct Show {
 impl Show {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let (layout, rows) = client::with_connection(&self.cluster, async |connection| {
-            let rows = match self.cluster.output {
-                Output::Table => Some(current_table(connection).await),
-                Output::Json => None,
-            };
-            Ok((connection.layout(), rows))
+            let layout = admin::ring::show::query(connection).await;
+            let rows = (self.cluster.output == Output::Table).then(|| table(&layout, &connection.with_successors()));
+            Ok((layout, rows))
         })?;
         match rows {
             Some(rows) => {
@@ -97,8 +95,8 @@ fn acceptors(layout: &Layout) -> String {
 
 /// The newest layout as a table, with what the nodes know of those that leave.
 pub(crate) async fn current_table(connection: &ClusterConnection) -> Rows {
-    connection.refresh_overview().await;
-    table(&connection.layout(), &connection.with_successors())
+    let layout = admin::ring::show::query(connection).await;
+    table(&layout, &connection.with_successors())
 }
 
 /// The layout as a table, without the nodes that are gone.

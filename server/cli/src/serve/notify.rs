@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use server::NodeView;
+
 /// A service manager that has stopped reading must not block the node.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -25,9 +27,9 @@ impl ServiceManager {
     }
 
     /// Reports that the node is listening. Drop the result once the node has drained.
-    pub(super) fn ready(self) -> Ready {
+    pub(super) fn ready(&self, node: NodeView) -> Ready<'_> {
         self.notify("READY=1\nSTATUS=Running");
-        Ready(self)
+        Ready(self, node)
     }
 
     fn notify(&self, message: &str) {
@@ -39,11 +41,13 @@ impl ServiceManager {
 }
 
 /// Reports the shutdown when dropped.
-pub(super) struct Ready(ServiceManager);
+pub(super) struct Ready<'m>(&'m ServiceManager, NodeView);
 
-impl Drop for Ready {
+impl Drop for Ready<'_> {
     fn drop(&mut self) {
-        self.0.notify("STOPPING=1\nSTATUS=Closing the data directory");
+        if !self.1.is_rejoining() {
+            self.0.notify("STOPPING=1\nSTATUS=Closing the data directory");
+        }
     }
 }
 

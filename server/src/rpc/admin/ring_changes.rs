@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use dynamo::{
+    autopilot::is_author,
     departures::Departure,
     ident::NodeId,
     layout::{ConflictRule, Layout},
@@ -170,7 +171,7 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
 }
 
 fn read_history(node: &NodeParts) -> Result<Vec<HistoryEntry>, Failure> {
-    let access = node.access.snapshot();
+    let (access, settings) = (node.access.snapshot(), node.membership.settings());
     let mut entries = Vec::new();
     let mut before: Option<Layout> = None;
     for (epoch, bytes) in node.store.layouts().map_err(|error| unreadable(&error))? {
@@ -185,7 +186,12 @@ fn read_history(node: &NodeParts) -> Result<Vec<HistoryEntry>, Failure> {
             replicas: layout.replicas,
             changes: change_descriptions::changes(parent, &layout),
             changed_partitions: if epoch > 1 { change_descriptions::changed_partitions(&layout) } else { 0 },
-            author: access.table.author(epoch).unwrap_or_default().to_owned(),
+            author: access
+                .table
+                .author(epoch)
+                .or(is_author(&settings, &layout).then_some("autopilot"))
+                .unwrap_or_default()
+                .to_owned(),
         });
         before = Some(layout);
     }

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 
 use dynamo::{operation::Failure, upgrade::Feature};
-use futures_util::{StreamExt, stream};
 
 use super::Admin;
 use crate::{
     cluster_settings::{self, SettingsAction, SettingsReport},
     membership::{unblocked, upgrading},
 };
-
-/// Most members that are told of a change at the same time.
-const CALLS_MAX: usize = 32;
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {
@@ -34,13 +30,6 @@ impl Admin {
 
     /// Returns the names of the members that did not confirm.
     async fn spread_settings(&self) -> Vec<String> {
-        let (membership, peers) = (&self.driver.node.membership, &self.driver.node.ring_client());
-        let layout = membership.layout();
-        let members = membership.counted_members(&layout);
-        let exchanges =
-            stream::iter(&members).map(|member| upgrading::exchange_settings(membership, peers, member, None));
-        let results: Vec<Result<(), Failure>> = exchanges.buffered(CALLS_MAX).collect().await;
-        let failed = members.iter().zip(results).filter(|(_, result)| result.is_err());
-        failed.map(|(member, _)| member.name.clone()).collect()
+        upgrading::spread_settings(&self.driver.node.membership, &self.driver.node.ring_client()).await
     }
 }

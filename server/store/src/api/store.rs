@@ -138,6 +138,26 @@ impl Store {
         Directory::read_identity(directory)
     }
 
+    /// Durably keeps a note in a directory that has no store yet. Fails if no store may be created there.
+    pub fn reserve(directory: &Path, text: &str, is_filesystem_forced: bool) -> Result<(), OpenError> {
+        Directory::reserve(directory, text, is_filesystem_forced)
+    }
+
+    /// The note of [`Self::reserve`], if there is one.
+    pub fn reservation(directory: &Path) -> Result<Option<String>, OpenError> {
+        Directory::reservation(directory)
+    }
+
+    /// Durably removes the note of [`Self::reserve`].
+    pub fn end_reservation(&self) -> Result<(), OpenError> {
+        self.directory.end_reservation()
+    }
+
+    /// Gives up a closed store with everything in it, so that a new one can be created in its directory.
+    pub fn discard(directory: &Path) -> Result<(), OpenError> {
+        Directory::discard(directory)
+    }
+
     pub fn identity(&self) -> &StoreIdentity {
         &self.directory.identity
     }

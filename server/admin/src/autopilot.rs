@@ -1,0 +1,82 @@
+//! Configures the autopilot, makes requests to it, and waits for nodes to leave.
+
+use std::time::{Duration, Instant};
+
+pub use server::autopilot_report::{Activity, AutopilotAction, AutopilotReport, State};
+use server::name_list::{list, subject};
+
+use crate::{
+    AdminError, ErrorKind,
+    client::{ClusterConnection, Departure, NodeOverview, sleep},
+    json_call::{JsonMethod, call},
+};
+
+/// Each poll makes a node call all others.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Carries out an action through any node, and returns the state after it.
+pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> Result<AutopilotReport, AdminError> {
+    let report = connection.ask_for_feature(async |node| call(&node, JsonMethod::Autopilot, action).await).await;
+    report.map_err(|failed| match AdminError::from(failed) {
+        error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
+        error if error.code == "invalid_request" => error.next("quorate autopilot status; quorate ring show"),
+        error => error,
+    })
+}
+
+/// The state from the first node that reports it; `None` if the autopilot is off, or the caller may not see it.
+pub async fn status_if_on(connection: &ClusterConnection) -> Option<AutopilotReport> {
+    let report = connection.ask_hedged(async |node| call(&node, JsonMethod::Autopilot, &AutopilotAction::Status).await);
+    report.await.filter(|report: &AutopilotReport| report.activity.state != State::Off)
+}
+
+/// Waits until the nodes of [`AutopilotReport::selected`] may be stopped. `waiting` is told each new reason to wait.
+pub async fn wait_until_left(
+    connection: &ClusterConnection,
+    selected: &[String],
+    limit: Option<Duration>,
+    mut waiting: impl FnMut(&str),
+) -> Result<(), AdminError> {
+    let (started, mut last) = (Instant::now(), String::new());
+    while let Some(reason) = obstacle(connection, selected).await {
+        if limit.is_some_and(|limit| started.elapsed() >= limit) {
+            let error = AdminError::new(ErrorKind::Unavailable, format!("{reason}; the request remains in effect"));
+            return Err(error.next("run the command again, or cancel it with quorate node join NAME"));
+        }
+        if reason != last {
+            waiting(&reason);
+            last = reason;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Why these nodes must not be stopped yet.
+async fn obstacle(connection: &ClusterConnection, selected: &[String]) -> Option<String> {
+    if selected.is_empty() {
+        return None;
+    }
+    // An older layout may lack a node because it had not joined yet.
+    let Some(overview) = connection.overview(&[]).await.filter(|seen| seen.epoch == connection.layout().epoch) else {
+        return Some("no node has reported the current ring".to_owned());
+    };
+    let layout = connection.layout();
+    let is_done = |node: &NodeOverview| !node.is_needed && (node.is_gone() || node.departure == Some(Departure::Left));
+    let remaining = overview.nodes.iter().filter(|node| selected.contains(&node.id.to_string()) && !is_done(node));
+    let name = |node: &NodeOverview| {
+        let member = layout.index_of(node.id).and_then(|index| layout.member(index));
+        member.map_or_else(|| node.id.to_string(), |member| member.name.clone())
+    };
+    let names: Vec<String> = remaining.clone().map(name).collect();
+    if names.is_empty() {
+        return None;
+    }
+    let silent: Vec<String> = remaining.filter(|node| !node.answered && !node.is_needed).map(name).collect();
+    let detail = match status_if_on(connection).await {
+        _ if !silent.is_empty() => format!(": no answer from {}; start or force-remove what is down", list(&silent)),
+        Some(report) if report.activity.state != State::Idle => format!(": {}", report.activity.message),
+        Some(_) | None => String::new(),
+    };
+    Some(format!("{} not left yet{detail}", subject(&names, "has", "have")))
+}

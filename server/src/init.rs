@@ -1,0 +1,244 @@
+//! The caller's side of `quorate init`, which founds a ring exactly once (decision 57). The nodes' side is in
+//! `node/waiting.rs`.
+//!
+//! 1. Probe the endpoints, and every address in their `--join` lists. All must answer, and none may have a ring.
+//! 2. Have each node reserve its random id.
+//! 3. Tell one node, the same for every caller, to create the first layout. The others fetch it as if they joined.
+//!
+//! The caller keeps no state: before step 3 nothing is decided, and after it the nodes finish by themselves.
+
+pub(crate) mod messages;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use dynamo::operation::{ErrorCode, Failure};
+use futures_util::future::join_all;
+use schema::{convert::decode_json_reply, node_capnp::node};
+use tokio::time::{sleep, timeout};
+use wire::Tls;
+
+use self::messages::{Candidate, Reply, Request, malformed};
+use crate::{autopilot_report::AutopilotAction, config::Secret, name_list::list, peer::connecting::Closing};
+
+/// How long a node may take for one step: a TLS handshake and a few flushes of a busy disk.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Memory for a message. The longest is a list of a few hundred founders.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
+
+pub struct Init {
+    pub endpoints: Vec<String>,
+    pub tls: Option<Arc<Tls>>,
+    pub secret: Secret,
+    /// The fewest founders; `None` for as many as a key has replicas.
+    pub nodes_min: Option<u32>,
+    /// Turns the autopilot on. Its `min_nodes` defaults to the number of replicas.
+    pub autopilot: Option<AutopilotAction>,
+    pub wait: Duration,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Founded {
+        names: Vec<String>,
+    },
+    /// The node at this address has a ring.
+    Exists {
+        address: String,
+    },
+}
+
+/// The waiting nodes, by every address that led to them.
+type Candidates = BTreeMap<String, Candidate>;
+
+/// Why an attempt ended without founding a ring.
+enum Interruption {
+    Exists(String),
+    Failed(Failure),
+}
+
+impl Init {
+    /// Founds the ring unless it exists. `waiting` is told each new reason to wait. Needs a local runtime.
+    pub async fn run(&self, mut waiting: impl FnMut(&str)) -> Result<Outcome, Failure> {
+        let (started, mut reason, mut maybe_applied) = (Instant::now(), String::new(), false);
+        let candidates = loop {
+            let failure = match self.attempt().await {
+                Ok(candidates) => break candidates,
+                Err(Interruption::Exists(address)) => return Ok(Outcome::Exists { address }),
+                Err(Interruption::Failed(failure)) => failure,
+            };
+            maybe_applied |= failure.maybe_applied;
+            if failure.code != ErrorCode::Unavailable || started.elapsed() >= self.wait {
+                let effect = if maybe_applied { "the ring may have been founded" } else { "no ring was founded" };
+                return Err(Failure {
+                    maybe_applied,
+                    message: format!("{}; {effect}", failure.message).into(),
+                    ..failure
+                });
+            }
+            if reason != failure.message {
+                reason = failure.message.into_owned();
+                waiting(&reason);
+            }
+            sleep(RETRY_INTERVAL).await;
+        };
+        for address in candidates.keys() {
+            while !matches!(self.call(address, &Request::Probe).await, Ok(Reply::InRing { is_ready: true })) {
+                if started.elapsed() >= self.wait {
+                    let failure = unavailable(format!("founding has begun, but {address} is not serving yet"));
+                    return Err(Failure { maybe_applied: true, ..failure });
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+        Ok(Outcome::Founded { names: names(&distinct(&candidates)) })
+    }
+
+    async fn attempt(&self) -> Result<Candidates, Interruption> {
+        let candidates = self.probe().await?;
+        let nodes = distinct(&candidates);
+        let (address, first) = coordinator(&candidates)?;
+        self.check(&nodes, first)?;
+        for (address, node) in &nodes {
+            self.call_waiting(address, &Request::Reserve { id: node.founder.id }).await?;
+        }
+        let mut autopilot = self.autopilot.clone();
+        if let Some(AutopilotAction::Set { min_nodes, .. }) = &mut autopilot {
+            min_nodes.get_or_insert(first.cluster.replicas.into());
+        }
+        let founders = nodes.iter().map(|(_, node)| node.founder.clone()).collect();
+        match self.call_waiting(address, &Request::Found { id: first.founder.id, founders, autopilot }).await {
+            Err(Interruption::Failed(failure)) if failure.code == ErrorCode::Unavailable => {
+                Err(Failure { maybe_applied: true, ..failure }.into())
+            }
+            founded => founded.map(|_| candidates),
+        }
+    }
+
+    /// A node that does not answer may have a ring, so there is no majority rule.
+    async fn probe(&self) -> Result<Candidates, Interruption> {
+        let (mut candidates, mut failures) = (Candidates::new(), Vec::new());
+        let mut seen: BTreeSet<String> = self.endpoints.iter().cloned().collect();
+        let mut next: Vec<String> = seen.iter().cloned().collect();
+        while !next.is_empty() {
+            let replies = join_all(next.iter().map(|address| self.call_waiting(address, &Request::Probe))).await;
+            for (address, reply) in std::mem::take(&mut next).into_iter().zip(replies) {
+                match reply {
+                    Ok(node) => {
+                        next.extend(node.through.iter().filter(|other| seen.insert((*other).clone())).cloned());
+                        candidates.insert(address, node);
+                    }
+                    Err(Interruption::Failed(failure)) => failures.push(failure),
+                    Err(exists @ Interruption::Exists(_)) => return Err(exists),
+                }
+            }
+        }
+        if let Some(permanent) = failures.iter().find(|failure| failure.code != ErrorCode::Unavailable) {
+            return Err(permanent.clone().into());
+        }
+        let reasons: Vec<&str> = failures.iter().map(|failure| &*failure.message).collect();
+        match reasons.is_empty() {
+            true => Ok(candidates),
+            false => Err(unavailable(format!("not every node is waiting for a ring ({})", reasons.join("; "))).into()),
+        }
+    }
+
+    fn check(&self, nodes: &[(&String, &Candidate)], first: &Candidate) -> Result<(), Failure> {
+        if let Some((_, other)) = nodes.iter().find(|(_, node)| node.cluster != first.cluster) {
+            return Err(invalid(format!(
+                "{} and {} differ in cluster.name, cluster.replicas or cluster.version",
+                first.founder.name, other.founder.name
+            )));
+        }
+        let wanted = self.nodes_min.unwrap_or(first.cluster.replicas.into());
+        if nodes.len() < wanted as usize {
+            return Err(invalid(format!(
+                "{wanted} nodes are required, but --endpoints and the --join lists lead only to {}. List every \
+                 founder in --endpoints, or lower --nodes",
+                list(&names(nodes))
+            )));
+        }
+        Ok(())
+    }
+
+    async fn call_waiting(&self, address: &str, request: &Request) -> Result<Candidate, Interruption> {
+        match self.call(address, request).await {
+            Ok(Reply::Waiting(node)) => Ok(node),
+            Ok(Reply::InRing { .. }) => Err(Interruption::Exists(address.to_owned())),
+            Err(failure) => Err(Failure::with_message(failure.code, format!("{address}: {}", failure.message)).into()),
+        }
+    }
+
+    async fn call(&self, address: &str, request: &Request) -> Result<Reply, Failure> {
+        let exchange = async {
+            let stream = wire::open(address, self.tls.as_deref()).await.map_err(unavailable)?;
+            let (client, connection): (node::Client, _) =
+                wire::connect(stream, wire::Limits::client(MESSAGE_BYTES_MAX), wire::Budget::new(MESSAGE_BYTES_MAX));
+            let _connection = Closing(connection);
+            let mut call = client.init_request();
+            call.get().init_request().set_json(&request.sign(&self.secret)?);
+            let response = match call.send().promise.await {
+                // Older releases listen only once they have a ring.
+                Err(error) if error.kind == capnp::ErrorKind::Unimplemented => {
+                    return Ok(Reply::InRing { is_ready: true });
+                }
+                response => response.map_err(unavailable)?,
+            };
+            let json = decode_json_reply(response.get().and_then(|results| results.get_reply()).map_err(unavailable)?)?;
+            serde_json::from_slice(&json).map_err(malformed)
+        };
+        timeout(CALL_TIMEOUT, exchange).await.map_err(|_| unavailable("timed out"))?
+    }
+}
+
+impl From<Failure> for Interruption {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+/// The first of the nodes to which the `--join` lists lead from every node. Callers that have any node in common choose
+/// the same one, whatever their endpoints are, and its layout reaches all founders.
+fn coordinator(candidates: &Candidates) -> Result<(&String, &Candidate), Failure> {
+    let mut common = distinct(candidates);
+    for start in candidates.values() {
+        let (mut reached, mut next) = (BTreeSet::new(), vec![start]);
+        while let Some(node) = next.pop() {
+            if reached.insert(node.founder.id) {
+                next.extend(node.through.iter().filter_map(|address| candidates.get(address)));
+            }
+        }
+        common.retain(|(_, node)| reached.contains(&node.founder.id));
+    }
+    common
+        .first()
+        .copied()
+        .ok_or_else(|| invalid("the --join lists have no node in common; give all nodes the same list"))
+}
+
+/// Each node once, ordered by name.
+fn distinct(candidates: &Candidates) -> Vec<(&String, &Candidate)> {
+    let mut nodes: Vec<_> = candidates.iter().collect();
+    nodes.sort_by_key(|&(_, node)| (&node.founder.name, node.founder.id));
+    nodes.dedup_by_key(|(_, node)| node.founder.id);
+    nodes
+}
+
+fn names(nodes: &[(&String, &Candidate)]) -> Vec<String> {
+    nodes.iter().map(|(_, node)| node.founder.name.clone()).collect()
+}
+
+fn unavailable(why: impl Display) -> Failure {
+    Failure::with_message(ErrorCode::Unavailable, why.to_string())
+}
+
+fn invalid(why: impl Display) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, why.to_string())
+}

@@ -1,0 +1,110 @@
+//! The JSON of `Node.init`. A waiting node has no users yet, so requests are signed with the cluster secret.
+
+use dynamo::{
+    ident::NodeId,
+    layout::{Member, MemberState},
+    operation::{ErrorCode, Failure},
+};
+use schema::{
+    admin_capnp::json_reply,
+    convert::{ReplyHeader, encode_json_reply},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{autopilot_report::AutopilotAction, config::Secret};
+
+const KEY_CONTEXT: &str = "quorate 2026-12 init key, version 1";
+
+/// A request that changes something names the random id of its receiver, so it can't be replayed to another directory.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Request {
+    Probe,
+    /// Keep this id across restarts, because the first layout will have it.
+    Reserve {
+        id: u128,
+    },
+    /// Create the ring.
+    Found {
+        id: u128,
+        founders: Vec<Founder>,
+        autopilot: Option<AutopilotAction>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Reply {
+    Waiting(Candidate),
+    InRing { is_ready: bool },
+}
+
+/// A node that has no data and waits for a ring.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Candidate {
+    pub(crate) founder: Founder,
+    /// Its `--join` list.
+    pub(crate) through: Vec<String>,
+    pub(crate) cluster: ClusterOptions,
+}
+
+/// The settings on which all founders must agree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClusterOptions {
+    pub(crate) name: String,
+    pub(crate) replicas: u8,
+    pub(crate) version: u16,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Founder {
+    pub(crate) id: u128,
+    pub(crate) name: String,
+    pub(crate) address: String,
+    pub(crate) zone: String,
+    pub(crate) weight: u32,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Envelope {
+    request: String,
+    signature: [u8; 32],
+}
+
+impl Request {
+    pub(crate) fn sign(&self, secret: &Secret) -> Result<Vec<u8>, Failure> {
+        let request = serde_json::to_string(self).map_err(malformed)?;
+        serde_json::to_vec(&Envelope { signature: signature(secret, &request).into(), request }).map_err(malformed)
+    }
+
+    pub(crate) fn verify(json: &[u8], secret: &Secret) -> Result<Self, Failure> {
+        let envelope: Envelope = serde_json::from_slice(json).map_err(malformed)?;
+        // `Hash` compares in constant time.
+        if signature(secret, &envelope.request) != envelope.signature {
+            let message = "the cluster secret differs from this node's; pass it with --secret-file or --config";
+            return Err(Failure::new(ErrorCode::Unauthenticated, message));
+        }
+        serde_json::from_str(&envelope.request).map_err(malformed)
+    }
+}
+
+impl Reply {
+    pub(crate) fn encode(reply: Result<Self, Failure>, wire: json_reply::Builder<'_>) {
+        let json = reply.and_then(|reply| serde_json::to_vec(&reply).map_err(malformed));
+        encode_json_reply(&json, &ReplyHeader::default(), wire);
+    }
+}
+
+impl From<Founder> for Member {
+    fn from(Founder { id, name, address, zone, weight }: Founder) -> Self {
+        Self { id: NodeId(id), name, zone, weight, addresses: vec![address], state: MemberState::Active }
+    }
+}
+
+pub(crate) fn malformed(error: impl std::fmt::Display) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("json: {error}"))
+}
+
+fn signature(secret: &Secret, request: &str) -> blake3::Hash {
+    blake3::keyed_hash(&blake3::derive_key(KEY_CONTEXT, secret.bytes()), request.as_bytes())
+}

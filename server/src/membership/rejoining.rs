@@ -1,0 +1,69 @@
+//! How a node that has left the ring joins it again. A restart is no request to do so: a supervisor may restart the node
+//! just before it is switched off. `quorate node join` stores an invitation in the cluster settings, with the current
+//! epoch, so that it does not outlast the node's next membership.
+
+use std::{sync::Arc, time::Duration};
+
+use dynamo::{
+    departures::Departure,
+    layout::{Layout, MemberState},
+    operation::Failure,
+};
+
+use super::{Membership, naming::is_later_name, unblocked};
+
+/// How often a node checks whether it has left and is invited. Settings reach it within seconds.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Membership {
+    /// Whether this node is out of the ring: it has finished leaving, was removed, or has not joined yet.
+    pub(crate) fn has_left(&self) -> bool {
+        let layout = self.layout();
+        match layout.index_of(self.id).and_then(|index| layout.member(index)).map(|member| member.state) {
+            Some(MemberState::Active) => false,
+            Some(MemberState::Leaving) => self.departure_of(self.id).is_some(),
+            Some(MemberState::Lost | MemberState::Gone) | None => true,
+        }
+    }
+
+    /// Invites the node with this name, whether it runs or not. Blocks until that is durable.
+    pub(crate) fn invite(&self, name: &str) -> Result<(), Failure> {
+        self.set_setting(&invitation(name), &self.epoch().to_be_bytes())
+    }
+
+    /// Whether this node is invited, and its store has nothing that the ring needs. Reads the disk.
+    fn may_rejoin(&self) -> bool {
+        let (settings, name) = (self.settings(), self.config.name.as_str());
+        let configured = name.rsplit_once('.').map(|(first, _)| first).filter(|first| is_later_name(name, first));
+        let epoch_of = |name| Some(u64::from_be_bytes(settings.get(&invitation(name))?.try_into().ok()?));
+        let Some(invited) = configured.into_iter().chain([name]).filter_map(epoch_of).max() else { return false };
+        let Ok(stored) = self.store.layouts() else { return false };
+        let is_active = |layout: Layout| layout.index_of(self.id).is_some_and(|index| layout.is_active(index));
+        // Of layouts that were deleted, any may have had this node.
+        let is_current = stored.first().is_some_and(|(oldest, _)| *oldest <= invited)
+            && invited <= self.epoch()
+            && !stored.iter().any(|(epoch, bytes)| *epoch >= invited && Layout::decode(bytes).is_ok_and(is_active));
+        // Its own word, or a layout without it, which needs that word or an operator's.
+        let is_released = self.me().is_none() || self.departure_of(self.id) == Some(Departure::Left);
+        is_current && is_released && !self.is_departure_unconfirmed() && self.was_member() && self.has_handed_over()
+    }
+}
+
+/// Completes when this node should discard its store and join as a new node.
+pub(crate) async fn invited(node: &Arc<Membership>) {
+    // Without addresses to join through, it would found a ring of its own.
+    if node.config.join.through.is_empty() {
+        return std::future::pending().await;
+    }
+    loop {
+        let checking = Arc::clone(node);
+        if node.has_left() && unblocked(move || Ok(checking.may_rejoin())).await == Ok(true) {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn invitation(name: &str) -> String {
+    format!("invitation.{name}")
+}

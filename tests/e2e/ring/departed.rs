@@ -1,0 +1,52 @@
+//! Nodes that were replaced or have left, in a ring without the autopilot.
+
+use std::fs;
+
+use quorate_tests::{command::commit, wait_until};
+
+use super::fleet::Fleet;
+
+#[test]
+fn a_replaced_node_disappears_from_reports() {
+    let mut fleet = Fleet::founded(3, "");
+    fleet.nodes[2].kill();
+    fleet.options.push("--replace=n3".to_owned());
+    fleet.start([5]);
+    commit(&fleet.endpoints(), &["n6 "]);
+    fleet.require_tokens();
+    fs::write(fleet.folder.path().join("shop"), fleet.run("auth add shop --read b").expect(0).out).unwrap();
+    for line in
+        ["status", "status --token-file shop", "clients", "ring show", "ring transfers", "node compact", "bucket list"]
+    {
+        wait_until(&format!("`{line}` succeeds without n3"), || {
+            let ran = fleet.run(line);
+            // Reaping waits for a replaced node until it is locked out, and says so.
+            let mut lines = ran.text().lines().chain(ran.err.lines());
+            ran.code == 0 && lines.all(|line| !line.contains("n3") || line.contains("reaping"))
+        });
+    }
+    assert_eq!(fleet.json("ring show")["nodes"][2]["state"], "gone");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_that_has_left_is_not_ready_until_it_is_invited_and_has_joined_again() {
+    let mut fleet = Fleet::founded(4, "");
+    fleet.run("kv put key value --level all").expect(0);
+    assert!(fleet.run("node leave n4").expect(8).err.contains("ring stage leave"));
+    // The first invitation must not apply to the second departure.
+    for name in ["n4", "n4.2"] {
+        fleet.run(&format!("ring stage leave {name}")).expect(0);
+        commit(&fleet.endpoints(), &[]);
+        fleet.nodes[3].restart();
+        fleet.nodes[3].wait_for_log("may be stopped");
+        wait_until("n4 is not ready", || fleet.get(3, "/health/ready").contains("has left the ring"));
+        assert!(fleet.run(&format!("status --node {name}")).expect(6).err.contains("has left"));
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        assert!(!fleet.nodes[3].said().contains("new identity"));
+        fleet.run("node join n4").expect(0);
+        commit(&fleet.endpoints(), &["joins"]);
+        fleet.wait_until_ready([3]);
+        assert_eq!(fleet.run("kv get key --level all").expect(0).out, b"value");
+    }
+}
