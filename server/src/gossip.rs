@@ -241,7 +241,9 @@ impl<'n> Conversation<'n> {
         let node = self.node;
         let is_alive = |id| matches!(node.view.liveness(id), Some(Liveness::Alive | Liveness::Suspect));
         let is_silent = |index, id| {
-            known.gauges(index).next().is_some()
+            // Members send no gossip to a node that waits to join.
+            known.me.is_some()
+                && known.gauges(index).next().is_some()
                 && known.gauges(index).all(|gauge| gauge.health() == PeerHealth::Up)
                 && !is_alive(id)
         };

@@ -1,6 +1,13 @@
 //! How a command connects to a cluster: from its arguments and environment. The connection itself is [`admin::client`].
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    fs,
+    future::Future,
+    os::unix::fs::FileTypeExt,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use dynamo::layout::Layout;
 use quorate::Builder;
@@ -26,9 +33,19 @@ pub fn builder(url: Url, identity: &Identity) -> Builder {
     let token = variable("QUORATE_TOKEN").filter(|_| !url.has_token());
     let builder = tls.builder().parsed_url(url);
     match identity.token_file.as_ref().filter(|path| !path.as_os_str().is_empty()).cloned() {
-        Some(path) => builder.token_file(path),
+        Some(path) => match piped_token(&path) {
+            Some(token) => builder.token(token),
+            None => builder.token_file(path),
+        },
         None => token.into_iter().fold(builder, Builder::token),
     }
+}
+
+/// The token in a pipe such as `/dev/stdin`. A pipe can be read only once, but the client rereads token files.
+fn piped_token(path: &Path) -> Option<String> {
+    static TOKEN: OnceLock<Option<String>> = OnceLock::new();
+    let is_pipe = fs::metadata(path).is_ok_and(|file| file.file_type().is_fifo());
+    is_pipe.then(|| TOKEN.get_or_init(|| fs::read_to_string(path).ok()).clone())?
 }
 
 /// A variable, unless it is empty, which is the same as not set.

@@ -164,7 +164,8 @@ fn moves(found: &ClusterReport) -> Vec<String> {
     if !staging.staged.is_empty() {
         let names = Names::new(&found.layout, &staging.staged);
         let changes: Vec<String> = staging.staged.iter().map(|change| names.describe(change)).collect();
-        lines.push(format!("staged: {}; next: quorate ring plan", changes.join("; ")));
+        let next = if found.autopilot.is_some() { "" } else { "; next: quorate ring plan" };
+        lines.push(format!("staged: {}{next}", changes.join("; ")));
     }
     if staging.moving > 0 {
         lines.push(format!(

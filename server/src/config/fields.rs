@@ -329,6 +329,7 @@ pub(super) static FIELDS: &[Field] = &[
         [
             "Found a new ring if this node has no data and no node in `join.through` has a ring. Use this only for",
             "the first start of the first node, and keep it out of the node's regular configuration.",
+            "`quorate init` founds a ring without this setting.",
         ]
     ),
     field!(

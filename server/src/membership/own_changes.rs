@@ -55,7 +55,8 @@ async fn announce_address(node: &Arc<Membership>, peers: &impl RingCalls, layout
             "the ring lists this node at {before}, but it is now at {address}. The new address is staged, and \
              clients will find the node once it is committed; next: quorate ring plan"
         );
-    } else if node.staged().is_ok_and(|staged| nodes_to_probe(layout, &staged).iter().any(|moved| moved.id == node.id)) {
+    } else if node.staged().is_ok_and(|staged| nodes_to_probe(layout, &staged).iter().any(|moved| moved.id == node.id))
+    {
         // It has moved back before its new address was committed.
         say(node, peers, layout, &[Change::Addresses { node: node.id, addresses: member.addresses.clone() }]).await;
     }

@@ -66,10 +66,13 @@ impl Node {
         resolve_name(&mut config, ring.newest(), id);
         choose_own_address(&mut config, ring.newest().members.iter().find(|member| member.id == id));
         check_name(ring.newest(), id, &config)?;
+        let reservation = Reservation::read(&config)?;
         let is_founder = !has_data && ring.newest().index_of(id).is_some();
         if has_data {
             joining::check_ring(&config, tls.as_deref(), ring.newest(), id)?;
             compact(&store, &config, stop)?;
+        } else if is_founder && reservation.is_some() {
+            tracing::info!(nodes = ring.newest().members.len(), "founded a new ring, as `quorate init` requested");
         } else if is_founder {
             log_founding(ring.newest(), &config);
         }
@@ -83,7 +86,7 @@ impl Node {
                 membership.raise_version(config.cluster.version).map_err(ServeError::Version)?;
             }
         }
-        if let Some(reservation) = Reservation::read(&config)? {
+        if let Some(reservation) = reservation {
             if reservation.id == id.0 && membership.me().is_some() {
                 finish_init(&membership, &config, &reservation).map_err(ServeError::Version)?;
             }

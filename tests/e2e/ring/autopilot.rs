@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use quorate::{Client, Consistency};
+use quorate::{Client, Level};
 use quorate_tests::{TEST_TIMEOUT, node::Node, wait_until};
 
 use super::fleet::Fleet;
@@ -15,7 +15,7 @@ use super::fleet::Fleet;
 fn under_load(fleet: &mut Fleet, scenario: impl FnOnce(&mut Fleet)) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let builder = Client::builder().endpoints(&fleet.endpoints()).timeout(TEST_TIMEOUT).attempts(100);
-    let bucket = runtime.block_on(async { builder.connect().await }).unwrap().bucket("load").level(Consistency::Quorum);
+    let bucket = runtime.block_on(async { builder.connect().await }).unwrap().bucket("load").level(Level::Quorum);
     let (running, stopped) = mpsc::channel::<()>();
     let load = async move {
         let mut keys = Vec::new();
@@ -175,7 +175,7 @@ fn a_leave_can_be_cancelled_and_keeps_newcomers_out() {
 #[test]
 #[ignore = "long"]
 fn a_dead_leader_is_removed_unless_maintenance_or_min_nodes_forbids_it() {
-    let mut fleet = Fleet::founded(6, "--autopilot --min-nodes 6 --remove-dead-after 5s");
+    let mut fleet = Fleet::founded(6, "--autopilot --join-delay 0s --min-nodes 6 --remove-dead-after 5s");
     fleet.wait_for("idle");
     let name = fleet.json("autopilot status")["leader"].as_str().unwrap().to_owned();
     let leader = fleet.nodes.iter().position(|node| node.name == name).unwrap();

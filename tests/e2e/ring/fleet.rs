@@ -54,6 +54,8 @@ impl Fleet {
         for at in nodes {
             let zone = format!("z{}", at % 3);
             let mut arguments = vec!["--join", &join, "--http", &self.http[at], "--zone", &zone];
+            // On a busy machine, slow clients would throttle every rebalance.
+            arguments.push("--set=background.target_ms=10000");
             arguments.extend(self.options.iter().map(String::as_str));
             self.nodes[at].start(&arguments);
         }

@@ -2,7 +2,10 @@
 
 use std::{fs, thread};
 
-use quorate_tests::{command::ask, node::Node};
+use quorate_tests::{
+    command::{ask, run_with},
+    node::Node,
+};
 
 use super::fleet::Fleet;
 
@@ -105,6 +108,7 @@ fn it_needs_tls_the_secret_and_matching_nodes_but_no_token() {
     fleet.run("init --min-nodes 3").expect(2);
     assert_eq!(fleet.json("init --autopilot")["founded"], true);
     fleet.wait_for("idle");
-    fleet.run("auth add root --operator").expect(0);
+    let token = fleet.run("auth add root --operator").expect(0).out;
+    run_with(fleet.command("autopilot status --token-file /dev/stdin"), &token).expect(0);
     assert_eq!(fleet.json("init")["founded"], false);
 }

@@ -16,8 +16,21 @@ use crate::wait_until;
 const COMMAND_TIMEOUT: &str = "60s";
 
 /// The subcommands that talk to a cluster, and so take `--timeout`.
-const REMOTE: [&str; 13] =
-    ["auth", "autopilot", "bucket", "clients", "kv", "node", "reap", "repair", "ring", "settings", "status", "top", "upgrade"];
+const REMOTE: [&str; 13] = [
+    "auth",
+    "autopilot",
+    "bucket",
+    "clients",
+    "kv",
+    "node",
+    "reap",
+    "repair",
+    "ring",
+    "settings",
+    "status",
+    "top",
+    "upgrade",
+];
 
 /// What a command did.
 #[derive(Debug)]
