@@ -65,6 +65,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # A page of this node's records, from a partition that it owns completely.
   importRecords @27 (request :ImportRequest) -> (reply :ImportReply);
   # Durably merges records into this node's replicas. Only during a restore.
+  autopilot @28 (request :JsonRequest) -> (reply :JsonReply);
+  # The state of the autopilot. Changes its policy or makes a request for nodes first (server/src/autopilot_report.rs).
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

@@ -189,6 +189,19 @@ groups:
           action: Check the log of the backup timer or CronJob, then run `quorate backup create LOCATION`.
 
       # Two hours leave time for maintenance on a node.
+      - alert: QuorateAutopilotBlocked
+        expr: max by (job) (quorate_autopilot_state{state="blocked"}) == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The autopilot is blocked"
+          description: >-
+            A safety check keeps the autopilot from changing the ring, so nodes may be waiting to join, leave or be
+            replaced.
+          action: >-
+            Run `quorate autopilot status` for the reason.
+
       - alert: QuorateReapingWaiting
         expr: max by (job, node) (quorate_reap_waiting) == 1
         for: 2h

@@ -89,9 +89,12 @@ impl Feature {
     pub fn since(self) -> ClusterVersion {
         match self {
             Self::StrongBuckets | Self::Users => ClusterVersion::USERS,
-            Self::Stamps | Self::TokenOnlyUsers | Self::Reaping | Self::DataTypes | Self::Restores | Self::Autopilot => {
-                ClusterVersion::SETTINGS
-            }
+            Self::Stamps
+            | Self::TokenOnlyUsers
+            | Self::Reaping
+            | Self::DataTypes
+            | Self::Restores
+            | Self::Autopilot => ClusterVersion::SETTINGS,
         }
     }
 }

@@ -11,6 +11,7 @@
 
 mod access;
 pub mod backup_report;
+pub mod autopilot_report;
 mod buckets;
 pub mod certificates;
 mod clock;
@@ -19,6 +20,7 @@ pub mod compact_report;
 pub mod config;
 mod counters;
 pub mod gossip;
+pub mod init;
 mod lifecycle;
 pub mod log;
 mod maintenance;

@@ -60,6 +60,9 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_store(node, &store));
     metrics.extend(about_stored_limits(node));
     metrics.extend(about_backups(node));
+}
+
+    metrics.push(about_autopilot(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(about_reaping(node, &known));
     metrics.extend(COUNTED.iter().map(|(counter, name, help)| {
@@ -376,6 +379,17 @@ fn about_backups(node: &NodeParts) -> [Metric; 2] {
         },
         Metric::gauge("quorate_restoring", "Whether a backup is being restored", yes(history.restoring.is_some())),
     ]
+}
+
+fn about_autopilot(node: &NodeParts) -> Metric {
+    let activity = node.membership.autopilot_activity();
+    let (state, reason) = activity.map_or(("standby", None), |activity| (activity.state.word(), activity.reason));
+    let labels = vec![("state", state.to_owned()), ("reason", reason.unwrap_or_else(|| "none".to_owned()))];
+    Metric {
+        name: "quorate_autopilot_state",
+        help: "The state of the autopilot on this node, and why it is waiting or blocked",
+        values: Values::Gauge(vec![(labels, 1.0)]),
+    }
 }
 
 fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {

@@ -75,6 +75,7 @@ pub(super) const ADMIN: Rules = &[
     ("backups", Rule::Operator),
     ("exportRecords", Rule::Operator),
     ("importRecords", Rule::Operator),
+    ("autopilot", Rule::Operator),
 ];
 
 /// The gate in front of an interface.

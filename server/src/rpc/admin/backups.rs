@@ -16,7 +16,7 @@ use dynamo::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use schema::convert::{ExportPage, ExportRequest};
 
-use super::{Admin, settings::CALLS_MAX};
+use super::Admin;
 use crate::{
     backup_report::{
         BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
@@ -28,6 +28,9 @@ use crate::{
     name_list::list,
     rpc::listing::check_owner_of,
 };
+
+/// Most members that are sent the users at the same time.
+const CALLS_MAX: usize = 32;
 
 impl Admin {
     pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
