@@ -18,18 +18,34 @@ const POLICY: HeaderValue = HeaderValue::from_static(
      frame-ancestors 'none'",
 );
 
-const FILES: [(&str, &str, &str); 7] = [
+macro_rules! script {
+    ($name:literal) => {
+        (concat!("/console/", $name), "text/javascript; charset=utf-8", include_str!(concat!("console/", $name)))
+    };
+}
+
+const FILES: &[(&str, &str, &str)] = &[
     ("/", "text/html; charset=utf-8", include_str!("console/index.html")),
-    ("/console/console.js", "text/javascript; charset=utf-8", include_str!("console/console.js")),
-    ("/console/api.js", "text/javascript; charset=utf-8", include_str!("console/api.js")),
-    ("/console/views.js", "text/javascript; charset=utf-8", include_str!("console/views.js")),
-    ("/console/charts.js", "text/javascript; charset=utf-8", include_str!("console/charts.js")),
+    script!("access.js"),
+    script!("api.js"),
+    script!("autopilot.js"),
+    script!("backups.js"),
+    script!("buckets.js"),
+    script!("charts.js"),
+    script!("console.js"),
+    script!("forms.js"),
+    script!("hot-keys.js"),
+    script!("limits.js"),
+    script!("load.js"),
+    script!("users.js"),
+    script!("versions.js"),
+    script!("views.js"),
     ("/console/console.css", "text/css; charset=utf-8", include_str!("console/console.css")),
     ("/console/icon.svg", "image/svg+xml", include_str!("console/icon.svg")),
 ];
 
 pub(super) fn routes() -> Router<Arc<Gateway>> {
-    FILES.into_iter().fold(Router::new(), |router, (path, kind, content)| {
+    FILES.iter().copied().fold(Router::new(), |router, (path, kind, content)| {
         let headers = [
             (header::CONTENT_TYPE, HeaderValue::from_static(kind)),
             (header::CONTENT_SECURITY_POLICY, POLICY),

@@ -1,6 +1,12 @@
 //! The cluster itself over HTTP: what the commands `status`, `ring`, `repair`, `clients`, `bucket` and `node` show and do, with the same JSON
 //! and the same checks.
 
+pub(super) mod bucket_settings;
+mod fields;
+pub(super) mod load;
+pub(super) mod upgrade;
+pub(super) mod users;
+
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use admin::{
@@ -248,6 +254,7 @@ pub(super) async fn repair(State(gateway): Node, origin: Caller, request: Reques
     let request = RepairRequest { exchange, hints, scrub, accept_loss: false };
     let start = move |connection: Arc<ClusterConnection>| async move {
         connection.ask_in_turn(async |node| node.repair(request.tasks()).await).await?;
+        connection.refresh_overview().await;
         Ok(request.start(&connection, &connection.present()).await.as_json())
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), start).await

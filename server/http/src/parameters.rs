@@ -37,6 +37,7 @@ pub(super) struct Parameters {
     pub(super) ttl: Option<Duration>,
     pub(super) expires_at: Option<SystemTime>,
     pub(super) renew: Option<Duration>,
+    pub(super) window: Option<Duration>,
     pub(super) top: Option<usize>,
     pub(super) by: Option<i64>,
     pub(super) confirm: Option<String>,
@@ -111,6 +112,7 @@ impl Parameters {
                 self.expires_at = Some(format::parse_time(&unchanged).or_else(|_| format::parse_time(text))?);
             }
             "renew" => self.renew = time(text)?,
+            "window" => self.window = time(text)?,
             "top" => self.top = Some(text.trim().parse().map_err(|_| "expected a number of fields")?),
             "by" => self.by = Some(text.trim().parse().map_err(|_| "expected a 64-bit integer")?),
             "confirm" => self.confirm = Some(text.to_owned()),

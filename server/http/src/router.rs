@@ -12,7 +12,7 @@ use axum::{
         request::Parts, uri::Authority,
     },
     response::IntoResponse,
-    routing::{MethodRouter, delete, get, post, put},
+    routing::{MethodRouter, delete, get, patch, post, put},
 };
 use dynamo::access::Role;
 use http_body_util::BodyExt;
@@ -23,7 +23,8 @@ use tower_service::Service;
 use super::{
     Gateway, batch, changes, console, health, listing,
     memory::{ConnectionMemory, responses_exhausted},
-    metrics, operators,
+    metrics,
+    operators::{self, bucket_settings, load, upgrade, users},
     parameters::{Scope, TRACEPARENT},
     problem::Problem,
     received::received,
@@ -48,12 +49,13 @@ const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
 
 const BATCH: &str = "/v1/batch";
 const METRICS: &str = "/metrics";
+const WHOAMI: &str = "/v1/whoami";
 const DESCRIPTION: &str = "/v1/openapi.json";
 
 /// A method with its address.
 type Route = (&'static str, &'static str, MethodRouter<Arc<Gateway>>);
 
-/// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches and metrics.
+/// Everything that is described in `openapi.json`, except what is served on the workers: single keys, batches, metrics and `whoami`.
 fn routes() -> Vec<Route> {
     vec![
         ("get", "/v1/buckets/{bucket}/keys", get(listing::list)),
@@ -64,6 +66,20 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
         ("put", "/v1/buckets/{bucket}", put(operators::ensure_bucket)),
         ("delete", "/v1/buckets/{bucket}", delete(operators::drop_bucket)),
+        ("post", "/v1/buckets", post(bucket_settings::create)),
+        ("patch", "/v1/buckets/{bucket}", patch(bucket_settings::set)),
+        ("put", "/v1/buckets/{bucket}/limits", put(bucket_settings::limit)),
+        ("get", "/v1/bucket-settings", get(bucket_settings::list)),
+        ("get", "/v1/users", get(users::list)),
+        ("post", "/v1/users", post(users::add)),
+        ("patch", "/v1/users/{user}", patch(users::change)),
+        ("delete", "/v1/users/{user}", delete(users::remove)),
+        ("post", "/v1/users/{user}/tokens", post(users::add_token)),
+        ("delete", "/v1/users/{user}/tokens/{token}", delete(users::remove_token)),
+        ("get", "/v1/load", get(load::history)),
+        ("post", "/v1/hot-keys", post(load::hot_keys)),
+        ("get", "/v1/upgrade", get(upgrade::status)),
+        ("post", "/v1/upgrade/finalize", post(upgrade::finalize)),
         ("get", "/v1/status", get(operators::status)),
         ("get", "/v1/ring", get(operators::ring)),
         ("get", "/v1/ring/transfers", get(operators::transfers)),
@@ -226,10 +242,14 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Resu
     match path {
         BATCH if *method == Method::POST => return batch::serve(connection, head, body).await,
         BATCH => return Err(only("POST")),
-        METRICS if !is_read => return Err(only("GET, HEAD")),
+        METRICS | WHOAMI if !is_read => return Err(only("GET, HEAD")),
         METRICS => {
             let token = connection.authenticate(headers)?;
             return count(connection, head, metrics::metrics(connection, token.as_bytes(), uri).await?).await;
+        }
+        WHOAMI => {
+            let token = connection.authenticate(headers)?;
+            return count(connection, head, users::whoami(connection, token.as_bytes(), uri)?).await;
         }
         _ if path == DESCRIPTION || !path.starts_with("/v1/") => {
             return count(connection, head, route(connection, head, body).await).await;
@@ -363,7 +383,7 @@ mod tests {
     use axum::http::{HeaderMap, HeaderName, HeaderValue};
     use serde_json::Value;
 
-    use super::{BATCH, METRICS, OPENAPI, Resource, is_from_another_site, is_own_name, routes};
+    use super::{BATCH, METRICS, OPENAPI, Resource, WHOAMI, is_from_another_site, is_own_name, routes};
 
     #[test]
     fn every_route_is_described_and_no_other() {
@@ -383,7 +403,7 @@ mod tests {
         });
         let others = routes().into_iter().map(|(method, path, _)| (method, path));
         let served = others
-            .chain([("post", BATCH), ("get", METRICS)])
+            .chain([("post", BATCH), ("get", METRICS), ("get", WHOAMI)])
             .map(|(method, path)| (method.to_owned(), path.to_owned()))
             .chain(keys)
             .collect();

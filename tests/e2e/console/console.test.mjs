@@ -5,10 +5,10 @@ import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 
-import { Cluster, browserPath, openBrowser, openPage } from './world.mjs';
+import { Cluster, browserPath, openBrowser, openPage, openView } from './world.mjs';
 
 const PHONE = { width: 360, height: 740 };
-const VIEWS = ['overview', 'ring', 'changes', 'repairs', 'load', 'keys'];
+const VIEWS = ['overview', 'load', 'keys', 'ring', 'changes', 'repairs'];
 const HOSTILE = '<img src=x onerror="globalThis.wasRun = 1">';
 
 const skip = browserPath() ? false : 'no browser is installed (Debian: apt-get install chromium)';
@@ -30,15 +30,7 @@ async function put(bucket, key, body, query = '') {
 
 const bytesOf = async (bucket, key) => Buffer.from(await (await fetch(keyUrl(bucket, key))).arrayBuffer());
 
-/** Goes to a view, and waits until it has replaced the last one, which may have buttons of the same names. */
-const open = (hash) => page.evaluate((next) => new Promise((resolve) => {
-  const last = location.href;
-  addEventListener('hashchange', () => resolve(), { once: true });
-  location.hash = next;
-  if (location.href === last) {
-    resolve();
-  }
-}), hash);
+const open = (hash) => openView(page, hash);
 
 const button = (name) => page.getByRole('button', { name, exact: true });
 

@@ -1,7 +1,8 @@
 /** A cluster on this machine and a browser, for the tests of the console. Both end with the process that started them. */
 
 import { execFile, spawn } from 'node:child_process';
-import { accessSync, constants, mkdtempSync, rmSync } from 'node:fs';
+import { accessSync, constants, mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { get } from 'node:https';
 import { tmpdir } from 'node:os';
 import { delimiter, join } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -35,6 +36,9 @@ export class Cluster {
   nodes = new Map();
   #folder = mkdtempSync(join(tmpdir(), 'quorate-console-'));
   #binary;
+  #hasTls = false;
+  /** The token that commands use. */
+  token = '';
   #reserver = spawn('python3', ['-c', RESERVE_PORTS], { cwd: SUPPORT, stdio: ['pipe', 'pipe', 'inherit'] });
   #ports = createInterface({ input: this.#reserver.stdout })[Symbol.asyncIterator]();
 
@@ -43,13 +47,16 @@ export class Cluster {
   }
 
   /** Starts nodes with these names, and adds them to one ring. */
-  static async start(names) {
+  static async start(names, { tls = false } = {}) {
     const binary = process.env.QUORATE_BINARY;
     if (!binary) {
       throw new Error('QUORATE_BINARY names no quorate binary to run nodes with');
     }
     const cluster = new Cluster(binary);
     try {
+      if (tls) {
+        await cluster.#createCertificates(names);
+      }
       for (const name of names) {
         await cluster.serve(name);
       }
@@ -59,6 +66,18 @@ export class Cluster {
       await cluster.close();
       throw error;
     }
+  }
+
+  async #createCertificates(names) {
+    for (const args of [['create-ca'], ...names.map((name) => ['create-node', name, '127.0.0.1'])]) {
+      await run(this.#binary, ['certs', ...args, '--dir', this.#folder]);
+    }
+    this.#hasTls = true;
+  }
+
+  /** A path in a folder that is removed with the cluster. */
+  path(name) {
+    return join(this.#folder, name);
   }
 
   /** Starts a node, or starts it again. Without data it waits to join. */
@@ -73,6 +92,10 @@ export class Cluster {
       '--set', 'cluster.version=2',
       '--set', 'log.level=warn', '--set', 'cluster.secret=only for tests, long enough', '--until-stdin-closes', ...join_,
     ];
+    if (this.#hasTls) {
+      const files = { ca: 'ca.crt', certificate: `${name}.crt`, key: `${name}.key` };
+      args.push(...Object.entries(files).flatMap(([setting, file]) => ['--set', `tls.${setting}=${this.path(file)}`]));
+    }
     const child = spawn(this.#binary, args, { stdio: ['pipe', 'ignore', 'pipe'] });
     let log = '';
     child.stderr.on('data', (text) => {
@@ -84,7 +107,10 @@ export class Cluster {
       if (child.exitCode !== null) {
         throw new Error(`${name} ended: ${log}`);
       }
-      return (await fetch(`http://${known.http}/health/live`)).ok;
+      const url = `${this.url(name)}/health/live`;
+      return !this.#hasTls ? (await fetch(url)).ok : new Promise((resolve, reject) => {
+        get(url, { ca: readFileSync(this.path('ca.crt')) }, (response) => resolve(response.resume().statusCode === 200)).on('error', reject);
+      });
     });
   }
 
@@ -98,12 +124,13 @@ export class Cluster {
   }
 
   url(name) {
-    return `http://${this.nodes.get(name).http}`;
+    return `${this.#hasTls ? 'https' : 'http'}://${this.nodes.get(name).http}`;
   }
 
   async command(...args) {
     const [{ listen }] = this.nodes.values();
-    return run(this.#binary, [...args, '--timeout', '30s'], { env: { ...process.env, QUORATE_ENDPOINTS: listen }, timeout: START_MS });
+    const env = { ...process.env, QUORATE_ENDPOINTS: listen, QUORATE_TOKEN: this.token, ...(this.#hasTls && { QUORATE_TLS_CA: this.path('ca.crt') }) };
+    return run(this.#binary, [...args, '--timeout', '30s'], { env, timeout: START_MS });
   }
 
   /** Commits what is staged, and waits until nothing moves. */
@@ -187,3 +214,13 @@ export async function openPage(browser, url, options = {}) {
   await page.goto(url);
   return { page, seen };
 }
+
+/** Goes to a view, and waits until it has replaced the last one, which may have buttons of the same names. */
+export const openView = (page, hash) => page.evaluate((next) => new Promise((resolve) => {
+  const last = location.href;
+  addEventListener('hashchange', () => resolve(), { once: true });
+  location.hash = next;
+  if (location.href === last) {
+    resolve();
+  }
+}), hash);

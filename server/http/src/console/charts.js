@@ -269,7 +269,7 @@ function line(points, read, [from, to], most) {
       isDrawing = false;
       return '';
     }
-    const x = (((point.at - from) / (to - from)) * 100).toFixed(2);
+    const x = (((point.at_ms - from) / (to - from)) * 100).toFixed(2);
     const y = (100 - (value / most) * 100).toFixed(2);
     // A single point is a line without length, which its round ends make visible.
     const step = isDrawing ? `L${x} ${y}` : `M${x} ${y}h0`;
@@ -278,30 +278,20 @@ function line(points, read, [from, to], most) {
   }).join('');
 }
 
-/** The charts begin with one minute and grow to everything that the page remembers. */
-const SPANS_MS = [60_000, 120_000, 180_000, 300_000];
-
-function spanOf(points) {
-  const seen = points.length > 0 ? points.at(-1).at - points[0].at : 0;
-  return SPANS_MS.find((span) => span >= seen) ?? SPANS_MS.at(-1);
-}
-
 const highest = (points, lines) => Math.max(0, ...points.flatMap((point) => lines.map(({ read }) => read(point) ?? 0)));
 
 /**
  * Lines of the last minutes. Each of `lines` has a label and reads its value from a point; `format` writes a value with its unit. `cursor`
  * is the time under the pointer, which `onpoint` is told.
  */
-export function lineChart({ title, says, points, lines, format, least, cursor, onpoint }) {
-  const span = spanOf(points);
-  const now = points.at(-1)?.at ?? 0;
-  const times = [now - span, now];
-  const seen = points.filter((point) => point.at >= times[0]);
+export function lineChart({ title, says, points, lines, format, least, cursor, onpoint, times, shadedUntil }) {
+  const span = times[1] - times[0];
+  const seen = points.filter((point) => point.at_ms >= times[0]);
   const most = roundUp(Math.max(highest(seen, lines), least));
-  const distance = (point) => Math.abs(point.at - cursor);
+  const distance = (point) => Math.abs(point.at_ms - cursor);
   const pointed = cursor === null ? null : seen.reduce((best, point) => (distance(point) < distance(best) ? point : best), seen[0]);
   const shown = pointed ?? seen.at(-1);
-  const place = ({ at: time }) => `${((time - times[0]) / span) * 100}%`;
+  const place = ({ at_ms: time }) => `${((time - times[0]) / span) * 100}%`;
   const point = (event) => {
     const box = event.currentTarget.getBoundingClientRect();
     onpoint(times[0] + ((event.clientX - box.left) / box.width) * span);
@@ -316,19 +306,18 @@ export function lineChart({ title, says, points, lines, format, least, cursor, o
     el('figcaption', {}, el('h3', {}, title), el('p', {}, says), el('div.legend', {}, legend)),
     el('div.plot', { onpointermove: point, onpointerleave: () => onpoint(null) },
       svg('svg', { viewBox: '0 0 100 100', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
+        svg('rect.partial', { width: Math.max(0, ((shadedUntil - times[0]) / span) * 100), height: 100 }),
         steps.map((step) => svg('path.grid', { d: `M0 ${100 - step * 100}H100` })),
         lines.map(({ read }, number) => svg(`path.line-${number}`, { d: line(seen, read, times, most) }))),
       steps.map((step) => el('span.y', { style: { top: `${100 - step * 100}%` } }, step === 0 ? '0' : format(most * step))),
       pointed && el('span.cursor', { style: { left: place(pointed) } })),
     el('div.x', { 'aria-hidden': 'true' },
-      el('span', {}, `${duration(span / 1_000)} ago`), el('span', {}, pointed ? clockTime(pointed.at) : ''), el('span', {}, 'now')));
+      el('span', {}, clockTime(times[0])), el('span', {}, pointed ? clockTime(pointed.at_ms) : ''), el('span', {}, clockTime(times[1]))));
 }
 
 /** The same without axes, beside the number that it explains. */
-export function sparkline(points, read) {
-  const span = spanOf(points);
-  const now = points.at(-1)?.at ?? 0;
+export function sparkline(points, read, times) {
   const most = Math.max(highest(points, [{ read }]), Number.MIN_VALUE);
   return svg('svg.sparkline', { viewBox: '0 0 100 100', preserveAspectRatio: 'none', 'aria-hidden': 'true' },
-    svg('path.line-0', { d: line(points, read, [now - span, now], most) }));
+    svg('path.line-0', { d: line(points, read, times, most) }));
 }

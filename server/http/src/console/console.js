@@ -4,30 +4,45 @@
  */
 
 import {
-  LoadHistory, NodeRates, base64Of, bytesOf, decodeKey, deleteKey, encodeKey, fromBase64, fromHex, get, hexOf, listKeys, putKey, readKey,
+  base64Of, bytesOf, decodeKey, deleteKey, encodeKey, fromBase64, fromHex, get, hexOf, listKeys, putKey, readKey,
   request, session, textOf,
 } from './api.js';
+import { autopilot } from './autopilot.js';
+import { backups } from './backups.js';
+import { COUNTED_MAX, buckets } from './buckets.js';
 import { action, bytes, clockTime, count, duration, el, entry, facts, patch, prose, several } from './charts.js';
-import { STATES, VIEWS, ask, badge, note, notify } from './views.js';
+import { hotKeys } from './hot-keys.js';
+import { load as loadView } from './load.js';
+import { users } from './users.js';
+import { versions } from './versions.js';
+import { STATES, VIEWS, ask, badge, note, notify, part } from './views.js';
 
 // What the page knows of the cluster.
 
 /** Where each answer comes from, and how many milliseconds later it is asked for again. */
 const FEEDS = {
   status: ['/v1/status', 2_000],
-  metrics: ['/metrics', 2_000],
+  whoami: ['/v1/whoami', 2_000],
+  load: ['/v1/load?window=5m', 5_000],
+  loadQuarter: ['/v1/load?window=15m', 15_000],
+  loadHour: ['/v1/load?window=1h', 30_000],
   ring: ['/v1/ring', 4_000],
   transfers: ['/v1/ring/transfers', 1_500],
   plan: ['/v1/ring/plan', 3_000],
   history: ['/v1/ring/history', 10_000],
   repair: ['/v1/repair', 2_000],
   clients: ['/v1/clients', 5_000],
+  bucketSettings: ['/v1/bucket-settings', 5_000],
+  users: ['/v1/users', 5_000],
+  upgrade: ['/v1/upgrade', 3_000],
+  backups: ['/v1/backups', 5_000],
+  autopilot: ['/v1/autopilot', 2_000],
 };
 
-/** The state is above every view, and the charts need what happened before somebody looked at them. */
-const ALWAYS = ['status', 'metrics'];
+/** The state is above every view, and the user's rights decide which views there are. */
+const ALWAYS = ['status', 'whoami'];
 
-/** A node that can't even tell its own metrics in this time counts as silent. */
+/** A node that can't even identify the user in this time counts as silent. */
 const SILENT_MS = 8_000;
 
 /** Who may not see something is told so at once, and hardly ever gets the right a moment later. */
@@ -36,23 +51,29 @@ const REFUSED_EVERY = 30_000;
 /** A tab that nobody looks at asks less often by this factor. */
 const HIDDEN_FACTOR = 5;
 
-const views = { ...VIEWS, keys: { title: 'Keys', needs: [], draw: drawKeys } };
+const { overview, ring, changes, repairs } = VIEWS;
+
+const views = {
+  overview, load: loadView, 'hot-keys': hotKeys, keys: { title: 'Keys', needs: [], draw: drawKeys }, buckets, users,
+  ring, changes, autopilot, repairs, backups, versions,
+};
+
+const isAllowed = (view) => view.isAllowed?.(app) ?? true;
 
 const unasked = () => ({ data: undefined, problem: null, at: 0, due: 0, turn: 0 });
 
 const app = {
   feeds: Object.fromEntries(Object.keys(FEEDS).map((name) => [name, unasked()])),
-  load: new LoadHistory(),
-  rates: new NodeRates(),
   /** What belongs to the view that is open, and is forgotten with it. */
   local: {},
   /** The answer without which the node counts as silent, or null. It is the one that depends least on other nodes. */
   get silence() {
-    return ['metrics', 'status'].map((name) => this.feeds[name]).find((feed) => feed.problem?.isSilence) ?? null;
+    return ['whoami', 'status'].map((name) => this.feeds[name]).find((feed) => feed.problem?.isSilence) ?? null;
   },
   draw,
   refresh: (...names) => Promise.all(names.map(poll)),
   act,
+  signInWith,
 };
 
 async function poll(name) {
@@ -62,17 +83,12 @@ async function poll(name) {
   const [turn, begun] = [feed.turn, Date.now()];
   feed.due = Infinity;
   try {
-    const data = name === 'metrics' ? (await request('GET', path, { timeout: SILENT_MS })).text : await get(path);
+    const data = name === 'whoami' ? JSON.parse((await request('GET', path, { timeout: SILENT_MS })).text) : await get(path);
     // An action may have brought something newer in the meantime.
     if (turn !== feed.turn) {
       return;
     }
     Object.assign(feed, { data, problem: null, at: Date.now() });
-    if (name === 'metrics') {
-      app.load.add(data);
-    } else if (name === 'status') {
-      app.rates.add(data.nodes);
-    }
   } catch (problem) {
     if (turn !== feed.turn) {
       return;
@@ -105,7 +121,9 @@ async function act(name, run, done) {
 }
 
 function tick() {
-  const needed = isSignedOut ? [] : new Set([...ALWAYS, ...views[place().view].needs]);
+  const view = views[place().view];
+  const needs = typeof view.needs === 'function' ? view.needs(app) : view.needs;
+  const needed = isSignedOut ? [] : new Set([...ALWAYS, ...(isAllowed(view) ? needs : [])]);
   for (const name of needed) {
     if (app.feeds[name].due <= Date.now()) {
       poll(name);
@@ -119,9 +137,26 @@ function tick() {
 // Sign in.
 
 let isSignedOut = false;
+let isSigningIn = false;
+
+/** Continues with the token that `obtain` returns. Requests that are refused meanwhile don't open the sign-in dialog. */
+async function signInWith(obtain) {
+  isSigningIn = true;
+  try {
+    session.signIn(await obtain());
+    forgetAnswers();
+  } finally {
+    isSigningIn = false;
+  }
+}
+
+function forgetAnswers() {
+  Object.values(app.feeds).forEach((feed) => Object.assign(feed, unasked(), { turn: feed.turn + 1 }));
+  app.local = {};
+}
 
 function askForToken(problem) {
-  if (problem.status !== 401 || isSignedOut) {
+  if (problem.status !== 401 || isSignedOut || isSigningIn) {
     return;
   }
   isSignedOut = true;
@@ -132,16 +167,13 @@ function signIn(why) {
   const run = async ({ elements: { token } }) => {
     session.signIn(token.value.trim());
     try {
-      await get('/v1/ring');
+      await get('/v1/whoami');
     } catch (problem) {
-      // Who may not see the ring is signed in all the same.
-      if (problem.status !== 403) {
-        session.signOut();
-        throw problem;
-      }
+      session.signOut();
+      throw problem;
     }
     isSignedOut = false;
-    Object.values(app.feeds).forEach((feed) => Object.assign(feed, unasked(), { turn: feed.turn + 1 }));
+    forgetAnswers();
     // What was refused before is asked for again, but not at the cost of a value that somebody is writing.
     if (keys.editor === null) {
       Object.assign(keys, { buckets: null, bucket: null, key: '' });
@@ -199,17 +231,21 @@ function drawNow() {
   const { word, kind } = app.silence ? { word: 'No answer', kind: 'pending' } : STATES[status?.summary.state] ?? { word: '' };
   const staged = status?.summary.staged?.length ?? 0;
   const tab = ([name, { title }]) =>
-    el('a', { href: `#${name}`, 'aria-current': name === view && 'page' }, title,
+    el('a', { href: `#${name}`, 'data-key': name, 'aria-current': name === view && 'page' }, title,
       name === 'changes' && staged > 0 && el('span.count', { title: `${several(staged, 'change')} staged` }, count(staged)));
-  patch(element('tabs'), el('nav', { id: 'tabs', 'aria-label': 'Views' }, Object.entries(views).map(tab)));
+  patch(element('tabs'), el('nav', { id: 'tabs', 'aria-label': 'Views' }, Object.entries(views).filter(([, one]) => isAllowed(one)).map(tab)));
   patch(element('state'), el('div', { id: 'state', role: 'status' }, word && badge(kind, word)));
   patch(element('silence'), el('div', { id: 'silence', role: 'status' }, app.silence && silence(app.silence.at)));
   const sign = element('sign');
-  sign.hidden = !isSignedOut && !session.hasToken;
-  sign.textContent = isSignedOut ? 'Sign in' : 'Sign out';
-  sign.onclick = () => (isSignedOut ? signIn('') : signOut());
+  const me = app.feeds.whoami.data;
+  const canSignIn = isSignedOut || (me?.open === false && me.user === null);
+  element('user').textContent = isSignedOut ? '' : me?.user ?? '';
+  sign.hidden = !canSignIn && !session.hasToken;
+  sign.textContent = canSignIn ? 'Sign in' : 'Sign out';
+  sign.onclick = () => (canSignIn ? signIn('') : signOut());
   const { title, draw: drawView } = views[view];
-  const content = isSignedOut ? el('p.loading', {}, 'Sign in to see this cluster.') : drawView(app);
+  const drawAllowed = () => (isAllowed(views[view]) ? drawView(app) : el('p.loading', {}, 'You do not have the rights for this view.'));
+  const content = isSignedOut ? el('p.loading', {}, 'Sign in to see this cluster.') : part(app.feeds.whoami, drawAllowed);
   // In the overview, the cluster's state is the title.
   const heading = view !== 'overview' && el('h1.unseen', {}, title);
   patch(element('main'), el('main', { id: 'main', tabindex: -1 }, el('div.view', { 'data-key': view }, heading, content)));
@@ -217,7 +253,7 @@ function drawNow() {
 }
 
 function silence(at) {
-  const who = app.load.name || 'This node';
+  const who = app.feeds.whoami.data?.node || 'This node';
   // What changes every second would be read aloud every second.
   const age = el('span', { 'aria-hidden': 'true' }, `, ${duration((Date.now() - at) / 1_000)} ago`);
   const since = at > 0 && [` since ${clockTime(at)}. The data shown is from that time`, age];
@@ -227,9 +263,6 @@ function silence(at) {
 // Keys. Values are bytes: what is shown as text, hex or base64 is put back as the same bytes.
 
 const PAGE = 100;
-
-/** Counting reads all keys. Beyond so many records that is left to those who ask for it. */
-const COUNTED_MAX = 50_000;
 
 /** More of a value than this is not shown, but can be saved as a file. */
 const SHOWN_BYTES = 64 << 10;

@@ -1,11 +1,12 @@
 /**
- * The views of the cluster: its state, its ring and changes of it, repairs, and load. Each one draws what the page knows at the moment, and
+ * The views of the cluster: its state, its ring and changes of it, repairs, and clients. Each one draws what the page knows at the moment, and
  * is drawn again with every answer. The keys have a module of their own.
  */
 
+import { isOperator } from './access.js';
 import { send } from './api.js';
 import {
-  action, bar, bytes, count, dateTime, duration, el, entry, facts, icon, latency, lineChart, perSecond, percent, prose, ringDrawing,
+  action, bar, bytes, count, dateTime, duration, el, entry, facts, icon, latency, perSecond, percent, prose, ringDrawing,
   several, sparkline,
 } from './charts.js';
 
@@ -30,17 +31,17 @@ export function badge(kind, text) {
   return el(`span.badge.${kind}`, {}, icon(kind), text);
 }
 
-function card(title, properties, ...content) {
+export function card(title, properties, ...content) {
   const { aside, ...rest } = properties;
   return el('section.card', rest, el('header', {}, el('h2', {}, title), aside), content);
 }
 
 /** In the order in which people look for names: n2 before n10. Answers come in the order in which the nodes joined. */
-const byName = (nodes) =>
+export const byName = (nodes) =>
   nodes.toSorted((one, other) => (one.name ?? one.node).localeCompare(other.name ?? other.node, 'en', { numeric: true }));
 
 /** A table that becomes a list of cards on small screens, where each cell shows its column. */
-function table(label, columns, rows) {
+export function table(label, columns, rows) {
   const cells = (row) => columns.map(([title, draw, kind = '']) => {
     const content = draw(row);
     return el(`td${kind && `.${kind}`}${content === '–' ? '.none' : ''}`, { 'data-label': title }, content);
@@ -91,8 +92,8 @@ export function ask({ title, content, confirm, kind = 'primary', typed, run }) {
       submit.disabled = false;
     }
   };
-  const form = el('form', { onsubmit }, el('h2', { id: 'question' }, title), content, guard, refusal, el('footer', {}, cancel, submit));
-  const dialog = el('dialog', { 'aria-labelledby': 'question', onclose: () => dialog.remove() }, form);
+  const form = el('form', { onsubmit }, el('h2', {}, title), content, guard, refusal, el('footer', {}, cancel, submit));
+  const dialog = el('dialog', { 'aria-label': title, onclose: () => dialog.remove() }, form);
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
@@ -111,7 +112,7 @@ const NODE_STATES = { serving: 'ok', 'read-only': 'warning', draining: 'pending'
 const nodeBadge = (state) => badge(NODE_STATES[state] ?? 'warning', state);
 
 /** What a node says stays as it is: its first word may be a name. */
-const sentence = (text) => (/[.!?]$/.test(text) ? text : `${text}.`);
+export const sentence = (text) => (/[.!?]$/.test(text) ? text : `${text}.`);
 
 function clockWarning({ node, ahead_ms: ahead }) {
   const off = duration(Math.ceil(Math.abs(ahead) / 1_000));
@@ -119,7 +120,7 @@ function clockWarning({ node, ahead_ms: ahead }) {
   return `The clock of ${node} is ${off} ${where} the others: values with a TTL expire too ${when} on that node. Check NTP.`;
 }
 
-function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, upgrade, epoch, partitions }, isOld) {
+function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff, upgrade, autopilot, epoch, partitions }, isOld) {
   const known = STATES[state] ?? { word: state, kind: 'warning' };
   // What was true is no answer to whether data is at risk now.
   const { word, kind } = isOld ? { word: 'Unknown', kind: 'pending' } : known;
@@ -128,7 +129,9 @@ function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff
   const lines = [
     changes && ['pending', changes, joining, el('a', { href: '#changes' }, 'Review the plan')],
     moving > 0 && ['moving', `Moving: up to ${several(moving, 'partition')} per node. `, el('a', { href: '#ring' }, 'View transfers')],
-    upgrade && upgrade.state !== 'complete' && ['pending', 'Upgrade: ', prose(sentence(upgrade.says))],
+    upgrade && upgrade.state !== 'complete' && ['pending', 'Upgrade: ', prose(sentence(upgrade.says)), ' ', el('a', { href: '#versions' }, 'View versions')],
+    ['waiting', 'blocked'].includes(autopilot?.state)
+      && ['pending', 'Autopilot: ', prose(sentence(autopilot.message)), ' ', el('a', { href: '#autopilot' }, 'View the autopilot')],
     ...(clocksOff ?? []).map((one) => ['warning', clockWarning(one)]),
   ].filter(Boolean);
   return el(`section.state.${kind}`, {},
@@ -142,19 +145,23 @@ function stateCard({ state, says, staged, moving, waiting, clocks_off: clocksOff
 
 const sum = (list, read) => list.reduce((total, one) => total + (read(one) || 0), 0);
 
-function tiles({ rates, load, feeds }) {
+const operations = ({ gets, puts, deletes, failed }) => gets + puts + deletes + failed;
+
+function tiles({ feeds }) {
   const answering = feeds.status.data.nodes.filter((node) => node.peers);
-  const now = rates.points.at(-1);
-  const { reads = {}, writes = {} } = load.points.at(-1) ?? {};
+  const load = feeds.load.data;
+  const now = load?.points.at(-1);
+  const { read_seconds: reads = {}, write_seconds: writes = {} } = now ?? {};
+  const scope = now?.nodes < load?.nodes.length ? `on ${now.nodes} of ${load.nodes.length} nodes` : 'across all nodes';
   const time = (seconds) => (typeof seconds === 'number' ? latency(seconds) : '–');
   const hints = sum(answering, (node) => sum(node.peers, (peer) => peer.hints));
-  const rate = typeof now?.all === 'number' ? perSecond(now.all) : '–';
+  const rate = now ? perSecond(operations(now)) : '–';
   const records = several(sum(answering, (node) => node.keys), 'record');
   const tile = (title, value, detail, ...more) =>
     el('div.tile', {}, el('h2', {}, title), el('p.value', {}, value), el('p.detail', {}, detail), more);
   return el('section.tiles', { 'aria-label': 'Key metrics' },
-    tile('Operations', rate, 'from clients, across all nodes', sparkline(rates.points, (point) => point.all)),
-    tile('Latency, p99', `${time(reads.p99)} / ${time(writes.p99)}`, `reads / writes on ${load.name || 'this node'}`),
+    tile('Operations', rate, `from clients, ${scope}`, load && sparkline(load.points, operations, [load.from_ms, load.to_ms])),
+    tile('Latency, p99', `${time(reads.p99)} / ${time(writes.p99)}`, `reads / writes, ${scope}`),
     tile('Stored', bytes(sum(answering, (node) => node.disk_bytes)), `${records}, including replicas`),
     tile('Hints', count(hints), hints > 0 ? 'writes held for unreachable nodes' : 'no writes awaiting handoff'));
 }
@@ -191,7 +198,8 @@ function warningsOf(nodes) {
   ];
 }
 
-function nodesTable({ feeds, rates }) {
+function nodesTable({ feeds }) {
+  const latest = new Map(feeds.load.data?.nodes.map((one) => [one.node, one.latest]));
   const members = feeds.ring.data?.nodes ?? [];
   const names = members.map((member) => member.name);
   const memberOf = ({ name }) => members.find((member) => member.name === name && member.state !== 'gone');
@@ -204,7 +212,7 @@ function nodesTable({ feeds, rates }) {
     ['Node', (node) => [el('b', {}, node.name), el('small', {}, memberOf(node)?.zone ?? node.address)], 'name'],
     ['State', (node) => nodeBadge(node.state)],
     ['Share', (node) => (memberOf(node) ? [bar(memberOf(node).share), percent(memberOf(node).share)] : '–')],
-    ['Operations', (node) => (rates.of(node.name) === null ? '–' : perSecond(rates.of(node.name))), 'number'],
+    ['Operations', (node) => (latest.get(node.name) ? perSecond(operations(latest.get(node.name))) : '–'), 'number'],
     ['Records', ifAnswers((node) => count(node.keys)), 'number'],
     ['Disk', ifAnswers(disk), 'number'],
     ['Memory', ifAnswers((node) => bytes(node.resident_bytes)), 'number'],
@@ -305,7 +313,7 @@ function movesCard({ feeds }, transfers) {
     troubles.length > 0 && note('warning', el('ul', {}, troubles.slice(0, 10).map((text) => el('li', {}, text)))));
 }
 
-function historyCard(history) {
+export function historyCard(history) {
   const line = ({ epoch, learned_ms: learned, author, changes, changed_partitions: changed }) => {
     const moved = changed > 0 && `${several(changed, 'partition')} changed owners`;
     const details = [learned && dateTime(learned), author && `committed by ${author}`, moved];
@@ -322,8 +330,8 @@ function ring(app) {
   const { feeds } = app;
   return [
     part(feeds.ring, (data) => ringCard(app, data)),
-    part(feeds.transfers, (data) => movesCard(app, data)),
-    part(feeds.history, historyCard),
+    isOperator(app) && part(feeds.transfers, (data) => movesCard(app, data)),
+    isOperator(app) && part(feeds.history, historyCard),
   ];
 }
 
@@ -581,34 +589,10 @@ function repairs(app) {
   });
 }
 
-// Load.
-
-function load(app) {
-  const { load: history, feeds, local } = app;
-  const { points, name } = history;
-  const onpoint = (time) => {
-    local.cursor = time;
-    app.draw();
-  };
-  const chart = (title, says, lines, format, least) =>
-    lineChart({ title, says, lines, format, least, points, cursor: local.cursor ?? null, onpoint });
-  const times = (kind) => ['p50', 'p99'].map((part) => ({ label: part, read: (point) => point[kind][part] }));
-  const rate = (label, kind) => ({ label, read: (point) => point[kind] });
-  const at = name ? `on ${name}` : 'on this node';
-  return [
-    part(feeds.metrics, () => el('div.charts', {},
-      chart(`Operations ${at}`, 'per second, by kind', [rate('gets', 'get'), rate('puts', 'put'), rate('deletes', 'delete')], perSecond, 1),
-      chart(`Failed operations ${at}`, 'per second', [rate('failed', 'failed')], perSecond, 1),
-      chart(`Read latency ${at}`, 'from arrival to reply', times('reads'), latency, 0.001),
-      chart(`Write latency ${at}`, 'from arrival to reply', times('writes'), latency, 0.001))),
-    el('p.quiet', {}, 'Ten-second averages. This page keeps five minutes of history while it is open. ',
-      'For longer history, scrape /metrics with Prometheus.'),
-    part(feeds.clients, clientsCard),
-  ];
-}
+// Clients.
 
 /** Clients have a connection to each node, and some have several: one line for all of them. */
-function clientsCard(nodes) {
+export function clientsCard(nodes) {
   const clients = new Map();
   for (const { node, clients: connected = [] } of nodes) {
     for (const { client, user, address, tls, seconds, operations, bytes: size } of connected) {
@@ -640,9 +624,8 @@ function clientsCard(nodes) {
 
 /** The views by the part of the address that selects them, with the answers that they need besides those that are always fetched. */
 export const VIEWS = {
-  overview: { title: 'Overview', needs: ['ring'], draw: overview },
-  ring: { title: 'Ring', needs: ['ring', 'transfers', 'history'], draw: ring },
-  changes: { title: 'Changes', needs: ['ring', 'plan'], draw: changes },
-  repairs: { title: 'Repairs', needs: ['repair'], draw: repairs },
-  load: { title: 'Load', needs: ['clients'], draw: load },
+  overview: { title: 'Overview', needs: ['ring', 'load'], draw: overview },
+  ring: { title: 'Ring', needs: (app) => (isOperator(app) ? ['ring', 'transfers', 'history'] : ['ring']), draw: ring },
+  changes: { title: 'Changes', needs: ['ring', 'plan'], draw: changes, isAllowed: isOperator },
+  repairs: { title: 'Repairs', needs: ['repair'], draw: repairs, isAllowed: isOperator },
 };

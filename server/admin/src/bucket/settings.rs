@@ -1,0 +1,40 @@
+//! The properties and limits of buckets without their contents, which take a scan to count.
+
+use std::collections::BTreeMap;
+
+use dynamo::layout::{BucketProperties, ConflictRule, Layout};
+use serde_json::{Value, json};
+
+use super::{create::checked, level_word, properties, readable_names, rule_word};
+use crate::{
+    AdminError,
+    client::{ClusterConnection, Limits, UsersRequest},
+    users::limits_as_json,
+};
+
+/// The caller's buckets that are named in properties, limits or rights, as JSON. For operators and owners.
+pub async fn list(connection: &ClusterConnection) -> Result<Value, AdminError> {
+    let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await).await?;
+    let (layout, limits) = (connection.layout(), users.buckets.iter().cloned().collect::<BTreeMap<_, _>>());
+    let names = match users.users.is_empty() {
+        true => layout.buckets.keys().chain(limits.keys()).cloned().collect(),
+        false => readable_names(&users, &layout),
+    };
+    Ok(names.iter().map(|name| as_json(&layout, name, &limits.get(name).copied().unwrap_or_default())).collect())
+}
+
+fn as_json(layout: &Layout, name: &str, limits: &Limits) -> Value {
+    let BucketProperties { level, r, w, conflict_rule } = properties(layout, name);
+    let (level, rule) = (level_word(level), rule_word(conflict_rule));
+    json!({"bucket": name, "level": level, "r": r, "w": w, "conflict_rule": rule, "limits": limits_as_json(limits)})
+}
+
+/// The properties after a change, and whether it makes the bucket strong. That resets the others and can't be undone.
+pub fn changed(
+    before: BucketProperties,
+    apply: impl Fn(BucketProperties) -> BucketProperties,
+) -> Result<(BucketProperties, bool), AdminError> {
+    let is_strong = |properties: &BucketProperties| properties.conflict_rule == ConflictRule::Strong;
+    let becomes_strong = is_strong(&apply(before.clone())) && !is_strong(&before);
+    Ok((checked(apply(if becomes_strong { BucketProperties::default() } else { before }))?, becomes_strong))
+}

@@ -1,0 +1,119 @@
+/** The JSON that the views get from the node, and what they get from the page. Only the type checker reads this. */
+
+export type Role = 'read' | 'write' | 'owner' | 'operator';
+export type Right = { role: Role; buckets: string };
+export type Limits = { operations_per_second: number; bytes_per_second: number; stored_bytes: number };
+export type Token = { name: string; expires_ms: number };
+export type User = { name: string; rights: Right[]; tokens: Token[]; limits: Limits };
+export type Properties = { conflict_rule: string; level: string; r: number; w: number };
+
+/** The counts are missing before a scan, and null if a node of an older release can't provide them. */
+export interface Bucket extends Properties {
+  bucket: string;
+  limits: Limits;
+  keys?: number;
+  live_bytes?: number | null;
+  dead_records?: number | null;
+  dead_bytes?: number | null;
+}
+
+export type Rate = 'gets' | 'puts' | 'deletes' | 'failed' | 'refused';
+export type Latency = 'read_seconds' | 'write_seconds';
+export type Point = Record<'at_ms' | 'nodes' | Rate, number> & Record<Latency, Record<'p50' | 'p99', number | null>>;
+export type NodeLoad = { node: string; error?: string; started_ms?: number; latest?: Point | null };
+export type Load = { from_ms: number; to_ms: number; step_ms: number; points: Point[]; nodes: NodeLoad[] };
+
+export interface HotKey extends Partial<Record<'key' | 'key_base64' | 'group' | 'group_base64', string>> {
+  bucket: string;
+  reads: number;
+  writes: number;
+}
+export type HotKeys = { seconds: number; keys: HotKey[]; buckets: HotKey[]; missing: string[] };
+
+export interface Upgrade {
+  state: 'complete' | 'mixed' | 'pending' | 'finalizing';
+  says: string;
+  cluster_version: number;
+  newest_version: number;
+  nodes: {
+    name: string;
+    answers: boolean;
+    version?: string;
+    commit?: string;
+    supported?: number;
+    prepared?: number;
+    can_go_back?: boolean;
+  }[];
+}
+
+export interface Backup {
+  id: string;
+  location: string;
+  started_ms: number;
+  finished_ms: number;
+  records: number;
+  bytes_written: number;
+  bytes_total: number;
+  incremental: boolean;
+  encrypted: boolean;
+}
+export type Backups = { restoring: string | null; backups: Backup[] };
+
+export interface Autopilot {
+  state: 'off' | 'paused' | 'idle' | 'waiting' | 'blocked';
+  message: string;
+  leader: string | null;
+  min_nodes: number | null;
+  remove_dead_after_ms: number | null;
+  join_delay_ms: number;
+  leaving: string[];
+  maintenance: string[];
+  unconfirmed: string[];
+}
+
+interface Answers {
+  whoami: { node: string; open: boolean; user: string | null; rights: Right[] };
+  status: { nodes: { keys?: number }[] };
+  load: Load;
+  loadQuarter: Load;
+  loadHour: Load;
+  clients: unknown;
+  history: { author: string | null }[];
+  bucketSettings: Bucket[];
+  users: { users: User[] };
+  upgrade: Upgrade;
+  backups: Backups;
+  autopilot: Autopilot;
+}
+
+/** The last answer to a request, when it arrived, and the error of a later attempt. */
+export type Feed<T> = { data: T | undefined; at: number; problem: unknown; isBusy?: boolean };
+
+export interface App {
+  feeds: { [Name in keyof Answers]: Feed<Answers[Name]> };
+  /** The state of the open view. */
+  local: {
+    window?: 'load' | 'loadQuarter' | 'loadHour';
+    cursor?: number | null;
+    filter?: string;
+    counts?: Feed<Bucket[]>;
+    hotKeys?: Feed<HotKeys>;
+  };
+  draw(): void;
+  refresh(...feeds: (keyof Answers)[]): Promise<unknown>;
+  act(feed: keyof Answers, run: () => Promise<unknown>, done: string): Promise<void>;
+  signInWith(obtain: () => Promise<string>): Promise<void>;
+}
+
+export interface View {
+  title: string;
+  /** The feeds to poll while the view is open. */
+  needs: (keyof Answers)[] | ((app: App) => (keyof Answers)[]);
+  isAllowed?(app: App): boolean;
+  draw(app: App): unknown;
+}
+
+export type Column<Row> = [title: string, draw: (row: Row) => unknown, kind?: string];
+
+/** Returns the trimmed value of a form's field; empty if it is missing or disabled. */
+export type Values = (name: string) => string;

@@ -1,0 +1,116 @@
+//! The properties and limits of buckets: `quorate bucket create`, `set` and `limit`.
+
+use admin::{
+    AdminError,
+    bucket::{create, settings},
+    client::{UsersRequest, parse_conflict_rule},
+    ring::commit,
+    users,
+};
+use axum::{
+    body::Body,
+    extract::{Path, State},
+    http::{HeaderMap, Request, Uri},
+};
+use dynamo::layout::{BucketProperties, REPLICAS_MAX};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    Answer, Caller, Node, ask,
+    fields::{LimitFields, invalid},
+    query, read,
+};
+use crate::{
+    parameters::{self, Parameters, bucket_of},
+    problem::Problem,
+};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewBucket {
+    bucket: String,
+    #[serde(default)]
+    properties: PropertyFields,
+    #[serde(default)]
+    limits: LimitFields,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PropertyFields {
+    conflict_rule: Option<String>,
+    level: Option<String>,
+    r: Option<u8>,
+    w: Option<u8>,
+}
+
+pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
+    query(&gateway, &origin, (&uri, &headers), |connection| async move { settings::list(&connection).await }).await
+}
+
+pub(crate) async fn create(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
+    let (head, NewBucket { bucket, properties, limits }) = read(&gateway, &origin, request).await?;
+    let (name, apply, limits) = (bucket_of(&bucket)?, properties.parse()?, limits.parse()?);
+    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+        let properties = create::checked(apply(BucketProperties::default()))?;
+        create::check_absent(&connection, &name).await?;
+        Ok(commit::as_json(&create::create(&connection, &name, &properties, limits).await?))
+    })
+    .await
+}
+
+pub(crate) async fn set(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    request: Request<Body>,
+) -> Answer {
+    let (head, properties): (_, PropertyFields) = read(&gateway, &origin, request).await?;
+    let (name, apply) = (bucket_of(&name)?, properties.parse()?);
+    let is_confirmed = Parameters::of(&head.uri, &["confirm"])?.confirm.as_ref() == Some(&name);
+    ask(&gateway, &origin, (&Uri::default(), &head.headers), move |connection| async move {
+        let change = |before| match settings::changed(before, &apply)? {
+            (_, true) if !is_confirmed => Err(AdminError::invalid(format!(
+                "making {name} strong can't be undone; nothing was done. Add ?confirm={name}"
+            ))),
+            (properties, _) => Ok(properties),
+        };
+        Ok(commit::as_json(&create::set_properties(&connection, &name, change).await?))
+    })
+    .await
+}
+
+pub(crate) async fn limit(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    request: Request<Body>,
+) -> Answer {
+    let (head, limits): (_, LimitFields) = read(&gateway, &origin, request).await?;
+    let (name, limits) = (bucket_of(&name)?, limits.parse()?);
+    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+        users::ask(&connection, UsersRequest::Bucket { bucket: name.clone(), limits }).await?;
+        Ok(json!({"bucket": name, "limits": users::limits_as_json(&limits)}))
+    })
+    .await
+}
+
+impl PropertyFields {
+    /// A function that changes the given properties and keeps the others.
+    fn parse(self) -> Result<impl Fn(BucketProperties) -> BucketProperties, Problem> {
+        let Self { conflict_rule, level, r, w } = self;
+        let rule = conflict_rule.as_deref().map(parse_conflict_rule).transpose()?;
+        let level = level.as_deref().map(parameters::level).transpose();
+        let level = level.map_err(|_| invalid("level", "expected one, available, quorum or all"))?;
+        if r.max(w) > Some(REPLICAS_MAX) {
+            return Err(invalid("r and w", format!("must be 0 to {REPLICAS_MAX}")));
+        }
+        Ok(move |before: BucketProperties| BucketProperties {
+            level: level.unwrap_or(before.level),
+            r: r.unwrap_or(before.r),
+            w: w.unwrap_or(before.w),
+            conflict_rule: rule.unwrap_or(before.conflict_rule),
+        })
+    }
+}

@@ -1,0 +1,48 @@
+//! Fields that several request bodies share. Sizes and durations are written as on the command line.
+
+use std::{fmt::Display, time::Duration};
+
+use admin::{client::Limits, format::parse_duration};
+use serde::Deserialize;
+use server::config::parse_bytes;
+
+use crate::problem::Problem;
+
+/// The limits of a bucket or a user. One that is omitted is removed.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct LimitFields {
+    operations_per_second: u32,
+    bytes_per_second: Option<Size>,
+    stored_bytes: Option<Size>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(untagged, expecting = "expected a number of bytes, or a size such as \"10MB\"")]
+enum Size {
+    Bytes(u64),
+    Text(String),
+}
+
+impl LimitFields {
+    pub(super) fn parse(self) -> Result<Limits, Problem> {
+        let size = |field, size| match size {
+            None => Ok(0),
+            Some(Size::Bytes(bytes)) => Ok(bytes),
+            Some(Size::Text(text)) => parse_bytes(&text).map_err(|why| invalid(field, why)),
+        };
+        Ok(Limits {
+            operations: self.operations_per_second,
+            bytes: size("bytes_per_second", self.bytes_per_second)?,
+            stored_bytes: size("stored_bytes", self.stored_bytes)?,
+        })
+    }
+}
+
+pub(super) fn duration(field: &str, text: Option<&str>) -> Result<Option<Duration>, Problem> {
+    text.map(parse_duration).transpose().map_err(|why| invalid(field, why))
+}
+
+pub(super) fn invalid(field: &str, why: impl Display) -> Problem {
+    Problem::invalid(format!("{field}: {why}; nothing was done"))
+}

@@ -1,0 +1,55 @@
+//! The load on the cluster: its recent history, and the busiest keys as `quorate top` finds them.
+
+use std::{num::NonZeroUsize, time::Duration};
+
+use admin::{hot_keys, load};
+use axum::{
+    body::Body,
+    extract::State,
+    http::{HeaderMap, Request, Uri},
+};
+use serde::Deserialize;
+
+use super::{Answer, Caller, Node, fields, query, read};
+use crate::parameters::Parameters;
+
+const WINDOW_DEFAULT: Duration = Duration::from_secs(300);
+const MEASUREMENT_DEFAULT: Duration = Duration::from_secs(2);
+const KEYS_DEFAULT: usize = 20;
+
+/// The response must arrive within the timeout of queries, and that of common proxies.
+const MEASUREMENT_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Measurement {
+    duration: Option<String>,
+    limit: Option<NonZeroUsize>,
+}
+
+pub(crate) async fn history(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
+    let window = Parameters::of(&uri, &["window"])?.window.unwrap_or(WINDOW_DEFAULT);
+    query(&gateway, &origin, (&Uri::default(), &headers), move |connection| async move {
+        Ok(load::query(&connection, window).await?.as_json())
+    })
+    .await
+}
+
+/// A POST, because it restarts the count on every node.
+pub(crate) async fn hot_keys(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
+    let (head, Measurement { duration, limit }) = read(&gateway, &origin, request).await?;
+    let duration = fields::duration("duration", duration.as_deref())?.unwrap_or(MEASUREMENT_DEFAULT);
+    if duration > MEASUREMENT_MAX {
+        return Err(fields::invalid("duration", format!("must be at most {MEASUREMENT_MAX:?}")));
+    }
+    query(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+        // Refuses other callers than operators now, not after the measurement.
+        connection.ask_in_turn(async |node| node.hot_keys(false).await).await?;
+        connection.refresh_overview().await;
+        let report = hot_keys::busiest(&connection, duration, limit.map_or(KEYS_DEFAULT, NonZeroUsize::get)).await?;
+        let mut json = report.as_json();
+        json["missing"] = report.failures.into_iter().map(|(node, _)| node).collect();
+        Ok(json)
+    })
+    .await
+}

@@ -1,0 +1,158 @@
+//! Users, their rights, tokens and limits: `quorate auth`. The nodes decide who may see and change what.
+
+use std::sync::Arc;
+
+use admin::{
+    AdminError,
+    client::{ClusterConnection, Right, Role, UserChange, UsersRequest},
+    users,
+};
+use axum::{
+    body::Body,
+    extract::{Path, State},
+    http::{HeaderMap, Request, Uri},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    Answer, Caller, Node, answer, ask,
+    fields::{LimitFields, duration, invalid},
+    query, read,
+};
+use crate::{parameters::Parameters, problem::Problem, router::Connection};
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewUser {
+    name: String,
+    #[serde(default)]
+    rights: Vec<RightFields>,
+    #[serde(default)]
+    no_token: bool,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Changes {
+    grant: Vec<RightFields>,
+    revoke: Vec<RightFields>,
+    limits: Option<LimitFields>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RightFields {
+    role: String,
+    buckets: String,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewToken {
+    expires: Option<String>,
+}
+
+/// Who the caller is. It depends on no other node, so the console also uses it to tell whether this one responds.
+pub(crate) fn whoami(Connection { gateway, caller, .. }: &Connection, token: &[u8], uri: &Uri) -> Answer {
+    Parameters::of(uri, &[])?;
+    let right = |right: &Right| json!({"role": users::word(right.role), "buckets": right.buckets});
+    Ok(answer(&json!({
+        "node": gateway.node.config().name,
+        "open": gateway.node.is_open(),
+        "user": Some(caller.user(token)).filter(|user| !user.is_empty()),
+        "rights": caller.rights(token)?.iter().map(right).collect::<Value>(),
+    })))
+}
+
+pub(crate) async fn list(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
+    query(&gateway, &origin, (&uri, &headers), |connection| async move {
+        Ok(users::as_json(&users::ask(&connection, UsersRequest::List).await?))
+    })
+    .await
+}
+
+pub(crate) async fn add(State(gateway): Node, origin: Caller, request: Request<Body>) -> Answer {
+    let (head, NewUser { name, rights, no_token }) = read(&gateway, &origin, request).await?;
+    let grant = parse_rights(rights)?;
+    ask(&gateway, &origin, (&head.uri, &head.headers), move |connection| async move {
+        let (token, add_token) = (!no_token).then(|| users::new_token(&name, None)).transpose()?.unzip();
+        let change = UserChange { name, grant, add_token, ..UserChange::default() };
+        users::check_name(&connection, &change, true).await?;
+        apply(&connection, change, token).await
+    })
+    .await
+}
+
+pub(crate) async fn change(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    request: Request<Body>,
+) -> Answer {
+    let (head, Changes { grant, revoke, limits }) = read(&gateway, &origin, request).await?;
+    let (grant, revoke, limits) =
+        (parse_rights(grant)?, parse_rights(revoke)?, limits.map(LimitFields::parse).transpose()?);
+    let change = UserChange { name, grant, revoke, limits, ..UserChange::default() };
+    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| update(connection, change, None)).await
+}
+
+pub(crate) async fn remove(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Answer {
+    let change = UserChange { name, is_removal: true, ..UserChange::default() };
+    ask(&gateway, &origin, (&uri, &headers), |connection| update(connection, change, None)).await
+}
+
+pub(crate) async fn add_token(
+    State(gateway): Node,
+    origin: Caller,
+    Path(name): Path<String>,
+    request: Request<Body>,
+) -> Answer {
+    let (head, NewToken { expires }) = read(&gateway, &origin, request).await?;
+    let expires = duration("expires", expires.as_deref())?;
+    let (token, hash) = users::new_token(&name, expires).map_err(|error| Problem::of_admin(&error))?;
+    let change = UserChange { name, add_token: Some(hash), ..UserChange::default() };
+    ask(&gateway, &origin, (&head.uri, &head.headers), |connection| update(connection, change, Some(token))).await
+}
+
+pub(crate) async fn remove_token(
+    State(gateway): Node,
+    origin: Caller,
+    Path((name, token)): Path<(String, String)>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Answer {
+    let change = UserChange { name, remove_tokens: vec![token.to_lowercase()], ..UserChange::default() };
+    ask(&gateway, &origin, (&uri, &headers), |connection| update(connection, change, None)).await
+}
+
+/// Changes a user who must exist.
+async fn update(
+    connection: Arc<ClusterConnection>,
+    change: UserChange,
+    token: Option<String>,
+) -> Result<Value, AdminError> {
+    users::check_name(&connection, &change, false).await?;
+    apply(&connection, change, token).await
+}
+
+async fn apply(connection: &ClusterConnection, change: UserChange, token: Option<String>) -> Result<Value, AdminError> {
+    let name = change.name.clone();
+    let table = users::ask(connection, UsersRequest::User(change)).await?;
+    Ok(json!({"user": table.users.iter().find(|user| user.name == name).map(users::user_as_json), "token": token}))
+}
+
+fn parse_rights(rights: Vec<RightFields>) -> Result<Vec<Right>, Problem> {
+    let parse = |RightFields { role, buckets }| {
+        let mut roles = [Role::Read, Role::Write, Role::Owner, Role::Operator].into_iter();
+        let role = roles.find(|known| users::word(*known).eq_ignore_ascii_case(role.trim()));
+        Ok(Right { role: role.ok_or_else(|| invalid("role", "expected read, write, owner or operator"))?, buckets })
+    };
+    rights.into_iter().map(parse).collect()
+}

@@ -1,0 +1,231 @@
+/** Administration through the console, over TLS, as an operator, an owner and a reader. */
+
+import assert from 'node:assert/strict';
+import { join } from 'node:path';
+import { after, before, describe, test } from 'node:test';
+
+import { Cluster, browserPath, openBrowser, openPage, openView } from './world.mjs';
+
+const HOSTILE = '<img src=x onerror=globalThis.wasRun=1>';
+const PICTURES = process.env.QUORATE_CONSOLE_PICTURES;
+
+const skip = browserPath() ? false : 'no browser is installed (Debian: apt-get install chromium)';
+const it = (name, body) => test(name, { skip }, body);
+
+const tokens = {};
+let cluster;
+let browser;
+let page;
+let seen;
+
+const open = (view) => openView(page, view);
+const button = (name) => page.getByRole('button', { name, exact: true });
+const heading = (name) => page.getByRole('heading', { name }).waitFor();
+const row = (name) => page.locator(`tr[data-key="${name}"]`);
+const cell = (name, column, text) => row(name).locator(`[data-label="${column}"]`, { hasText: text }).waitFor();
+const json = async (...args) => JSON.parse((await cluster.command(...args, '--output', 'json')).stdout);
+
+async function write(method, bucket, key) {
+  const url = `${cluster.url('n2')}/v1/buckets/${bucket}/keys/${encodeURIComponent(key)}?level=all&timeout=30s`;
+  const headers = { Authorization: `Bearer ${tokens.root}` };
+  const response = await page.request.fetch(url, { method, headers, data: method === 'PUT' ? 'milk' : undefined });
+  assert.equal(response.status(), 204);
+}
+
+/** Fills in the open dialog by the labels of its fields. */
+async function fill(fields) {
+  for (const [label, value] of Object.entries(fields)) {
+    const control = page.getByRole('dialog').getByLabel(new RegExp(`^${label}`));
+    await (Array.isArray(value) ? control.selectOption(value) : control.fill(value));
+  }
+}
+
+/** Submits the open dialog, and fails with its error if it has one. */
+async function submit(fields = {}) {
+  await fill(fields);
+  const form = await page.locator('dialog[open] form').elementHandle();
+  await page.locator('dialog[open] [type=submit]').click();
+  await page.waitForFunction((form) => !form.isConnected || form.querySelector('[role=alert] *'), form);
+  assert.equal(await form.$eval('[role=alert]', (alert) => alert.textContent), '');
+}
+
+async function takeToken() {
+  const token = await page.locator('.token').textContent();
+  await button('Done').click();
+  return token;
+}
+
+async function signInAs(user) {
+  await button('Sign out').click();
+  await submit({ Token: tokens[user] });
+  await page.locator('#user', { hasText: user }).waitFor();
+}
+
+/** Checks that the page fits a phone and a desktop, and that no name has become markup. */
+async function inspect(name) {
+  for (const width of [360, 1_280]) {
+    await page.setViewportSize({ width, height: 640 });
+    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} fits ${width} px`);
+    if (PICTURES) {
+      await page.evaluate(() => document.getElementById('toasts').replaceChildren());
+      await page.screenshot({ path: join(PICTURES, `${name}-${width}.png`), fullPage: true });
+    }
+  }
+  assert.equal(await page.locator('img[src=x]').count(), 0);
+}
+
+describe('administration in the console', { timeout: 600_000 }, () => {
+  before(async () => {
+    if (!skip) {
+      cluster = await Cluster.start(['n1', 'n2', 'n3'], { tls: true });
+      browser = await openBrowser();
+      // The browser does not know the test's CA.
+      ({ page, seen } = await openPage(browser, cluster.url('n1'), { ignoreHTTPSErrors: true }));
+    }
+  });
+
+  after(() => Promise.all([browser?.close(), cluster?.close()]));
+
+  it('finalizes an upgrade', async () => {
+    await open('versions');
+    await cell('n2', 'Can roll back', 'yes');
+    await inspect('versions');
+    await button('Finalize…').click();
+    await submit();
+    await heading('No upgrade in progress');
+    assert.equal((await json('upgrade', 'status')).state, 'complete');
+  });
+
+  it('adds the first operator without locking the page out', async () => {
+    await open('users');
+    await button('Add an operator…').click();
+    await submit({ Name: 'root' });
+    cluster.token = tokens.root = await takeToken();
+    await cell('root', 'Rights', 'operator');
+    assert.ok(!(await page.content()).includes(tokens.root));
+  });
+
+  it('manages users, their tokens and their limits', async () => {
+    for (const [name, role, buckets] of [['shop', 'owner', 'shop-*'], ['ann', 'read', 'logs, reports-*']]) {
+      await button('New user…').click();
+      await submit({ Name: name, Role: [role], Buckets: buckets });
+      tokens[name] = await takeToken();
+    }
+    await page.getByRole('button', { name: /^Remove token .* of ann/ }).click();
+    await submit();
+    await button('New token: ann').click();
+    await submit({ 'Valid for': '90d' });
+    tokens.ann = await takeToken();
+    await button('Limits: shop').click();
+    await submit({ 'Stored bytes': '1.5 gib' });
+    await inspect('users');
+    const [ann, , shop] = (await json('auth', 'list')).users;
+    assert.deepEqual([ann.rights.length, ann.tokens.length, shop.limits.stored_bytes], [2, 1, 1.5 * 2 ** 30]);
+    assert.ok(ann.tokens[0].expires_ms > Date.now());
+  });
+
+  it('creates a bucket, keeps the form after an error, and does not round limits', async () => {
+    await open('buckets');
+    await button('New bucket…').click();
+    await assert.rejects(submit({ Name: 'logs', Concurrent: ['lww'], 'Stored bytes': HOSTILE }), /stored_bytes/);
+    await inspect('new-bucket');
+    await submit({ 'Stored bytes': '123456789' });
+    await button('Limits: logs').click();
+    await submit({ Operations: '5000' });
+    const { conflict_rule: rule, limits } = await json('bucket', 'describe', 'logs');
+    assert.deepEqual([rule, limits.stored_bytes, limits.operations_per_second], ['lww', 123_456_789, 5_000]);
+  });
+
+  it('finds a hot key and links to it', async () => {
+    await open('hot-keys');
+    const link = page.getByRole('link', { name: HOSTILE });
+    while (!(await link.isVisible())) {
+      await write('PUT', 'logs', HOSTILE);
+      // On a busy machine, a measurement may end before the first write.
+      if ((await button('Measure again').isVisible()) && !(await link.isVisible())) {
+        await button('Measure again').click();
+      }
+    }
+    await inspect('hot-keys');
+    await link.click();
+    await heading(HOSTILE);
+  });
+
+  it('enables, pauses and resumes the autopilot', async () => {
+    await open('autopilot');
+    await button('Enable…').click();
+    await inspect('autopilot-off');
+    await submit({ 'Minimum nodes': '3', 'Remove dead': '1h30m' });
+    await button('Pause').click();
+    await heading('Paused');
+    const report = await json('autopilot', 'status');
+    assert.deepEqual([report.state, report.min_nodes, report.remove_dead_after_ms], ['paused', 3, 5_400_000]);
+    await cluster.command('ring', 'stage', 'reweight', 'n2', '50');
+    await button('Resume').click();
+    await page.locator('.says', { hasText: 'staged' }).waitFor();
+    await inspect('autopilot');
+    await cluster.command('ring', 'clear');
+  });
+
+  it('lists backups', async () => {
+    await open('backups');
+    await heading('No backups');
+    await cluster.command('backup', 'create', cluster.path(HOSTILE));
+    await page.reload();
+    await heading(/Last backup .* ago/);
+    await page.getByRole('cell', { name: HOSTILE }).waitFor();
+    await inspect('backups');
+  });
+
+  it('lets an owner create, count, configure, drop and share only its own buckets', async () => {
+    await Promise.all(['kept', 'deleted'].map((key) => write('PUT', 'shop-carts', key)));
+    await write('DELETE', 'shop-carts', 'deleted');
+    await open('buckets');
+    await signInAs('shop');
+    await cell('shop-carts', 'Dead records', /^1$/);
+    await cell('shop-carts', 'Live bytes', /^[1-9]\d* B$/);
+    assert.equal(await row('logs').or(button('Limits: shop-carts')).count(), 0);
+    await button('Settings: shop-carts').click();
+    await submit({ 'Consistency level': ['quorum'] });
+    await cell('shop-carts', 'Level', 'quorum');
+    await button('New bucket…').click();
+    await fill({ Concurrent: ['strong'] });
+    await page.getByRole('checkbox').check();
+    await assert.rejects(submit({ Name: 'orders' }), /orders/);
+    await inspect('strong');
+    await submit({ Name: 'shop-orders' });
+    await cell('shop-orders', 'Conflicts', 'Strong');
+    await inspect('owner-buckets');
+    await button('Drop: shop-carts').click();
+    await submit({ Type: 'shop-carts' });
+    assert.equal((await json('bucket', 'describe', 'shop-carts')).keys, 0);
+
+    await open('users');
+    await button('Grant: ann').click();
+    await submit({ Role: ['read,write'], Buckets: 'shop-orders' });
+    await button('Revoke write shop-orders from ann').click();
+    await submit();
+    await cell('ann', 'Rights', /^read shop-orders×$/);
+    await inspect('owner-users');
+  });
+
+  it('offers a reader nothing that would be refused', async () => {
+    await signInAs('ann');
+    await page.getByText('You do not have the rights').waitFor();
+    assert.deepEqual(await page.locator('#tabs a').allTextContents(), ['Overview', 'Load', 'Keys', 'Buckets', 'Ring', 'Versions']);
+    await open('buckets');
+    await cell('logs', 'Keys', /^1$/);
+    assert.deepEqual(await page.locator('main button').allTextContents(), ['Count keys']);
+    await inspect('reader-buckets');
+  });
+
+  it('charts what another node did before the page was opened, and names a node that is down', async () => {
+    await cluster.kill('n3');
+    await open('load');
+    await page.reload();
+    await page.getByText('No history from n3').waitFor();
+    await page.waitForFunction(() => document.querySelector('.chart path.line-1').getBBox().height > 0);
+    await inspect('load');
+    assert.deepEqual(seen.errors, []);
+  });
+});
