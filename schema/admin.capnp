@@ -59,6 +59,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Deletes the keys of a bucket in this node's partitions, and reports the progress.
   compact @24 (request :JsonRequest) -> (reply :JsonReply);
   # Returns the free space in this node's data files to the file system, and reports the progress.
+  load @25 (request :JsonRequest) -> (reply :JsonReply);
+  # Reports this node's operation counts and latencies over the last hour.
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

@@ -302,6 +302,7 @@ impl Node {
             JsonMethod::BucketUsage => call!(bucket_usage_request),
             JsonMethod::DropBucket => call!(drop_bucket_request),
             JsonMethod::Compact => call!(compact_request),
+            JsonMethod::Load => call!(load_request),
         }
     }
 

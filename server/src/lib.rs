@@ -19,6 +19,7 @@ pub mod config;
 mod counters;
 pub mod gossip;
 mod lifecycle;
+pub mod load_history;
 pub mod log;
 mod maintenance;
 mod membership;

@@ -8,6 +8,7 @@ mod busy_poll;
 mod driver;
 mod hot_keys;
 mod intake;
+mod load_sampling;
 mod local_caller;
 mod local_writes;
 mod node_parts;
@@ -132,6 +133,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
     ];
     if driver.number == 0 {
         tasks.push(tokio::task::spawn_local(save_known_peers(Rc::clone(driver))));
+        tasks.push(tokio::task::spawn_local(load_sampling::run(Arc::clone(&driver.node))));
     }
     tasks
 }

@@ -17,6 +17,7 @@ pub enum JsonMethod {
     BucketUsage,
     DropBucket,
     Compact,
+    Load,
 }
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {

@@ -3,6 +3,7 @@
 pub mod create;
 pub mod empty;
 pub mod old_clients;
+pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,6 +18,7 @@ pub mod hot_keys;
 pub mod json_call;
 pub mod key_inspection;
 pub mod kv;
+pub mod load;
 pub mod reap;
 pub mod repair;
 pub mod ring;

@@ -99,6 +99,11 @@ impl Caller {
         &self.user
     }
 
+    pub(crate) fn rights(&self) -> Result<Vec<dynamo::access::Right>, Failure> {
+        let snapshot = self.current()?;
+        Ok(self.entry(&snapshot).map(|user| user.rights.clone()).unwrap_or_default())
+    }
+
     /// Whether the caller may call methods that need no role: every user may, if there are any.
     pub(crate) fn check_known(&self) -> Result<(), Failure> {
         let snapshot = self.current()?;

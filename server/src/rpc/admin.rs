@@ -607,6 +607,12 @@ impl admin::Server for Admin {
         Ok(())
     }
 
+    async fn load(self: Rc<Self>, params: admin::LoadParams, mut wire: admin::LoadResults) -> Result<(), Error> {
+        let request = decode_json_request(params.get()?.get_request()?);
+        self.answer_json(request, wire.get().init_reply(), async |request| self.driver.node.load(request)).await;
+        Ok(())
+    }
+
     async fn hot_keys(
         self: Rc<Self>,
         params: admin::HotKeysParams,

@@ -72,6 +72,7 @@ pub(super) const ADMIN: Rules = &[
     ("bucketUsage", Rule::User),
     ("dropBucket", Rule::User),
     ("compact", Rule::Operator),
+    ("load", Rule::User),
 ];
 
 /// The gate in front of an interface.

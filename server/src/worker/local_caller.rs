@@ -10,7 +10,7 @@ use std::{
 };
 
 use dynamo::{
-    access::Role,
+    access::{Right, Role},
     hlc,
     operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
 };
@@ -145,6 +145,11 @@ impl LocalCaller {
     /// The name of the user with this token; empty for an anonymous caller.
     pub fn user(&self, token: &[u8]) -> String {
         self.with_caller(token, |caller| Ok(caller.user().to_owned())).unwrap_or_default()
+    }
+
+    /// The rights of the user with this token; none if the cluster has no users.
+    pub fn rights(&self, token: &[u8]) -> Result<Vec<Right>, Failure> {
+        self.with_caller(token, Caller::rights)
     }
 
     /// Writes an administrative request to the audit log.

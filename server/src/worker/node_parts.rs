@@ -20,6 +20,7 @@ use crate::{
     counters::Counters,
     gossip::MembershipView,
     lifecycle::Lifecycle,
+    load_history::LoadHistory,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::Membership,
     peer::{Connector, PEER_BYTES_MAX, RingClient},
@@ -51,6 +52,7 @@ pub(crate) struct NodeParts {
     pub(crate) counters: Vec<Arc<Counters>>,
     /// Clients' operations, by worker.
     pub(crate) operation_metrics: Vec<OperationMetrics>,
+    pub(super) load_history: LoadHistory,
     /// What clients ask for most, counted on request.
     pub(crate) hot_keys: HotKeyCounts,
     /// Latencies of clients' calls, by worker.
@@ -94,6 +96,7 @@ impl NodeParts {
         Self {
             counters: (0..workers).map(|_| Arc::default()).collect(),
             operation_metrics: (0..workers).map(|_| OperationMetrics::default()).collect(),
+            load_history: LoadHistory::default(),
             hot_keys: HotKeyCounts::new(workers),
             client_limit: Arc::new(AdmissionLimit::new(config.admission.operations_max, config.admission.bytes_max)),
             peer_limit: Arc::new(AdmissionLimit::new(

@@ -2,7 +2,10 @@
 
 use admin::{
     AdminError,
-    bucket::create::{check_absent, checked, create, ensure, set_properties},
+    bucket::{
+        create::{check_absent, checked, create, ensure, set_properties},
+        settings::changed,
+    },
     ring::commit,
 };
 use clap::Args;
@@ -127,10 +130,7 @@ impl Set {
     pub(super) fn run(self) -> Result<Exit, CommandError> {
         let name = &self.name;
         let change = |before: BucketProperties| {
-            let is_strong = |properties: &BucketProperties| properties.conflict_rule == ConflictRule::Strong;
-            let becomes_strong = is_strong(&self.properties.apply(before.clone())) && !is_strong(&before);
-            let properties =
-                checked(self.properties.apply(if becomes_strong { BucketProperties::default() } else { before }))?;
+            let (properties, becomes_strong) = changed(before, |properties| self.properties.apply(properties))?;
             if becomes_strong && !self.yes {
                 let message = format!("making {name} strong can't be undone; nothing was changed");
                 return Err(AdminError::invalid(message).next("repeat the command with --yes"));
