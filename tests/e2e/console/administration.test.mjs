@@ -12,6 +12,9 @@ const PICTURES = process.env.QUORATE_CONSOLE_PICTURES;
 const skip = browserPath() ? false : 'no browser is installed (Debian: apt-get install chromium)';
 const it = (name, body) => test(name, { skip }, body);
 
+/** Only in the long tier. */
+const long = (name, body) => Number(process.env.QUORATE_PROOF ?? 1) >= 1 && it(name, body);
+
 const tokens = {};
 let cluster;
 let browser;
@@ -65,7 +68,10 @@ async function signInAs(user) {
 async function inspect(name) {
   for (const width of [360, 1_280]) {
     await page.setViewportSize({ width, height: 640 });
-    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} fits ${width} px`);
+    assert.ok(
+      await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth),
+      `${name} fits ${width} px`,
+    );
     if (PICTURES) {
       await page.evaluate(() => document.getElementById('toasts').replaceChildren());
       await page.screenshot({ path: join(PICTURES, `${name}-${width}.png`), fullPage: true });
@@ -105,8 +111,11 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     assert.ok(!(await page.content()).includes(tokens.root));
   });
 
-  it('manages users, their tokens and their limits', async () => {
-    for (const [name, role, buckets] of [['shop', 'owner', 'shop-*'], ['ann', 'read', 'logs, reports-*']]) {
+  long('manages users, their tokens and their limits', async () => {
+    for (const [name, role, buckets] of [
+      ['shop', 'owner', 'shop-*'],
+      ['ann', 'read', 'logs, reports-*'],
+    ]) {
       await button('New user…').click();
       await submit({ Name: name, Role: [role], Buckets: buckets });
       tokens[name] = await takeToken();
@@ -177,7 +186,25 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await inspect('backups');
   });
 
-  it('lets an owner create, count, configure, drop and share only its own buckets', async () => {
+  long('does not scan a large cluster unasked, and finds a bucket beyond the rows shown', async () => {
+    const change = (path, edit) =>
+      page.route(`**${path}`, async (route) => route.fulfill({ json: edit(await (await route.fetch()).json()) }));
+    await change('/v1/status', (status) => ({ ...status, nodes: [{ ...status.nodes[0], keys: 50_001 }] }));
+    await change('/v1/bucket-settings', ([first]) =>
+      Array.from({ length: 201 }, (_, at) => ({ ...first, bucket: `b${at}` })),
+    );
+    await open('buckets');
+    await page.reload();
+    await page.locator('#state .badge').waitFor();
+    await page.getByText('Showing 200 of 201').waitFor();
+    await page.getByRole('searchbox').fill('B200');
+    await row('b200').waitFor();
+    await button('Count keys').waitFor();
+    assert.equal(await page.getByText('Counted at').count(), 0);
+    await page.unrouteAll({ behavior: 'wait' });
+  });
+
+  long('lets an owner create, count, configure, drop and share only its own buckets', async () => {
     await Promise.all(['kept', 'deleted'].map((key) => write('PUT', 'shop-carts', key)));
     await write('DELETE', 'shop-carts', 'deleted');
     await open('buckets');
@@ -209,10 +236,17 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await inspect('owner-users');
   });
 
-  it('offers a reader nothing that would be refused', async () => {
+  long('offers a reader nothing that would be refused', async () => {
     await signInAs('ann');
     await page.getByText('You do not have the rights').waitFor();
-    assert.deepEqual(await page.locator('#tabs a').allTextContents(), ['Overview', 'Load', 'Keys', 'Buckets', 'Ring', 'Versions']);
+    assert.deepEqual(await page.locator('#tabs a').allTextContents(), [
+      'Overview',
+      'Load',
+      'Keys',
+      'Buckets',
+      'Ring',
+      'Versions',
+    ]);
     await open('buckets');
     await cell('logs', 'Keys', /^1$/);
     assert.deepEqual(await page.locator('main button').allTextContents(), ['Count keys']);

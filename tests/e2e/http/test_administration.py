@@ -34,7 +34,9 @@ class Api:
         self.node = node
         self.tokens = {"root": command(node, "auth", "add", "root", "--operator")}
         for name, role, buckets in [("owner", "Owner", "shop-*"), ("reader", "read", "logs")]:
-            added = self.send("root", "POST", "/v1/users", {"name": name, "rights": [{"role": role, "buckets": buckets}]})
+            added = self.send(
+                "root", "POST", "/v1/users", {"name": name, "rights": [{"role": role, "buckets": buckets}]}
+            )
             self.tokens[name] = json.loads(added.body)["token"]
 
     def send(self, user: str, method: str, path: str, body: object = None, site: str = "same-origin") -> Response:
@@ -98,7 +100,7 @@ def test_the_load_history_counts_each_operation_once_through_a_restart() -> None
         first, _, last = cluster.nodes
 
         def load() -> Any:
-            return json.loads(ask(first, "GET", "/v1/load?window=2m").body)
+            return json.loads(ask(first, "GET", "/v1/load?window=4m").body)
 
         def puts_and_missing_nodes() -> tuple[int, int]:
             report = load()

@@ -13,13 +13,19 @@ const STATES = /** @type {const} */ ({
   paused: ['warning', 'Paused'],
   idle: ['ok', 'Idle'],
   waiting: ['moving', 'Waiting'],
-  blocked: ['warning', 'Needs an operator'],
+  blocked: ['warning', 'Blocked'],
 });
 
 const UNITS = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 
 const PURPOSE =
   'The autopilot commits joins, replacements, address changes and requested leaves. It never accepts data loss.';
+
+/**
+ * In these states, the node's message names a command that is a button here.
+ * @type {Partial<Record<Autopilot['state'], string>>}
+ */
+const MESSAGES = { off: PURPOSE, paused: 'No changes are committed until you resume. Transfers in progress continue.' };
 
 /** @type {View} */
 export const autopilot = {
@@ -33,8 +39,8 @@ export const autopilot = {
 function draw(app, report) {
   const commits = app.feeds.history.data?.filter(({ author }) => author === 'autopilot') ?? [];
   return [
-    banner(STATES[report.state], report.message, mainAction(app, report)),
-    report.state === 'off' ? el('p.quiet', {}, PURPOSE) : policyCard(app, report),
+    banner(STATES[report.state], MESSAGES[report.state] ?? report.message, mainAction(app, report)),
+    report.state !== 'off' && policyCard(app, report),
     commits.length > 0 && historyCard(commits),
   ];
 }

@@ -7,8 +7,8 @@ import { bytes, count, dateTime, duration, el, prose, several } from './charts.j
 import { banner } from './forms.js';
 import { card, part, table } from './views.js';
 
-/** A daily backup with some time to finish. */
-const STALE_SECONDS = 26 * 3_600;
+/** The threshold of the Prometheus alert on the age of the last backup. */
+const STALE_SECONDS = 36 * 3_600;
 
 /** @type {Column<Backup>[]} */
 const COLUMNS = [

@@ -3,7 +3,7 @@
 /** @import { App, Bucket, Column, Properties, Values, View } from './types.js' */
 
 import { isOperator, isOwner, owned, owns } from './access.js';
-import { send } from './api.js';
+import { Problem, send } from './api.js';
 import { action, bytes, clockTime, count, el, several } from './charts.js';
 import { NAME, choice, dialog, fetchOnce, field, filtered, rowAction, segment } from './forms.js';
 import { NO_LIMITS, limitFields, limitsCell, limitsFrom } from './limits.js';
@@ -111,7 +111,7 @@ const actions = (app, one) =>
 
 /** @param {Properties} properties */
 function propertyFields({ conflict_rule: rule, level, r, w }) {
-  const owners = { type: 'number', min: 0, placeholder: 'from the level' };
+  const owners = { type: 'number', min: 0, placeholder: 'default' };
   const consistency = el(
     'fieldset',
     {},
@@ -167,6 +167,9 @@ function create(app) {
   ];
   dialog({ title: 'New bucket', content, confirm: 'Create' }, async (values) => {
     const bucket = values('bucket');
+    if (!owns(app, bucket)) {
+      throw new Problem({ detail: `You can’t create ${bucket}, because you own only ${owned(app).join(', ')}` });
+    }
     await send('POST', '/v1/buckets', { bucket, properties: edited(values, DEFAULTS), limits: limitsFrom(values) });
     await app.refresh('bucketSettings');
     const created = app.feeds.bucketSettings.data?.find((one) => one.bucket === bucket);

@@ -27,14 +27,14 @@ export function limitFields({ operations_per_second: operations, bytes_per_secon
     'fieldset',
     {},
     el('legend', {}, 'Limits per node'),
-    field('Operations per second', {
+    field('Operations/s', {
       name: 'operations',
       type: 'number',
       min: 0,
       value: operations || '',
       placeholder,
     }),
-    field('Bytes per second', { name: 'rate', value: rate ? exact(rate, UNITS) : '', placeholder }, 'Such as 10MiB'),
+    field('Bytes/s', { name: 'rate', value: rate ? exact(rate, UNITS) : '', placeholder }, 'Such as 10MiB'),
     field('Stored bytes', { name: 'stored', value: stored ? exact(stored, UNITS) : '', placeholder }, 'Such as 100GiB'),
   );
 }

@@ -21,7 +21,7 @@ const COLUMNS = [
   ['Release', ({ version }) => version ?? badge('danger', 'unreachable')],
   ['Commit', ({ commit }) => (commit ? el('code', {}, commit) : '–')],
   ['Supports version', ({ supported }) => supported ?? '–', 'number'],
-  ['Prepared for version', ({ prepared }) => prepared ?? '–', 'number'],
+  ['Prepared for', ({ prepared }) => prepared ?? '–', 'number'],
   ['Can roll back', ({ answers, can_go_back: can }) => (answers ? (can ? 'yes' : 'no') : '–')],
 ];
 
@@ -39,7 +39,7 @@ function draw(app, { state, says, nodes, newest_version: target }) {
   return [
     banner(
       STATES[state],
-      says,
+      says.replace(/^./, (first) => first.toUpperCase()).replace(/; next: quorate upgrade finalize$/, ''),
       canFinalize && action('.primary', () => finalize(app, target), 'Finalize…', { disabled }),
     ),
     card('Nodes', {}, table('Versions by node', COLUMNS, byName(nodes))),
