@@ -1,6 +1,8 @@
 //! The cluster itself over HTTP: what the commands `status`, `ring`, `repair`, `clients`, `bucket` and `node` show and do, with the same JSON
 //! and the same checks.
 
+pub(super) mod autopilot;
+pub(super) mod backups;
 pub(super) mod bucket_settings;
 mod fields;
 pub(super) mod load;
@@ -133,7 +135,7 @@ pub(super) async fn status(State(gateway): Node, origin: Caller, uri: Uri, heade
 pub(super) async fn ring(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
     let layout = |connection: Arc<ClusterConnection>| async move {
         confirm(&connection).await?;
-        Ok(ring::show::as_json(&connection.layout()))
+        Ok(ring::show::as_json(&*ring::show::query(&connection).await))
     };
     query(&gateway, &origin, (&uri, &headers), layout).await
 }
