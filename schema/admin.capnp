@@ -67,6 +67,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Durably merges records into this node's replicas. Only during a restore.
   autopilot @28 (request :JsonRequest) -> (reply :JsonReply);
   # The state of the autopilot. Changes its policy or makes a request for nodes first (server/src/autopilot_report.rs).
+  load @29 (request :JsonRequest) -> (reply :JsonReply);
+  # Reports this node's operation counts and latencies over the last hour.
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

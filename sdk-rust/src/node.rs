@@ -318,6 +318,7 @@ impl Node {
             JsonMethod::DropBucket => call!(drop_bucket_request),
             JsonMethod::Compact => call!(compact_request),
             JsonMethod::Autopilot => call!(autopilot_request),
+            JsonMethod::Load => call!(load_request),
         }
     }
 

@@ -10,8 +10,8 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
-pub mod backup_report;
 pub mod autopilot_report;
+pub mod backup_report;
 mod buckets;
 pub mod certificates;
 mod clock;
@@ -22,6 +22,7 @@ mod counters;
 pub mod gossip;
 pub mod init;
 mod lifecycle;
+pub mod load_history;
 pub mod log;
 mod maintenance;
 mod membership;

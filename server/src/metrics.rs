@@ -60,8 +60,6 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.extend(about_store(node, &store));
     metrics.extend(about_stored_limits(node));
     metrics.extend(about_backups(node));
-}
-
     metrics.push(about_autopilot(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(about_reaping(node, &known));

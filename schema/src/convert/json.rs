@@ -19,6 +19,7 @@ pub enum JsonMethod {
     DropBucket,
     Compact,
     Autopilot,
+    Load,
 }
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {

@@ -1,6 +1,14 @@
 //! The cluster itself over HTTP: what the commands `status`, `ring`, `repair`, `clients`, `bucket` and `node` show and do, with the same JSON
 //! and the same checks.
 
+pub(super) mod autopilot;
+pub(super) mod backups;
+pub(super) mod bucket_settings;
+mod fields;
+pub(super) mod load;
+pub(super) mod upgrade;
+pub(super) mod users;
+
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use admin::{
@@ -127,7 +135,7 @@ pub(super) async fn status(State(gateway): Node, origin: Caller, uri: Uri, heade
 pub(super) async fn ring(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
     let layout = |connection: Arc<ClusterConnection>| async move {
         confirm(&connection).await?;
-        Ok(ring::show::as_json(&connection.layout()))
+        Ok(ring::show::as_json(&*ring::show::query(&connection).await))
     };
     query(&gateway, &origin, (&uri, &headers), layout).await
 }
@@ -248,6 +256,7 @@ pub(super) async fn repair(State(gateway): Node, origin: Caller, request: Reques
     let request = RepairRequest { exchange, hints, scrub, accept_loss: false };
     let start = move |connection: Arc<ClusterConnection>| async move {
         connection.ask_in_turn(async |node| node.repair(request.tasks()).await).await?;
+        connection.refresh_overview().await;
         Ok(request.start(&connection, &connection.present()).await.as_json())
     };
     ask(&gateway, &origin, (&head.uri, &head.headers), start).await

@@ -1,8 +1,8 @@
 //! `Admin`: requests of operators, about this node and about changes of the ring. None of them is frequent or fast; all of them are
 //! bounded, and every answer describes the state as it is, not as it should be.
 
-mod backups;
 mod autopilot;
+mod backups;
 mod json;
 mod reaping;
 mod ring_changes;
@@ -657,6 +657,12 @@ impl admin::Server for Admin {
         });
         let header = arrival.reply_header(&self.driver.node.client_limit);
         ConnectedClient::encode_all(&clients, &header, wire.get().init_reply());
+        Ok(())
+    }
+
+    async fn load(self: Rc<Self>, params: admin::LoadParams, mut wire: admin::LoadResults) -> Result<(), Error> {
+        let request = decode_json_request(params.get()?.get_request()?);
+        self.answer_json(request, wire.get().init_reply(), async |request| self.driver.node.load(request)).await;
         Ok(())
     }
 

@@ -76,6 +76,7 @@ pub(super) const ADMIN: Rules = &[
     ("exportRecords", Rule::Operator),
     ("importRecords", Rule::Operator),
     ("autopilot", Rule::Operator),
+    ("load", Rule::User),
 ];
 
 /// The gate in front of an interface.
