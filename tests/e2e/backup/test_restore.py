@@ -40,7 +40,10 @@ def state(command):
 
 
 def fencing_token(cluster, **options):
-    with quorate.connect(cluster.endpoints, timeout=60, **options) as db, db.bucket("seats").lock("job", ttl=60) as lock:
+    with (
+        quorate.connect(cluster.endpoints, timeout=60, **options) as db,
+        db.bucket("seats").lock("job", ttl=60) as lock,
+    ):
         return lock.token
 
 
@@ -187,7 +190,7 @@ def test_an_empty_cluster_with_the_old_configuration_does_not_bury_the_backups(t
         command("bucket create seats --conflict-rule strong")
         command.run("kv load - --bucket seats", stdin=lines(200))
         # Decided keys need no reads, which would count toward this limit.
-        command("bucket set seats --operations 1")
+        command("bucket limit seats --operations 1")
         command("backup create --wait-timeout 1s --timeout 10s", tmp_path)
         for node in cluster.nodes:
             node.kill()

@@ -24,7 +24,9 @@ def s3(tmp_path):
             pytest.skip("needs micromamba to install SeaweedFS")
         install = ["micromamba", "create", "-qy", "-p", prefix, "-c", "conda-forge", f"seaweedfs={VERSION}"]
         subprocess.run(install, check=True)
-    ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
+    ports = {
+        f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")
+    }
     options = [f"-{name}={port}" for name, port in ports.items()]
     options += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64"]
     options += ["-s3", "-s3.port.iceberg=0", "-volume.max=32", "-master.peers=none", f"-dir={tmp_path}"]
