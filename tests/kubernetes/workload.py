@@ -25,7 +25,9 @@ ATTEMPT_SECONDS = 5
 
 
 def connect(url: str) -> quorate.Client:
-    return quorate.connect(url, timeout=TIMEOUT_SECONDS, attempt_timeout=ATTEMPT_SECONDS, connect_timeout=ATTEMPT_SECONDS)
+    return quorate.connect(
+        url, timeout=TIMEOUT_SECONDS, attempt_timeout=ATTEMPT_SECONDS, connect_timeout=ATTEMPT_SECONDS
+    )
 
 
 def write(url: str, client: int) -> list[str]:
