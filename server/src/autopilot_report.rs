@@ -57,6 +57,9 @@ pub struct AutopilotReport {
     /// The ids of the members that a request to leave applies to.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub selected: Vec<String>,
+    /// The names in a request to join that no recent layout has.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unknown: Vec<String>,
 }
 
 /// What the autopilot is doing.

@@ -14,6 +14,9 @@ use crate::{
 /// Each poll makes a node call all others.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Well below the default join delay. Each request is written to the settings and the audit log.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Carries out an action through any node, and returns the state after it.
 pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> Result<AutopilotReport, AdminError> {
     let report = connection.ask_for_feature(async |node| call(&node, JsonMethod::Autopilot, action).await).await;
@@ -30,15 +33,33 @@ pub async fn status_if_on(connection: &ClusterConnection) -> Option<AutopilotRep
     report.await.filter(|report: &AutopilotReport| report.activity.state != State::Off)
 }
 
-/// Waits until the nodes of [`AutopilotReport::selected`] may be stopped. `waiting` is told each new reason to wait.
-pub async fn wait_until_left(
+/// Requests a leave, and waits until its nodes may be stopped. `waiting` is told each new reason to wait.
+///
+/// The request is repeated meanwhile and at the end, because a node that it applies to may start late or lose its disk.
+pub async fn leave_and_wait(
     connection: &ClusterConnection,
-    selected: &[String],
+    action: &AutopilotAction,
     limit: Option<Duration>,
     mut waiting: impl FnMut(&str),
-) -> Result<(), AdminError> {
+) -> Result<AutopilotReport, AdminError> {
     let (started, mut last) = (Instant::now(), String::new());
-    while let Some(reason) = obstacle(connection, selected).await {
+    let (mut selected, mut requested) = (apply(connection, action).await?.selected, Instant::now());
+    loop {
+        let mut reason = obstacle(connection, &selected).await;
+        if reason.is_none() || requested.elapsed() >= REPEAT_INTERVAL {
+            match apply(connection, action).await {
+                Ok(report) if reason.is_none() && report.selected.iter().all(|id| selected.contains(id)) => {
+                    return Ok(AutopilotReport { selected, ..report });
+                }
+                Ok(report) => selected = report.selected,
+                Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::MaybeApplied) => {
+                    reason = Some(error.message)
+                }
+                Err(error) => return Err(error),
+            }
+            requested = Instant::now();
+        }
+        let reason = reason.unwrap_or_else(|| "another node has joined, and has to leave too".to_owned());
         if limit.is_some_and(|limit| started.elapsed() >= limit) {
             let error = AdminError::new(ErrorKind::Unavailable, format!("{reason}; the request remains in effect"));
             return Err(error.next("run the command again, or cancel it with quorate node join NAME"));
@@ -49,7 +70,6 @@ pub async fn wait_until_left(
         }
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
 }
 
 /// Why these nodes must not be stopped yet.

@@ -100,7 +100,7 @@ pub async fn query_nodes(connection: &ClusterConnection, names: &[String]) -> Re
         connection.refresh_overview().await;
     }
     let nodes = connection.status(&indexes).await;
-    match nodes.iter().find(|node| node.answer.is_ok() && connection.has_departed(node.index)) {
+    match nodes.iter().find(|node| node.answer.is_ok() && connection.has_left(node.index)) {
         Some(NodeStatus { name, .. }) => {
             Err(AdminError::new(ErrorKind::Unavailable, format!("{name} has left the ring"))
                 .next(format!("stop it, or add it again with quorate node join {name}")))

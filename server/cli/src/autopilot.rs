@@ -94,6 +94,12 @@ pub(crate) fn request(
         Output::Json => output::print_json(&report)?,
         Output::Table => print(&report)?,
     }
+    if !report.unknown.is_empty() {
+        eprintln!(
+            "quorate: warning: the ring has no record of {}; check the spelling unless the node is new",
+            list(&report.unknown)
+        );
+    }
     if !report.unconfirmed.is_empty() {
         eprintln!("quorate: {} did not confirm the change, and will get it later", list(&report.unconfirmed));
     }

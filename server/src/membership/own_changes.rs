@@ -1,6 +1,6 @@
 //! The changes of the ring that a node stages for itself when it starts: that it joins, or that its address has changed. It sends them to
 //! the members until one of them has them. Then an operator or the autopilot commits them; a node does not stage them again while its process
-//! runs, so that a discarded change does not come back.
+//! runs, unless it is invited, so that a discarded change does not come back.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -31,10 +31,29 @@ pub(crate) async fn announce(node: Arc<Membership>, peers: impl RingCalls) {
     } else if !node.config.join.through.is_empty() && !node.was_member() {
         say(&node, &peers, &layout, &changes(&node, &layout)).await;
         tracing::info!(node = %node.id, "this node is staged to join the ring; next: quorate ring plan, unless the autopilot is on");
+        repeat_when_invited(&node, &peers).await;
     }
     drop(peers);
     // The tasks of this thread must not end.
     std::future::pending().await
+}
+
+/// Stages the join again after each `quorate node join`, in case it was cancelled. Ends when the node is a member.
+async fn repeat_when_invited(node: &Arc<Membership>, peers: &impl RingCalls) {
+    let mut served = None;
+    loop {
+        let reading = Arc::clone(node);
+        let invitation = super::unblocked(move || Ok(reading.own_invitation())).await.unwrap_or(served);
+        let layout = node.layout();
+        if layout.index_of(node.id).is_some() {
+            return;
+        }
+        if invitation.is_some() && invitation != served {
+            say(node, peers, &layout, &changes(node, &layout)).await;
+        }
+        served = invitation;
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 /// Stages this node's address, unless the ring has it already. Peers try the staged address at once when they don't find the node at the

@@ -11,6 +11,7 @@ use dynamo::{
 };
 
 use super::{Membership, naming::is_later_name, unblocked};
+use crate::clock::wall_ms;
 
 /// How often a node checks whether it has left and is invited. Settings reach it within seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -21,22 +22,44 @@ impl Membership {
         let layout = self.layout();
         match layout.index_of(self.id).and_then(|index| layout.member(index)).map(|member| member.state) {
             Some(MemberState::Active) => false,
-            Some(MemberState::Leaving) => self.departure_of(self.id).is_some(),
+            Some(MemberState::Leaving) => {
+                // A node that is being replaced may still have data that the ring needs.
+                matches!(self.departure_of(self.id), Some(Departure::Left | Departure::Rejected))
+            }
             Some(MemberState::Lost | MemberState::Gone) | None => true,
         }
     }
 
     /// Invites the node with this name, whether it runs or not. Blocks until that is durable.
     pub(crate) fn invite(&self, name: &str) -> Result<(), Failure> {
-        self.set_setting(&invitation(name), &self.epoch().to_be_bytes())
+        self.set_setting(&invitation(name), &[self.epoch().to_be_bytes(), wall_ms().to_be_bytes()].concat())
+    }
+
+    /// Revokes the invitations of the nodes with these names in the ring. Blocks until that is durable.
+    pub(super) fn revoke_invitations(&self, names: &[&str]) -> Result<(), Failure> {
+        let revoked = self.edit_settings(None, |settings| {
+            for entry in names.iter().copied().flat_map(invitations) {
+                if settings.get(&entry).is_some_and(|value| !value.is_empty()) {
+                    settings.set(&entry, &[], wall_ms(), self.id);
+                }
+            }
+        });
+        revoked.map(drop)
+    }
+
+    /// The epoch and the time of this node's latest invitation. Waits while the settings are written.
+    pub(super) fn own_invitation(&self) -> Option<(u64, u64)> {
+        let settings = self.settings();
+        let read = |entry: String| {
+            let (epoch, time) = settings.get(&entry)?.split_first_chunk()?;
+            Some((u64::from_be_bytes(*epoch), u64::from_be_bytes(time.try_into().ok()?)))
+        };
+        invitations(&self.config.name).filter_map(read).max()
     }
 
     /// Whether this node is invited, and its store has nothing that the ring needs. Reads the disk.
     fn may_rejoin(&self) -> bool {
-        let (settings, name) = (self.settings(), self.config.name.as_str());
-        let configured = name.rsplit_once('.').map(|(first, _)| first).filter(|first| is_later_name(name, first));
-        let epoch_of = |name| Some(u64::from_be_bytes(settings.get(&invitation(name))?.try_into().ok()?));
-        let Some(invited) = configured.into_iter().chain([name]).filter_map(epoch_of).max() else { return false };
+        let Some((invited, _)) = self.own_invitation() else { return false };
         let Ok(stored) = self.store.layouts() else { return false };
         let is_active = |layout: Layout| layout.index_of(self.id).is_some_and(|index| layout.is_active(index));
         // Of layouts that were deleted, any may have had this node.
@@ -62,6 +85,12 @@ pub(crate) async fn invited(node: &Arc<Membership>) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The entries that may invite a node: under its name in the ring, and under its configured name.
+fn invitations(name: &str) -> impl Iterator<Item = String> {
+    let configured = name.rsplit_once('.').map(|(first, _)| first).filter(|first| is_later_name(name, first));
+    configured.into_iter().chain([name]).map(invitation)
 }
 
 fn invitation(name: &str) -> String {

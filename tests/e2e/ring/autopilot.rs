@@ -170,6 +170,17 @@ fn a_leave_can_be_cancelled_and_keeps_newcomers_out() {
     fleet.run("autopilot resume").expect(0);
     fleet.wait_for("idle");
     assert_eq!(fleet.json("ring show")["epoch"], 1);
+    fleet.run("autopilot pause").expect(0);
+    assert!(fleet.run("node join n5").expect(0).err.contains("no record of n5"));
+    wait_until("n5 asks again", || fleet.json("status --summary")["waiting"][0] == "n5");
+    // A command that waits also turns away a node that starts later.
+    let mut leaving = fleet.command("node leave --all-except n1,n2,n3 --wait-timeout 5m").spawn().unwrap();
+    wait_until("n4 is to leave", || fleet.json("autopilot status")["leaving"][0] == "n4");
+    fleet.start([5]);
+    fleet.nodes[5].wait_for_log("staged to join");
+    wait_until("no node asks", || fleet.json("ring plan")["staged"].as_array().is_some_and(Vec::is_empty));
+    leaving.kill().unwrap();
+    leaving.wait().unwrap();
 }
 
 #[test]

@@ -34,10 +34,15 @@ fn a_node_that_has_left_is_not_ready_until_it_is_invited_and_has_joined_again() 
     let mut fleet = Fleet::founded(4, "");
     fleet.run("kv put key value --level all").expect(0);
     assert!(fleet.run("node leave n4").expect(8).err.contains("ring stage leave"));
-    // The first invitation must not apply to the second departure.
+    // Neither a revoked invitation counts, nor one from before the departure.
     for name in ["n4", "n4.2"] {
         fleet.run(&format!("ring stage leave {name}")).expect(0);
         commit(&fleet.endpoints(), &[]);
+        fleet.nodes[3].kill();
+        if name == "n4" {
+            fleet.run("node join n4").expect(0);
+            fleet.run("node leave --all-except n1,n2,n3").expect(0);
+        }
         fleet.nodes[3].restart();
         fleet.nodes[3].wait_for_log("may be stopped");
         wait_until("n4 is not ready", || fleet.get(3, "/health/ready").contains("has left the ring"));

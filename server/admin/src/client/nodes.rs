@@ -170,6 +170,12 @@ impl ClusterConnection {
         seen.iter().flat_map(|seen| &seen.nodes).any(|node| Some(node.id) == id && node.departure.is_some())
     }
 
+    /// The same without nodes that are being replaced, whose data may still be needed.
+    pub(crate) fn has_left(&self, index: NodeIndex) -> bool {
+        self.has_departed(index)
+            && self.layout().member(index).is_some_and(|member| !self.with_successors().contains(&member.id))
+    }
+
     /// The nodes whose place others have taken or are taking, as of the last overview.
     pub fn with_successors(&self) -> Vec<NodeId> {
         let seen = self.last_overview.lock().unwrap_or_else(PoisonError::into_inner);

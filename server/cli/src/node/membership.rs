@@ -84,14 +84,11 @@ impl Leave {
         let (all_except, waits) = (self.names.is_empty(), self.wait || self.wait_timeout.is_some());
         let action = AutopilotAction::Leave { nodes: [self.names, self.all_except].concat(), all_except };
         let report = client::with_connection(&self.cluster, async |connection| {
-            let report = autopilot::apply(connection, &action).await?;
-            if !waits {
-                return Ok(report);
-            }
             let waiting = |reason: &str| eprintln!("waiting: {reason}");
-            autopilot::wait_until_left(connection, &report.selected, self.wait_timeout, waiting).await?;
-            let latest = autopilot::status_if_on(connection).await.unwrap_or_else(|| report.clone());
-            Ok(autopilot::AutopilotReport { selected: report.selected, ..latest })
+            Ok(match waits {
+                true => autopilot::leave_and_wait(connection, &action, self.wait_timeout, waiting).await?,
+                false => autopilot::apply(connection, &action).await?,
+            })
         })?;
         match self.cluster.output {
             Output::Json => output::print_json(&report),

@@ -1,6 +1,6 @@
 //! Operators' requests to the autopilot. Any node takes them, and stores them in the cluster settings.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use dynamo::{
     autopilot::{Entry, JOIN_DELAY_MS_DEFAULT, Mark, Policy, Wait},
@@ -43,10 +43,15 @@ pub(crate) async fn apply(
         }
         _ => Vec::new(),
     };
+    let mut unknown = if let AutopilotAction::Join { nodes } = &action { nodes.clone() } else { Vec::new() };
+    let ring = node.ring();
+    unknown.retain(|name| {
+        !ring.layouts().any(|layout| layout.members.iter().any(|member| is_named(layout, member, name)))
+    });
     let changing = Arc::clone(node);
     unblocked(move || changing.change_autopilot(&action)).await?;
     let unconfirmed = upgrading::spread_settings(node, peers).await;
-    Ok(AutopilotReport { selected, unconfirmed, ..status(node, peers).await? })
+    Ok(AutopilotReport { selected, unknown, unconfirmed, ..status(node, peers).await? })
 }
 
 /// The policy as this node knows it, and what the leader is doing.
@@ -112,7 +117,7 @@ impl Membership {
         self.write_entries(&entries)
     }
 
-    /// Cancels the joins of the selected newcomers, and returns the marks for the selected members.
+    /// Cancels the joins and invitations of the selected nodes, and returns the marks for the selected members.
     fn request_leave(&self, policy: Option<Policy>, names: &[String], all_except: bool) -> Result<Vec<Entry>, Failure> {
         let (ring, settings) = (self.ring(), self.settings());
         let layout = ring.newest();
@@ -138,8 +143,14 @@ impl Membership {
                 return Err(refused(Wait::MinNodes { remaining, minimum }));
             }
         }
-        let unwanted =
-            newcomers.iter().filter(|new| names.iter().any(|name| is_named(layout, new, name)) != all_except);
+        // By id, because a member that is gone has lost its address.
+        let listed: BTreeSet<_> = known()
+            .filter(|member| names.iter().any(|name| is_named(layout, member, name)))
+            .map(|member| member.id)
+            .collect();
+        let dismissed = known().filter(|member| listed.contains(&member.id) != all_except);
+        self.revoke_invitations(&dismissed.map(|member| member.name.as_str()).collect::<Vec<_>>())?;
+        let unwanted = newcomers.iter().filter(|new| listed.contains(&new.id) != all_except);
         self.stage_changes(unwanted.map(|new| Change::Undo(Subject::Node(new.id))).collect())?;
         Ok(entries)
     }
