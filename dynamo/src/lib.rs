@@ -8,7 +8,7 @@
 //! simulator and the tests drive the same machines.
 //!
 //! Imports run one way: identifiers and layouts below, then versions and quorums, then the coordinator and repair, and
-//! maintenance above them all. `tests/repo/tidy.rs` has the order and checks it.
+//! maintenance above them all. `tests/repo/layers.rs` has the order and checks it.
 #![no_std]
 #![forbid(unsafe_code)]
 

@@ -100,8 +100,10 @@ def test_the_type_checker_of_editors_has_nothing_to_say(monkeypatch: pytest.Monk
     ended_well(sys.executable, "-m", "pyright", "--pythonpath", sys.executable)
 
 
-def test_the_stub_says_what_the_native_module_has() -> None:
-    ended_well(sys.executable, "-m", "mypy.stubtest", "quorate")
+def test_the_stub_says_what_the_native_module_has(tmp_path: pathlib.Path) -> None:
+    # stubtest does not expand `Unpack` in overloads. mypy checks them against their implementation.
+    (tmp_path / "allowed").write_text("quorate._connect.connect_async\n")
+    ended_well(sys.executable, "-m", "mypy.stubtest", "quorate", "--allowlist", str(tmp_path / "allowed"))
 
 
 def test_the_package_has_the_version_of_the_workspace() -> None:

@@ -300,10 +300,18 @@ impl Put {
     }
 }
 
+/// Zero often means "no expiry" elsewhere, but here it would discard the key's whole content.
+pub(crate) fn check_update_ttl(ttl: Duration) -> Result<(), Error> {
+    if ttl.is_zero() {
+        return Err(Error::invalid("ttl: must be above zero; nothing was sent. Omit it to keep the key's expiry"));
+    }
+    Ok(())
+}
+
 impl Update {
     /// Sets the TTL of the whole key. Without one, the key keeps its expiry. Zero is refused.
     pub fn ttl(self, ttl: Duration) -> Self {
-        if let Err(error) = crate::types::check_ttl(ttl) {
+        if let Err(error) = check_update_ttl(ttl) {
             return Self(self.0.failing(error));
         }
         Self(self.0.change(|operation| expire(&mut operation.action, ttl)))

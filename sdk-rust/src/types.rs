@@ -31,8 +31,8 @@ use serde::Serialize;
 
 pub use crate::request::Update;
 use crate::{Bucket, Error, Found, Get, IntoBytes};
+pub(crate) use edit::action;
 pub use edit::{Edit, Kind};
-pub(crate) use edit::{action, check_ttl};
 pub use value::Value;
 pub(crate) use value::{flatten, read, top};
 

@@ -1,6 +1,6 @@
 //! One Quorate node: everything that touches a socket, a disk or a clock. The protocol itself is in the crate `dynamo`, which does no I/O.
 //!
-//! Its modules import downwards only (`SERVER_RANKS` in `tests/repo/tidy.rs`). From above:
+//! Its modules import downwards only (`SERVER_RANKS` in `tests/repo/layers.rs`). From above:
 //! * `node` makes the parts of a node, starts their threads, and stops them.
 //! * `metrics` measures them.
 //! * `rpc` decodes requests, hands them on, and encodes the answers.

@@ -348,13 +348,14 @@ fn nothing_is_served_to_a_user_without_the_right() {
     let nobody = auth(&["add", "nobody"], Some(&root));
     let bearer = |token: &str| format!("Authorization: Bearer {token}");
     // Reading the state of the cluster is for every user.
-    let for_users = ["/v1/status", "/v1/ring", "/metrics"];
+    let for_users = ["/v1/status", "/v1/ring", "/metrics", "/v1/whoami", "/v1/load", "/v1/upgrade"];
     let mut tried = 0;
     for (path, methods) in description["paths"].as_object().unwrap() {
         if path.starts_with("/health/") {
             continue;
         }
         let url = nodes.url(&path.replace("{bucket}", "b").replace("{key}", "k").replace("{node}", "n0"));
+        let url = url.replace("{user}", "root").replace("{token}", "00000000");
         for method in methods.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let method = method.to_uppercase();
             let url = if method == "DELETE" && path == "/v1/buckets/{bucket}" {
@@ -365,13 +366,17 @@ fn nothing_is_served_to_a_user_without_the_right() {
             let body = match path.as_str() {
                 "/v1/ring/changes" => r#"{"change": "replicas", "count": 2}"#,
                 "/v1/ring/commit" => r#"{"epoch": 2, "plan": "00000000000000000000000000000000"}"#,
+                "/v1/buckets" => r#"{"bucket": "b", "properties": {"level": "all"}}"#,
+                "/v1/users" => r#"{"name": "new"}"#,
+                "/v1/users/{user}" => r#"{"grant": [{"role": "read", "buckets": "*"}]}"#,
+                "/v1/buckets/{bucket}" if method == "PATCH" => r#"{"level": "all"}"#,
                 // Any user may check for properties that a bucket already has.
                 "/v1/buckets/{bucket}" => r#"{"conflict_rule": "strong"}"#,
                 "/v1/batch" => r#"{"op": "get", "bucket": "b", "key": "k"}"#,
                 _ => "{}",
             };
             let mut request = vec!["--request", &method];
-            if method == "PUT" || method == "POST" {
+            if ["PUT", "POST", "PATCH"].contains(&&*method) {
                 request.extend(["--data-binary", body]);
             }
             let stranger = curl(&url, &request);
@@ -381,7 +386,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
             let refused = curl(&url, &[&request[..], &["--header", &token]].concat());
             match path.as_str() {
                 "/v1/batch" => assert_eq!(refused.lines()[0]["error"]["code"], "forbidden"),
-                "/v1/buckets" => assert_eq!((refused.status, &refused.body[..]), (200, &b"[]"[..])),
+                "/v1/buckets" if method == "GET" => assert_eq!((refused.status, &refused.body[..]), (200, &b"[]"[..])),
                 path if for_users.contains(&path) => assert_eq!(refused.status, 200, "{refused:?}"),
                 path => assert_eq!(refused.status, 403, "{method} {path}: {refused:?}"),
             }

@@ -57,6 +57,7 @@ fn one_command_sets_the_version_in_all_files() {
         "sdk-node/package-lock.json",
         "examples/shop/typescript/package-lock.json",
         "deploy/compose.yaml",
+        "deploy/helm/Chart.yaml",
     ];
     for file in files {
         let to = copy.path().join(file);

@@ -74,7 +74,7 @@ pub(crate) fn action(
     edits: impl IntoIterator<Item = Edit>,
     ttl: Option<Duration>,
 ) -> Result<Action, Error> {
-    ttl.map_or(Ok(()), check_ttl)?;
+    ttl.map_or(Ok(()), request::check_update_ttl)?;
     let changes = edits.into_iter().take(CHANGES_MAX + 1).map(change).collect::<Result<Vec<_>, _>>()?;
     if changes.len() > CHANGES_MAX {
         return Err(Error::too_large(format!("one call can make at most {CHANGES_MAX} changes; nothing was sent")));
@@ -84,14 +84,6 @@ pub(crate) fn action(
     let mut action = request::put(update.encode(), Basis::Context(Condition::Update { is_retry: false }.context()));
     ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
     Ok(action)
-}
-
-/// Zero often means "no expiry" elsewhere, but here it would discard the key's whole content.
-pub(crate) fn check_ttl(ttl: Duration) -> Result<(), Error> {
-    if ttl.is_zero() {
-        return Err(Error::invalid("ttl: must be above zero; nothing was sent. Omit it to keep the key's expiry"));
-    }
-    Ok(())
 }
 
 fn change(edit: Edit) -> Result<Change, Error> {

@@ -8,7 +8,7 @@
 //! # Layers
 //!
 //! A layer imports only from rows below its own, and the modules inside a layer are ordered in the same way.
-//! `tests/repo/tidy.rs` lists both orders and enforces them.
+//! `tests/repo/layers.rs` lists both orders and enforces them.
 //!
 //! | layer | holds |
 //! |---|---|

@@ -86,8 +86,9 @@ fn guarded(nodes: usize) -> Cluster {
     cluster
 }
 
-/// `bucketUsage` and `dropBucket`, which check the rights to the bucket in their request (`cli::bucket_contents`).
-const BY_BUCKET: [u16; 2] = [22, 23];
+/// `bucketUsage` and `dropBucket`, which check the rights to the bucket in their request (`cli::bucket_contents`),
+/// and `load`, which every user may read.
+const FOR_USERS: [u16; 3] = [22, 23, 29];
 
 /// How many methods an interface has.
 fn methods(schema: &str) -> u16 {
@@ -113,7 +114,7 @@ fn every_method_refuses_who_may_not_call_it() {
         assert!(count >= 17);
         for method in 0..count {
             let refused = call(&admin_of(&ann), admin::Client::TYPE_ID, method).await.unwrap_err();
-            let expected = if BY_BUCKET.contains(&method) { ErrorCode::InvalidRequest } else { ErrorCode::Forbidden };
+            let expected = if FOR_USERS.contains(&method) { ErrorCode::InvalidRequest } else { ErrorCode::Forbidden };
             assert_eq!(refused.code, expected, "method {method}: {}", refused.message);
             let refused = call(&admin_of(&stranger), admin::Client::TYPE_ID, method).await.unwrap_err();
             assert_eq!(refused.code, ErrorCode::Unauthenticated, "method {method}: {}", refused.message);
@@ -393,7 +394,7 @@ fn an_owner_shares_its_buckets_and_can_neither_see_nor_change_anything_else() {
         let admin = capnp::capability::Client::new(shop.admin.clone().into_client_hook());
         let (of_users, of_buckets) = (15, 18);
         for method in (0..methods(include_str!("../../../schema/admin.capnp")))
-            .filter(|at| ![of_users, of_buckets].contains(at) && !BY_BUCKET.contains(at))
+            .filter(|at| ![of_users, of_buckets].contains(at) && !FOR_USERS.contains(at))
         {
             assert_eq!(call(&admin, admin::Client::TYPE_ID, method).await.unwrap_err().code, ErrorCode::Forbidden);
         }

@@ -115,6 +115,18 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
         assert command.dump("--bucket copy") == [it.replace("seats", "copy") for it in command.dump("--bucket seats")]
 
 
+def test_a_backup_of_format_1_stays_readable(tmp_path):
+    """The sample is an encrypted full backup of `lines(40)` with one user, and an increment with `RECORDS`."""
+    shutil.unpack_archive(Path(__file__).with_name("format-1.tar.gz"), tmp_path)
+    (tmp_path / "key").write_text("k" * 32)
+    with Cluster(1) as cluster:
+        command = Command(cluster, QUORATE_TOKEN=Command(cluster)("auth add new --operator")["token"])
+        assert command("backup restore --key-file", tmp_path / "key", tmp_path)["keys"] == 50
+        command.run("kv verify -", stdin=lines(40) + RECORDS)
+        assert [user["name"] for user in command("auth list")["users"]] == ["new", "root"]
+        assert command("bucket describe seats")["conflict_rule"] == "strong"
+
+
 def test_a_damaged_backup_or_an_unfit_cluster_changes_nothing(tmp_path):
     folder, key = tmp_path / "backups", tmp_path / "key"
     key.write_text("k" * 32)

@@ -335,17 +335,13 @@ fn a_node_that_was_replaced_is_missed_by_nobody_and_can_not_undo_what_was_remove
     let through = nodes.address(0);
     nodes.0.serve("n4", &["--join", &through, "--replace", "n3"]);
     wait_until("the newcomer is staged", || nodes.plan()["staged"].to_string().contains("replaces n3"));
-    let shows = |command: &str| {
-        let shown = nodes.run(&["ring", command]).expect(0);
-        assert!(shown.text().contains("n3 (being replaced)") && !shown.text().contains("(leaving)"), "{shown:?}");
-    };
-    shows("plan");
+    let shown = nodes.run(&["ring", "plan"]).expect(0);
+    assert!(shown.text().contains("n3 (being replaced)") && !shown.text().contains("(leaving)"), "{shown:?}");
     nodes.change();
-    shows("show");
-    // Scripts read the state that the layout has.
-    let shown = nodes.run(&["ring", "show", "--output", "json"]).expect(0).json();
-    let n3 = shown["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "n3").unwrap();
-    assert_eq!((&n3["state"], &n3["leaving"]), (&"leaving".into(), &true.into()));
+    wait_until("n3 is reported as gone", || {
+        let shown = nodes.run(&["ring", "show", "--output", "json"]).expect(0).json();
+        shown["nodes"].as_array().unwrap().iter().any(|node| node["name"] == "n3" && node["state"] == "gone")
+    });
     assert_nobody_misses(&nodes, "n3");
     nodes.run(&["kv", "delete", "old", "--level", "all"]).expect(0);
     let shown = nodes.run(&["reap", "old"]).expect(0);

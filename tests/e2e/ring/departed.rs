@@ -55,3 +55,19 @@ fn a_node_that_has_left_is_not_ready_until_it_is_invited_and_has_joined_again() 
         assert_eq!(fleet.run("kv get key --level all").expect(0).out, b"value");
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_live_node_stays_ready_while_its_replacement_lacks_the_data() {
+    let mut fleet = Fleet::founded(3, "");
+    // More than the newcomer can store, so the transfer never ends.
+    fleet.run("bench --keys 40 --value-bytes 500000 --reads 100 --in-flight 1 --seconds 100ms --no-limits").expect(0);
+    fleet.options.extend(["--replace=n3", "--set=max_bytes=8388608"].map(String::from));
+    fleet.start([5]);
+    wait_until("the replacement is staged", || fleet.run("ring plan").text().contains("ring commit --epoch"));
+    let plan = &fleet.json("ring plan")["plan"];
+    fleet.run(&format!("ring commit --epoch {} --plan {}", plan["epoch"], plan["hash"].as_str().unwrap())).expect(0);
+    wait_until("n3 has the layout", || fleet.get(2, "/metrics").contains("\nquorate_ring_epoch 2"));
+    assert!(fleet.get(2, "/health/ready").ends_with("200") && fleet.get(5, "/health/ready").ends_with("503"));
+    assert!(!fleet.run("status --node n3").err.contains("has left"));
+}
