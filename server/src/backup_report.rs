@@ -17,6 +17,10 @@ pub(crate) const SETTING_IMPORTING: &str = "backup.importing";
 /// cluster with the same configuration has the same one.
 pub(crate) const SETTING_LINEAGE: &str = "backup.lineage";
 
+/// The error of clients, and the warning in a node's status, during a restore.
+pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
+                             completes; if it was interrupted, run it again";
+
 /// Most backups in the history, and most characters in each of their texts: nodes exchange their settings regularly.
 const HISTORY_MAX: usize = 20;
 const TEXT_CHARS_MAX: usize = 256;

@@ -43,7 +43,7 @@ mod versions;
 
 use std::sync::{
     Arc, Mutex,
-    atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering},
+    atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
 };
 
 use dynamo::{
@@ -121,6 +121,8 @@ pub(crate) struct Membership {
     versions: Versions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
+    /// Whether this process has found that the ring needs no new address for it.
+    is_address_current: AtomicBool,
     /// The result of the autopilot's last round on this node.
     autopilot: watch::Sender<Option<Activity>>,
 }
@@ -160,6 +162,7 @@ impl Membership {
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
             moving_partitions: AtomicU32::new(0),
+            is_address_current: AtomicBool::new(false),
             autopilot: watch::Sender::new(Some(Activity::default())),
             config,
             store,

@@ -1,6 +1,6 @@
 //! Puts a backup's records into a cluster: unchanged into an empty one, or as new writes into one that is serving.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
@@ -9,7 +9,8 @@ use dynamo::{
     layout::ConflictRule,
     operation::Address,
     record::{self, Record},
-    version::{Actor, Dot, Object, Version},
+    replica::OBJECT_BYTES_MAX,
+    version::{Actor, Dot, Object, SIBLINGS_MAX, Version},
 };
 use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
 
@@ -138,19 +139,31 @@ impl Source<'_> {
     }
 
     /// Writes the selected keys over their current values. A merge would lose against the deletes that it should undo.
-    pub(crate) async fn overwrite(&self, cluster: &impl Cluster, wait: Duration) -> Result<()> {
+    /// Returns how many keys were skipped, because puts can't recreate siblings that only a merge could accumulate.
+    pub(crate) async fn overwrite(&self, cluster: &impl Cluster, wait: Duration) -> Result<u64> {
         if Bug::RestoreMergesIntoLiveRing.is_on() {
-            return self.import(cluster, wait).await;
+            return self.import(cluster, wait).await.map(|()| 0);
         }
+        let skipped = Cell::new(0);
         let write = async |(key, bytes): (StoreKey, Bytes)| {
             let Some((address, object)) = self.select(key, &bytes)? else { return Ok(()) };
             let (values, target) = (self.values(&address, object), self.selection.renamed(&address));
-            if values.is_empty() { Ok(()) } else { retry(wait, async || cluster.replace(&target, &values).await).await }
+            let total: u64 = values.iter().map(|(value, _)| value.len() as u64).sum();
+            if values.len() > SIBLINGS_MAX || values.len() > 1 && total > OBJECT_BYTES_MAX {
+                let (bucket, key) = (address.name().bucket, String::from_utf8_lossy(&address.key));
+                let why = format!("its {} siblings ({total} bytes) exceed what writes may add to a key", values.len());
+                self.observer.note(&format!("skipped {key:?} in bucket {bucket}: {why}"));
+                skipped.update(|count| count + 1);
+            } else if !values.is_empty() {
+                retry(wait, async || cluster.replace(&target, &values).await).await?;
+            }
+            Ok(())
         };
         self.for_each_range("restoring", async |records| {
             stream::iter(records).map(&write).buffer_unordered(WRITES_IN_FLIGHT).try_collect().await
         })
-        .await
+        .await?;
+        Ok(skipped.get())
     }
 
     /// Turns a strong key into an initial value, below every ballot of the new cluster: the old ballots contain the old

@@ -27,6 +27,9 @@ pub(crate) struct Location {
 impl Location {
     pub(crate) fn open(text: &str, creates: bool) -> Result<Self> {
         match text.split_once("://") {
+            None if text.to_ascii_lowercase().starts_with("s3:") => {
+                Err(AdminError::invalid("expected s3://BUCKET/PREFIX"))
+            }
             None => folder(text, creates),
             Some((scheme, path)) if scheme.eq_ignore_ascii_case("file") => folder(path, creates),
             Some((scheme, path)) if scheme.trim().eq_ignore_ascii_case("s3") => s3(path.trim()),

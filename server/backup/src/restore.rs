@@ -39,6 +39,8 @@ pub struct Restored {
     pub id: String,
     /// Neither deleted nor expired.
     pub keys: u64,
+    /// Keys with too many or too large siblings for a serving cluster.
+    pub skipped: u64,
     pub buckets: usize,
     pub users: usize,
 }
@@ -61,16 +63,18 @@ pub async fn restore(
     let (manifest, selection) = (&Manifest::find(repository, options.id.as_deref()).await?, &options.selection);
     let source = Source { repository, manifest, selection, observer, now: clock_now() };
     let restore = Restore { connection, source, options };
-    let verified = if selection.is_everything() { restore.everything().await? } else { restore.selected().await? };
-    let (keys, buckets) = (verified.buckets.values().sum(), verified.buckets.len());
-    Ok(Restored { id: verified.summary.id, keys, buckets, users: verified.users })
+    let (verified, skipped) =
+        if selection.is_everything() { (restore.everything().await?, 0) } else { restore.selected().await? };
+    let (keys, buckets) = (verified.buckets.values().sum::<u64>() - skipped, verified.buckets.len());
+    Ok(Restored { id: verified.summary.id, keys, skipped, buckets, users: verified.users })
 }
 
 impl Restore<'_> {
     async fn everything(&self) -> Result<Verified> {
         let Self { connection, source: Source { manifest, .. }, .. } = *self;
-        let unfinished =
-            |error: AdminError| error.next("run the command again; clients are refused until it completes");
+        let unfinished = |error: AdminError| {
+            error.next("while `quorate status` shows the restore, clients are refused; run the command again")
+        };
         let verified = match self.prepare().await {
             Ok(verified) => verified,
             Err(error) => {
@@ -110,7 +114,8 @@ impl Restore<'_> {
         retry(self.options.wait, async || backup::apply(self.connection, &action).await).await
     }
 
-    async fn selected(&self) -> Result<Verified> {
+    /// Also returns the number of skipped keys.
+    async fn selected(&self) -> Result<(Verified, u64)> {
         let Self { connection, source: Source { manifest, selection, .. }, .. } = *self;
         if let Some(id) = backup::history(connection).await?.restoring {
             return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
@@ -144,9 +149,9 @@ impl Restore<'_> {
             }
         }
         let written = self.source.overwrite(connection, self.options.wait).await;
-        written
+        let skipped = written
             .map_err(|error| error.next("some keys may be restored already; it is safe to run the command again"))?;
-        Ok(verified)
+        Ok((verified, skipped))
     }
 
     /// A whole restore needs every node; a selective one uses those that respond.

@@ -76,6 +76,6 @@ async fn restore(repository: &Repository, id: &str, selection: &Selection, clust
         Source { repository, manifest, selection, observer: &Silent, now: dynamo::hlc::clock_of(cluster.tick()) };
     match selection.is_everything() {
         true => source.import(cluster, Duration::ZERO).await,
-        false => source.overwrite(cluster, Duration::ZERO).await,
+        false => source.overwrite(cluster, Duration::ZERO).await.map(drop),
     }
 }

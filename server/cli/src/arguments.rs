@@ -60,6 +60,11 @@ impl Cluster {
     }
 }
 
+/// A duration after which something is removed. A bare number would mean seconds, although hours or days are meant.
+pub fn duration_with_unit(text: &str) -> Result<Duration, String> {
+    if text.contains(char::is_alphabetic) { duration(text) } else { Err("add a unit, such as h or d".to_owned()) }
+}
+
 /// What a command shows the nodes, and how it checks them.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Identity {

@@ -133,7 +133,11 @@ fn print(report: &AutopilotReport) -> std::io::Result<()> {
 }
 
 fn removal_ms(text: &str) -> Result<u64, String> {
-    if text.trim().eq_ignore_ascii_case("off") { Ok(0) } else { positive_ms(text) }
+    if text.trim().eq_ignore_ascii_case("off") {
+        Ok(0)
+    } else {
+        arguments::duration_with_unit(text).and(positive_ms(text))
+    }
 }
 
 fn delay_ms(text: &str) -> Result<u64, String> {

@@ -113,7 +113,7 @@ pub struct Prune {
     keep: Option<u32>,
 
     /// Keep the backups that are younger than this, such as 30d.
-    #[arg(long, value_name = "TIME", group = "retention", value_parser = arguments::duration)]
+    #[arg(long, value_name = "TIME", group = "retention", value_parser = arguments::duration_with_unit)]
     keep_within: Option<Duration>,
 
     /// Only show what would be deleted.
@@ -260,7 +260,10 @@ impl Restore {
             text += &format!(", {} users", restored.users);
             eprintln!("quorate: tokens that were revoked after this backup are valid again\n  next: quorate auth list");
         }
-        print(cluster.output, &restored, &text)
+        if restored.skipped > 0 {
+            text += &format!("; {} keys were skipped", grouped(restored.skipped));
+        }
+        print(cluster.output, &restored, &text).map(|done| if restored.skipped > 0 { Exit::Different } else { done })
     }
 }
 

@@ -2,10 +2,14 @@
 //! the members until one of them has them. Then an operator or the autopilot commits them; a node does not stage them again while its process
 //! runs, unless it is invited, so that a discarded change does not come back.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use dynamo::{
-    autopilot::nodes_to_probe,
+    autopilot::{Policy, nodes_to_probe},
     layout::{Layout, Member, MemberState},
     operation::Failure,
     staging::{Change, Subject},
@@ -18,6 +22,18 @@ use super::{
 
 /// The pause before the next attempt when no member answered.
 const PAUSE: Duration = Duration::from_secs(1);
+
+impl Membership {
+    /// Whether clients can't find this node until the autopilot has committed its new address. Without the autopilot, a script may
+    /// wait for readiness before it commits.
+    pub(crate) fn awaits_address_change(&self) -> bool {
+        let layout = self.layout();
+        let me = layout.index_of(self.id).and_then(|index| layout.member(index));
+        !self.is_address_current.load(Ordering::Relaxed)
+            && me.is_some_and(|me| !me.addresses.contains(&self.config.own_address()))
+            && Policy::of(&self.settings()).is_some()
+    }
+}
 
 /// Stages the join of a node that is not in the ring yet, or the new address of a member. A node that has left the ring stages nothing.
 pub(crate) async fn announce(node: Arc<Membership>, peers: impl RingCalls) {
@@ -63,7 +79,9 @@ async fn announce_address(node: &Arc<Membership>, peers: &impl RingCalls, layout
     let Some(member) = layout.index_of(node.id).and_then(|index| layout.member(index)) else { return };
     // The address of a node that has left does not matter.
     let is_looked_for = is_asked(member.state) && node.departure_of(node.id).is_none();
-    if is_looked_for && !member.addresses.contains(&address) && !listens_at_one(node, member).await {
+    let has_moved = is_looked_for && !member.addresses.contains(&address) && !listens_at_one(node, member).await;
+    node.is_address_current.store(!has_moved, Ordering::Relaxed);
+    if has_moved {
         let before = member.addresses.join(" and ");
         say(node, peers, layout, &[Change::Addresses { node: node.id, addresses: vec![address.clone()] }]).await;
         if node.ring_snapshot().others().next().is_none() && commit_alone(node, peers).await {

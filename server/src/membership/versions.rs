@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use super::{Membership, is_asked};
 use crate::{
-    backup_report::restoring,
+    backup_report::{RESTORING, restoring},
     clock::wall_ms,
     release,
     upgrade_state::{Program, UpgradeState},
@@ -211,9 +211,7 @@ impl Membership {
 
     /// Keeps clients from reading partial data, and from writing beside the restored values.
     pub(crate) fn check_not_restoring(&self) -> Result<(), Failure> {
-        let message = "a backup is being restored, and clients are refused until `quorate backup restore` completes; \
-                       if it was interrupted, run it again";
-        if self.is_restoring() { Err(Failure::new(ErrorCode::Unavailable, message)) } else { Ok(()) }
+        if self.is_restoring() { Err(Failure::new(ErrorCode::Unavailable, RESTORING)) } else { Ok(()) }
     }
 
     /// Waits while the settings are written.

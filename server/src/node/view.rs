@@ -108,6 +108,9 @@ impl NodeView {
         if self.parts.membership.has_left() {
             return Err("this node has left the ring");
         }
+        if self.parts.membership.awaits_address_change() {
+            return Err("this node's new address is not committed yet");
+        }
         if self.parts.membership.is_filling() {
             return Err("this node has joined the ring and is still receiving its data");
         }

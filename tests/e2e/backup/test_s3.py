@@ -70,5 +70,7 @@ def test_a_wrong_location_or_missing_credentials_are_explained(tmp_path):
     command = Command(AWS_ENDPOINT_URL=closed, AWS_METADATA_ENDPOINT=closed)
     assert "no S3 credentials" in command.run("backup list S3://backups", code=2)
     assert "password" not in command.run("backup list s3://user:password@backups", code=2)
+    assert "expected s3://" in command.run("backup list s3:/backups", code=2)
+    assert "add a unit" in command.run("backup prune --keep-within 30", tmp_path, code=2)
     assert "not a supported" in command.run("backup list ftp://backups", code=2)
     assert "can't use the folder" in command.run("backup list", tmp_path / "missing", code=1)

@@ -79,7 +79,6 @@ fn a_cluster_scales_loses_a_disk_moves_and_restarts_without_a_failed_operation()
                 }
                 fleet.start([node]);
                 fleet.wait_until_ready([node]);
-                wait_for_address(fleet, node);
             }
         }
         fleet.run("node leave --all-except n1,n2,n3 --wait-timeout 5m").expect(0);
@@ -222,4 +221,17 @@ fn it_needs_a_finalized_cluster_and_a_minimum_size() {
     assert!(report["remove_dead_after_ms"] == 3_600_000 && report["join_delay_ms"] == 30_000, "{report}");
     let report = fleet.json("autopilot set --remove-dead-after OFF");
     assert!(report["remove_dead_after_ms"].is_null() && report["min_nodes"] == 3, "{report}");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_moved_node_is_not_ready_before_its_address_is_committed() {
+    let mut fleet = Fleet::with_autopilot(3);
+    fleet.run("autopilot pause").expect(0);
+    fleet.nodes[2].move_away();
+    fleet.start([2]);
+    wait_until("n3 says why it is not ready", || fleet.get(2, "/health/ready").contains("new address"));
+    fleet.run("autopilot resume").expect(0);
+    fleet.wait_until_ready([2]);
+    assert!(fleet.run("autopilot set --remove-dead-after 1").expect(2).err.contains("unit"));
 }

@@ -11,7 +11,7 @@ use dynamo::{
     staging::Change,
 };
 use serde_json::{Value, json};
-use server::name_list::list;
+use server::{backup_report::RESTORING, name_list::list};
 
 use super::isolation::Isolation;
 use crate::{
@@ -123,6 +123,10 @@ impl Missing<'_> {
 
     /// Which operations fail now, and what to do about it.
     fn outage(&self) -> Option<String> {
+        let answers = self.nodes.iter().filter_map(|node| node.answer.as_ref().ok());
+        if answers.flat_map(|answer| &answer.warnings).any(|warning| warning == RESTORING) {
+            return Some(RESTORING.to_owned());
+        }
         let OwnerCoverage { away, writes, clients, .. } = self.losses;
         if let Some(apart) = self.apart.filter(|apart| apart.partitions > away.unavailable) {
             return Some(format!(

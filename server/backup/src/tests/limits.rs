@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dynamo::operation::Address;
+use dynamo::{operation::Address, replica::OBJECT_BYTES_MAX, version::SIBLINGS_MAX};
 
 use super::{Silent, back_up, back_up_with, model::Model, repositories, restore};
 use crate::{
@@ -136,4 +136,20 @@ async fn a_live_holder_excludes_others_and_a_dead_one_is_waited_out() {
     dead.put(&dead.holder, "lease").await.unwrap();
     next.locked(lease, &Silent, async |lock| lock.check()).await.unwrap();
     assert!(next.list(LOCKS).await.unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn siblings_that_puts_cannot_recreate_leave_the_live_key_alone() {
+    let (cluster, [repository, _], half) = (filled(0, 3), repositories(), OBJECT_BYTES_MAX as usize / 2);
+    let keys = [(SIBLINGS_MAX, 1), (2, half), (SIBLINGS_MAX + 1, 1), (2, half + 1)];
+    for (address, (siblings, bytes)) in (0..).map(item).zip(keys) {
+        for _ in 0..siblings {
+            cluster.store(&address, &cluster.mint(&address, Some((vec![0; bytes].into(), 0)), true), cluster.all());
+        }
+    }
+    back_up(&cluster, &repository).await.unwrap();
+    assert_restores(&repository, &cluster).await;
+    let (live, selection) = (filled(4, 3), Selection { buckets: ["plain".to_owned()].into(), ..Selection::default() });
+    restore(&repository, "latest", &selection, &live).await.unwrap();
+    assert_eq!([0, 1, 2, 3].map(|number| live.contents()[&item(number).store_key].len()), [SIBLINGS_MAX, 2, 1, 1]);
 }
