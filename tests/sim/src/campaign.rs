@@ -144,6 +144,8 @@ impl Campaign {
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
                 && (changes_ring || !RING_BRANCHES.contains(&name))
+                // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
+                && !(has_autopilot && name == "losses_refused")
                 && (has_autopilot || !name.starts_with("autopilot_"))
                 && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
         };

@@ -110,6 +110,11 @@ fn no_seed_with_the_autopilot_breaks_an_invariant() {
 }
 
 #[test]
+fn the_autopilot_leaves_a_force_removal_after_overlapping_changes_to_an_operator() {
+    sound(Plan::new(3_901_011).with_autopilot());
+}
+
+#[test]
 fn the_autopilot_commits_nothing_without_a_fault_or_request() {
     for seed in 0..3 {
         let run = sound(Plan { faults: Faults::NONE, ..Plan::new(seed).with_autopilot() });

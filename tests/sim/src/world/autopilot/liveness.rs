@@ -1,10 +1,12 @@
 //! Once the faults have ended, the autopilot must serve every request that its policy allows, without an operator (I19).
 
+use std::collections::BTreeSet;
+
 use dynamo::{
     autopilot::Policy,
     departures::Departure,
     ident::NodeId,
-    layout::{Member, MemberState},
+    layout::{Member, MemberState, spans::CONFIGURATIONS_MAX},
 };
 
 use super::Piloting;
@@ -40,6 +42,9 @@ impl World {
             if !self.survives_without(self.plan.nodes) || !self.can_be_changed() {
                 break;
             }
+            if self.needs_force_removal() {
+                break;
+            }
             if self.now_us > began_us + SETTLE_MS * 1_000 {
                 let waits: Vec<&str> = self.piloting.tables.iter().map(|tables| tables.waits_for).collect();
                 self.oracle.broken(Invariant::I19, || format!("{owed}; nodes last waited for {waits:?}"));
@@ -49,6 +54,22 @@ impl World {
         }
         self.piloting = Piloting::default();
         self.run_for(PROPOSAL_TIMEOUT_MS);
+    }
+
+    /// Whether overlapping changes have used up the configurations of a dead node's partition. The planner then refuses
+    /// everything but a force-removal, which only an operator may commit.
+    fn needs_force_removal(&self) -> bool {
+        let newest = self.newest();
+        let is_dead = |owner| newest.member(owner).is_some_and(|member| self.nodes[number(member.id)].is_out);
+        let configurations = |partition: u32| {
+            let layouts = self.decided.range(newest.spans.of(partition).oldest..).map(|(_, layout)| layout);
+            let begun = layouts.map(|it| it.spans.of(partition >> (newest.partition_bits - it.partition_bits)).since);
+            begun.collect::<BTreeSet<u64>>().len()
+        };
+        let is_stuck =
+            |partition| newest.owners(partition).any(is_dead) && configurations(partition) >= CONFIGURATIONS_MAX;
+        self.piloting.tables.iter().any(|tables| tables.waits_for == "no_plan")
+            && (0..newest.partitions()).any(is_stuck)
     }
 
     /// A change that the autopilot has yet to commit.
