@@ -355,11 +355,13 @@ fn nothing_is_served_to_a_user_without_the_right() {
             continue;
         }
         let url = nodes.url(&path.replace("{bucket}", "b").replace("{key}", "k").replace("{node}", "n0"));
-        let url = url.replace("{user}", "root").replace("{token}", "00000000");
+        let url = url.replace("{group}", "g").replace("{user}", "root").replace("{token}", "00000000");
         for method in methods.as_object().unwrap().keys().filter(|method| *method != "parameters") {
             let method = method.to_uppercase();
             let url = if method == "DELETE" && path == "/v1/buckets/{bucket}" {
                 format!("{url}?confirm=b")
+            } else if path.contains("/touch/") {
+                format!("{url}?ttl=1m")
             } else {
                 url.clone()
             };
@@ -373,6 +375,7 @@ fn nothing_is_served_to_a_user_without_the_right() {
                 // Any user may check for properties that a bucket already has.
                 "/v1/buckets/{bucket}" => r#"{"conflict_rule": "strong"}"#,
                 "/v1/batch" => r#"{"op": "get", "bucket": "b", "key": "k"}"#,
+                path if path.contains("/touch/") || path.contains("/increment/") => "",
                 _ => "{}",
             };
             let mut request = vec!["--request", &method];

@@ -103,7 +103,7 @@ def test_a_killed_backup_resumes_and_a_killed_restore_keeps_clients_out(tmp_path
             node.wait()
         for line in ("kv get 0", "kv put key value", "kv scan"):
             assert "being restored" in command.run(f"{line} --timeout 2s", code=6)
-        command.run("status", code=12)
+        command.run("status --summary", code=12)
         assert "being restored" in command.run("backup create", tmp_path, code=8)
         assert "finish the interrupted" in command.run(f"backup restore --backup {earlier}", tmp_path, code=8)
         assert all(metric(node, "quorate_restoring") == 1 for node in new.nodes)
