@@ -74,7 +74,7 @@ backup:
   # Stop a run after this long, because one that hangs blocks all later ones.
   deadlineSeconds: 43200
   resources:
-    requests: { cpu: 250m, memory: 256Mi }
+    requests: { cpu: 250m, memory: 512Mi }
 
 # Needs the Prometheus Operator.
 serviceMonitor:
