@@ -145,7 +145,7 @@ impl Campaign {
             !RARE_BRANCHES.contains(&name)
                 && (changes_ring || !RING_BRANCHES.contains(&name))
                 // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
-                && !(has_autopilot && name == "losses_refused")
+                && (!has_autopilot || name != "losses_refused")
                 && (has_autopilot || !name.starts_with("autopilot_"))
                 && (self.total.sometimes.updates > 0 || !EXTENDED_BRANCHES.contains(&name))
         };
