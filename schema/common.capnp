@@ -50,6 +50,10 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # For how long the node held back this connection's latest writes, in milliseconds, because it has many in flight and
   # other clients wait. It takes at most two fifths of a call's `budgetMs` for that. A client that gives its next writes
   # twice this in addition lets the node slow it as far as is needed.
+  regionTerm @6 :UInt64;
+  # 0 unless the node's ring is a region. It rises whenever the regions or their roles change; see `RingReply.region`.
+  regionClosed @7 :Bool;
+  # The node's region serves no clients, because it is joining, leaving or removed.
 }
 
 enum Level @0xe9c81d30b6f2a745 {
@@ -70,7 +74,8 @@ struct Consistency @0xf2708e5da4c1b693 {
   # before the reply, so that no later read returns anything older (the level `atomic`). 254 in a strong bucket: the read
   # runs a round even if the owners agree, so that no earlier proposal can be chosen later (a settling read).
   w @2 :UInt8;
-  # Replicas on which a write must be durable before it is acknowledged.
+  # Replicas on which a write must be durable before it is acknowledged. 255 with the level `quorum`: a majority of the
+  # owners in every region (the level `each_quorum`).
   n @3 :UInt8;
   # Use only the first n owners of the preference list. At most the layout's N.
 }

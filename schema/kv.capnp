@@ -348,6 +348,10 @@ struct RingReply @0xa95c02f7b3e8d164 {
     delta @4 :RingDelta;
     # Only for callers that set `deltas`.
   }
+  region @5 :Text;
+  # The name of the node's region; empty if its ring is not linked to others.
+  linkedRings @6 :Data;
+  # The ids of the rings of all regions, 16 bytes each. Contexts and sessions are valid in all of them.
 }
 
 # ---- scanning

@@ -84,9 +84,16 @@ pub const R_ATOMIC: u8 = u8::MAX;
 /// proposal from before it can be chosen later. For watches.
 const R_SETTLING: u8 = u8::MAX - 1;
 
+/// As [`Consistency::w`], with the level `quorum`: the level `each_quorum`, a write that is on a majority of the owners in
+/// every region before the reply. Reads treat it as `quorum`.
+pub const W_EACH_QUORUM: u8 = u8::MAX;
+
 impl Consistency {
     /// The level `atomic`.
     pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: R_ATOMIC, w: 0, n: 0 };
+
+    /// The level `each_quorum`.
+    pub const EACH_QUORUM: Self = Self { level: Some(Level::Quorum), r: 0, w: W_EACH_QUORUM, n: 0 };
 
     /// A settling read of a strong key.
     #[doc(hidden)]
@@ -107,6 +114,18 @@ impl Consistency {
         if self.is_atomic() && level != Level::Quorum {
             self.r = 0;
         }
+        if self.is_each_quorum() && level != Level::Quorum {
+            self.w = 0;
+        }
+    }
+
+    pub fn is_each_quorum(&self) -> bool {
+        self.w == W_EACH_QUORUM
+    }
+
+    /// Changes the level to `each_quorum`.
+    pub fn set_each_quorum(&mut self) {
+        (self.level, self.w) = (Self::EACH_QUORUM.level, Self::EACH_QUORUM.w);
     }
 
     /// Changes the level to `atomic`.

@@ -44,7 +44,7 @@ impl<'d> Arrival<'d> {
             load: admission.load(),
             server_micros: u32::try_from(self.at.elapsed().as_micros()).unwrap_or(u32::MAX),
             disk_ms: self.driver.node.store.disk_wait_ms(),
-            paced_ms: 0,
+            ..ReplyHeader::default()
         }
     }
 

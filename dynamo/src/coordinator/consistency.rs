@@ -64,6 +64,9 @@ impl ResolvedConsistency {
         if bucket.conflict_rule == ConflictRule::Strong {
             return Self::strong(asked);
         }
+        if asked.is_each_quorum() {
+            return Self::resolve(&Consistency { level: Some(Level::Quorum), w: 0, n: 0, ..*asked }, bucket, replicas);
+        }
         let is_atomic = asked.is_atomic();
         let level = if is_atomic { Level::Quorum } else { asked.level.unwrap_or(bucket.level) };
         let n = if asked.n == 0 { replicas } else { asked.n };

@@ -35,6 +35,10 @@ pub struct ReplyHeader {
     pub disk_ms: u32,
     /// Milliseconds for which the node held back the connection's latest writes, for the sake of other clients.
     pub paced_ms: u32,
+    /// The term of the node's list of regions; 0 without one.
+    pub region_term: u64,
+    /// Whether the node's region refuses clients.
+    pub is_region_closed: bool,
 }
 
 impl RequestHeader {
@@ -67,6 +71,8 @@ impl ReplyHeader {
         header.set_server_micros(self.server_micros);
         header.set_disk_ms(self.disk_ms);
         header.set_paced_ms(self.paced_ms);
+        header.set_region_term(self.region_term);
+        header.set_region_closed(self.is_region_closed);
     }
 
     /// Reads a header; a null or malformed header has the default values.
@@ -80,6 +86,8 @@ impl ReplyHeader {
             server_micros: header.get_server_micros(),
             disk_ms: header.get_disk_ms(),
             paced_ms: header.get_paced_ms(),
+            region_term: header.get_region_term(),
+            is_region_closed: header.get_region_closed(),
         }
     }
 }

@@ -281,7 +281,7 @@ proptest! {
         let mut wire: schema::common_capnp::request_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(RequestHeader::decode(Ok(wire.into_reader())), Ok(header));
-        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms };
+        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, region_term: !epoch, is_region_closed: load > 99 };
         let mut wire: schema::common_capnp::reply_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(ReplyHeader::decode(Ok(wire.into_reader())), header);
