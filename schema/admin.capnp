@@ -69,6 +69,8 @@ interface Admin @0xb94f1c8e60d7a253 {
   # The state of the autopilot. Changes its policy or makes a request for nodes first (server/src/autopilot_report.rs).
   load @29 (request :JsonRequest) -> (reply :JsonReply);
   # Reports this node's operation counts and latencies over the last hour.
+  regions @30 (request :JsonRequest) -> (reply :JsonReply);
+  # Adds, removes or promotes a region, or reports on all of them.
 }
 
 struct JsonRequest @0xf2a85c1d709be463 {

@@ -39,6 +39,7 @@ enum Role @0xde50c19b84f7a362 {
   client @0;      # An application: uses `kv`.
   peer @1;        # Another node, for foreground work: uses `kv` (to forward requests) and `peer`.
   peerBulk @2;    # Another node, for background work.
+  region @3;      # A node of another region: uses `regions` only.
 }
 
 struct PeerIntroduction @0x86f9d3a0c5b7e241 {
@@ -92,6 +93,13 @@ struct HelloReply @0xc70d8fb16e3a9254 {
   process @13 :Data;
   # As in PeerIntroduction.
   versions @14 :Common.NodeVersions;
+  regions @15 :Regions;
+  # Only for peers and other regions.
+}
+
+interface Regions @0xd3a85f1c7b92e064 {
+  call @0 (request :Data) -> (response :Data);
+  # Replication between regions (dynamo/src/regions/message.rs).
 }
 
 struct Limits @0xb19c60d7f2e8a453 {

@@ -489,6 +489,12 @@ impl AccessTable {
         self.list_users();
     }
 
+    /// What applies in all regions: everything but the history of this ring.
+    #[must_use]
+    pub fn shared(&self) -> Self {
+        Self { commits: BTreeMap::new(), ..self.clone() }
+    }
+
     /// Creates the users and bucket limits of a backup, except those that exist here. They count as new changes, so no
     /// earlier removal hides them.
     pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {

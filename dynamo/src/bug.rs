@@ -333,6 +333,44 @@ bugs! {
     ReplacesLiveNode,
     /// The autopilot's timers keep running while it is paused, suspended or not the leader.
     TimerSurvivesPause,
+    /// Every write waits for the other regions.
+    LocalWriteAwaitsStream,
+    /// A write waits for a region whose queue is full.
+    FullQueueBlocks,
+    /// An import is skipped if its context is known, although a touch changes only the expiry.
+    SkipEqualContext,
+    /// The sum of a range between two levels of a tree omits a part of it.
+    UnalignedSumOmitsRange,
+    /// An import creates a new version.
+    ImportMints,
+    /// An imported record is streamed on.
+    ImportIsStreamed,
+    /// A pass between regions reads one owner instead of a majority.
+    PassAsksOneOwner,
+    /// A pass takes a range as empty when an owner reports a newer view.
+    PassSurvivesViewChange,
+    /// A new region serves clients before it has copied the data.
+    ActiveBeforePass,
+    /// A secondary region decides strong keys.
+    SecondaryDecides,
+    /// A coordinator ignores the terms that replicas report, so a promotion does not fence it.
+    PromoteBeforeFence,
+    /// A new primary region uses ballots below those of the old one.
+    PromoteKeepsBallotBase,
+    /// A write at `each_quorum` does not wait for a joining region.
+    EachQuorumSkipsJoining,
+    /// An audit does not drain the queues for other regions.
+    ReapIgnoresQueue,
+    /// A gateway accepts an import that was sent before an audit.
+    BatchHasNoMark,
+    /// An audit does not wait for the imports that a gateway is passing on.
+    ImportNotNoted,
+    /// A removed region may still send records.
+    RemovedRegionAccepted,
+    /// An expired value is stripped without asking the other regions, which may have extended it.
+    StripAsksOneRegion,
+    /// The limit of a record counts the owners of one region only.
+    FrameLimitOfOneRing,
 }
 
 /// Whether this failpoint is switched on.

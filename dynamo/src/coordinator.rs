@@ -25,6 +25,7 @@ use crate::{
     layout::{NodeIndex, View},
     operation::{Failure, Operation, Outcome, Receipt, Reply},
     quorum::ReplicaSet,
+    region_role::RegionRole,
     replica::{Minted, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
     tick::Tick,
@@ -46,6 +47,7 @@ mod lock_queue;
 mod proposal;
 mod quorum_read;
 mod reading;
+mod regions;
 mod registers;
 mod route;
 mod stage;
@@ -57,6 +59,7 @@ mod writing_back;
 pub use call::CallId;
 pub use deciding::replies::stale_stamp;
 pub use disks::is_disk_slower;
+pub use regions::{LocalWrite, RegionWork};
 
 use call::Calls;
 use context::{OperationState, Shared, Transition};
@@ -229,6 +232,8 @@ pub enum Effect {
     FetchLayout { epoch: u64 },
     /// Reply to the client. Every [`Input::Client`] has exactly one reply, at its deadline at the latest.
     Reply { request: RequestId, reply: Reply },
+    /// Pass to the replicator. Work with a request takes the place of that request's [`Effect::Reply`].
+    Regions(RegionWork),
 }
 
 /// Totals since the start, for monitoring and for tests that check that a case occurred.
@@ -364,6 +369,18 @@ impl Coordinator {
         self.shared.config.has_stamps = true;
     }
 
+    /// Must be called before the first input that follows a change of the node's list of regions.
+    pub fn set_region_role(&mut self, role: RegionRole) {
+        if mem::replace(&mut self.shared.role, role).term != role.term {
+            self.shared.registers.forget_leads();
+        }
+    }
+
+    /// Must be called before the answers that came with this term.
+    pub fn note_region_term(&mut self, term: u64) {
+        self.shared.reported_term = self.shared.reported_term.max(term);
+    }
+
     /// Installs a ring with newer layouts, or without old ones, in which this node has the index `me`. Operations in
     /// progress continue under their views; those that waited for a layout restart under newer ones.
     pub fn set_ring(&mut self, now: Tick, me: Option<NodeIndex>, ring: Arc<Ring>, effects: &mut Vec<Effect>) {
@@ -419,6 +436,11 @@ impl Coordinator {
 
     /// Starts an operation, or replies with an error at once.
     fn begin(&mut self, request: Request) {
+        if self.shared.is_decided_elsewhere(&request.operation) {
+            let Request { id, operation, deadline, .. } = request;
+            let work = RegionWork::Forward { request: id, operation: Box::new(operation), deadline };
+            return self.shared.effects.push(Effect::Regions(work));
+        }
         let (id, waiting) = (request.id, self.waiting());
         let entry = self.operations.vacant_entry();
         let slot = entry.key();

@@ -223,14 +223,20 @@ impl MerkleTree {
         }
     }
 
+    /// The range may lie between two levels of the tree, as the partitions of another region do.
     fn sum(&self, range: &TreePath) -> Option<TreeSum> {
-        match self.node(range) {
-            Some(node) => Some(node.total()),
-            None => {
-                let (parent, part) = range.parent()?;
-                Some(self.node(&parent)?.slot(part))
-            }
-        }
+        let Some(depth) = range.bits.checked_sub(self.path.bits + 1) else {
+            return self.node(range).map(Node::total);
+        };
+        let parent = TreePath::around(&range.first_key(), self.path.bits + depth / 8 * 8);
+        let node = self.node(&parent).filter(|_| parent.child(0).is_some())?;
+        let (first, last) = (parent.part_of(range.prefix), parent.part_of(range.last_key().first_bits()));
+        let last = if bug::is_on(Bug::UnalignedSumOmitsRange) { first + (last - first) / 2 } else { last };
+        let add = |one: TreeSum, other: TreeSum| TreeSum {
+            count: one.count + other.count,
+            sum: one.sum.wrapping_add(other.sum),
+        };
+        (first..=last).map(|part| node.slot(part)).reduce(add)
     }
 
     /// Changes the sums of all ranges that contain one, down to `bits`, without a log entry.

@@ -58,7 +58,7 @@ pub enum Request {
     /// [`Reply::Clock`].
     Clock,
     /// Join a new audit and abandon any other: [`Reply::Opened`]. The driver merges `departures` durably first.
-    Open { epoch: u64, departures: Departures },
+    Open { epoch: u64, region_term: u64, departures: Departures },
     /// Start the next step. Answered like [`Request::Poll`].
     Start { ticket: Ticket, step: Step },
     /// [`Reply::Working`] until the current step has ended, then its result.
@@ -148,6 +148,21 @@ pub enum Ask {
     Scan { view: View, after: Option<StoreKey>, filter: Filter },
     /// Strip local records of the values that have expired at `clock`: [`Reply::Records`], after the commit.
     Strip { view: View, clock: u64, store_keys: Vec<StoreKey> },
+    /// To all other regions ([`crate::regions::Replicator::answer_audit`]): [`Answer::Reply`].
+    Regions(RegionAsk),
+}
+
+/// Each variant names its reply, which holds for all other regions together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegionAsk {
+    /// Like [`Request::Confirm`], on every owner.
+    Confirm { records: Vec<(StoreKey, u128)> },
+    /// Like [`Request::Remove`], on every owner.
+    Remove { clock: u64, records: Vec<(StoreKey, u128)> },
+    /// Whether a majority has no value at `clock`, which it would after a touch: [`Reply::Records`].
+    Expired { clock: u64, store_keys: Vec<StoreKey> },
+    /// Run an [`Audit::barrier`]: [`Reply::Fenced`].
+    Barrier { salt: u64 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -75,6 +75,8 @@ pub trait Rows {
 pub enum WriteOperation {
     /// Merge a whole object from another replica.
     Merge { view: View, store_key: StoreKey, record: Bytes },
+    /// Merge a whole object from another region. The reply is the merged record if it has a new version, else `Stored`.
+    Import { view: View, store_key: StoreKey, record: Bytes },
     /// Vote on a proposal for the register of a strong bucket, given as a record ([`crate::version::register`]).
     Vote { view: View, store_key: StoreKey, record: Bytes },
     /// Mint a new version. This node coordinates the operation.
@@ -115,6 +117,7 @@ impl WriteOperation {
     pub fn store_key(&self) -> StoreKey {
         match self {
             Self::Merge { store_key, .. }
+            | Self::Import { store_key, .. }
             | Self::Vote { store_key, .. }
             | Self::Rebuild { store_key, .. }
             | Self::Reap { store_key, .. }

@@ -133,7 +133,9 @@ impl RoundRequest {
                 }
             },
             Self::LocalWrite { operation } => match operation {
-                WriteOperation::Merge { record, .. } | WriteOperation::Vote { record, .. } => weight(record.len()),
+                WriteOperation::Merge { record, .. }
+                | WriteOperation::Import { record, .. }
+                | WriteOperation::Vote { record, .. } => weight(record.len()),
                 WriteOperation::Rebuild { record, .. } => weight(record.as_ref().map_or(0, Bytes::len)),
                 WriteOperation::Move(MoveOperation::Drop { records_max, .. }) => u64::from(*records_max),
                 WriteOperation::Mint { .. }

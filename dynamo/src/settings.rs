@@ -68,6 +68,21 @@ impl Settings {
         self.entries.insert(name.into(), Entry { stamp, value: value.to_vec() });
     }
 
+    /// Writes an entry whose writers agree on a version. The highest one wins.
+    pub(crate) fn set_versioned(&mut self, name: &str, value: Vec<u8>, version: u64) {
+        let entry = Entry { stamp: Stamp { clock: version, node: NodeId(0) }, value };
+        if self.entries.get(name).is_none_or(|known| *known < entry) {
+            self.entries.insert(name.into(), entry);
+        }
+    }
+
+    /// The entries that apply in all regions: those of reaping.
+    #[must_use]
+    pub fn shared(&self) -> Self {
+        let entries = self.entries.iter().filter(|(name, _)| name.starts_with("reap."));
+        Self { entries: entries.map(|(name, entry)| (name.clone(), entry.clone())).collect(), ..Self::default() }
+    }
+
     /// Merges the table of another node.
     pub fn join(&mut self, other: &Self) {
         match bug::is_on(Bug::VersionMergesByClock) {

@@ -37,6 +37,8 @@ pub enum Feature {
     DataTypes,
     /// The autopilot: older nodes neither store its policy nor send the reports that it needs.
     Autopilot,
+    /// Regions: older nodes would neither stream their writes nor leave strong keys to the primary.
+    Regions,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -94,7 +96,8 @@ impl Feature {
             | Self::Reaping
             | Self::DataTypes
             | Self::Restores
-            | Self::Autopilot => ClusterVersion::SETTINGS,
+            | Self::Autopilot
+            | Self::Regions => ClusterVersion::SETTINGS,
         }
     }
 }
@@ -160,6 +163,7 @@ impl fmt::Display for Feature {
             Self::TokenOnlyUsers => "token-only users",
             Self::DataTypes => "counters, sets, maps, groups and touch",
             Self::Autopilot => "automatic ring changes",
+            Self::Regions => "regions",
         })
     }
 }

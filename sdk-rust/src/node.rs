@@ -319,6 +319,7 @@ impl Node {
             JsonMethod::Compact => call!(compact_request),
             JsonMethod::Autopilot => call!(autopilot_request),
             JsonMethod::Load => call!(load_request),
+            JsonMethod::Regions => call!(regions_request),
         }
     }
 

@@ -35,6 +35,7 @@ pub mod reap_report;
 mod reap_state;
 pub mod reap_warnings;
 mod reaper;
+pub mod region_report;
 pub mod release;
 mod rpc;
 pub mod signals;

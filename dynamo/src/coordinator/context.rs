@@ -21,6 +21,7 @@ use crate::{
     layout::{Layout, NodeIndex, View},
     operation::{Action, Operation, Outcome, Receipt, Reply},
     quorum::{ReplicaIndex, ReplicaSet},
+    region_role::RegionRole,
     replica::Write,
     ring::{LookupError, Ring},
     tick::Tick,
@@ -49,6 +50,9 @@ pub(super) struct Shared {
     pub(super) counters: Counters,
     pub(super) hedges: HedgeBudget,
     pub(super) registers: Registers,
+    pub(super) role: RegionRole,
+    /// The highest term of the regions that a replica has reported.
+    pub(super) reported_term: u64,
     /// The time of the current step.
     pub(super) now: Tick,
     /// What the current step asks of the driver; empty between steps.
@@ -68,6 +72,8 @@ pub(super) struct OperationState {
     pub(super) calls: Calls,
     pub(super) request: RequestId,
     pub(super) begun: Tick,
+    /// The term of the regions in which it began.
+    pub(super) term: u64,
     pub(super) deadline: Tick,
     pub(super) now_wall_ms: u64,
     pub(super) route: Route,
@@ -126,6 +132,8 @@ impl Shared {
             counters: Counters::default(),
             hedges: HedgeBudget::new(),
             registers: Registers::default(),
+            role: RegionRole::STANDALONE,
+            reported_term: 0,
             now: Tick(0),
             effects: Vec::new(),
             serial: 0,

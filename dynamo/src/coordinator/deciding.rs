@@ -97,6 +97,7 @@ impl Deciding {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Result<Self, Failure> {
+        state.check_term(shared)?;
         let quorums = state.route.majorities()?;
         let mut deciding = Self {
             phase: Phase::Queued,
@@ -168,6 +169,9 @@ impl Deciding {
     }
 
     pub(super) fn on_notice(&mut self, notice: Notice, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if let (Notice::Turn, Err(failure)) = (&notice, state.check_term(shared)) {
+            return self.abandon(failure, state, shared);
+        }
         match notice {
             Notice::Decided { decision, is_in_doubt, accepted } => {
                 self.place = None;
@@ -239,7 +243,7 @@ impl Deciding {
         self.highest = self.highest.max(self.current.ballot());
         (self.current, self.is_divided) = (Object::new(), false);
         let proposer = shared.registers.next_proposer(shared.config.proposer);
-        let least = Ballot::least(&state.route.view, state.now_wall_ms);
+        let least = Ballot::least(&state.route.view, state.now_wall_ms).above_base(shared.role.ballot_base);
         self.ballot = self.highest.max(least).next(proposer);
         let request = record::encode(&state.operation.address, &Object::prepare(self.ballot));
         self.ask_all(&Bytes::from(request), state, shared);
@@ -260,7 +264,11 @@ impl Deciding {
     fn round(&self, is_chosen: bool, state: &OperationState, shared: &Shared) -> Round {
         let (may_open_lanes, lanes_max) = (shared.config.has_stamps, shared.config.lanes_max);
         let rules = Rules { wall_ms: state.wall_ms(shared.now), may_open_lanes, lanes_max, is_chosen };
-        Round::new(&self.current, self.ballot, rules)
+        Round::new(
+            self.current.above_floor(shared.role.floor_clock).as_ref().unwrap_or(&self.current),
+            self.ballot,
+            rules,
+        )
     }
 
     fn ask_all(&mut self, record: &Bytes, state: &OperationState, shared: &mut Shared) {
@@ -349,6 +357,9 @@ impl Deciding {
     }
 
     fn conclude(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if let Err(failure) = state.check_term(shared) {
+            return self.abandon(failure, state, shared);
+        }
         let mut verdict = self.quorums.verdict(self.granted, self.failed);
         if self.phase == Phase::Accepting && bug::is_on(Bug::RegisterAcceptedByOne) && !self.granted.is_empty() {
             verdict = Verdict::Reached;
@@ -434,6 +445,9 @@ impl Deciding {
 
     /// A timer has run out before the deadline.
     pub(super) fn on_timer(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        if let Err(failure) = state.check_term(shared) {
+            return self.abandon(failure, state, shared);
+        }
         match self.phase {
             Phase::Waiting(due) if due <= shared.now => {
                 if bug::is_on(Bug::RegisterKeepsLostLead) {
@@ -463,6 +477,7 @@ impl Deciding {
     fn succeed(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let Some(Proposal { record, value, decisions }) = self.proposed.take() else { return Transition::Unmatched };
         let (store_key, next) = (state.operation.address.store_key, self.ballot.next(self.ballot.proposer));
+        shared.stream(state, &record);
         shared.registers.lead(store_key, Lead { view: state.route.view, next, record });
         let receipt = state.receipt(self.granted, self.quorums.need());
         shared.registers.resolve(store_key, decisions, Accepted { value, receipt });
@@ -484,6 +499,11 @@ impl Deciding {
         let outcome = replies::outcome(self.change.as_ref(), decided, value, state, shared);
         state.reply(outcome, receipt, shared);
         Transition::End
+    }
+
+    fn abandon(&mut self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        self.leave_queue(state, shared);
+        self.fail(Failure { maybe_applied: self.maybe_applied, ..failure }, state, shared)
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

@@ -205,11 +205,15 @@ impl Registers {
     pub(super) fn lead(&mut self, store_key: StoreKey, lead: Lead) {
         drop(self.remove(&store_key));
         if self.lead_bytes > LEAD_BYTES_MAX {
-            self.leads.clear();
-            self.lead_bytes = 0;
+            self.forget_leads();
         }
         self.lead_bytes += LEAD_BYTES + lead.record.len();
         self.leads.insert(store_key, lead);
+    }
+
+    pub(super) fn forget_leads(&mut self) {
+        self.leads.clear();
+        self.lead_bytes = 0;
     }
 
     /// Takes the lead on a register, if there is one under this view: the acceptors of another have promised nothing.

@@ -82,6 +82,7 @@ pub(super) fn begin(
         calls: shared.calls(slot),
         request: id,
         begun: shared.now,
+        term: shared.role.term,
         deadline: deadline.min(shared.now.after(shared.config.timeout_max_ms)),
         now_wall_ms,
         consistency,
@@ -109,6 +110,7 @@ fn check(request: &Request, waiting: usize, shared: &mut Shared) -> Result<(), F
         shared.counters.overloads += 1;
         return Err(failure::overloaded());
     }
+    shared.role.check_open()?;
     check_names(&request.operation.address)
 }
 

@@ -19,7 +19,7 @@ use crate::{
     hint::HintOperation,
     ident::NodeId,
     layout::View,
-    operation::{ErrorCode, Failure, Outcome},
+    operation::{ErrorCode, Failure, Outcome, Reply},
     quorum::{
         OPERATION_REPLICAS_MAX, Quorums, ReplicaIndex, ReplicaSet, Verdict,
         put::{WriteAnswer, WriteTally},
@@ -398,12 +398,13 @@ impl Writing {
             }
             None => Outcome::Failed(self.refusal(ErrorCode::Internal, state)),
         };
-        state.reply(outcome, receipt, shared);
+        state.acknowledge(Reply { outcome, receipt }, self.record.as_ref(), shared);
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {
         let mut receipt = state.receipt(self.tally.durable(), self.tally.quorums().need());
         receipt.durable = self.tally.durable().len();
+        self.record.iter().filter(|_| receipt.durable > 0).for_each(|record| shared.stream(state, record));
         state.reply(Outcome::Failed(failure), receipt, shared);
         Transition::End
     }

@@ -54,6 +54,9 @@ impl WritingBack {
         if quorums.verdict(holders, failed) == Verdict::Lost {
             return Err(writing_back.failure(state).lost());
         }
+        if state.writes() {
+            shared.stream(state, &record);
+        }
         let (view, store_key) = (state.route.view, state.operation.address.store_key);
         for replica in lacking.iter() {
             shared.counters.repairs += 1;

@@ -1,18 +1,19 @@
 //! The leader's side of an audit: it takes all nodes through the same steps, and gives up when any of them fails.
 
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec, vec::Vec};
 use core::mem;
 
 use super::{
-    Answer, Ask, Horizon, Mark, Next, Notes, Reply, Request, Scope, Step, Tally, Task, Ticket, participant::Phase,
-    participants, unavailable,
+    Answer, Ask, Horizon, Mark, Next, Notes, RegionAsk, Reply, Request, Scope, Step, Tally, Task, Ticket,
+    participant::Phase, participants, unavailable,
 };
 use crate::{
     bug::{self, Bug},
     departures::{Departure, Departures},
     ident::NodeId,
-    layout::{Layout, NodeIndex},
+    layout::{Layout, NodeIndex, PARTITION_BITS_MAX},
     operation::Failure,
+    region_role::RegionRole,
 };
 
 /// The first and the longest wait between two polls of a step.
@@ -49,6 +50,11 @@ pub struct Blocked {
 pub struct Audit {
     plan: AuditPlan,
     epoch: u64,
+    partition_bits: u8,
+    role: RegionRole,
+    is_barrier: bool,
+    /// Whether the other regions are running a barrier.
+    awaits_regions: bool,
     departures: Departures,
     nodes: Vec<(NodeIndex, NodeId)>,
     /// In the order of `nodes`; empty until the audit is open.
@@ -70,6 +76,10 @@ impl Audit {
         let nodes: Vec<_> = participants(layout, &departures).collect();
         Self {
             epoch: layout.epoch,
+            partition_bits: layout.partition_bits,
+            role: RegionRole::STANDALONE,
+            is_barrier: false,
+            awaits_regions: false,
             departures,
             pending: (0..nodes.len()).collect(),
             nodes,
@@ -85,14 +95,55 @@ impl Audit {
         }
     }
 
+    /// In the primary region, the audit covers all regions. Elsewhere it removes nothing.
+    #[must_use]
+    pub fn in_region(self, role: RegionRole) -> Self {
+        Self { role, ..self }
+    }
+
+    /// Makes it a secondary region's part in the primary's audit: it drains and fences although it removes nothing.
+    #[must_use]
+    pub fn barrier(self) -> Self {
+        Self { is_barrier: true, ..self }
+    }
+
+    /// What a completed audit has noted, for a ring with this number of partition bits.
+    pub fn notes(&self, bits: u8) -> Notes {
+        self.notes.rescaled(self.partition_bits, bits.min(PARTITION_BITS_MAX))
+    }
+
+    fn has_nothing(&self) -> bool {
+        self.phase == Phase::Sweep && self.tally.due == self.tally.differing && !self.is_barrier
+    }
+
+    /// Whether the other regions run a barrier after the current phase.
+    fn needs_regions(&self) -> bool {
+        let is_due = matches!(self.phase, Phase::Sweep | Phase::Fence) && !self.has_nothing() && !self.plan.is_dry_run;
+        is_due && self.role.is_linked && self.role.is_primary
+    }
+
+    fn start_following(&mut self) -> Next<Result<Tally, Blocked>> {
+        self.unsent = self.following();
+        (self.pending, self.poll_ms) = ((0..self.nodes.len()).collect(), POLL_MS_MIN);
+        match self.unsent {
+            None => Next::End(Ok(self.tally)),
+            Some(Step::Fence { .. }) => Next::Wait(self.plan.settle_ms),
+            Some(_) => self.ask(),
+        }
+    }
+
     fn ask(&mut self) -> Next<Result<Tally, Blocked>> {
+        if self.is_barrier && self.role.is_primary {
+            return Next::End(Err(unavailable("the regions are changing").into()));
+        }
         if self.pending.is_empty() {
-            let failure = unavailable("the ring has no node that can take part in an audit");
-            return Next::End(Err(Blocked { nodes: Vec::new(), failure: failure.into(), may_lock_out: None }));
+            return Next::End(Err(unavailable("the ring has no node that can take part in an audit").into()));
         }
         let step = self.unsent.take();
         let request = |at: usize| match (self.tickets.get(at), &step) {
-            (None, _) => Request::Open { epoch: self.epoch, departures: self.departures.clone() },
+            (None, _) => {
+                Request::Open { epoch: self.epoch, region_term: self.role.term, departures: self.departures.clone() }
+            }
             (Some(&ticket), Some(step)) => Request::Start { ticket, step: step.clone() },
             (Some(&ticket), None) => Request::Poll { ticket },
         };
@@ -141,10 +192,9 @@ impl Audit {
     /// The step after the current phase. An audit that has confirmed nothing goes straight to the release, which tells
     /// the nodes that reaping is not stalled.
     fn following(&mut self) -> Option<Step> {
-        let has_nothing = self.phase == Phase::Sweep && self.tally.due == self.tally.differing;
         let phase = match self.phase.following()? {
             _ if self.phase == Phase::Sweep && self.plan.is_dry_run => return None,
-            _ if has_nothing => Phase::Release,
+            _ if self.has_nothing() => Phase::Release,
             phase => phase,
         };
         let salt = self.plan.salt;
@@ -157,7 +207,7 @@ impl Audit {
             Phase::Begin => Step::Begin { salt },
             Phase::Drain => Step::Drain,
             Phase::Fence => Step::Fence { marks: self.marks.clone() },
-            Phase::Release => Step::Release { notes: mem::take(&mut self.notes) },
+            Phase::Release => Step::Release { notes: self.notes.clone() },
         })
     }
 }
@@ -165,9 +215,16 @@ impl Audit {
 impl Task for Audit {
     type Output = Result<Tally, Blocked>;
 
-    fn next(&mut self, answers: Vec<Answer>) -> Next<Self::Output> {
+    fn next(&mut self, mut answers: Vec<Answer>) -> Next<Self::Output> {
         if answers.is_empty() {
             return self.ask();
+        }
+        if mem::take(&mut self.awaits_regions) {
+            match answers.remove(0) {
+                Answer::Reply(Reply::Fenced(notes)) => self.notes.join(&notes),
+                other => return Next::End(Err(other.into_failure().into())),
+            }
+            return self.start_following();
         }
         let taken = if self.phase == Phase::Open { self.opened(answers) } else { self.answered(answers) };
         if let Err(blocked) = taken {
@@ -178,13 +235,17 @@ impl Task for Audit {
             self.poll_ms = (wait_ms + wait_ms / 2).min(POLL_MS_MAX);
             return Next::Wait(wait_ms);
         }
-        self.unsent = self.following();
-        (self.pending, self.poll_ms) = ((0..self.nodes.len()).collect(), POLL_MS_MIN);
-        match self.unsent {
-            None => Next::End(Ok(self.tally)),
-            Some(Step::Fence { .. }) => Next::Wait(self.plan.settle_ms),
-            Some(_) => self.ask(),
+        self.awaits_regions = self.needs_regions();
+        match self.awaits_regions {
+            true => Next::Ask(vec![Ask::Regions(RegionAsk::Barrier { salt: self.plan.salt })]),
+            false => self.start_following(),
         }
+    }
+}
+
+impl From<Failure> for Blocked {
+    fn from(failure: Failure) -> Self {
+        Self { nodes: Vec::new(), failure: failure.into(), may_lock_out: None }
     }
 }
 

@@ -24,8 +24,11 @@ impl Request {
         let mut writer = Writer(Vec::new());
         match self {
             Self::Clock => writer.u8(0),
-            Self::Open { epoch, departures } => {
-                writer.tagged(1, &[*epoch]);
+            Self::Open { epoch, region_term, departures } => {
+                match region_term {
+                    0 => writer.tagged(1, &[*epoch]),
+                    term => writer.tagged(6, &[*term, *epoch]),
+                }
                 let departures = departures.encode();
                 writer.count(departures.len());
                 writer.bytes(&departures);
@@ -52,9 +55,10 @@ impl Request {
         let mut reader = Reader(bytes);
         let request = match reader.u8()? {
             0 => Self::Clock,
-            1 => {
+            tag @ (1 | 6) => {
+                let region_term = if tag == 6 { reader.word()? } else { 0 };
                 let (epoch, length) = (reader.word()?, reader.count(1)?);
-                Self::Open { epoch, departures: Departures::decode(reader.take(length)?) }
+                Self::Open { epoch, region_term, departures: Departures::decode(reader.take(length)?) }
             }
             2 => Self::Start { ticket: reader.ticket()?, step: reader.step()? },
             3 => Self::Poll { ticket: reader.ticket()? },

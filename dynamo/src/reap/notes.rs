@@ -36,6 +36,13 @@ impl Notes {
         self.partitions.extend(&other.partitions);
     }
 
+    /// The same notes for a ring with another number of partition bits.
+    pub(super) fn rescaled(&self, from_bits: u8, to_bits: u8) -> Self {
+        let (up, down) = (to_bits.saturating_sub(from_bits), from_bits.saturating_sub(to_bits));
+        let parts = |partition: &u32| (partition >> down << up)..((partition >> down) + 1) << up;
+        Self { partitions: self.partitions.iter().flat_map(parts).collect(), ..self.clone() }
+    }
+
     pub fn covers(&self, partition: u32, store_key: &StoreKey) -> bool {
         let (word, bit) = self.position(store_key);
         self.partitions.contains(&partition) || self.words.get(&word).is_some_and(|bits| bits & bit != 0)

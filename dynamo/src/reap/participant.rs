@@ -12,6 +12,7 @@ use crate::{
     layout::{Layout, NodeIndex},
     operation::Failure,
     peer::PartitionStatus,
+    region_role::RegionRole,
 };
 
 #[derive(Debug)]
@@ -20,6 +21,7 @@ pub struct Participant {
     fence: Option<Fence>,
     tickets: u64,
     run: Option<Run>,
+    role: RegionRole,
 }
 
 /// The node at the time of a request.
@@ -42,7 +44,7 @@ pub enum Job {
     /// the operations that were submitted earlier are committed, and list the keys of all hints: [`JobResult::Noted`].
     NoteHints(Notes),
     /// Wait until the operations and maintenance tasks that are running have ended, and then until the calls that are
-    /// queued at that time were sent or dropped: [`JobResult::Drained`].
+    /// queued at that time were sent or dropped. Then drain the replicator: [`JobResult::Drained`].
     Drain,
     /// Wait until every write that was admitted before the fence is committed. Then stop noting hint operations, and
     /// return their keys: [`JobResult::Noted`].
@@ -91,7 +93,14 @@ struct Run {
 impl Participant {
     /// `process` must be higher at each start of the node.
     pub fn new(process: u64) -> Self {
-        Self { mark: Mark { process, count: 0 }, fence: None, tickets: 0, run: None }
+        Self { mark: Mark { process, count: 0 }, fence: None, tickets: 0, run: None, role: RegionRole::STANDALONE }
+    }
+
+    /// Must be called with the current role before each request. A new term ends the audit.
+    pub fn set_region_role(&mut self, role: RegionRole) {
+        if mem::replace(&mut self.role, role).term != role.term {
+            self.run = None;
+        }
     }
 
     /// The mark of the calls that leave this node's queues now.
@@ -115,7 +124,10 @@ impl Participant {
     }
 
     /// Answers [`super::Request::Open`].
-    pub fn open(&mut self, epoch: u64, node: &NodeState<'_>) -> Result<Reply, Failure> {
+    pub fn open(&mut self, epoch: u64, region_term: u64, node: &NodeState<'_>) -> Result<Reply, Failure> {
+        if region_term != self.role.term || self.role.is_changing {
+            return Err(unavailable("the regions are changing"));
+        }
         check_epoch(epoch, node.layout)?;
         self.tickets += 1;
         let ticket = Ticket { process: self.mark.process, number: self.tickets };
@@ -139,7 +151,9 @@ impl Participant {
             return Err(unavailable("the audit step is out of order; nothing was done"));
         }
         let job = match step {
-            Step::Sweep { scope, horizon, salt } => Job::Sweep(Sweep::new(node, scope, horizon, salt)),
+            Step::Sweep { scope, horizon, salt } => {
+                Job::Sweep(Sweep::new(node, scope, horizon, salt).in_region(self.role))
+            }
             Step::Begin { salt } => {
                 run.notes = former_partitions(node, salt)?;
                 Job::NoteHints(Notes::new(salt))

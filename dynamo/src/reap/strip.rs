@@ -8,7 +8,7 @@ use alloc::{collections::VecDeque, vec, vec::Vec};
 use core::mem;
 
 use super::{
-    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Purpose, Reply, Request, Scope, Tally, Task,
+    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Purpose, RegionAsk, Reply, Request, Scope, Tally, Task,
     participants, unavailable,
 };
 use crate::{
@@ -16,6 +16,7 @@ use crate::{
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::Failure,
+    region_role::RegionRole,
 };
 
 /// How many nodes are asked for the time, this one included: some will answer even if a zone is down.
@@ -33,6 +34,9 @@ pub struct Strip {
     after: Option<StoreKey>,
     /// The records that are being stripped.
     page: Vec<Candidate>,
+    /// Whether other regions may have extended a value, and whether they are being asked about the page.
+    is_linked: bool,
+    is_asking: bool,
     tally: Tally,
 }
 
@@ -52,8 +56,15 @@ impl Strip {
             views: node.rows.iter().filter(|row| !row.is_moved).map(|row| row.view).collect(),
             after: None,
             page: Vec::new(),
+            is_linked: false,
+            is_asking: false,
             tally: Tally::default(),
         }
+    }
+
+    #[must_use]
+    pub fn in_region(self, role: RegionRole) -> Self {
+        Self { is_linked: role.is_linked && !bug::is_on(Bug::StripAsksOneRegion), ..self }
     }
 
     /// The time that the nodes have agreed on, once they have.
@@ -77,17 +88,23 @@ impl Strip {
     /// Takes the answer to a scan or a write, and returns the write that follows.
     fn take(&mut self, answer: Answer, clock: u64) -> Result<Option<Ask>, Failure> {
         if let Answer::Page { candidates, next } = answer {
-            (self.page, self.after) = (candidates, next);
-            if let Some(&view) = self.views.front().filter(|_| !self.page.is_empty()) {
-                let store_keys = self.page.iter().map(|record| record.store_key).collect();
-                return Ok(Some(Ask::Strip { view, clock, store_keys }));
-            }
+            (self.page, self.after, self.is_asking) = (candidates, next, self.is_linked);
+        } else if mem::take(&mut self.is_asking) {
+            let mut verdicts = answer.into_records(self.page.len())?.into_iter();
+            self.page.retain(|_| verdicts.next() == Some(true));
         } else {
             let page = mem::take(&mut self.page);
             for (record, _) in page.iter().zip(answer.into_records(page.len())?).filter(|(_, is_done)| *is_done) {
                 self.tally.removed += 1;
                 self.tally.removed_bytes += record.bytes;
             }
+        }
+        if let Some(&view) = self.views.front().filter(|_| !self.page.is_empty()) {
+            let store_keys = self.page.iter().map(|record| record.store_key).collect();
+            return Ok(Some(match self.is_asking {
+                true => Ask::Regions(RegionAsk::Expired { clock, store_keys }),
+                false => Ask::Strip { view, clock, store_keys },
+            }));
         }
         if self.after.is_none() {
             self.views.pop_front();

@@ -4,12 +4,15 @@
 use alloc::{collections::VecDeque, vec, vec::Vec};
 use core::mem;
 
-use super::{Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Notes, Purpose, Request, Scope, Tally, Task};
+use super::{
+    Answer, Ask, Candidate, Filter, Horizon, Next, NodeState, Notes, Purpose, RegionAsk, Request, Scope, Tally, Task,
+};
 use crate::{
     bug::{self, Bug},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::Failure,
+    region_role::RegionRole,
 };
 
 /// Most records of one scan or request.
@@ -44,10 +47,13 @@ pub struct Swept {
     pub differing: Vec<u32>,
     clock: u64,
     batches: Vec<Batch>,
+    /// Whether other regions have the records too.
+    is_linked: bool,
 }
 
 #[derive(Debug)]
 pub struct Release {
+    is_linked: bool,
     clock: u64,
     notes: Notes,
     /// The current one first.
@@ -84,6 +90,13 @@ impl Sweep {
         let filter = Filter { scope, horizon, purpose: Purpose::Remove };
         let unconfirmed = Vec::new();
         Self { me: node.me, filter, partitions, after: None, unconfirmed, listed: 0, listed_max: LISTED_MAX, swept }
+    }
+
+    /// Only the primary region lists records, for all regions.
+    pub(super) fn in_region(mut self, role: RegionRole) -> Self {
+        self.partitions.retain(|_| role.is_primary);
+        self.swept.is_linked = role.is_linked;
+        self
     }
 
     /// The same with a lower limit of listed records.
@@ -129,7 +142,9 @@ impl Sweep {
         };
         let request = Request::Confirm { view: partition.view, records: named(&self.unconfirmed) };
         let others = partition.owners.iter().filter(|owner| Some(**owner) != self.me);
-        others.map(|&to| Ask::Node { to, request: request.clone() }).collect()
+        let regions =
+            self.swept.is_linked.then(|| Ask::Regions(RegionAsk::Confirm { records: named(&self.unconfirmed) }));
+        others.map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).collect()
     }
 }
 
@@ -169,7 +184,13 @@ impl Swept {
 
 impl Release {
     pub(super) fn new(swept: Swept, notes: Notes) -> Self {
-        Self { clock: swept.clock, notes, batches: swept.batches.into(), tally: Tally::default() }
+        Self {
+            is_linked: swept.is_linked,
+            clock: swept.clock,
+            notes,
+            batches: swept.batches.into(),
+            tally: Tally::default(),
+        }
     }
 
     /// Leaves in the first batch what is to be removed next: at least one record, and none that is noted.
@@ -217,10 +238,11 @@ impl Task for Release {
         {
             return Next::End(Err(failure));
         }
-        let clock = self.clock;
+        let (clock, is_linked) = (self.clock, self.is_linked);
         let Some(batch) = self.select() else { return Next::End(Ok(self.tally)) };
         let request = Request::Remove { view: batch.view, clock, records: named(&batch.records) };
-        Next::Ask(batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() }).collect())
+        let regions = is_linked.then(|| Ask::Regions(RegionAsk::Remove { clock, records: named(&batch.records) }));
+        Next::Ask(batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).collect())
     }
 }
 

@@ -31,7 +31,7 @@ fn ring_with_tombstones(count: u32) -> Ring {
 }
 
 fn open(ring: &mut Ring, node: usize) -> Ticket {
-    match ring.answer(node, Request::Open { epoch: 1, departures: Departures::default() }) {
+    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Departures::default() }) {
         Ok(Reply::Opened { ticket, .. }) => ticket,
         other => panic!("not opened: {other:?}"),
     }

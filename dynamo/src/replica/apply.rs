@@ -49,6 +49,7 @@ impl Replica {
     ) -> Result<ReplicaReply, R::Error> {
         let (view, store_key) = match &operation {
             WriteOperation::Merge { view, store_key, .. }
+            | WriteOperation::Import { view, store_key, .. }
             | WriteOperation::Vote { view, store_key, .. }
             | WriteOperation::Rebuild { view, store_key, .. }
             | WriteOperation::Reap { view, store_key, .. }
@@ -67,8 +68,9 @@ impl Replica {
         };
         match operation {
             WriteOperation::Merge { record, .. } | WriteOperation::Rebuild { record: Some(record), .. } => {
-                work.merge(stored, &record)
+                work.merge(stored, &record, false)
             }
+            WriteOperation::Import { record, .. } => work.merge(stored, &record, true),
             WriteOperation::Vote { record, .. } => work.vote(stored, &record),
             WriteOperation::Mint { address, write, .. } => work.mint(stored, &address, write),
             // The record is readable, so it needs no rebuilding, and the other owners have nothing to merge.
@@ -167,9 +169,10 @@ impl<R: Rows> Work<'_, R> {
         match operation {
             WriteOperation::Rebuild { view, record, .. } => return self.rebuild(view, record.as_ref()),
             WriteOperation::Merge { record, .. } if bug::is_on(Bug::CorruptOverwrittenByMerge) => {
-                return self.merge(None, record);
+                return self.merge(None, record, false);
             }
             WriteOperation::Merge { .. }
+            | WriteOperation::Import { .. }
             | WriteOperation::Vote { .. }
             | WriteOperation::Mint { .. }
             | WriteOperation::Reap { .. }

@@ -15,11 +15,16 @@ use crate::{
     layout::View,
     operation::{Address, ErrorCode, Failure},
     record::{self, Record, RecordError},
-    version::Object,
+    version::{Actor, Dot, Object, Version},
 };
 
 impl<R: Rows> Work<'_, R> {
-    pub(super) fn merge(mut self, stored: Option<StoredRecord>, bytes: &Bytes) -> Result<ReplicaReply, R::Error> {
+    pub(super) fn merge(
+        mut self,
+        stored: Option<StoredRecord>,
+        bytes: &Bytes,
+        is_import: bool,
+    ) -> Result<ReplicaReply, R::Error> {
         if stored.as_ref().is_some_and(|stored| stored.bytes == bytes) {
             return Ok(ReplicaReply::Stored);
         }
@@ -30,12 +35,26 @@ impl<R: Rows> Work<'_, R> {
         let before = stored.as_ref().map(Before::of);
         let mut object = stored.map_or_else(Object::new, |stored| stored.record.object);
         self.replica.actors.detect_lost_state(self.partition, &object.context, &incoming.context);
+        if is_import && bug::is_on(Bug::SkipEqualContext) && before.is_some() && object.context == incoming.context {
+            return Ok(ReplicaReply::Stored);
+        }
+        let is_new =
+            |version: &&Version| is_import && incoming.register.is_none() && !object.context.covers(version.dot);
+        let new = incoming.versions.iter().find(is_new);
         object.merge(&incoming);
+        if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
+            let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };
+            if !object.context.covers(dot) {
+                object.put(&object.seen(), Version { dot, ..version.clone() });
+            }
+        }
         if bug::is_on(Bug::ContextOfWholePartition) {
             self.replica.actors.last(self.partition).into_iter().for_each(|last| object.context.add(last));
         }
-        self.store(before, &object, Bytes::from(record::encode(&address, &object)))?;
-        Ok(ReplicaReply::Stored)
+        let merged = Bytes::from(record::encode(&address, &object));
+        let reply = new.map_or(ReplicaReply::Stored, |_| ReplicaReply::Record(merged.clone()));
+        self.store(before, &object, merged)?;
+        Ok(reply)
     }
 }
 

@@ -54,6 +54,14 @@ impl Ballot {
         Self { counter: Self::FIRST + views + wall_ms.min(Self::TIME_MAX - 1), proposer: 0 }
     }
 
+    /// The highest base of a primary region. With the highest epoch, it nearly fills a counter.
+    pub(crate) const BASE_MAX: u64 = (1 << (63 - Self::OF_VIEW)) - 1_024;
+
+    /// The same ballot so many epochs later.
+    pub(crate) fn above_base(self, base: u64) -> Self {
+        Self { counter: self.counter + (base.min(Self::BASE_MAX) << Self::OF_VIEW), ..self }
+    }
+
     /// The ballot of a value that was written before its bucket became strong: the last one has the highest, whichever
     /// replica has it.
     fn initial(version: &Version) -> Self {
@@ -207,6 +215,13 @@ impl Object {
         let (dot, clock) = (Dot { actor: REMOVED, seq: wall_ms }, hlc::clock_of(wall_ms));
         let version = Version { dot, op_id: OpId::NONE, clock, expires: 0, content: Content::Tombstone };
         Some(Self::register_of(Some(version), self.register.clone().unwrap_or_default()))
+    }
+
+    /// The same for a floor that the acceptors lack, because it is that of an earlier primary region.
+    pub(crate) fn above_floor(&self, clock: u64) -> Option<Self> {
+        let is_below = self.versions.iter().all(|version| version.dot.actor == REMOVED && version.clock <= clock);
+        let empty = (clock > 0 && is_below).then(|| Self::register_of(None, self.register.clone().unwrap_or_default()));
+        empty?.shown_above(&Floor { counter: 0, clock })
     }
 
     /// Votes on a proposal as an acceptor. `false` if it is refused; then nothing has changed.

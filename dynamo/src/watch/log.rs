@@ -118,6 +118,10 @@ impl LoggedWrite {
             (WriteOperation::Merge { store_key, record, .. }, ReplicaReply::Stored) => {
                 Some(Self::received(*store_key, record, true))
             }
+            // At any age, and merged: otherwise a late value from another region would be shown last.
+            (WriteOperation::Import { store_key, .. }, ReplicaReply::Record(merged)) => {
+                Some(Self { store_key: *store_key, record: merged.clone(), is_copy: false })
+            }
             (WriteOperation::Vote { store_key, record, .. }, ReplicaReply::Stored) => {
                 Some(Self::received(*store_key, record, false))
             }

@@ -26,6 +26,8 @@ pub enum Role {
     Peer,
     /// Another node, for background work.
     PeerBulk,
+    /// A node of another region.
+    Region,
 }
 
 /// What the caller says about itself.
@@ -112,6 +114,7 @@ impl HelloRequest {
             Role::Client => wire::Role::Client,
             Role::Peer => wire::Role::Peer,
             Role::PeerBulk => wire::Role::PeerBulk,
+            Role::Region => wire::Role::Region,
         });
         wire.set_credentials(&self.credentials);
         if let Some(peer) = &self.peer {
@@ -136,6 +139,7 @@ impl HelloRequest {
             Ok(wire::Role::Client) => Role::Client,
             Ok(wire::Role::Peer) => Role::Peer,
             Ok(wire::Role::PeerBulk) => Role::PeerBulk,
+            Ok(wire::Role::Region) => Role::Region,
             Err(unknown) => return Err(invalid("role", format_args!("{} is unknown to this node", unknown.0))),
         };
         let peer = match wire.has_peer() {

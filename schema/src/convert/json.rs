@@ -20,6 +20,7 @@ pub enum JsonMethod {
     Compact,
     Autopilot,
     Load,
+    Regions,
 }
 
 pub fn decode_json_request(wire: json_request::Reader<'_>) -> Result<bytes::Bytes, Failure> {

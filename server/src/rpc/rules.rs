@@ -77,6 +77,7 @@ pub(super) const ADMIN: Rules = &[
     ("importRecords", Rule::Operator),
     ("autopilot", Rule::Operator),
     ("load", Rule::User),
+    ("regions", Rule::Operator),
 ];
 
 /// The gate in front of an interface.

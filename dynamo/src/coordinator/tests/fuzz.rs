@@ -92,7 +92,8 @@ proptest! {
                     Effect::LocalWrite { call, .. } | Effect::LocalHint { call, .. } | Effect::Peer { call, .. } => {
                         calls.extend(call);
                     }
-                    Effect::FetchLayout { epoch } => prop_assert!(epoch > 4, "only unknown layouts are requested"),
+                    Effect::Regions(_) => prop_assert!(false, "the ring is not linked"),
+Effect::FetchLayout { epoch } => prop_assert!(epoch > 4, "only unknown layouts are requested"),
                     Effect::Reply { request, reply: Reply { receipt, .. } } => {
                         let answered: BTreeSet<_> = receipt.answered.iter().collect();
                         prop_assert_eq!(answered.len(), receipt.answered.len(), "no node counts twice");

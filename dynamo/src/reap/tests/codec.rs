@@ -50,7 +50,7 @@ fn every_request_is_decoded_whole_or_not_at_all() {
     ];
     let others = [
         Request::Clock,
-        Request::Open { epoch: 14, departures },
+        Request::Open { epoch: 14, region_term: 0, departures },
         Request::Poll { ticket: TICKET },
         Request::Confirm { view: VIEW, records: vec![(key(1), 15), (key(2), u128::MAX)] },
         Request::Remove { view: VIEW, clock: 16, records: vec![(key(3), 17)] },

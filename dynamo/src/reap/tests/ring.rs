@@ -138,6 +138,7 @@ impl Ring {
                 let next = candidates.get(self.page_records - 1).map(|last| last.store_key);
                 Answer::Page { candidates, next }
             }
+            Ask::Regions(_) => panic!("the ring is not linked"),
             Ask::Strip { clock, store_keys, .. } => {
                 for store_key in &store_keys {
                     let stored = self.nodes[at].records.get_mut(store_key).unwrap();
@@ -157,7 +158,7 @@ impl Ring {
         }
         match request {
             Request::Clock => Ok(Reply::Clock(node.host.wall_ms)),
-            Request::Open { epoch, .. } => node.participant.open(epoch, &node.host.state()),
+            Request::Open { epoch, region_term, .. } => node.participant.open(epoch, region_term, &node.host.state()),
             Request::Start { ticket, step } => {
                 let job = node.participant.start(ticket, step, &node.host.state())?;
                 let result = self.work(at, job);

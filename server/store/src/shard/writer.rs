@@ -248,6 +248,7 @@ fn writes_of(operation: &WriteOperation) -> u64 {
         WriteOperation::Move(MoveOperation::Drop { records_max, .. }) => u64::from((*records_max).min(DELETIONS_MAX)),
         WriteOperation::Move(_)
         | WriteOperation::Merge { .. }
+        | WriteOperation::Import { .. }
         | WriteOperation::Vote { .. }
         | WriteOperation::Mint { .. }
         | WriteOperation::Rebuild { .. }
@@ -276,7 +277,7 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
                 write.update.is_some() && Update::decode(bytes).is_some_and(|update| update.only_removes())
             }
         },
-        (Pressure::Soft, WriteOperation::Merge { .. }) => true,
+        (Pressure::Soft, WriteOperation::Merge { .. } | WriteOperation::Import { .. }) => true,
         // A value that is there already must be accepted again before it can be read, if only some owners have it.
         (Pressure::Soft, WriteOperation::Vote { store_key, record, .. }) => record::decode(store_key, record)
             .is_ok_and(|Record { object, .. }| object.live().all(|version| version.dot != object.ballot().dot())),
@@ -285,7 +286,10 @@ fn is_admitted(pressure: Pressure, operation: &WriteOperation) -> bool {
             record::summary(store_key, record).is_ok_and(|summary| summary.live == 0)
         }
         // A delete, also of a counter, set or map. The copy of a partial removal can't be told from that of an addition.
-        (Pressure::Hard, WriteOperation::Merge { store_key, record, .. }) => record::decode(store_key, record)
+        (
+            Pressure::Hard,
+            WriteOperation::Merge { store_key, record, .. } | WriteOperation::Import { store_key, record, .. },
+        ) => record::decode(store_key, record)
             .is_ok_and(|Record { object, .. }| object.live().all(|version| version.is_emptied())),
     }
 }

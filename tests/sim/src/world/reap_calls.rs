@@ -164,7 +164,9 @@ impl World {
     pub(super) fn serve_reap(&mut self, node: usize, call: ReapCall, request: Request) {
         let reply = match request {
             Request::Clock => Ok(Reply::Clock(self.read_clock(node))),
-            Request::Open { epoch, .. } => self.with_state(node, |participant, state| participant.open(epoch, state)),
+            Request::Open { epoch, region_term, .. } => {
+                self.with_state(node, |participant, state| participant.open(epoch, region_term, state))
+            }
             Request::Start { ticket, step } => {
                 self.trace.line(self.now_us, || format!("n{node} starts {step:?}"));
                 self.with_state(node, |participant, state| participant.start(ticket, step, state)).map(|job| {

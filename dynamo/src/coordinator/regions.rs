@@ -1,0 +1,80 @@
+//! The coordinator's part in replication between regions ([`crate::regions`]).
+//!
+//! Replicas report their term with every answer. A strong operation, or a write at `each_quorum`, succeeds only if no
+//! replica has reported a later term than the one in which it began. A pass gives its term to a majority before it reads
+//! them, so it sees every such operation that succeeds in an earlier term.
+
+use alloc::boxed::Box;
+
+use bytes::Bytes;
+
+use super::{
+    Effect, RequestId,
+    context::{OperationState, Shared},
+};
+use crate::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    operation::{ErrorCode, Failure, Operation, Outcome, Reply},
+    tick::Tick,
+};
+
+/// Work for the node's [`Replicator`](crate::regions::Replicator). The driver sends the replies that result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RegionWork {
+    Stream { store_key: StoreKey, record: Bytes },
+    Replicate { request: RequestId, write: Box<LocalWrite>, deadline: Tick },
+    Forward { request: RequestId, operation: Box<Operation>, deadline: Tick },
+}
+
+/// A write that is durable in this region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalWrite {
+    pub store_key: StoreKey,
+    pub record: Bytes,
+    pub reply: Reply,
+    /// Always set, except by failpoints.
+    pub is_each_quorum: bool,
+}
+
+impl Shared {
+    /// Whether the primary region has to execute an operation.
+    pub(super) fn is_decided_elsewhere(&self, operation: &Operation) -> bool {
+        let is_strong = |name| self.layout().is_strong(name);
+        !self.role.decides && self.role.is_open && str::from_utf8(&operation.address.bucket).is_ok_and(is_strong)
+    }
+
+    pub(super) fn stream(&mut self, state: &OperationState, record: &Bytes) {
+        if self.role.is_linked {
+            let (store_key, record) = (state.operation.address.store_key, record.clone());
+            self.effects.push(Effect::Regions(RegionWork::Stream { store_key, record }));
+        }
+    }
+}
+
+impl OperationState {
+    pub(super) fn check_term(&self, shared: &Shared) -> Result<(), Failure> {
+        let reported = if bug::is_on(Bug::PromoteBeforeFence) { 0 } else { shared.reported_term };
+        if self.term >= shared.role.term.max(reported) {
+            return Ok(());
+        }
+        Err(Failure::new(ErrorCode::Unavailable, "the regions changed during the operation; try again"))
+    }
+
+    /// Acknowledges a write, at once or when the other regions have its record.
+    pub(super) fn acknowledge(&mut self, mut reply: Reply, record: Option<&Bytes>, shared: &mut Shared) {
+        let is_each_quorum = self.operation.consistency.is_each_quorum();
+        let waits = is_each_quorum || bug::is_on(Bug::LocalWriteAwaitsStream) || bug::is_on(Bug::FullQueueBlocks);
+        if is_each_quorum && let Err(failure) = self.check_term(shared) {
+            reply.outcome = Outcome::Failed(failure.after_another());
+        } else if let Some(record) = record.filter(|_| waits && shared.role.is_linked).cloned() {
+            self.is_answered = true;
+            let write =
+                Box::new(LocalWrite { store_key: self.operation.address.store_key, record, reply, is_each_quorum });
+            let work = RegionWork::Replicate { request: self.request, write, deadline: self.deadline };
+            return shared.effects.push(Effect::Regions(work));
+        }
+        record.into_iter().for_each(|record| shared.stream(self, record));
+        self.reply(reply.outcome, reply.receipt, shared);
+    }
+}

@@ -1,0 +1,41 @@
+//! What the list of regions means for the coordinators and audits of one ring. [`crate::regions`] derives it.
+
+use crate::operation::{ErrorCode, Failure};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RegionRole {
+    /// Rises whenever the regions or their roles change; 0 for a ring that was never linked.
+    pub term: u64,
+    /// Whether there are other regions.
+    pub is_linked: bool,
+    /// Whether the region serves clients.
+    pub is_open: bool,
+    pub is_primary: bool,
+    /// Whether it decides strong keys. The primary does, except during a handover.
+    pub decides: bool,
+    /// Whether a region is being added, removed or promoted.
+    pub is_changing: bool,
+    /// Added to the epochs in ballots, so that they exceed those of every earlier primary.
+    pub ballot_base: u64,
+    /// The highest clock of the strong keys that earlier primaries have reaped.
+    pub floor_clock: u64,
+}
+
+impl RegionRole {
+    pub const STANDALONE: Self = Self {
+        term: 0,
+        is_linked: false,
+        is_open: true,
+        is_primary: true,
+        decides: true,
+        is_changing: false,
+        ballot_base: 0,
+        floor_clock: 0,
+    };
+
+    pub fn check_open(&self) -> Result<(), Failure> {
+        let message = "this region is joining, leaving or removed, and serves no clients; nothing was done. Use \
+                       another region, or see `quorate region status`";
+        if self.is_open { Ok(()) } else { Err(Failure::new(ErrorCode::Unavailable, message)) }
+    }
+}

@@ -1,0 +1,358 @@
+//! Adding, removing and promoting regions. A command only decides a list with the first phase. The primary's leader
+//! decides each further one when the regions report that the work is done, so a change survives any restart.
+
+use alloc::{
+    format,
+    rc::Rc,
+    string::{String, ToString},
+    vec,
+    vec::Vec,
+};
+
+use super::{
+    Change, Host, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, Replicator, Report, Request, RingInfo,
+    codec::variants, consensus::conflict, invalid, unavailable,
+};
+use crate::{
+    bug::{self, Bug},
+    ident::is_bucket_name,
+    operation::{ErrorCode, Failure},
+    version::register::Ballot,
+};
+
+/// How often the leader checks a change. During a promotion, strong operations wait for it.
+const POLL_MS: u64 = 25;
+
+/// The list is updated when a ring's epoch has risen by this much.
+const EPOCH_DRIFT_MAX: u64 = 64;
+
+/// How many epochs a lost primary may have had beyond the one in the list.
+const LOST_EPOCHS: u64 = 1_024;
+
+const ENDPOINTS_MAX: usize = 64;
+
+/// How often a command is planned again because the leader has changed the list first.
+const CONFLICTS_MAX: usize = 3;
+
+/// Every command may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Links an empty ring. For an existing region, replaces its endpoints and cancels its removal. The first command
+    /// also names the ring that receives it.
+    Add { name: String, endpoints: Vec<String>, own_name: Option<String>, own_endpoints: Vec<String> },
+    /// Removes a region after the others have copied its data.
+    Remove { name: String },
+    /// Removes regions at once. If the primary is among them, the region that receives the command takes over.
+    ForceRemove { names: Vec<String> },
+    /// Naming the current primary cancels a promotion.
+    Promote { name: String },
+}
+
+variants!(Command {
+    0 Add { name, endpoints, own_name, own_endpoints }, 1 Remove { name }, 2 ForceRemove { names }, 3 Promote { name },
+});
+
+/// The state of the current phase.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// How much of its passes is done, in thousandths.
+    pub permille: u32,
+    /// What else it waits for.
+    pub obstacle: Option<String>,
+}
+
+type Reports = [(RegionId, Result<Report, Failure>)];
+
+impl<H: Host> Replicator<H> {
+    /// Starts a change. Any node of any region takes commands.
+    pub async fn command(self: &Rc<Self>, command: Command) -> Result<(), Failure> {
+        for _ in 0..CONFLICTS_MAX {
+            match self.try_command(&command).await {
+                Err(failure) if failure.code == ErrorCode::Conflict => {}
+                result => return result,
+            }
+        }
+        Err(conflict())
+    }
+
+    async fn try_command(self: &Rc<Self>, command: &Command) -> Result<(), Failure> {
+        let known = match (self.host.membership(), command) {
+            (None, Command::Add { own_name, own_endpoints, .. }) => self.founding(own_name, own_endpoints).await?,
+            _ => Membership::clone(&*self.membership()?),
+        };
+        let list = &known.list;
+        if list.region(known.me).is_none() {
+            return Err(invalid("this region was removed; send the command to another one"));
+        }
+        let lost = match command {
+            Command::ForceRemove { names } => names.iter().map(|name| Ok(list.named(name)?.id)).collect(),
+            _ => Ok::<Vec<_>, Failure>(Vec::new()),
+        }?;
+        if lost.contains(&list.primary) {
+            return self.replace_primary(&known, &lost).await;
+        }
+        if known.me != list.primary {
+            return self.ask_region(list.primary, Request::Command(command.clone())).await.map(drop);
+        }
+        let next = match command {
+            Command::Add { name, endpoints, .. } => Some(self.adding(list, name, endpoints).await?),
+            Command::ForceRemove { .. } => Some(without(list, &lost)),
+            Command::Remove { name } => removing(list, list.named(name)?.id)?,
+            Command::Promote { name } => promoting(list, list.named(name)?.id)?,
+        };
+        let Some(next) = next else { return Ok(()) };
+        // A change that could not finish must not begin: it would close a region or block other changes.
+        if let Some(Change { region, phase: Phase::Draining | Phase::Preparing }) = next.change
+            && next.change != list.change
+        {
+            let report = Report::of(self.ask_region(region, Request::Survey).await?)?;
+            if next.phase(region) == Some(Phase::Draining) {
+                check_present(list.name(region), &report)?;
+            }
+        }
+        self.decide(&known, next).await
+    }
+
+    /// The list before the first one, which is never stored: this ring alone.
+    async fn founding(self: &Rc<Self>, name: &Option<String>, endpoints: &[String]) -> Result<Membership, Failure> {
+        let Report { ring, term: 0, .. } = self.survey_ring().await else { return Err(conflict()) };
+        let name = name.as_ref().ok_or_else(|| invalid("this cluster needs a region name too: pass --this-region"))?;
+        let me = RegionId(1);
+        let regions = vec![Region { id: me, ring, ..described(name, endpoints)? }];
+        let (lineage, change) = (self.host.random(), None);
+        let list =
+            RegionList { lineage, version: 1, term: 1, regions, primary: me, change, ballot_base: 0, floor_clock: 0 };
+        Ok(Membership { me, list })
+    }
+
+    async fn adding(
+        self: &Rc<Self>,
+        list: &RegionList,
+        name: &str,
+        endpoints: &[String],
+    ) -> Result<RegionList, Failure> {
+        let mut region = described(name, endpoints)?;
+        let report = Report::of(self.ask_ring(&region, Request::Survey).await?)?;
+        let same = list.regions.iter().position(|known| known.ring.id == report.ring.id);
+        if let Some(at) = same.filter(|at| list.regions[*at].name.eq_ignore_ascii_case(name) && list.version > 1) {
+            let mut next = match list.phase(list.regions[at].id) {
+                Some(Phase::Draining | Phase::Leaving) => list.with_change(None),
+                _ => RegionList { version: list.version + 1, ..list.clone() },
+            };
+            next.regions[at].endpoints = region.endpoints;
+            return Ok(next);
+        }
+        check_idle(list)?;
+        let owners: usize = list.regions.iter().map(|known| usize::from(known.ring.replicas)).sum();
+        let problem = match same {
+            Some(at) => format!("the cluster at these endpoints is region {}", list.regions[at].name),
+            None if list.named(name).is_ok() => format!("another cluster is named {name} already"),
+            None if report.term > 0 => "that cluster is or was a region; start its nodes on empty directories".into(),
+            None if report.records > 0 => "a new region must be empty, but that cluster has data".into(),
+            None if report.has_users => "a new region gets its users from the others, but that cluster has some".into(),
+            None if owners + usize::from(report.ring.replicas) > OWNERS_MAX => {
+                format!("all regions together may have at most {OWNERS_MAX} replicas of a key")
+            }
+            None => {
+                check_present(name, &report)?;
+                (region.id, region.ring) = (RegionId(list.version + 1), report.ring);
+                let mut next = list.with_change(Some(Change { region: region.id, phase: Phase::Joining }));
+                next.regions.push(region);
+                return Ok(next);
+            }
+        };
+        Err(invalid(problem))
+    }
+
+    /// The first remaining region decides, so that two regions can't both take over.
+    async fn replace_primary(self: &Rc<Self>, known: &Membership, lost: &[RegionId]) -> Result<(), Failure> {
+        let Membership { me, list } = known;
+        if lost.contains(me) || list.phase(*me) == Some(Phase::Joining) {
+            return Err(invalid("send the command to the active region that is to become the primary"));
+        }
+        let mut next = without(list, lost);
+        next.regions.retain(|region| list.phase(region.id) != Some(Phase::Joining));
+        let asked: Vec<RegionId> = next.regions.iter().map(|region| region.id).chain([list.primary]).collect();
+        for (id, report) in self.survey(&asked).await {
+            match (next.regions.iter_mut().find(|region| region.id == id), report) {
+                (Some(region), report) => region.ring = report?.ring,
+                (None, Ok(_)) => {
+                    let name = list.name(id);
+                    return Err(invalid(format!(
+                        "the primary region {name} still responds; promote another region first, or stop all nodes of {name}"
+                    )));
+                }
+                (None, Err(_)) => {}
+            }
+        }
+        if self.membership()?.list != *list {
+            return Err(conflict());
+        }
+        // Above every version that the lost primary may have decided, and distinct for each deciding region.
+        let arbiter = next.regions[0].id;
+        let rank = list.regions.iter().position(|region| region.id == arbiter).unwrap_or(0) as u64;
+        next.version = ((list.version >> 40) + 1) << 40 | rank << 32;
+        (next.term, next.primary) = (next.version, *me);
+        next.change = Some(Change { region: *me, phase: Phase::Recovering });
+        let lost_epochs = lost.iter().filter_map(|id| list.region(*id)).map(|region| region.ring.epoch + LOST_EPOCHS);
+        next.ballot_base += if bug::is_on(Bug::PromoteKeepsBallotBase) { 0 } else { lost_epochs.sum() };
+        self.ask_region(arbiter, Request::TakeOver(next)).await.map(drop)
+    }
+
+    pub(super) async fn take_over(self: &Rc<Self>, next: RegionList) -> Result<(), Failure> {
+        self.propose(self.membership()?.me, &RingInfo::of(self.host.ring().newest()).acceptors, next).await
+    }
+
+    /// On the primary's leader, advances changes and keeps this ring's entry current, forever.
+    pub(super) async fn lead(self: Rc<Self>) {
+        let (mut term, mut poll_ms) = (0, POLL_MS);
+        loop {
+            self.changed.until(|| self.host.membership().is_some_and(|known| known.me == known.list.primary)).await;
+            if let Some(known) = self.host.membership().filter(|_| self.is_leader()) {
+                // Both are tried again, and `region status` shows what a change waits for.
+                let _ = self.advance(&known).await;
+                let _ = self.refresh_ring(known.me, RingInfo::of(self.host.ring().newest())).await;
+            }
+            let is_new = core::mem::replace(&mut term, self.term()) != self.term();
+            poll_ms = if is_new { POLL_MS } else { (poll_ms + POLL_MS).min(self.config.tick_ms) };
+            self.pause(poll_ms).await;
+        }
+    }
+
+    /// In the primary, updates a region's entry after its ring has changed.
+    pub(super) async fn refresh_ring(self: &Rc<Self>, id: RegionId, ring: RingInfo) -> Result<(), Failure> {
+        let known = self.membership()?;
+        let mut next = RegionList { version: known.list.version + 1, ..known.list.clone() };
+        let Some(region) = next.regions.iter_mut().find(|region| region.id == id) else { return Ok(()) };
+        let is_current = ring.epoch < region.ring.epoch + EPOCH_DRIFT_MAX
+            && RingInfo { epoch: region.ring.epoch, ..ring.clone() } == region.ring;
+        if known.me != known.list.primary || ring.epoch <= region.ring.epoch || is_current {
+            return Ok(());
+        }
+        region.ring = ring;
+        self.decide(&known, next).await
+    }
+
+    async fn advance(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
+        let list = &known.list;
+        let Some(Change { region, phase }) = list.change else { return Ok(()) };
+        let is_asked = |id: &RegionId| (*id == region) != (phase == Phase::Leaving);
+        let asked: Vec<RegionId> = list.regions.iter().map(|region| region.id).filter(is_asked).collect();
+        let mut reports = Vec::new();
+        // The last operations of a draining region may leave hints on nodes that have already reported.
+        for _ in 0..if phase == Phase::Draining { 2 } else { 1 } {
+            reports = self.survey(&asked).await;
+            let is_skipped = phase == Phase::Joining && bug::is_on(Bug::ActiveBeforePass);
+            if self.progress(list, &reports) != (Progress { permille: 1_000, obstacle: None }) && !is_skipped {
+                return Ok(());
+            }
+        }
+        let next = match phase {
+            Phase::Joining => list.with_change(None),
+            Phase::Draining => list.with_change(Some(Change { region, phase: Phase::Leaving })),
+            Phase::Leaving => without(list, &[region]),
+            Phase::Preparing => list.with_change(Some(Change { region, phase: Phase::Promoting })),
+            Phase::Promoting | Phase::Recovering => promoted(list, region, reports.remove(0).1?),
+        };
+        self.decide(known, next).await
+    }
+
+    /// Judges the current phase by the reports of the regions that work on it.
+    pub fn progress(&self, list: &RegionList, reports: &Reports) -> Progress {
+        let Some(Change { region, phase }) = list.change else { return Progress::default() };
+        let (mut shares, mut obstacles) = (Vec::new(), Vec::new());
+        let primary = reports.iter().find(|(id, _)| *id == list.primary).and_then(|(_, it)| it.as_ref().ok()?.shared);
+        for (sink, report) in reports.iter().filter(|(id, _)| (*id == region) != (phase == Phase::Leaving)) {
+            let name = list.name(*sink);
+            let Some(report) = report.as_ref().ok().filter(|report| report.term == list.term) else {
+                shares.push(0);
+                obstacles.extend(report.as_ref().err().map(|failure| failure.message.to_string()));
+                continue;
+            };
+            for source in list.regions.iter().filter(|source| list.awaits(source.id, *sink)) {
+                let link = report.link(source.id).cloned().unwrap_or_default();
+                let share = link.passed_permille();
+                shares.push(share);
+                obstacles.extend(link.error.filter(|_| share < 1_000));
+            }
+            match phase {
+                Phase::Joining | Phase::Preparing | Phase::Promoting
+                    if report.shared != Some(primary.unwrap_or_else(|| self.shared_hashes())) =>
+                {
+                    obstacles.extend(report.link(list.primary).and_then(|link| link.error.clone()));
+                    obstacles.push(format!("{name} is copying users and bucket properties"));
+                }
+                Phase::Draining if !report.is_drained => {
+                    shares.push(0);
+                    obstacles
+                        .extend(report.absent.first().map(|node| format!("node {node} in {name} does not respond")));
+                    obstacles.push(format!("{name} is delivering hints or moving partitions"));
+                }
+                _ => {}
+            }
+        }
+        let permille = shares.iter().sum::<u32>().checked_div(shares.len() as u32).unwrap_or(1_000);
+        Progress { permille, obstacle: obstacles.into_iter().next() }
+    }
+}
+
+fn removing(list: &RegionList, region: RegionId) -> Result<Option<RegionList>, Failure> {
+    match list.phase(region) {
+        _ if region == list.primary => Err(invalid("that is the primary region; promote another one first")),
+        Some(Phase::Joining) => Ok(Some(without(list, &[region]))),
+        Some(Phase::Draining | Phase::Leaving) => Ok(None),
+        _ => check_idle(list).map(|()| Some(list.with_change(Some(Change { region, phase: Phase::Draining })))),
+    }
+}
+
+fn promoting(list: &RegionList, region: RegionId) -> Result<Option<RegionList>, Failure> {
+    let promotion = list.change.filter(|change| matches!(change.phase, Phase::Preparing | Phase::Promoting));
+    let epoch = list.region(list.primary).map_or(0, |primary| primary.ring.epoch);
+    match promotion {
+        Some(change) if change.region == region => Ok(None),
+        _ if region == list.primary => Ok(promotion.map(|_| list.with_change(None))),
+        // The other half of the range is kept for replacing lost primaries.
+        _ if list.ballot_base + epoch > Ballot::BASE_MAX / 2 => {
+            Err(invalid("the ballots of strong keys have no room for another promotion"))
+        }
+        _ => check_idle(list).map(|()| Some(list.with_change(Some(Change { region, phase: Phase::Preparing })))),
+    }
+}
+
+/// The list in which a region decides, given the report of its passes.
+fn promoted(list: &RegionList, primary: RegionId, report: Report) -> RegionList {
+    let mut next = RegionList { primary, ..list.with_change(None) };
+    let passes = report.links.iter().filter(|link| list.awaits(link.region, primary));
+    if !bug::is_on(Bug::PromoteKeepsBallotBase) {
+        next.ballot_base += passes.clone().map(|link| link.epoch).max().unwrap_or(0) + 1;
+    }
+    next.floor_clock = passes.map(|link| link.floor_clock).fold(list.floor_clock, u64::max);
+    next.regions.iter_mut().filter(|region| region.id == primary).for_each(|region| region.ring = report.ring.clone());
+    next
+}
+
+fn without(list: &RegionList, regions: &[RegionId]) -> RegionList {
+    let mut next = list.with_change(list.change.filter(|change| !regions.contains(&change.region)));
+    next.regions.retain(|region| !regions.contains(&region.id));
+    next
+}
+
+fn described(name: &str, endpoints: &[String]) -> Result<Region, Failure> {
+    if !is_bucket_name(name.as_bytes()) {
+        return Err(invalid("a region's name must be 1 to 64 bytes from [A-Za-z0-9._-]"));
+    }
+    if endpoints.len() > ENDPOINTS_MAX || endpoints.iter().any(|endpoint| endpoint.len() > usize::from(u8::MAX)) {
+        return Err(invalid(format!("a region may have {ENDPOINTS_MAX} endpoints of up to 255 bytes")));
+    }
+    Ok(Region { name: name.into(), endpoints: endpoints.to_vec(), ..Region::default() })
+}
+
+fn check_idle(list: &RegionList) -> Result<(), Failure> {
+    let Some(change) = list.change else { return Ok(()) };
+    Err(invalid(format!("a change of region {} is still in progress", list.name(change.region))))
+}
+
+fn check_present(name: &str, report: &Report) -> Result<(), Failure> {
+    let Some(node) = report.absent.first() else { return Ok(()) };
+    Err(unavailable(format!("this needs every node of {name}, but {node} does not respond; nothing was changed")))
+}

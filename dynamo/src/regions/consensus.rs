@@ -1,0 +1,137 @@
+//! Decides each version of the list by single-decree Paxos among the acceptors that the previous version names. They are
+//! nodes of the primary region, so a change needs no majority of the regions.
+
+use alloc::{rc::Rc, vec::Vec};
+
+use super::{
+    Codec, Host, Membership, RegionId, RegionList, Replicator, Reply, Request, codec::structure, message::Ballot,
+    tasks::Pending, unavailable,
+};
+use crate::{
+    ident::NodeId,
+    layout::{MemberState, NodeIndex},
+    operation::{ErrorCode, Failure},
+    quorum::majority,
+};
+
+const ROUNDS_MAX: u64 = 5;
+
+/// The longest random pause after the first round that another proposer has preempted.
+const BACKOFF_MS: u64 = 50;
+
+/// An acceptor's state for one version.
+#[derive(Debug, Default)]
+struct Vote {
+    version: u64,
+    promised: Ballot,
+    accepted: Option<(Ballot, RegionList)>,
+}
+
+structure!(Vote { version, promised, accepted });
+
+impl<H: Host> Replicator<H> {
+    pub(super) fn vote(&self, version: u64, ballot: Ballot, value: Option<RegionList>) -> Result<Reply, Failure> {
+        let decided = self.decided_version();
+        if version <= decided {
+            return Err(conflict());
+        }
+        let stored = self.host.votes()?;
+        let votes = if stored.is_empty() { Some(Vec::new()) } else { Vec::<Vote>::decode(&stored) };
+        let mut votes = votes.ok_or_else(|| Failure::new(ErrorCode::Corrupt, "the votes on regions are damaged"))?;
+        votes.retain(|vote| vote.version > decided);
+        let mut vote = votes.extract_if(.., |vote| vote.version == version).next().unwrap_or_default();
+        if ballot >= vote.promised {
+            vote = Vote { version, promised: ballot, accepted: value.map(|list| (ballot, list)).or(vote.accepted) };
+        }
+        let reply = Reply::Voted { promised: vote.promised, accepted: vote.accepted.clone() };
+        votes.push(vote);
+        self.host.save_votes(&votes.encode()).map(|()| reply)
+    }
+
+    fn decided_version(&self) -> u64 {
+        self.host.membership().map_or(0, |known| known.list.version)
+    }
+
+    /// Proposes the list that follows `known`, in the primary region.
+    pub(super) async fn decide(self: &Rc<Self>, known: &Membership, next: RegionList) -> Result<(), Failure> {
+        let primary = known.list.region(known.me).filter(|_| known.me == known.list.primary).ok_or_else(conflict)?;
+        self.propose(known.me, &primary.ring.acceptors, next).await
+    }
+
+    /// Adopts and announces the list that is decided for this version. Fails if that is another one.
+    pub(super) async fn propose(
+        self: &Rc<Self>,
+        me: RegionId,
+        ids: &[NodeId],
+        next: RegionList,
+    ) -> Result<(), Failure> {
+        let ((acceptors, need), version) = (self.acceptors(ids), next.version);
+        let (mut round, mut maybe_applied) = (0, false);
+        for attempt in 1..=ROUNDS_MAX {
+            round += 1;
+            let ballot = (round, self.host.random());
+            if let Some(accepted) = self.collect((&acceptors, need), (version, ballot, None), &mut round).await {
+                let list = accepted.into_iter().max_by_key(|it| it.0).map_or_else(|| next.clone(), |it| it.1);
+                maybe_applied |= list == next;
+                if self.collect((&acceptors, need), (version, ballot, Some(&list)), &mut round).await.is_some() {
+                    self.announce(Membership { me, list }).map_err(Failure::after_another)?;
+                }
+            }
+            match self.host.membership() {
+                Some(known) if known.list == next => return Ok(()),
+                Some(known) if known.list.version >= version => return Err(conflict()),
+                Some(_) | None => self.host.sleep(self.host.random() % (attempt * BACKOFF_MS)).await,
+            }
+        }
+        let message = "a majority of the primary region's acceptors did not respond; see `quorate status` there";
+        Err(Failure { maybe_applied, ..unavailable(message) })
+    }
+
+    /// The acceptors that are still members, and how many must agree. If none is left, the ring's own take their place.
+    fn acceptors(&self, ids: &[NodeId]) -> (Vec<NodeIndex>, usize) {
+        let ring = self.host.ring();
+        let layout = ring.newest();
+        let is_present = |node: &NodeIndex| {
+            layout.member(*node).is_some_and(|it| matches!(it.state, MemberState::Active | MemberState::Leaving))
+        };
+        let present: Vec<NodeIndex> = ids.iter().filter_map(|id| layout.index_of(*id)).filter(is_present).collect();
+        match present.len() {
+            0 => (layout.electors.clone(), majority(layout.electors.len(), 0)),
+            count => (present, majority(count, ids.len() - count)),
+        }
+    }
+
+    /// Runs one phase, and raises `round` to the highest that it sees. Returns what a majority has accepted, if one agrees.
+    async fn collect(
+        self: &Rc<Self>,
+        (acceptors, mut need): (&[NodeIndex], usize),
+        (version, ballot, value): (u64, Ballot, Option<&RegionList>),
+        round: &mut u64,
+    ) -> Option<Vec<(Ballot, RegionList)>> {
+        let ask = |node: &NodeIndex| self.ask_node(*node, Request::Vote { version, ballot, value: value.cloned() });
+        let (mut calls, mut values) = (Pending::new(acceptors.iter().map(ask)), Vec::new());
+        while need > 0 {
+            if let Ok(Reply::Voted { promised, accepted }) = calls.next().await? {
+                *round = promised.0.max(*round);
+                if promised != ballot {
+                    return None;
+                }
+                need -= 1;
+                values.extend(accepted);
+            }
+        }
+        Some(values)
+    }
+
+    /// A node that misses the announcement gets the list with its next call.
+    fn announce(self: &Rc<Self>, decided: Membership) -> Result<(), Failure> {
+        self.adopt(&decided)?;
+        let (this, regions): (_, Vec<_>) = (Rc::clone(self), decided.list.regions.iter().map(|it| it.id).collect());
+        self.spawn(async move { drop(this.survey(&regions).await) });
+        Ok(())
+    }
+}
+
+pub(super) fn conflict() -> Failure {
+    Failure::new(ErrorCode::Conflict, "the regions were changed concurrently; see `quorate region status`")
+}

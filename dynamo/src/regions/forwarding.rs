@@ -1,0 +1,178 @@
+//! The only client operations that wait for another region: those on strong keys, and writes at `each_quorum`.
+
+use alloc::{format, rc::Rc, vec, vec::Vec};
+
+use super::{
+    Answer, Host, Link, Phase, Query, Replicator, Reply, Request,
+    message::Budget,
+    tasks::{join_all, race},
+    unavailable, unexpected,
+};
+use crate::{
+    bug::{self, Bug},
+    condition::SUM_BYTES_MAX,
+    coordinator::LocalWrite,
+    operation::{self, Action, ErrorCode, Failure, Operation, Outcome, Receipt},
+    tick::Tick,
+};
+
+/// The pause before strong operations are forwarded again, or check again whether a handover has ended.
+const RETRY_MS: u64 = 20;
+
+impl<H: Host> Replicator<H> {
+    /// Has the primary region execute operations on strong keys. During a handover they wait.
+    pub async fn forward(self: &Rc<Self>, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply> {
+        let mut budget = Budget::default();
+        let batches = operations.chunk_by(|_, next| {
+            let value_bytes = if let Action::Put { value, .. } = &next.action { value.len() } else { 0 };
+            budget.take(size_of::<Operation>() + next.address.key.len() + value_bytes) || {
+                budget = Budget::default();
+                false
+            }
+        });
+        let mut replies = join_all(batches.map(|batch| self.forward_batch(batch, deadline))).await.concat();
+        // Node indexes and epochs of another ring would mislead the client.
+        for reply in &mut replies {
+            (reply.receipt.answered, reply.receipt.epoch) = (Vec::new(), self.host.ring().epoch());
+            if let Outcome::Failed(failure) = &mut reply.outcome {
+                failure.owners.clear();
+                if matches!(failure.code, ErrorCode::StaleView | ErrorCode::ShuttingDown | ErrorCode::WrongCluster) {
+                    (failure.code, failure.retryable) = (ErrorCode::Unavailable, true);
+                }
+            }
+        }
+        replies
+    }
+
+    async fn forward_batch(self: &Rc<Self>, operations: &[Operation], deadline: Tick) -> Vec<operation::Reply> {
+        let failure = loop {
+            let failure = match self.forward_once(operations, deadline).await {
+                Ok(Reply::Executed(replies)) if replies.len() == operations.len() => return replies,
+                Ok(_) => unexpected().after_another(),
+                Err(failure) => failure,
+            };
+            if failure.maybe_applied || self.host.now().after(2 * RETRY_MS) >= deadline {
+                break failure;
+            }
+            self.host.sleep(RETRY_MS).await;
+        };
+        let message = format!("strong keys are decided in the primary region: {}", failure.message);
+        let reply = |operation: &Operation| {
+            let maybe_applied = failure.maybe_applied && !matches!(operation.action, Action::Get { .. });
+            refusal(Failure { maybe_applied, ..unavailable(message.clone()) })
+        };
+        operations.iter().map(reply).collect()
+    }
+
+    async fn forward_once(self: &Rc<Self>, operations: &[Operation], deadline: Tick) -> Result<Reply, Failure> {
+        let primary = self.membership()?.list.decider().ok_or_else(handover)?;
+        let mut budget_ms = deadline.since(self.host.now());
+        if let Ok(link) = self.link(primary) {
+            if let Some(error) = &*link.error.borrow() {
+                return Err(unavailable(format!("{error}; nothing was done")));
+            }
+            budget_ms -= link.round_trip_ms.get().min(budget_ms / 2);
+        }
+        let request = Request::Execute { operations: operations.to_vec(), budget_ms };
+        self.before(deadline, self.ask_region(primary, request)).await
+    }
+
+    /// Executes the operations that another region has forwarded.
+    pub(super) async fn execute(&self, operations: Vec<Operation>, budget_ms: u64) -> Result<Reply, Failure> {
+        if !self.membership()?.role().decides {
+            return Err(handover());
+        }
+        let ring = self.host.ring();
+        let is_strong = |it: &Operation| str::from_utf8(&it.address.bucket).is_ok_and(|it| ring.newest().is_strong(it));
+        let strong = operations.iter().filter(|operation| is_strong(operation)).cloned().collect();
+        let mut replies = self.host.execute(strong, self.host.now().after(budget_ms)).await.into_iter();
+        let mut budget = Budget::default();
+        let reply = |operation: &Operation| {
+            if !is_strong(operation) {
+                let message = "the bucket is not strong in the primary region yet; nothing was done. If this lasts, \
+                               repeat the command that made it strong";
+                return refusal(unavailable(message));
+            }
+            let reply = replies.next().unwrap_or_else(|| refusal(unavailable("the node has stopped").after_another()));
+            let Outcome::Found { siblings, .. } = &reply.outcome else { return reply };
+            let bytes = siblings.iter().map(|sibling| sibling.value.len()).sum();
+            if bytes <= SUM_BYTES_MAX || budget.take(bytes) {
+                return reply;
+            }
+            let message = "the batch's values do not fit in one response; request this one in a smaller batch";
+            refusal(Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, message) })
+        };
+        Ok(Reply::Executed(operations.iter().map(reply).collect()))
+    }
+
+    /// Completes writes at `each_quorum` that are durable in this region. From this call on they count as in flight.
+    pub fn replicate(
+        self: &Rc<Self>,
+        mut writes: Vec<LocalWrite>,
+        deadline: Tick,
+    ) -> impl Future<Output = Vec<operation::Reply>> + use<H> {
+        let (this, guard) = (Rc::clone(self), self.in_flight.begin());
+        async move {
+            let (known, mut links) = (this.host.membership(), this.links());
+            if bug::is_on(Bug::EachQuorumSkipsJoining) {
+                links
+                    .retain(|link| known.as_ref().is_some_and(|it| it.list.phase(link.region) != Some(Phase::Joining)));
+            }
+            for failures in join_all(links.iter().map(|link| this.replicate_to(link, &writes, deadline))).await {
+                for (at, failure) in failures {
+                    let message = format!(
+                        "the write is durable in this region, but not in all others ({}); it will reach them later",
+                        failure.message
+                    );
+                    writes[at].reply.outcome = Outcome::Failed(Failure { maybe_applied: true, ..unavailable(message) });
+                }
+            }
+            drop(guard);
+            writes.into_iter().map(|write| write.reply).collect()
+        }
+    }
+
+    /// Returns the positions of the writes that the region has not confirmed.
+    async fn replicate_to(
+        self: &Rc<Self>,
+        link: &Link,
+        writes: &[LocalWrite],
+        deadline: Tick,
+    ) -> Vec<(usize, Failure)> {
+        if bug::is_on(Bug::FullQueueBlocks) && writes.iter().all(|it| link.queue.borrow().has_room(it.record.len())) {
+            writes.iter().for_each(|write| self.enqueue(link, write.store_key, Some(write.record.clone())));
+            if writes.iter().all(|write| !write.is_each_quorum) {
+                return Vec::new();
+            }
+        }
+        let imports: Vec<Query> = writes.iter().map(|it| Query::Import(it.store_key, it.record.clone())).collect();
+        let answers = match self.before(deadline, self.query(link.region, &imports, false)).await {
+            Ok(result) => result.answers,
+            Err(failure) => vec![Answer::Failed(failure); writes.len()],
+        };
+        if self.host.membership().is_some_and(|known| known.list.region(link.region).is_none()) {
+            return Vec::new();
+        }
+        let failed = answers.into_iter().enumerate().filter(|(_, answer)| *answer != Answer::Flag(true));
+        let failures: Vec<_> = failed.map(|(at, answer)| (at, answer.into_failure())).collect();
+        // Not queued: a drain may have passed the queue while these were in flight.
+        failures.iter().for_each(|(at, _)| self.mark_dirty(link, &writes[*at].store_key));
+        failures
+    }
+
+    async fn before<T>(&self, deadline: Tick, call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let timeout = async {
+            self.host.sleep(deadline.since(self.host.now())).await;
+            Err(unavailable("another region did not respond in time").after_another())
+        };
+        race(call, timeout).await
+    }
+}
+
+fn handover() -> Failure {
+    unavailable("a region is being promoted; nothing was done. See `quorate region status`")
+}
+
+fn refusal(failure: Failure) -> operation::Reply {
+    operation::Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
+}

@@ -1,0 +1,261 @@
+//! Executes queries on the owners in this ring, so that another region needs neither its layout nor routes to its nodes.
+//!
+//! Like an operation at `quorum`, a query needs a majority of every active configuration under one view, and starts again
+//! if an owner has a newer one. It uses no fallbacks, mints nothing, and is never streamed on.
+
+use alloc::{collections::BTreeMap, format, rc::Rc, vec, vec::Vec};
+
+use super::{
+    Answer, Host, Query, RegionId, Replicator, Reply, Request,
+    message::Budget,
+    queue::merge_records,
+    tasks::{Guard, Pending},
+    unavailable, unexpected,
+};
+use crate::{
+    bug::{self, Bug},
+    layout::{NodeIndex, View},
+    merkle::UNREADABLE,
+    operation::Failure,
+    peer::TreeSum,
+    quorum::{CONFIGURATIONS_MAX, majority},
+    ring::Ring,
+};
+
+/// As many attempts as a coordinator makes.
+const ATTEMPTS_MAX: usize = 2 * CONFIGURATIONS_MAX;
+
+/// The answers to some queries, in their order.
+#[derive(Debug, Default)]
+pub(super) struct Answers {
+    pub(super) answers: Vec<Answer>,
+    pub(super) epoch: u64,
+    pub(super) floor_clock: u64,
+}
+
+/// One attempt at one query.
+struct Tally {
+    view: View,
+    /// The owners of each active configuration, and how many more of them must answer.
+    quorums: Vec<(Vec<NodeIndex>, usize)>,
+    merged: Option<Answer>,
+    failure: Option<Failure>,
+}
+
+impl<H: Host> Replicator<H> {
+    /// Executes queries in a region, in as many calls as their size and that of the answers require.
+    pub(super) async fn query(
+        self: &Rc<Self>,
+        region: RegionId,
+        queries: &[Query],
+        needs_all: bool,
+    ) -> Result<Answers, Failure> {
+        let mut all = Answers::default();
+        while all.answers.len() < queries.len() {
+            let part = self.query_first(region, &queries[all.answers.len()..], needs_all).await?;
+            all.answers.extend(part.answers);
+            (all.epoch, all.floor_clock) = (all.epoch.max(part.epoch), all.floor_clock.max(part.floor_clock));
+        }
+        Ok(all)
+    }
+
+    /// Executes the first queries, at least one, in a single call.
+    pub(super) async fn query_first(
+        self: &Rc<Self>,
+        region: RegionId,
+        queries: &[Query],
+        needs_all: bool,
+    ) -> Result<Answers, Failure> {
+        let mut budget = Budget::default();
+        let queries: Vec<Query> = queries.iter().take_while(|query| budget.take(query.bytes())).cloned().collect();
+        let count = queries.len();
+        match self.ask_region(region, Request::Records { queries, needs_all }).await? {
+            Reply::Answers { mut answers, epoch, floor_clock } if answers.len() == count => {
+                answers.truncate(answers.iter().position(|answer| *answer == Answer::Deferred).unwrap_or(count));
+                if answers.is_empty() { Err(unexpected()) } else { Ok(Answers { answers, epoch, floor_clock }) }
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    pub(super) async fn ask_owners(self: &Rc<Self>, queries: Vec<Query>, needs_all: bool) -> Result<Reply, Failure> {
+        let imports = queries.iter().any(Query::is_import);
+        let guard = (imports && !bug::is_on(Bug::ImportNotNoted)).then(|| self.in_flight.begin());
+        let _write = imports.then(|| self.host.begin_write());
+        let mut result = Answers { answers: vec![Answer::Deferred; queries.len()], ..Answers::default() };
+        let mut open: Vec<usize> = (0..queries.len()).collect();
+        for _ in 0..ATTEMPTS_MAX {
+            if !open.is_empty() {
+                self.attempt(&queries, &open, needs_all, &mut result, guard.clone()).await;
+                open.retain(|at| matches!(result.answers[*at], Answer::Stale(_)));
+            }
+        }
+        let Answers { mut answers, epoch, floor_clock } = result;
+        open.into_iter().for_each(|at| answers[at] = Answer::Failed(unavailable("the ring keeps changing")));
+        let mut budget = Budget::default();
+        answers.iter_mut().filter(|answer| !budget.take(answer.bytes())).for_each(|answer| *answer = Answer::Deferred);
+        for query in queries.into_iter().filter(|_| bug::is_on(Bug::ImportIsStreamed)) {
+            if let Query::Import(store_key, record) = query {
+                self.stream(store_key, Some(record));
+            }
+        }
+        Ok(Reply::Answers { answers, epoch, floor_clock })
+    }
+
+    /// Answers the `open` queries. Those that have to start again get [`Answer::Stale`].
+    async fn attempt(
+        self: &Rc<Self>,
+        queries: &[Query],
+        open: &[usize],
+        needs_all: bool,
+        result: &mut Answers,
+        guard: Option<Rc<Guard>>,
+    ) {
+        let ring = self.host.ring();
+        let (mut tallies, mut by_owner) = (BTreeMap::new(), BTreeMap::<NodeIndex, Vec<usize>>::new());
+        for &at in open {
+            match self.begin_tally(&ring, &queries[at], needs_all) {
+                Ok(tally) => {
+                    tally.owners(|node| self.is_up(node)).for_each(|node| by_owner.entry(node).or_default().push(at));
+                    tallies.insert(at, tally);
+                }
+                Err(answer) => result.answers[at] = answer,
+            }
+        }
+        let mut calls = Pending::new(by_owner.into_iter().map(|(node, places)| {
+            let queries = places.iter().map(|at| (tallies[at].view, queries[*at].clone())).collect();
+            let (this, request) = (Rc::clone(self), Request::Replica { sender: self.host.sender(), queries });
+            async move { (node, places, this.ask_node(node, request).await) }
+        }));
+        while !tallies.is_empty()
+            && let Some((node, places, reply)) = calls.next().await
+        {
+            let answers = match reply {
+                Ok(Reply::Answers { answers, epoch, floor_clock }) => {
+                    (result.epoch, result.floor_clock) = (result.epoch.max(epoch), result.floor_clock.max(floor_clock));
+                    answers
+                }
+                other => vec![Answer::Failed(other.err().unwrap_or_else(unexpected)); places.len()],
+            };
+            for (at, answer) in places.into_iter().zip(answers) {
+                let Some(answer) = tallies.get_mut(&at).and_then(|tally| tally.count(node, answer)) else { continue };
+                let Some(Tally { view, .. }) = tallies.remove(&at) else { continue };
+                result.answers[at] = self.conclude(&ring, view, &queries[at], answer);
+            }
+        }
+        for (at, Tally { failure, .. }) in tallies {
+            let why = failure.map_or("they are down".into(), |failure| failure.message);
+            result.answers[at] = Answer::Failed(unavailable(format!("too few owners answered ({why})")));
+        }
+        // The remaining owners still get their copies.
+        self.spawn(async move {
+            while calls.next().await.is_some() {}
+            drop(guard);
+        });
+    }
+
+    fn begin_tally(&self, ring: &Ring, query: &Query, needs_all: bool) -> Result<Tally, Answer> {
+        let (layout, id) = (ring.newest(), query.key().id());
+        if matches!(query, Query::Sum(range) | Query::Keys(range) if range.bits < layout.partition_bits) {
+            return Err(Answer::Split);
+        }
+        let (epoch, views) = &mut *self.views.borrow_mut();
+        if core::mem::replace(epoch, layout.epoch) != layout.epoch {
+            views.clear();
+        }
+        let partition = layout.partition(&id);
+        let view = views.get(&partition).copied().unwrap_or_else(|| layout.view(partition));
+        let Some(configurations) = ring.configurations(&id, &view) else { return Err(self.behind(view.hi)) };
+        let quorums = configurations.into_iter().map(|mut configuration| {
+            let all = configuration.owners.len();
+            configuration.owners.retain(|node| !ring.is_force_removed(*node));
+            let present = configuration.owners.len();
+            let need = match needs_all {
+                true => present,
+                false if !query.is_import() && bug::is_on(Bug::PassAsksOneOwner) => 1,
+                false => majority(present, all - present),
+            };
+            (configuration.owners, need)
+        });
+        Ok(Tally { view, quorums: quorums.collect(), merged: None, failure: None })
+    }
+
+    fn conclude(&self, ring: &Ring, view: View, query: &Query, answer: Answer) -> Answer {
+        match (query, answer) {
+            (Query::Sum(_), Answer::Stale(_)) if bug::is_on(Bug::PassSurvivesViewChange) => {
+                Answer::Sum { sum: TreeSum::default(), is_agreed: true }
+            }
+            (_, Answer::Stale(newer)) if newer.bits != view.bits => self.behind(ring.epoch() + 1),
+            (_, Answer::Stale(newer)) => {
+                let (epoch, views) = &mut *self.views.borrow_mut();
+                if *epoch == ring.epoch() {
+                    let known = views.entry(view.prefix).or_insert(view);
+                    *known = known.join(&newer);
+                }
+                Answer::Stale(newer)
+            }
+            (Query::Confirm(..), _) if view != ring.newest().settled_view(view.prefix) => Answer::Flag(false),
+            (_, answer) => answer,
+        }
+    }
+
+    fn behind(&self, epoch: u64) -> Answer {
+        self.host.fetch_layout(epoch);
+        Answer::Failed(unavailable("the gateway does not have the latest layout yet"))
+    }
+}
+
+impl Tally {
+    /// The owners to ask. Those that seem to be down are asked only if there is no quorum without them.
+    fn owners(&self, is_up: impl Fn(NodeIndex) -> bool) -> impl Iterator<Item = NodeIndex> {
+        let mut nodes = Vec::new();
+        for (owners, need) in &self.quorums {
+            let has_quorum = owners.iter().filter(|node| is_up(**node)).count() >= *need;
+            nodes.extend(owners.iter().filter(|node| !has_quorum || is_up(**node)));
+        }
+        nodes.sort_unstable();
+        nodes.dedup();
+        nodes.into_iter()
+    }
+
+    /// Counts an owner's answer. Returns the result of the attempt, once there is one.
+    fn count(&mut self, node: NodeIndex, answer: Answer) -> Option<Answer> {
+        match answer {
+            Answer::Failed(failure) => self.failure = Some(failure),
+            Answer::Stale(view) if view.bits == self.view.bits && self.view.covers(&view) => {}
+            Answer::Stale(_) | Answer::Split | Answer::Deferred => return Some(answer),
+            Answer::Sum { .. } | Answer::Keys(_) | Answer::Record(_) | Answer::Flag(_) => {
+                self.merged = self.merged.take().into_iter().chain([answer]).reduce(merge);
+                for (_, need) in self.quorums.iter_mut().filter(|(owners, _)| owners.contains(&node)) {
+                    *need = need.saturating_sub(1);
+                }
+            }
+        }
+        self.merged.take_if(|_| self.quorums.iter().all(|(_, need)| *need == 0))
+    }
+}
+
+fn merge(one: Answer, other: Answer) -> Answer {
+    match (one, other) {
+        (one, other) if one == other => one,
+        (Answer::Flag(_), Answer::Flag(_)) => Answer::Flag(false),
+        (Answer::Sum { sum: one, .. }, Answer::Sum { sum: other, .. }) => {
+            Answer::Sum { sum: if one.count > other.count { one } else { other }, is_agreed: false }
+        }
+        (Answer::Keys(mut keys), Answer::Keys(others)) => {
+            keys.extend(others);
+            keys.sort_unstable();
+            let agreed = keys.chunk_by(|one, other| one.0 == other.0).map(|copies| match copies {
+                [one, other] if one == other => *one,
+                _ => (copies[0].0, UNREADABLE),
+            });
+            Answer::Keys(agreed.collect())
+        }
+        (Answer::Record(Some(one)), Answer::Record(Some(other))) => match merge_records(&one, &other) {
+            Ok(record) => Answer::Record(Some(record)),
+            Err(error) => Answer::Failed(error.failure()),
+        },
+        (Answer::Record(one), Answer::Record(other)) => Answer::Record(one.or(other)),
+        (one, _) => Answer::Failed(one.into_failure()),
+    }
+}

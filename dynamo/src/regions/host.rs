@@ -1,0 +1,105 @@
+//! Everything that a replicator needs of its node. The server and the simulator implement it.
+
+use alloc::{boxed::Box, sync::Arc, vec::Vec};
+use core::pin::Pin;
+
+use bytes::Bytes;
+
+use super::{Call, Membership, Region, RegionId, Response};
+use crate::{
+    departures::Departures,
+    ident::{NodeId, StoreKey},
+    layout::{BucketProperties, NodeIndex, View},
+    operation::{self, Failure, Operation},
+    peer::{TreeAnswer, TreeRequest},
+    reap::{Mark, Notes},
+    replica::{ReplicaReply, WriteOperation},
+    ring::Ring,
+    tick::Tick,
+};
+
+#[expect(async_fn_in_trait, reason = "the futures stay on one thread")]
+pub trait Host: 'static {
+    /// Counts as a write in flight for watches, until it is dropped.
+    type Write;
+
+    fn now(&self) -> Tick;
+    fn random(&self) -> u64;
+    /// With 0, lets other tasks run.
+    async fn sleep(&self, duration_ms: u64);
+    /// Starts a task later, never within this call. Tasks end with the process.
+    fn spawn(&self, task: Pin<Box<dyn Future<Output = ()>>>);
+
+    /// Passes a call to [`super::Replicator::receive`] on another node, where it runs to its end even if the caller has
+    /// gone. The error has `maybe_applied` unless nothing was sent.
+    async fn call(&self, to: Target<'_>, call: &Call, timeout_ms: u64) -> Result<Response, Failure>;
+    /// Calls to a region go to the same gateway until this is called, or a call fails.
+    fn change_gateway(&self, region: RegionId);
+
+    fn ring(&self) -> Arc<Ring>;
+    fn me(&self) -> Option<NodeIndex>;
+    /// Whether another member is believed to respond. Safety does not depend on it.
+    fn is_up(&self, node: NodeIndex) -> bool;
+    fn departures(&self) -> Departures;
+    fn fetch_layout(&self, epoch: u64);
+    fn state(&self) -> LocalState;
+
+    fn membership(&self) -> Option<Arc<Membership>>;
+    /// Stores it durably, unless a later one is stored. From then on, the node's coordinators act on its role, and its
+    /// replica reports its term with every reply.
+    fn save_membership(&self, membership: &Membership) -> Result<(), Failure>;
+    /// What [`Self::save_votes`] has last stored; empty if nothing.
+    fn votes(&self) -> Result<Bytes, Failure>;
+    fn save_votes(&self, votes: &[u8]) -> Result<(), Failure>;
+
+    /// If the view is newer than the replica's, fetches its layouts and adopts it.
+    async fn catch_up(&self, view: View) -> Result<(), Failure>;
+    fn read(&self, view: View, store_key: StoreKey) -> ReplicaReply;
+    fn tree(&self, question: &TreeRequest) -> TreeAnswer;
+    /// The clock of the partition's [`Floor`](crate::version::register::Floor).
+    fn floor_clock(&self, view: &View) -> u64;
+    /// This node with its current mark.
+    fn sender(&self) -> Sender;
+    /// Checks the sender like any peer that writes ([`crate::reap::Participant::admits`]), then commits the operations.
+    async fn write(&self, sender: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply>;
+    fn begin_write(&self) -> Self::Write;
+
+    /// Has this node's coordinator execute operations as [`crate::coordinator::Input::Unrouted`].
+    async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply>;
+    /// Waits until the operations that this node coordinates have ended.
+    async fn drain_operations(&self);
+    /// Leads a [barrier audit](crate::reap::Audit::barrier), and returns its notes for `bits` partition bits.
+    async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure>;
+
+    /// The tables that all regions share, such as the users. Equal tables have equal bytes.
+    fn tables(&self) -> Vec<Bytes>;
+    async fn merge_tables(&self, tables: Vec<Bytes>) -> Result<(), Failure>;
+    /// Changes a bucket in this ring alone, if it has the properties `before`. Returns whether anything has changed.
+    async fn set_bucket(&self, name: &str, before: BucketProperties, after: BucketProperties) -> Result<bool, Failure>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Target<'r> {
+    /// Another member of this ring.
+    Node(NodeIndex),
+    /// Any node of another ring. The id is 0 for a ring that is not a region yet.
+    Region(&'r Region),
+}
+
+/// A gateway, as the owners' reaping fences see it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sender {
+    pub id: NodeId,
+    pub epoch: u64,
+    pub mark: Mark,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LocalState {
+    /// Including tombstones.
+    pub records: u64,
+    pub hints: u64,
+    /// Whether any of the node's partitions is moving.
+    pub is_moving: bool,
+    pub has_users: bool,
+}

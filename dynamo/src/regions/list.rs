@@ -1,0 +1,195 @@
+//! The list of regions. Each version is decided by consensus in the primary region, and travels with every call.
+
+use alloc::{format, string::String, vec::Vec};
+
+use super::{Codec, codec::structure, invalid};
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::{Layout, MemberState},
+    operation::Failure,
+    region_role::RegionRole,
+    settings::Settings,
+};
+
+/// Most owners of a key over all regions. A record can hold the siblings of each, and must fit in a frame.
+pub const OWNERS_MAX: usize = 30;
+
+/// Addresses per region in the list: enough to find a live node.
+const ADDRESSES_MAX: usize = 16;
+
+/// The cluster setting that holds a ring's [`Membership`].
+const SETTING: &str = "regions";
+
+/// The version of the list that added the region, so it is never reused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RegionId(pub u64);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RegionList {
+    /// Random. It tells these regions from others with the same secret, such as a restored copy.
+    pub lineage: u64,
+    pub version: u64,
+    /// The version that last changed the regions or their roles, rather than only their addresses.
+    pub term: u64,
+    pub regions: Vec<Region>,
+    /// Its acceptors decide the next version.
+    pub primary: RegionId,
+    pub change: Option<Change>,
+    pub ballot_base: u64,
+    pub floor_clock: u64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Region {
+    pub id: RegionId,
+    pub name: String,
+    /// Chosen by an operator, and tried before the addresses of the ring's members.
+    pub endpoints: Vec<String>,
+    pub ring: RingInfo,
+}
+
+/// A summary of a recent layout.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RingInfo {
+    pub id: u128,
+    pub epoch: u64,
+    pub replicas: u8,
+    pub acceptors: Vec<NodeId>,
+    pub addresses: Vec<String>,
+}
+
+/// The one change that is in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub region: RegionId,
+    pub phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The region copies from all others, and refuses clients.
+    Joining,
+    /// The region refuses clients, and delivers its hints. Then it is `Leaving`.
+    Draining,
+    /// All others copy from every owner in the region.
+    Leaving,
+    /// The region catches up with the primary, to keep `Promoting` short.
+    Preparing,
+    /// No region decides strong keys. The region's pass over the primary fences the owners there.
+    Promoting,
+    /// The region has replaced a lost primary, and passes over all others before it decides.
+    Recovering,
+}
+
+/// What a ring knows of the regions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Membership {
+    /// Not in the list once this region is removed.
+    pub me: RegionId,
+    pub list: RegionList,
+}
+
+structure!(Membership { me, list });
+structure!(RegionList { lineage, version, term, regions, primary, change, ballot_base, floor_clock });
+structure!(Region { id, name, endpoints, ring });
+structure!(RingInfo { id, epoch, replicas, acceptors, addresses });
+structure!(Change { region, phase });
+
+impl RegionList {
+    pub fn region(&self, id: RegionId) -> Option<&Region> {
+        self.regions.iter().find(|region| region.id == id)
+    }
+
+    pub fn name(&self, id: RegionId) -> &str {
+        self.region(id).map_or("(removed)", |region| &region.name)
+    }
+
+    pub(super) fn named(&self, name: &str) -> Result<&Region, Failure> {
+        self.regions.iter().find(|region| region.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
+            let names: Vec<&str> = self.regions.iter().map(|region| &*region.name).collect();
+            invalid(format!("there is no region {name:?} (the regions are {})", names.join(", ")))
+        })
+    }
+
+    pub fn phase(&self, id: RegionId) -> Option<Phase> {
+        self.change.filter(|change| change.region == id).map(|change| change.phase)
+    }
+
+    pub fn is_open(&self, id: RegionId) -> bool {
+        self.region(id).is_some() && !matches!(self.phase(id), Some(Phase::Joining | Phase::Draining | Phase::Leaving))
+    }
+
+    /// The region that decides strong keys; none during a handover.
+    pub fn decider(&self) -> Option<RegionId> {
+        let is_paused = self.change.is_some_and(|change| matches!(change.phase, Phase::Promoting | Phase::Recovering));
+        (!is_paused).then_some(self.primary)
+    }
+
+    /// Whether the change in progress waits for a pass that copies from `source` to `sink`.
+    pub(super) fn awaits(&self, source: RegionId, sink: RegionId) -> bool {
+        let is_awaited = |Change { region, phase }| match phase {
+            Phase::Joining | Phase::Recovering => sink == region,
+            Phase::Preparing | Phase::Promoting => sink == region && source == self.primary,
+            Phase::Leaving => source == region,
+            Phase::Draining => false,
+        };
+        source != sink && self.change.is_some_and(is_awaited)
+    }
+
+    /// The next version, which begins a term.
+    pub(super) fn with_change(&self, change: Option<Change>) -> Self {
+        Self { version: self.version + 1, term: self.version + 1, change, ..self.clone() }
+    }
+}
+
+impl RingInfo {
+    pub fn of(layout: &Layout) -> Self {
+        let active = layout.members.iter().filter(|member| member.state == MemberState::Active);
+        let stride = active.clone().count().div_ceil(ADDRESSES_MAX).max(1);
+        Self {
+            id: layout.cluster,
+            epoch: layout.epoch,
+            replicas: layout.replicas,
+            acceptors: layout.electors.iter().filter_map(|node| layout.member(*node)).map(|member| member.id).collect(),
+            addresses: active.step_by(stride).filter_map(|member| member.addresses.first().cloned()).collect(),
+        }
+    }
+}
+
+impl Membership {
+    pub fn of(settings: &Settings) -> Option<Self> {
+        Self::decode(&settings.get(SETTING)?.to_vec().into())
+    }
+
+    /// Adds it to the settings, where the highest version wins.
+    pub fn store(&self, settings: &mut Settings) {
+        settings.set_versioned(SETTING, self.encode(), self.list.version);
+    }
+
+    /// The regions that this one replicates with.
+    pub fn others(&self) -> impl Iterator<Item = &Region> {
+        let is_member = self.list.region(self.me).is_some();
+        self.list.regions.iter().filter(move |region| is_member && region.id != self.me)
+    }
+
+    /// How many owners a key has in the other regions. Each can add siblings to its record.
+    pub fn remote_owners(&self) -> usize {
+        let owners: usize = self.others().map(|region| usize::from(region.ring.replicas)).sum();
+        if bug::is_on(Bug::FrameLimitOfOneRing) { 0 } else { owners.min(OWNERS_MAX) }
+    }
+
+    pub fn role(&self) -> RegionRole {
+        let Self { me, list } = self;
+        RegionRole {
+            term: list.term,
+            is_linked: list.regions.iter().any(|region| region.id != *me),
+            is_open: list.is_open(*me),
+            is_primary: list.primary == *me,
+            decides: list.decider() == Some(*me) || bug::is_on(Bug::SecondaryDecides),
+            is_changing: list.change.is_some(),
+            ballot_base: list.ballot_base,
+            floor_clock: list.floor_clock,
+        }
+    }
+}

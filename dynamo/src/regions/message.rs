@@ -1,0 +1,231 @@
+//! The messages between replicators, in one ring or in different regions.
+
+use alloc::{string::String, vec::Vec};
+
+use bytes::Bytes;
+
+use super::{
+    Command, RegionId, RegionList, Report, RingInfo, Sender,
+    codec::{structure, variants},
+};
+use crate::{
+    ident::StoreKey,
+    layout::{BucketProperties, View},
+    operation::{self, Failure, Operation},
+    peer::{TreePath, TreeSum},
+    reap::Notes,
+};
+
+/// A message is full at this many bytes of records or keys. One record alone may be longer.
+pub(super) const BATCH_BYTES_MAX: usize = 1 << 20;
+
+/// A Paxos round, and a random number that identifies its proposer.
+pub(super) type Ballot = (u64, u64);
+
+/// A request, and the caller's list of regions. The callee stores that list before it does anything else.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub from: RegionId,
+    pub to: RegionId,
+    pub lineage: u64,
+    pub version: u64,
+    /// Sent only after [`Reply::NeedsList`].
+    pub list: Option<RegionList>,
+    /// The callee's token, from an earlier response.
+    pub token: u64,
+    pub request: Request,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Response {
+    /// The callee's membership, if its list is newer.
+    pub newer: Option<super::Membership>,
+    pub token: u64,
+    pub reply: Result<Reply, Failure>,
+}
+
+/// Each variant names its reply.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// [`Reply::Done`].
+    Ping,
+    /// To a gateway: ask a majority of the owners, or all. [`Reply::Answers`].
+    Records { queries: Vec<Query>, needs_all: bool },
+    /// From a gateway to an owner: [`Reply::Answers`].
+    Replica { sender: Sender, queries: Vec<(View, Query)> },
+    /// Operations on strong keys: [`Reply::Executed`].
+    Execute { operations: Vec<Operation>, budget_ms: u64 },
+    /// This node's state: [`Reply::Report`].
+    Report,
+    /// The state of the callee's whole ring: [`Reply::Report`].
+    Survey,
+    /// With the hashes of what the caller has: [`Reply::Shared`].
+    Shared { tables: u128, buckets: u128 },
+    /// To the primary: [`Reply::Changed`].
+    SetBucket { name: String, before: BucketProperties, after: BucketProperties },
+    /// From the primary, before it makes the bucket strong itself: [`Reply::Changed`].
+    MakeStrong { name: String, properties: BucketProperties },
+    /// Starts or polls the barrier audit with this random id: [`Reply::Barrier`].
+    Barrier { id: u64, salt: u64, bits: u8 },
+    /// To the primary: [`Reply::Done`].
+    Command(Command),
+    /// To the first remaining region: decide a list without the primary. [`Reply::Done`].
+    TakeOver(RegionList),
+    /// Paxos for one version of the list: prepare without a value, accept with one. [`Reply::Voted`].
+    Vote { version: u64, ballot: Ballot, value: Option<RegionList> },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// Nothing was done; repeat the call with the list.
+    NeedsList,
+    /// Nothing was done; repeat the call with the token of this response.
+    NeedsToken,
+    Done,
+    /// With the highest epoch and floor clock of the owners that answered.
+    Answers {
+        answers: Vec<Answer>,
+        epoch: u64,
+        floor_clock: u64,
+    },
+    Executed(Vec<operation::Reply>),
+    Report(Report),
+    /// Tables and buckets are sent only if the caller's differ.
+    Shared {
+        ring: RingInfo,
+        tables: Option<Vec<Bytes>>,
+        buckets: Option<Vec<(String, BucketProperties)>>,
+    },
+    Changed(bool),
+    /// `None` while it runs.
+    Barrier(Option<Notes>),
+    Voted {
+        promised: Ballot,
+        accepted: Option<(Ballot, RegionList)>,
+    },
+}
+
+/// A request about one key or range. Each variant names its answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    /// [`Answer::Sum`].
+    Sum(TreePath),
+    /// [`Answer::Keys`].
+    Keys(TreePath),
+    /// [`Answer::Record`].
+    Fetch(StoreKey),
+    /// Merge a record: [`Answer::Flag`].
+    Import(StoreKey, Bytes),
+    /// Whether the record has this digest and may be reaped: [`Answer::Flag`].
+    Confirm(StoreKey, u128),
+    /// Reap the record if it has this digest and is dead at the clock: [`Answer::Flag`].
+    Remove(StoreKey, u128, u64),
+    /// Whether the key has no value at the clock: [`Answer::Flag`].
+    Expired(StoreKey, u64),
+}
+
+/// The answer of one owner, or the merged answers of several.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// If the owners disagree, the sum with the highest count.
+    Sum {
+        sum: TreeSum,
+        is_agreed: bool,
+    },
+    /// A key on which the owners disagree has the digest [`crate::merkle::UNREADABLE`].
+    Keys(Vec<(StoreKey, u128)>),
+    Record(Option<Bytes>),
+    /// Whether it holds on every owner that answered.
+    Flag(bool),
+    /// The range spans partitions, or has too many keys to list.
+    Split,
+    /// The reply is full; ask again.
+    Deferred,
+    Stale(View),
+    Failed(Failure),
+}
+
+structure!(Call { from, to, lineage, version, list, token, request });
+structure!(Response { newer, token, reply });
+variants!(Request {
+    0 Ping, 1 Records { queries, needs_all }, 2 Replica { sender, queries }, 3 Execute { operations, budget_ms },
+    4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
+    8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
+    12 Vote { version, ballot, value },
+});
+variants!(Reply {
+    0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
+    6 Shared { ring, tables, buckets }, 7 Changed(is_changed), 8 Barrier(notes), 9 Voted { promised, accepted },
+});
+variants!(Query {
+    0 Sum(range), 1 Keys(range), 2 Fetch(key), 3 Import(key, record), 4 Confirm(key, digest),
+    5 Remove(key, digest, clock), 6 Expired(key, clock),
+});
+variants!(Answer {
+    0 Sum { sum, is_agreed }, 1 Keys(keys), 2 Record(record), 3 Flag(flag), 4 Split, 5 Deferred, 6 Stale(view),
+    7 Failed(failure),
+});
+
+impl Request {
+    /// Each limit leaves room for the calls that the callee makes.
+    pub(super) fn timeout_ms(&self) -> u64 {
+        match self {
+            Self::Report | Self::Vote { .. } => 2_000,
+            Self::Ping | Self::Replica { .. } | Self::Barrier { .. } | Self::Shared { .. } | Self::Survey => 5_000,
+            Self::Execute { budget_ms, .. } => budget_ms.saturating_add(5_000),
+            Self::Records { .. } | Self::MakeStrong { .. } => 15_000,
+            Self::SetBucket { .. } | Self::Command(_) | Self::TakeOver(_) => 30_000,
+        }
+    }
+}
+
+impl Query {
+    /// The key, or the first key of the range.
+    pub(super) fn key(&self) -> StoreKey {
+        match self {
+            Self::Sum(range) | Self::Keys(range) => range.first_key(),
+            Self::Fetch(key) | Self::Import(key, _) | Self::Confirm(key, _) => *key,
+            Self::Remove(key, ..) | Self::Expired(key, _) => *key,
+        }
+    }
+
+    pub(super) fn is_import(&self) -> bool {
+        matches!(self, Self::Import(..))
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        size_of::<Self>() + if let Self::Import(_, record) = self { record.len() } else { 0 }
+    }
+}
+
+impl Answer {
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Keys(keys) => size_of_val(&keys[..]),
+            Self::Record(Some(record)) => record.len(),
+            _ => 0,
+        }
+    }
+
+    /// The error of an answer that is not the expected one.
+    pub(super) fn into_failure(self) -> Failure {
+        if let Self::Failed(failure) = self { failure } else { super::unexpected() }
+    }
+}
+
+/// Limits the size of a message.
+#[derive(Default)]
+pub(super) struct Budget(usize);
+
+impl Budget {
+    /// Whether an item fits. The first always does, and none after one that did not.
+    pub(super) fn take(&mut self, bytes: usize) -> bool {
+        let is_first = self.0 == 0;
+        self.0 += bytes;
+        is_first || bytes == 0 || !self.is_spent()
+    }
+
+    pub(super) fn is_spent(&self) -> bool {
+        self.0 > BATCH_BYTES_MAX
+    }
+}

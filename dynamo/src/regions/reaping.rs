@@ -1,0 +1,130 @@
+//! The other regions' part in an audit, which the primary leads ([`crate::reap`]).
+//!
+//! Once every owner in every region has a dead record, an older copy can also be in a queue, in a sync, between two
+//! regions, or at a gateway. A [`Replicator::drain`] ends what a node sends, and then refuses what was sent to it before.
+//! So no such copy is left once every node has drained after all nodes of the *other* regions did. The secondaries
+//! therefore run a *barrier*, an audit that removes nothing, both before and after the primary's own drain.
+
+use alloc::{format, rc::Rc, vec, vec::Vec};
+
+use super::{
+    Answer, Host, Link, Query, RegionId, Replicator, Reply, Request, stream::BATCH_INTERVAL_MS, sync::Direction,
+    tasks::join_all, unavailable, unexpected,
+};
+use crate::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    operation::Failure,
+    reap::{self, Notes, RegionAsk},
+};
+
+const BARRIER_POLL_MS: u64 = 50;
+
+/// How long a drain lets the queues empty before it leaves their records to sync.
+const QUEUE_WAIT_MS: u64 = 1_000;
+
+/// The latest barrier that this node was asked to lead.
+pub(super) struct Barrier {
+    id: u64,
+    /// `None` while it runs.
+    result: Result<Option<Notes>, Failure>,
+}
+
+impl<H: Host> Replicator<H> {
+    /// The end of [`reap::Job::Drain`]. The records of the operations that were drained must have been passed in.
+    pub async fn drain(&self) {
+        let links = self.links().into_iter().filter(|_| !bug::is_on(Bug::ReapIgnoresQueue));
+        let links: Vec<(u64, Rc<Link>)> = links.map(|link| (link.queue.borrow().next_serial(), link.clone())).collect();
+        let until = self.host.now().after(QUEUE_WAIT_MS);
+        for (serial, link) in links {
+            while link.queue.borrow().has_waiting_below(serial) && self.host.now() < until {
+                self.host.sleep(BATCH_INTERVAL_MS).await;
+            }
+            link.queue.borrow_mut().discard_below(serial).iter().for_each(|key| self.mark_dirty(&link, key));
+        }
+        self.token.set(self.host.random());
+        // Twice, because a sync that ends may leave an import that still waits for its slowest owner.
+        self.in_flight.drain().await;
+        self.in_flight.drain().await;
+    }
+
+    /// Carries out a [`reap::Ask::Regions`] in all other regions.
+    pub async fn answer_audit(self: &Rc<Self>, ask: RegionAsk) -> Result<reap::Reply, Failure> {
+        let (known, links) = (self.membership()?, self.links());
+        if known.list.change.is_some() || !known.list.is_open(known.me) {
+            return Err(unavailable("the regions are changing"));
+        }
+        let queries: Vec<Query> = match ask {
+            RegionAsk::Confirm { records } => records.into_iter().map(|it| Query::Confirm(it.0, it.1)).collect(),
+            RegionAsk::Remove { clock, records } => records.iter().map(|it| Query::Remove(it.0, it.1, clock)).collect(),
+            RegionAsk::Expired { clock, store_keys } => {
+                store_keys.iter().map(|it| Query::Expired(*it, clock)).collect()
+            }
+            RegionAsk::Barrier { salt } => {
+                let mut notes = Notes::new(salt);
+                for result in join_all(links.iter().map(|link| self.run_barrier(link.region, salt))).await {
+                    notes.join(&result?);
+                }
+                return Ok(reap::Reply::Fenced(notes));
+            }
+        };
+        let mut verdicts = vec![true; queries.len()];
+        for flags in join_all(links.iter().map(|link| self.flags(link, known.me, &queries))).await {
+            verdicts.iter_mut().zip(flags?).for_each(|(by_all, by_one)| *by_all &= by_one);
+        }
+        Ok(reap::Reply::Records(verdicts))
+    }
+
+    async fn flags(self: &Rc<Self>, link: &Link, me: RegionId, queries: &[Query]) -> Result<Vec<bool>, Failure> {
+        let needs_all = !matches!(queries.first(), Some(Query::Expired(..)));
+        let (mut flags, mut differing) = (Vec::new(), Vec::<StoreKey>::new());
+        for (query, answer) in queries.iter().zip(self.query(link.region, queries, needs_all).await?.answers) {
+            flags.push(answer == Answer::Flag(true));
+            match (query, answer) {
+                (Query::Confirm(key, _), Answer::Flag(false)) => differing.push(*key),
+                (_, Answer::Flag(_)) | (Query::Remove(..), _) => {}
+                (_, other) => {
+                    let (known, why) = (self.membership()?, other.into_failure().message);
+                    return Err(unavailable(format!("region {}: {why}", known.list.name(link.region))));
+                }
+            }
+        }
+        // So that the next audit can remove them.
+        for (source, sink) in [(link.region, me), (me, link.region)] {
+            self.transfer(link, Direction { source, sink, needs_all }, &differing).await?;
+        }
+        Ok(flags)
+    }
+
+    async fn run_barrier(self: &Rc<Self>, region: RegionId, salt: u64) -> Result<Notes, Failure> {
+        let request = Request::Barrier { id: self.host.random(), salt, bits: self.host.ring().newest().partition_bits };
+        loop {
+            match self.ask_region(region, request.clone()).await? {
+                Reply::Barrier(Some(notes)) => return Ok(notes),
+                Reply::Barrier(None) => self.host.sleep(BARRIER_POLL_MS).await,
+                _ => return Err(unexpected()),
+            }
+        }
+    }
+
+    pub(super) async fn poll_barrier(self: &Rc<Self>, id: u64, salt: u64, bits: u8) -> Result<Reply, Failure> {
+        let leader = reap::leader(self.host.ring().newest()).ok_or_else(unexpected)?;
+        if Some(leader) != self.host.me() {
+            // The pause keeps two nodes that disagree on the leader from spinning until their layouts agree.
+            self.host.sleep(BATCH_INTERVAL_MS).await;
+            return self.ask_node(leader, Request::Barrier { id, salt, bits }).await;
+        }
+        match &*self.barrier.borrow() {
+            Some(barrier) if barrier.id == id => return barrier.result.clone().map(Reply::Barrier),
+            Some(Barrier { result: Ok(None), .. }) => return Ok(Reply::Barrier(None)),
+            Some(_) | None => {}
+        }
+        self.barrier.replace(Some(Barrier { id, result: Ok(None) }));
+        let this = Rc::clone(self);
+        self.spawn(async move {
+            let result = this.host.barrier(salt, bits).await.map(Some);
+            this.barrier.replace(Some(Barrier { id, result }));
+        });
+        Ok(Reply::Barrier(None))
+    }
+}

@@ -1,0 +1,206 @@
+//! The state of replication on one node, or merged over a ring. It serves operators, and tells the primary when a change
+//! can proceed.
+
+use alloc::{rc::Rc, string::String, vec, vec::Vec};
+
+use super::{
+    Host, Link, Membership, Phase, RegionId, Replicator, Reply, Request, RingInfo,
+    codec::structure,
+    tasks::{join, join_all},
+    unexpected,
+};
+use crate::{operation::Failure, reap::participants};
+
+/// Members that are asked concurrently.
+const CALLS_MAX: usize = 128;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Of the node that made the report.
+    pub ring: RingInfo,
+    pub term: u64,
+    /// The members that answered, and the names of the others.
+    pub nodes: u32,
+    pub absent: Vec<String>,
+    /// Counting every replica.
+    pub records: u64,
+    pub has_users: bool,
+    /// Whether the region is closed, and its owners have every write that it has acknowledged.
+    pub is_drained: bool,
+    /// The hashes of the shared tables and of the bucket properties; `None` if the members differ.
+    pub shared: Option<(u128, u128)>,
+    pub links: Vec<LinkReport>,
+}
+
+/// Replication between the reporting nodes and another region.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkReport {
+    pub region: RegionId,
+    pub is_up: bool,
+    pub error: Option<String>,
+    pub round_trip_ms: u64,
+    /// What the other region has not confirmed yet.
+    pub queued_records: u64,
+    pub queued_bytes: u64,
+    pub queue_age_ms: u64,
+    /// Partitions with writes that the stream has lost.
+    pub dirty_partitions: u64,
+    /// The time since the oldest of the latest passes began; before the first pass, since the link was started.
+    pub sync_age_ms: u64,
+    /// Totals since the nodes started.
+    pub sent_records: u64,
+    pub synced_records: u64,
+    /// The first and last positions of the ranges that were pulled in the report's term, if a change waits for that.
+    pub passed: Vec<(u64, u64)>,
+    /// The highest that these passes have seen in the other region.
+    pub epoch: u64,
+    pub floor_clock: u64,
+}
+
+structure!(Report { ring, term, nodes, absent, records, has_users, is_drained, shared, links });
+structure!(LinkReport {
+    region,
+    is_up,
+    error,
+    round_trip_ms,
+    queued_records,
+    queued_bytes,
+    queue_age_ms,
+    dirty_partitions,
+    sync_age_ms,
+    sent_records,
+    synced_records,
+    passed,
+    epoch,
+    floor_clock,
+});
+
+impl<H: Host> Replicator<H> {
+    /// This node's links.
+    pub fn link_reports(&self) -> Vec<LinkReport> {
+        let Some(known) = self.host.membership() else { return Vec::new() };
+        self.links().iter().map(|link| self.link_report(link, &known)).collect()
+    }
+
+    fn link_report(&self, link: &Link, Membership { me, list }: &Membership) -> LinkReport {
+        let (now, queue, sync) = (self.host.now(), link.queue.borrow(), link.sync.borrow());
+        let began = self.led_ranges().into_iter().map(|at| sync.passes.get(&at).map_or(sync.started, |it| it.began));
+        let passed = sync.passes.iter().filter(|(_, pass)| pass.term == list.term && list.awaits(link.region, *me));
+        LinkReport {
+            region: link.region,
+            is_up: link.error.borrow().is_none(),
+            error: link.error.borrow().clone().or(link.shared_error.borrow().clone()).or(sync.error.clone()),
+            round_trip_ms: link.round_trip_ms.get(),
+            queued_records: queue.records() as u64,
+            queued_bytes: queue.bytes() as u64,
+            queue_age_ms: queue.oldest().map_or(0, |oldest| now.since(oldest)),
+            dirty_partitions: sync.dirty.len() as u64,
+            sync_age_ms: began.min().filter(|_| list.is_open(link.region)).map_or(0, |oldest| now.since(oldest)),
+            sent_records: link.sent_records.get(),
+            synced_records: link.synced_records.get(),
+            passed: passed.map(|(range, _)| (range.prefix, range.last_key().first_bits())).collect(),
+            epoch: sync.epoch,
+            floor_clock: sync.floor_clock,
+        }
+    }
+
+    /// This node's report. In a region that is draining, it first waits for the operations in flight.
+    pub(super) async fn drained_report(&self) -> Report {
+        let known = self.host.membership();
+        let is_draining = known.as_ref().is_some_and(|known| known.list.phase(known.me) == Some(Phase::Draining));
+        if is_draining {
+            self.host.drain_operations().await;
+        }
+        let (state, links) = (self.host.state(), self.links());
+        Report {
+            ring: RingInfo::default(),
+            term: known.as_ref().map_or(0, |known| known.list.term),
+            nodes: 1,
+            absent: Vec::new(),
+            records: state.records + state.hints,
+            has_users: state.has_users,
+            is_drained: is_draining && state.hints == 0 && !state.is_moving,
+            shared: Some(self.shared_hashes()),
+            links: known.iter().flat_map(|known| links.iter().map(|link| self.link_report(link, known))).collect(),
+        }
+    }
+
+    /// Merges the reports of this ring's members. That also gives them this node's list.
+    pub(super) async fn survey_ring(self: &Rc<Self>) -> Report {
+        let (ring, departures) = (self.host.ring(), self.host.departures());
+        let (layout, me) = (ring.newest(), self.host.me());
+        let others: Vec<_> = participants(layout, &departures).map(|it| it.0).filter(|it| Some(*it) != me).collect();
+        let ask = async |node| if self.is_up(node) { self.ask_node(node, Request::Report).await.ok() } else { None };
+        let replies = join(CALLS_MAX, others.iter().copied().map(ask)).await;
+        let mut merged = Report { ring: RingInfo::of(layout), ..self.drained_report().await };
+        for (node, reply) in others.into_iter().zip(replies) {
+            match reply {
+                Some(Reply::Report(report)) => merged.add(report),
+                _ => merged.absent.extend(layout.member(node).map(|member| member.name.clone())),
+            }
+        }
+        merged.is_drained &= merged.absent.is_empty();
+        merged.links.iter_mut().for_each(|link| coalesce(&mut link.passed));
+        merged
+    }
+
+    /// Asks regions for their reports.
+    pub async fn survey(self: &Rc<Self>, regions: &[RegionId]) -> Vec<(RegionId, Result<Report, Failure>)> {
+        let ask = async |id: &RegionId| (*id, self.ask_region(*id, Request::Survey).await.and_then(Report::of));
+        join_all(regions.iter().map(ask)).await
+    }
+}
+
+impl Report {
+    pub(super) fn of(reply: Reply) -> Result<Self, Failure> {
+        if let Reply::Report(report) = reply { Ok(report) } else { Err(unexpected()) }
+    }
+
+    pub fn link(&self, region: RegionId) -> Option<&LinkReport> {
+        self.links.iter().find(|link| link.region == region)
+    }
+
+    fn add(&mut self, other: Self) {
+        self.nodes += other.nodes;
+        self.records += other.records;
+        self.has_users |= other.has_users;
+        self.is_drained &= other.is_drained && other.term == self.term;
+        self.shared = self.shared.filter(|_| self.shared == other.shared);
+        for theirs in other.links {
+            let Some(link) = self.links.iter_mut().find(|link| link.region == theirs.region) else { continue };
+            link.is_up &= theirs.is_up;
+            link.error = link.error.take().or(theirs.error);
+            link.queued_records += theirs.queued_records;
+            link.queued_bytes += theirs.queued_bytes;
+            link.dirty_partitions += theirs.dirty_partitions;
+            link.sent_records += theirs.sent_records;
+            link.synced_records += theirs.synced_records;
+            link.round_trip_ms = link.round_trip_ms.max(theirs.round_trip_ms);
+            link.queue_age_ms = link.queue_age_ms.max(theirs.queue_age_ms);
+            link.sync_age_ms = link.sync_age_ms.max(theirs.sync_age_ms);
+            link.epoch = link.epoch.max(theirs.epoch);
+            link.floor_clock = link.floor_clock.max(theirs.floor_clock);
+            link.passed.extend(if other.term == self.term { theirs.passed } else { vec![] });
+        }
+    }
+}
+
+impl LinkReport {
+    /// The share of all keys that a ring has pulled, in thousandths, rounded down.
+    pub(super) fn passed_permille(&self) -> u32 {
+        let positions: u128 = self.passed.iter().map(|(first, last)| u128::from(last.saturating_sub(*first)) + 1).sum();
+        ((positions * 1_000) >> 64) as u32
+    }
+}
+
+/// Merges ranges that overlap or touch.
+fn coalesce(ranges: &mut Vec<(u64, u64)>) {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let touches = next.0 <= kept.1.saturating_add(1);
+        if touches {
+            kept.1 = kept.1.max(next.1);
+        }
+        touches
+    });
+}

@@ -1,0 +1,189 @@
+//! Sends and receives calls. Both sides of every call end up with the newer list of regions, and a callee stores the
+//! caller's list before it reads anything. That is how a pass fences the owners that it reads.
+
+use alloc::{boxed::Box, format, rc::Rc, string::ToString};
+use core::pin::Pin;
+
+use super::{
+    Call, Host, Link, Membership, Phase, Query, Region, RegionId, Replicator, Reply, Request, Response, Target,
+    unavailable,
+};
+use crate::{
+    bug::{self, Bug},
+    layout::NodeIndex,
+    operation::{ErrorCode, Failure},
+};
+
+/// A call may have to be repeated for the list and for the token, and once more if either has changed meanwhile.
+const ATTEMPTS_MAX: usize = 4;
+
+/// Ticks between pings of a region that responds.
+const PING_TICKS: u64 = 2;
+
+/// Where a call comes from, as its connection has proved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    OwnRing,
+    OtherRing,
+}
+
+impl<H: Host> Replicator<H> {
+    pub async fn receive(self: &Rc<Self>, origin: Origin, call: Call) -> Response {
+        let (lineage, version) = (call.lineage, call.version);
+        let reply = match self.admit(origin, &call) {
+            Ok(None) => self.serve(call.request).await,
+            Ok(Some(reply)) => Ok(reply),
+            Err(failure) => Err(failure),
+        };
+        let is_newer = |known: &&Membership| {
+            known.list.version > version && (origin == Origin::OwnRing || known.list.lineage == lineage)
+        };
+        Response { newer: self.host.membership().as_deref().filter(is_newer).cloned(), token: self.token.get(), reply }
+    }
+
+    /// Fetches the list from a member that has reported a newer term.
+    pub async fn learn_from(self: &Rc<Self>, node: NodeIndex) {
+        // If this fails, the member's next reply reports the term again.
+        let _ = self.ask_node(node, Request::Ping).await;
+    }
+
+    /// `None` if the request is to be served.
+    fn admit(self: &Rc<Self>, origin: Origin, call: &Call) -> Result<Option<Reply>, Failure> {
+        let refuse = |message| Err(Failure::new(ErrorCode::WrongCluster, message));
+        let known = self.host.membership();
+        if origin == Origin::OtherRing {
+            match &known {
+                _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
+                _ if matches!(call.request, Request::Replica { .. } | Request::Vote { .. }) || call.version == 0 => {
+                    return refuse("only members of the ring may send this request");
+                }
+                Some(known) if (known.list.lineage, known.me) != (call.lineage, call.to) => {
+                    return refuse("the node at this address belongs to a different region");
+                }
+                Some(known) if is_removed(known, call.from) => return refuse("the calling region was removed"),
+                None if call.list.as_ref().is_some_and(|list| {
+                    let ring = list.region(call.to).map(|region| region.ring.id);
+                    list.phase(call.to) != Some(Phase::Joining) || ring != Some(self.host.ring().newest().cluster)
+                }) =>
+                {
+                    return refuse("the node at this address is not part of the region, or has lost its data");
+                }
+                Some(_) | None => {}
+            }
+        }
+        if call.version > known.map_or(0, |known| known.list.version) {
+            let Some(list) = call.list.clone() else { return Ok(Some(Reply::NeedsList)) };
+            self.adopt(&Membership { me: call.to, list })?;
+        }
+        let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
+        let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
+        Ok(is_stale.then_some(Reply::NeedsToken))
+    }
+
+    pub(super) fn adopt(self: &Rc<Self>, membership: &Membership) -> Result<(), Failure> {
+        self.host.save_membership(membership)?;
+        self.on_list_changed();
+        Ok(())
+    }
+
+    fn serve(self: &Rc<Self>, request: Request) -> Pin<Box<dyn Future<Output = Result<Reply, Failure>> + '_>> {
+        match request {
+            Request::Ping => Box::pin(async { Ok(Reply::Done) }),
+            Request::Records { queries, needs_all } => Box::pin(self.ask_owners(queries, needs_all)),
+            Request::Replica { sender, queries } => Box::pin(self.answer_queries(sender, queries)),
+            Request::Execute { operations, budget_ms } => Box::pin(self.execute(operations, budget_ms)),
+            Request::Report => Box::pin(async { Ok(Reply::Report(self.drained_report().await)) }),
+            Request::Survey => Box::pin(async { Ok(Reply::Report(self.survey_ring().await)) }),
+            Request::Shared { tables, buckets } => Box::pin(async move { Ok(self.shared(tables, buckets)) }),
+            Request::SetBucket { name, before, after } => Box::pin(self.set_bucket_as_primary(name, before, after)),
+            Request::MakeStrong { name, properties } => Box::pin(self.overwrite_bucket(name, properties)),
+            Request::Barrier { id, salt, bits } => Box::pin(self.poll_barrier(id, salt, bits)),
+            Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
+            Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),
+            Request::Vote { version, ballot, value } => Box::pin(async move { self.vote(version, ballot, value) }),
+        }
+    }
+
+    /// Asks a member of this ring, which may be this node.
+    pub(super) async fn ask_node(self: &Rc<Self>, node: NodeIndex, request: Request) -> Result<Reply, Failure> {
+        if Some(node) == self.host.me() {
+            self.serve(request).await
+        } else {
+            self.send(Target::Node(node), request).await
+        }
+    }
+
+    /// Asks the gateway of a region. For its own region, this node is the gateway.
+    pub(super) async fn ask_region(self: &Rc<Self>, id: RegionId, request: Request) -> Result<Reply, Failure> {
+        let known = self.membership()?;
+        if id == known.me {
+            return self.serve(request).await;
+        }
+        self.ask_ring(known.list.region(id).ok_or_else(|| unavailable("the region was removed"))?, request).await
+    }
+
+    pub(super) async fn ask_ring(self: &Rc<Self>, region: &Region, request: Request) -> Result<Reply, Failure> {
+        self.send(Target::Region(region), request).await.map_err(|failure| {
+            if matches!(failure.code, ErrorCode::WrongCluster | ErrorCode::ShuttingDown) {
+                self.host.change_gateway(region.id);
+            }
+            Failure { message: format!("region {}: {}", region.name, failure.message).into(), ..failure }
+        })
+    }
+
+    async fn send(self: &Rc<Self>, target: Target<'_>, request: Request) -> Result<Reply, Failure> {
+        let known = self.host.membership();
+        let (from, lineage, version) =
+            known.as_ref().map(|known| (known.me, known.list.lineage, known.list.version)).unwrap_or_default();
+        let to = if let Target::Region(region) = target { region.id } else { from };
+        let link = self.links.borrow().get(&to).cloned();
+        let token = link.as_ref().map_or(0, |link| link.token.get());
+        let mut call = Call { from, to, lineage, version, list: None, token, request };
+        for _ in 0..ATTEMPTS_MAX {
+            let Response { newer, token, reply } = self.host.call(target, &call, call.request.timeout_ms()).await?;
+            link.iter().for_each(|link| link.token.set(token));
+            call.token = token;
+            if let Some(newer) = newer {
+                self.learn(target, newer).map_err(Failure::after_another)?;
+            }
+            match reply? {
+                Reply::NeedsList => call.list = known.as_ref().map(|known| known.list.clone()),
+                Reply::NeedsToken => {}
+                reply => return Ok(reply),
+            }
+        }
+        Err(unavailable("the gateway kept changing; nothing was done"))
+    }
+
+    fn learn(self: &Rc<Self>, source: Target<'_>, newer: Membership) -> Result<(), Failure> {
+        match (source, self.host.membership()) {
+            (Target::Node(_), _) => self.adopt(&newer),
+            (Target::Region(_), Some(known)) if !is_removed(&known, newer.me) => {
+                self.adopt(&Membership { me: known.me, ..newer })
+            }
+            (Target::Region(_), _) => Ok(()),
+        }
+    }
+
+    /// Pings a region, forever. While it does not respond, nothing else is sent to it in the background.
+    pub(super) async fn monitor(self: &Rc<Self>, link: &Link) {
+        loop {
+            let began = self.host.now();
+            let error = self.ask_region(link.region, Request::Ping).await.err();
+            let is_up = error.is_none();
+            let was_down = link.error.replace(error.map(|failure| failure.message.to_string())).is_some();
+            if is_up {
+                link.round_trip_ms.set(self.host.now().since(began));
+            }
+            if is_up && was_down {
+                link.ready.notify();
+            }
+            self.pause(self.config.tick_ms * if is_up { PING_TICKS } else { 1 }).await;
+        }
+    }
+}
+
+/// An unknown region with a higher id was added by a list that this node does not have yet.
+fn is_removed(known: &Membership, region: RegionId) -> bool {
+    known.list.region(region).is_none() && region.0 <= known.list.version && !bug::is_on(Bug::RemovedRegionAccepted)
+}
