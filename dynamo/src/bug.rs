@@ -371,6 +371,8 @@ bugs! {
     StripAsksOneRegion,
     /// The limit of a record counts the owners of one region only.
     FrameLimitOfOneRing,
+    /// A node that was removed from its ring, and so missed an audit, still sends its queue to other regions.
+    RemovedNodeStreams,
 }
 
 /// Whether this failpoint is switched on.

@@ -130,7 +130,7 @@ impl Rebuild {
 
     fn replace(&mut self, record: Option<Bytes>) -> TaskStep {
         self.phase = Phase::Writing;
-        let operation = WriteOperation::Rebuild { view: self.view, store_key: self.store_key, record };
+        let operation = WriteOperation::Rebuild { view: self.view, store_key: self.store_key, record, ballot_base: 0 };
         TaskStep::Ask(alloc::vec![RoundRequest::LocalWrite { operation }])
     }
 }

@@ -94,6 +94,8 @@ pub enum WriteOperation {
         store_key: StoreKey,
         /// The merge, as a record; `None` if none of them has a record.
         record: Option<Bytes>,
+        /// Set by the driver: see [`Self::with_ballot_base`].
+        ballot_base: u64,
     },
     /// Remove a record permanently, if it is exactly this one and has no live version. The caller has proven that no
     /// older copy can return ([`crate::reap`]).
@@ -113,6 +115,15 @@ pub enum WriteOperation {
 }
 
 impl WriteOperation {
+    /// Gives a rebuild the region's ballot base, so that the promise which replaces a lost one is high enough.
+    #[must_use]
+    pub fn with_ballot_base(mut self, base: u64) -> Self {
+        if let Self::Rebuild { ballot_base, .. } = &mut self {
+            *ballot_base = base;
+        }
+        self
+    }
+
     /// The key that it writes; for a step of a whole partition, the partition's first key.
     pub fn store_key(&self) -> StoreKey {
         match self {

@@ -503,7 +503,11 @@ impl Deciding {
 
     fn abandon(&mut self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {
         self.leave_queue(state, shared);
-        self.fail(Failure { maybe_applied: self.maybe_applied, ..failure }, state, shared)
+        if self.maybe_applied || state.maybe_applied {
+            return self.fail(failure.after_another(), state, shared);
+        }
+        state.hand_over(shared);
+        Transition::End
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

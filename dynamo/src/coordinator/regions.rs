@@ -41,7 +41,12 @@ impl Shared {
     /// Whether the primary region has to execute an operation.
     pub(super) fn is_decided_elsewhere(&self, operation: &Operation) -> bool {
         let is_strong = |name| self.layout().is_strong(name);
-        !self.role.decides && self.role.is_open && str::from_utf8(&operation.address.bucket).is_ok_and(is_strong)
+        let may_decide = self.role.decides && self.role.term == self.latest_term();
+        !may_decide && self.role.is_open && str::from_utf8(&operation.address.bucket).is_ok_and(is_strong)
+    }
+
+    fn latest_term(&self) -> u64 {
+        self.role.term.max(if bug::is_on(Bug::PromoteBeforeFence) { 0 } else { self.reported_term })
     }
 
     pub(super) fn stream(&mut self, state: &OperationState, record: &Bytes) {
@@ -54,11 +59,17 @@ impl Shared {
 
 impl OperationState {
     pub(super) fn check_term(&self, shared: &Shared) -> Result<(), Failure> {
-        let reported = if bug::is_on(Bug::PromoteBeforeFence) { 0 } else { shared.reported_term };
-        if self.term >= shared.role.term.max(reported) {
+        if self.term >= shared.latest_term() {
             return Ok(());
         }
         Err(Failure::new(ErrorCode::Unavailable, "the regions changed during the operation; try again"))
+    }
+
+    /// Has the replicator start a strong operation again, in whichever region decides.
+    pub(super) fn hand_over(&mut self, shared: &mut Shared) {
+        self.is_answered = true;
+        let (request, operation, deadline) = (self.request, Box::new(self.operation.clone()), self.deadline);
+        shared.effects.push(Effect::Regions(RegionWork::Forward { request, operation, deadline }));
     }
 
     /// Acknowledges a write, at once or when the other regions have its record.

@@ -11,7 +11,11 @@ use alloc::{
 
 use super::{
     Change, Host, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, Replicator, Report, Request, RingInfo,
-    codec::variants, consensus::conflict, invalid, unavailable,
+    codec::variants,
+    consensus::{TAKEOVER_SHIFT, conflict},
+    invalid,
+    tasks::join_all,
+    unavailable,
 };
 use crate::{
     bug::{self, Bug},
@@ -28,6 +32,12 @@ const EPOCH_DRIFT_MAX: u64 = 64;
 
 /// How many epochs a lost primary may have had beyond the one in the list.
 const LOST_EPOCHS: u64 = 1_024;
+
+/// More than the time between pings.
+const NOTICE_TICKS: u64 = 3;
+
+/// After so many ticks without a region that decides, a promotion lets the primary resume, and prepares again.
+const HANDOVER_TICKS_MAX: u64 = 30;
 
 const ENDPOINTS_MAX: usize = 64;
 
@@ -172,18 +182,25 @@ impl<H: Host> Replicator<H> {
         }
         let mut next = without(list, lost);
         next.regions.retain(|region| list.phase(region.id) != Some(Phase::Joining));
-        let asked: Vec<RegionId> = next.regions.iter().map(|region| region.id).chain([list.primary]).collect();
-        for (id, report) in self.survey(&asked).await {
-            match (next.regions.iter_mut().find(|region| region.id == id), report) {
-                (Some(region), report) => region.ring = report?.ring,
-                (None, Ok(_)) => {
-                    let name = list.name(id);
-                    return Err(invalid(format!(
-                        "the primary region {name} still responds; promote another region first, or stop all nodes of {name}"
-                    )));
-                }
-                (None, Err(_)) => {}
+        let responds = |id: RegionId| {
+            let name = list.name(id);
+            invalid(format!(
+                "region {name} still responds; use `quorate region promote`, or stop all nodes of {name} first"
+            ))
+        };
+        let pings = join_all(lost.iter().map(|id| self.ask_region(*id, Request::Ping))).await;
+        if let Some((id, _)) = lost.iter().zip(pings).find(|(_, ping)| ping.is_ok()) {
+            return Err(responds(*id));
+        }
+        // Time for the remaining regions to notice the loss too.
+        self.host.sleep(NOTICE_TICKS * self.config.tick_ms).await;
+        let asked: Vec<RegionId> = next.regions.iter().map(|region| region.id).collect();
+        for (region, (_, report)) in next.regions.iter_mut().zip(self.survey(&asked).await) {
+            let Report { ring, links, .. } = report?;
+            if let Some(link) = links.iter().find(|link| link.is_up && lost.contains(&link.region)) {
+                return Err(responds(link.region));
             }
+            region.ring = ring;
         }
         if self.membership()?.list != *list {
             return Err(conflict());
@@ -191,7 +208,7 @@ impl<H: Host> Replicator<H> {
         // Above every version that the lost primary may have decided, and distinct for each deciding region.
         let arbiter = next.regions[0].id;
         let rank = list.regions.iter().position(|region| region.id == arbiter).unwrap_or(0) as u64;
-        next.version = ((list.version >> 40) + 1) << 40 | rank << 32;
+        next.version = ((list.version >> TAKEOVER_SHIFT) + 1) << TAKEOVER_SHIFT | rank << 32;
         (next.term, next.primary) = (next.version, *me);
         next.change = Some(Change { region: *me, phase: Phase::Recovering });
         let lost_epochs = lost.iter().filter_map(|id| list.region(*id)).map(|region| region.ring.epoch + LOST_EPOCHS);
@@ -205,17 +222,23 @@ impl<H: Host> Replicator<H> {
 
     /// On the primary's leader, advances changes and keeps this ring's entry current, forever.
     pub(super) async fn lead(self: Rc<Self>) {
-        let (mut term, mut poll_ms) = (0, POLL_MS);
+        let (mut term, mut since) = (0, self.host.now());
         loop {
             self.changed.until(|| self.host.membership().is_some_and(|known| known.me == known.list.primary)).await;
-            if let Some(known) = self.host.membership().filter(|_| self.is_leader()) {
-                // Both are tried again, and `region status` shows what a change waits for.
-                let _ = self.advance(&known).await;
+            let Some(known) = self.host.membership() else { continue };
+            if core::mem::replace(&mut term, known.list.term) != known.list.term {
+                since = self.host.now();
+            }
+            let age_ms = self.host.now().since(since);
+            // All of these are tried again, and `region status` shows what a change waits for.
+            let _ = self.settle(&known).await;
+            if self.is_leader() {
+                let _ = self.advance(&known, age_ms).await;
                 let _ = self.refresh_ring(known.me, RingInfo::of(self.host.ring().newest())).await;
             }
-            let is_new = core::mem::replace(&mut term, self.term()) != self.term();
-            poll_ms = if is_new { POLL_MS } else { (poll_ms + POLL_MS).min(self.config.tick_ms) };
-            self.pause(poll_ms).await;
+            if self.term() == term {
+                self.pause((POLL_MS + age_ms / 8).min(self.config.tick_ms)).await;
+            }
         }
     }
 
@@ -229,13 +252,24 @@ impl<H: Host> Replicator<H> {
         if known.me != known.list.primary || ring.epoch <= region.ring.epoch || is_current {
             return Ok(());
         }
+        // A leaving region's entry keeps the epoch at which it had drained.
+        if known.list.phase(id) == Some(Phase::Leaving) {
+            return Ok(());
+        }
+        if ring.acceptors != region.ring.acceptors {
+            next.term = next.version;
+        }
         region.ring = ring;
         self.decide(&known, next).await
     }
 
-    async fn advance(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
+    async fn advance(self: &Rc<Self>, known: &Membership, age_ms: u64) -> Result<(), Failure> {
         let list = &known.list;
         let Some(Change { region, phase }) = list.change else { return Ok(()) };
+        let with_phase = |phase| list.with_change(Some(Change { region, phase }));
+        if phase == Phase::Promoting && age_ms > HANDOVER_TICKS_MAX * self.config.tick_ms {
+            return self.decide(known, with_phase(Phase::Preparing)).await;
+        }
         let is_asked = |id: &RegionId| (*id == region) != (phase == Phase::Leaving);
         let asked: Vec<RegionId> = list.regions.iter().map(|region| region.id).filter(is_asked).collect();
         let mut reports = Vec::new();
@@ -247,11 +281,15 @@ impl<H: Host> Replicator<H> {
                 return Ok(());
             }
         }
+        // A partition that moved during the passes may have had writes on a former owner.
+        let mut epochs = reports.iter().filter_map(|(_, report)| Some(report.as_ref().ok()?.link(region)?.epoch));
+        let has_moved = epochs.any(|epoch| list.region(region).is_some_and(|drained| epoch > drained.ring.epoch));
         let next = match phase {
             Phase::Joining => list.with_change(None),
-            Phase::Draining => list.with_change(Some(Change { region, phase: Phase::Leaving })),
+            Phase::Draining => with_ring(with_phase(Phase::Leaving), region, reports.remove(0).1?.ring),
+            Phase::Leaving if has_moved => with_phase(Phase::Draining),
             Phase::Leaving => without(list, &[region]),
-            Phase::Preparing => list.with_change(Some(Change { region, phase: Phase::Promoting })),
+            Phase::Preparing => with_phase(Phase::Promoting),
             Phase::Promoting | Phase::Recovering => promoted(list, region, reports.remove(0).1?),
         };
         self.decide(known, next).await
@@ -276,7 +314,7 @@ impl<H: Host> Replicator<H> {
                 obstacles.extend(link.error.filter(|_| share < 1_000));
             }
             match phase {
-                Phase::Joining | Phase::Preparing | Phase::Promoting
+                Phase::Joining | Phase::Draining | Phase::Preparing | Phase::Promoting
                     if report.shared != Some(primary.unwrap_or_else(|| self.shared_hashes())) =>
                 {
                     obstacles.extend(report.link(list.primary).and_then(|link| link.error.clone()));
@@ -327,8 +365,12 @@ fn promoted(list: &RegionList, primary: RegionId, report: Report) -> RegionList 
         next.ballot_base += passes.clone().map(|link| link.epoch).max().unwrap_or(0) + 1;
     }
     next.floor_clock = passes.map(|link| link.floor_clock).fold(list.floor_clock, u64::max);
-    next.regions.iter_mut().filter(|region| region.id == primary).for_each(|region| region.ring = report.ring.clone());
-    next
+    with_ring(next, primary, report.ring)
+}
+
+fn with_ring(mut list: RegionList, id: RegionId, ring: RingInfo) -> RegionList {
+    list.regions.iter_mut().filter(|region| region.id == id).for_each(|region| region.ring = ring.clone());
+    list
 }
 
 fn without(list: &RegionList, regions: &[RegionId]) -> RegionList {

@@ -14,6 +14,10 @@ use crate::{
     quorum::majority,
 };
 
+/// From its highest bits, a version has the number of takeovers, 8 bits for the region that decided the last one, and 32
+/// for the lists since.
+pub(super) const TAKEOVER_SHIFT: u32 = 40;
+
 const ROUNDS_MAX: u64 = 5;
 
 /// The longest random pause after the first round that another proposer has preempted.
@@ -32,13 +36,12 @@ structure!(Vote { version, promised, accepted });
 impl<H: Host> Replicator<H> {
     pub(super) fn vote(&self, version: u64, ballot: Ballot, value: Option<RegionList>) -> Result<Reply, Failure> {
         let decided = self.decided_version();
-        if version <= decided {
+        // A primary is replaced only once.
+        let is_second_takeover = version as u32 == 0 && version >> TAKEOVER_SHIFT == decided >> TAKEOVER_SHIFT;
+        if version <= decided || is_second_takeover {
             return Err(conflict());
         }
-        let stored = self.host.votes()?;
-        let votes = if stored.is_empty() { Some(Vec::new()) } else { Vec::<Vote>::decode(&stored) };
-        let mut votes = votes.ok_or_else(|| Failure::new(ErrorCode::Corrupt, "the votes on regions are damaged"))?;
-        votes.retain(|vote| vote.version > decided);
+        let mut votes = self.open_votes()?;
         let mut vote = votes.extract_if(.., |vote| vote.version == version).next().unwrap_or_default();
         if ballot >= vote.promised {
             vote = Vote { version, promised: ballot, accepted: value.map(|list| (ballot, list)).or(vote.accepted) };
@@ -48,14 +51,35 @@ impl<H: Host> Replicator<H> {
         self.host.save_votes(&votes.encode()).map(|()| reply)
     }
 
+    /// This acceptor's votes on versions that are not decided.
+    fn open_votes(&self) -> Result<Vec<Vote>, Failure> {
+        let stored = self.host.votes()?;
+        let votes = if stored.is_empty() { Some(Vec::new()) } else { Vec::<Vote>::decode(&stored) };
+        let mut votes = votes.ok_or_else(|| Failure::new(ErrorCode::Corrupt, "the votes on regions are damaged"))?;
+        votes.retain(|vote| vote.version > self.decided_version());
+        Ok(votes)
+    }
+
+    /// Settles a proposal that this acceptor has accepted, so that a failed command can't take effect days later.
+    pub(super) async fn settle(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
+        let version = known.list.version + 1;
+        if self.open_votes()?.iter().any(|vote| vote.version == version && vote.accepted.is_some()) {
+            self.pause(self.config.tick_ms).await;
+            self.decide(known, RegionList { version, ..known.list.clone() }).await?;
+        }
+        Ok(())
+    }
+
     fn decided_version(&self) -> u64 {
         self.host.membership().map_or(0, |known| known.list.version)
     }
 
     /// Proposes the list that follows `known`, in the primary region.
     pub(super) async fn decide(self: &Rc<Self>, known: &Membership, next: RegionList) -> Result<(), Failure> {
-        let primary = known.list.region(known.me).filter(|_| known.me == known.list.primary).ok_or_else(conflict)?;
-        self.propose(known.me, &primary.ring.acceptors, next).await
+        if known.me != known.list.primary || next.version <= self.decided_version() {
+            return Err(conflict());
+        }
+        self.propose(known.me, known.acceptors(), next).await
     }
 
     /// Adopts and announces the list that is decided for this version. Fails if that is another one.

@@ -72,9 +72,17 @@ impl<H: Host> Replicator<H> {
                 return Err(unavailable(format!("{error}; nothing was done")));
             }
             budget_ms -= link.round_trip_ms.get().min(budget_ms / 2);
+        } else {
+            // This node's coordinator has passed it on because the list is changing.
+            self.host.sleep(RETRY_MS).await;
         }
         let request = Request::Execute { operations: operations.to_vec(), budget_ms };
-        self.before(deadline, self.ask_region(primary, request)).await
+        let reply = self.before(deadline, self.ask_region(primary, request)).await?;
+        let is_unavailable = |reply: &operation::Reply| matches!(&reply.outcome, Outcome::Failed(failure) if failure.code == ErrorCode::Unavailable && failure.need > 0);
+        if matches!(&reply, Reply::Executed(replies) if replies.iter().all(is_unavailable)) {
+            self.host.change_gateway(primary);
+        }
+        Ok(reply)
     }
 
     /// Executes the operations that another region has forwarded.

@@ -30,7 +30,7 @@ pub struct RegionList {
     /// Random. It tells these regions from others with the same secret, such as a restored copy.
     pub lineage: u64,
     pub version: u64,
-    /// The version that last changed the regions or their roles, rather than only their addresses.
+    /// The version that last changed the regions, their roles or their acceptors, rather than only their addresses.
     pub term: u64,
     pub regions: Vec<Region>,
     /// Its acceptors decide the next version.
@@ -171,6 +171,11 @@ impl Membership {
     pub fn others(&self) -> impl Iterator<Item = &Region> {
         let is_member = self.list.region(self.me).is_some();
         self.list.regions.iter().filter(move |region| is_member && region.id != self.me)
+    }
+
+    /// This ring's acceptors, as the list names them.
+    pub(super) fn acceptors(&self) -> &[NodeId] {
+        self.list.region(self.me).map_or(&[], |region| &region.ring.acceptors)
     }
 
     /// How many owners a key has in the other regions. Each can add siblings to its record.

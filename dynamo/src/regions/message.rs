@@ -9,7 +9,7 @@ use super::{
     codec::{structure, variants},
 };
 use crate::{
-    ident::StoreKey,
+    ident::{NodeId, StoreKey},
     layout::{BucketProperties, View},
     operation::{self, Failure, Operation},
     peer::{TreePath, TreeSum},
@@ -67,6 +67,8 @@ pub enum Request {
     MakeStrong { name: String, properties: BucketProperties },
     /// Starts or polls the barrier audit with this random id: [`Reply::Barrier`].
     Barrier { id: u64, salt: u64, bits: u8 },
+    /// To an acceptor: whether audits still wait for this node. [`Reply::Done`].
+    Vouch(NodeId),
     /// To the primary: [`Reply::Done`].
     Command(Command),
     /// To the first remaining region: decide a list without the primary. [`Reply::Done`].
@@ -151,7 +153,7 @@ variants!(Request {
     0 Ping, 1 Records { queries, needs_all }, 2 Replica { sender, queries }, 3 Execute { operations, budget_ms },
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
-    12 Vote { version, ballot, value },
+    12 Vote { version, ballot, value }, 13 Vouch(node),
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
@@ -170,7 +172,7 @@ impl Request {
     /// Each limit leaves room for the calls that the callee makes.
     pub(super) fn timeout_ms(&self) -> u64 {
         match self {
-            Self::Report | Self::Vote { .. } => 2_000,
+            Self::Report | Self::Vouch(_) | Self::Vote { .. } => 2_000,
             Self::Ping | Self::Replica { .. } | Self::Barrier { .. } | Self::Shared { .. } | Self::Survey => 5_000,
             Self::Execute { budget_ms, .. } => budget_ms.saturating_add(5_000),
             Self::Records { .. } | Self::MakeStrong { .. } => 15_000,

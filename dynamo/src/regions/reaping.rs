@@ -8,12 +8,15 @@
 use alloc::{format, rc::Rc, vec, vec::Vec};
 
 use super::{
-    Answer, Host, Link, Query, RegionId, Replicator, Reply, Request, stream::BATCH_INTERVAL_MS, sync::Direction,
-    tasks::join_all, unavailable, unexpected,
+    Answer, Host, Link, Query, RegionId, Replicator, Reply, Request,
+    stream::BATCH_INTERVAL_MS,
+    sync::Direction,
+    tasks::{Pending, join_all},
+    unavailable, unexpected,
 };
 use crate::{
     bug::{self, Bug},
-    ident::StoreKey,
+    ident::{NodeId, StoreKey},
     operation::Failure,
     reap::{self, Notes, RegionAsk},
 };
@@ -48,12 +51,37 @@ impl<H: Host> Replicator<H> {
         self.in_flight.drain().await;
     }
 
+    /// Must succeed between receiving a token and using it. A node that was removed from its ring was not drained, and
+    /// may not know; the acceptors in the latest list do, because no audit runs while one of them is removed itself.
+    pub(super) async fn confirm_membership(self: &Rc<Self>) -> Result<(), Failure> {
+        let (known, ring, me) = (self.membership()?, self.host.ring(), self.host.sender().id);
+        if known.acceptors().contains(&me) || bug::is_on(Bug::RemovedNodeStreams) {
+            return Ok(());
+        }
+        let acceptors = known.acceptors().iter().filter_map(|id| ring.newest().index_of(*id));
+        let mut calls = Pending::new(acceptors.map(|node| self.ask_node(node, Request::Vouch(me))));
+        while let Some(reply) = calls.next().await {
+            if reply.is_ok() {
+                return Ok(());
+            }
+        }
+        Err(unavailable("no acceptor of this node's ring confirms that the node is a member"))
+    }
+
+    /// Fails unless audits of this ring wait for all of these nodes.
+    pub(super) fn check_audited(&self, nodes: &[NodeId]) -> Result<(), Failure> {
+        let (ring, departures) = (self.host.ring(), self.host.departures());
+        let audited = reap::participants(ring.newest(), &departures).filter(|(_, id)| nodes.contains(id));
+        if audited.count() == nodes.len() { Ok(()) } else { Err(unavailable("the ring is changing")) }
+    }
+
     /// Carries out a [`reap::Ask::Regions`] in all other regions.
     pub async fn answer_audit(self: &Rc<Self>, ask: RegionAsk) -> Result<reap::Reply, Failure> {
         let (known, links) = (self.membership()?, self.links());
         if known.list.change.is_some() || !known.list.is_open(known.me) {
             return Err(unavailable("the regions are changing"));
         }
+        self.check_audited(known.acceptors())?;
         let queries: Vec<Query> = match ask {
             RegionAsk::Confirm { records } => records.into_iter().map(|it| Query::Confirm(it.0, it.1)).collect(),
             RegionAsk::Remove { clock, records } => records.iter().map(|it| Query::Remove(it.0, it.1, clock)).collect(),
@@ -119,10 +147,12 @@ impl<H: Host> Replicator<H> {
             Some(Barrier { result: Ok(None), .. }) => return Ok(Reply::Barrier(None)),
             Some(_) | None => {}
         }
+        let known = self.membership()?;
         self.barrier.replace(Some(Barrier { id, result: Ok(None) }));
         let this = Rc::clone(self);
         self.spawn(async move {
             let result = this.host.barrier(salt, bits).await.map(Some);
+            let result = this.check_audited(known.acceptors()).and(result);
             this.barrier.replace(Some(Barrier { id, result }));
         });
         Ok(Reply::Barrier(None))

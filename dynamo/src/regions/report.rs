@@ -146,7 +146,13 @@ impl<H: Host> Replicator<H> {
 
     /// Asks regions for their reports.
     pub async fn survey(self: &Rc<Self>, regions: &[RegionId]) -> Vec<(RegionId, Result<Report, Failure>)> {
-        let ask = async |id: &RegionId| (*id, self.ask_region(*id, Request::Survey).await.and_then(Report::of));
+        let ask = async |id: &RegionId| {
+            let report = self.ask_region(*id, Request::Survey).await.and_then(Report::of);
+            if report.as_ref().is_ok_and(|report| report.absent.len() >= report.nodes as usize) {
+                self.host.change_gateway(*id);
+            }
+            (*id, report)
+        };
         join_all(regions.iter().map(ask)).await
     }
 }

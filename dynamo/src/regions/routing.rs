@@ -98,6 +98,7 @@ impl<H: Host> Replicator<H> {
             Request::SetBucket { name, before, after } => Box::pin(self.set_bucket_as_primary(name, before, after)),
             Request::MakeStrong { name, properties } => Box::pin(self.overwrite_bucket(name, properties)),
             Request::Barrier { id, salt, bits } => Box::pin(self.poll_barrier(id, salt, bits)),
+            Request::Vouch(node) => Box::pin(async move { self.check_audited(&[node]).map(|()| Reply::Done) }),
             Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
             Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),
             Request::Vote { version, ballot, value } => Box::pin(async move { self.vote(version, ballot, value) }),
@@ -141,12 +142,18 @@ impl<H: Host> Replicator<H> {
         let mut call = Call { from, to, lineage, version, list: None, token, request };
         for _ in 0..ATTEMPTS_MAX {
             let Response { newer, token, reply } = self.host.call(target, &call, call.request.timeout_ms()).await?;
-            link.iter().for_each(|link| link.token.set(token));
-            call.token = token;
             if let Some(newer) = newer {
                 self.learn(target, newer).map_err(Failure::after_another)?;
             }
-            match reply? {
+            let reply = reply?;
+            if let Some(link) = link.as_ref().filter(|_| reply == Reply::NeedsToken || call.request == Request::Ping) {
+                if link.token.get() != token {
+                    Box::pin(self.confirm_membership()).await?;
+                    link.token.set(token);
+                }
+                call.token = token;
+            }
+            match reply {
                 Reply::NeedsList => call.list = known.as_ref().map(|known| known.list.clone()),
                 Reply::NeedsToken => {}
                 reply => return Ok(reply),

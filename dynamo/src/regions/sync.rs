@@ -151,7 +151,7 @@ impl<H: Host> Replicator<H> {
             due.retain(|range| primary.sync.borrow().passes.contains_key(range));
         }
         let needs_all = list.phase(link.region) == Some(Phase::Leaving);
-        let done = |range| drop(link.sync.borrow_mut().passes.insert(range, pass));
+        let done = |range| link.sync.borrow_mut().passes.extend([(range, pass)]);
         self.pass(link, Direction { source: link.region, sink: *me, needs_all }, due, is_awaited, done).await
     }
 

@@ -167,7 +167,9 @@ impl<R: Rows> Work<'_, R> {
     /// Handles an operation on a damaged record: nothing is merged with it, and nothing may rely on it.
     fn apply_to_unreadable(self, operation: &WriteOperation) -> Result<ReplicaReply, R::Error> {
         match operation {
-            WriteOperation::Rebuild { view, record, .. } => return self.rebuild(view, record.as_ref()),
+            WriteOperation::Rebuild { view, record, ballot_base, .. } => {
+                return self.rebuild(&View { hi: view.hi + ballot_base, ..*view }, record.as_ref());
+            }
             WriteOperation::Merge { record, .. } if bug::is_on(Bug::CorruptOverwrittenByMerge) => {
                 return self.merge(None, record, false);
             }

@@ -43,7 +43,7 @@ fn under(view: View, operation: WriteOperation) -> WriteOperation {
         WriteOperation::Merge { store_key, record, .. } => WriteOperation::Merge { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },
         WriteOperation::Mint { address, write, .. } => WriteOperation::Mint { view, address, write },
-        WriteOperation::Rebuild { store_key, record, .. } => WriteOperation::Rebuild { view, store_key, record },
+        WriteOperation::Rebuild { store_key, record, .. } => WriteOperation::Rebuild { view, store_key, record, ballot_base: 0 },
         WriteOperation::Strip { store_key, clock, .. } => WriteOperation::Strip { view, store_key, clock },
         WriteOperation::Reap { store_key, digest, clock, .. } => {
             WriteOperation::Reap { view, store_key, digest, clock }
@@ -437,7 +437,7 @@ fn operations_of_one_batch_see_each_other_and_keep_their_order() {
 // ---- rebuilding what can't be read, and reaping what nobody shall see again
 
 fn rebuild(address: &Address, record: Option<Bytes>) -> WriteOperation {
-    WriteOperation::Rebuild { view: view(address), store_key: address.store_key, record }
+    WriteOperation::Rebuild { view: view(address), store_key: address.store_key, record, ballot_base: 0 }
 }
 
 fn reap(address: &Address, digest: u128, clock: u64) -> WriteOperation {

@@ -89,7 +89,7 @@ fn wait_sound(store: &Store) {
 
 fn rebuild(key: &str, record: Option<Bytes>) -> WriteOperation {
     let store_key = address(key).store_key;
-    WriteOperation::Rebuild { view: view_of(&store_key), store_key, record }
+    WriteOperation::Rebuild { view: view_of(&store_key), store_key, record, ballot_base: 0 }
 }
 
 #[test]

@@ -127,7 +127,7 @@ fn draw(random: &mut Random, source: &mut [Simulated], disk: &Disk) -> WriteOper
             let digest = record::verify(&store_key, &record).unwrap_or(0) ^ u128::from(random.chance(300));
             WriteOperation::Reap { view, store_key, digest, clock: 0 }
         }
-        (1, stored) => WriteOperation::Rebuild { view, store_key, record: stored },
+        (1, stored) => WriteOperation::Rebuild { view, store_key, record: stored, ballot_base: 0 },
         (2, Some(record)) => {
             let mut damaged = record.to_vec();
             let at = random.index(damaged.len());
