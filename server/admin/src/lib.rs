@@ -22,6 +22,7 @@ pub mod key_inspection;
 pub mod kv;
 pub mod load;
 pub mod reap;
+pub mod regions;
 pub mod repair;
 pub mod ring;
 pub mod settings;

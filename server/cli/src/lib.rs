@@ -24,6 +24,7 @@ pub mod progress;
 pub mod reap;
 #[cfg(test)]
 mod reference;
+pub mod region;
 pub mod repair;
 pub mod ring;
 pub mod serve;
@@ -85,6 +86,9 @@ Examples:
   quorate ring commit --epoch 2 --plan HASH --wait"
     )]
     Ring(ring::Ring),
+    /// Link clusters as regions that replicate to each other, and show their lag.
+    #[command(subcommand, alias = "regions")]
+    Region(region::Region),
     /// Let the cluster commit joins, replacements, address changes and leaves by itself.
     #[command(subcommand)]
     Autopilot(autopilot::Autopilot),
@@ -140,6 +144,7 @@ impl Cli {
             Command::Testkit(testkit) => conclude(testkit.run()),
             Command::Kv(kv) => conclude(kv.run()),
             Command::Ring(ring) => conclude(ring.run()),
+            Command::Region(region) => conclude(region.run()),
             Command::Bucket(bucket) => conclude(bucket.run()),
             Command::Backup(backup) => conclude(backup.run()),
             Command::Certs(certs) => conclude(certs.run()),

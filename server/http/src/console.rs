@@ -37,6 +37,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("hot-keys.js"),
     script!("limits.js"),
     script!("load.js"),
+    script!("regions.js"),
     script!("users.js"),
     script!("versions.js"),
     script!("views.js"),

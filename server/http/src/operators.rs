@@ -6,6 +6,7 @@ pub(super) mod backups;
 pub(super) mod bucket_settings;
 mod fields;
 pub(super) mod load;
+pub(super) mod regions;
 pub(super) mod upgrade;
 pub(super) mod users;
 

@@ -186,6 +186,27 @@ describe('administration in the console', { timeout: 600_000 }, () => {
     await inspect('backups');
   });
 
+  it('shows regions and their lag', async () => {
+    await open('regions');
+    await heading('No regions');
+    const link = { up: true, round_trip_ms: 80, queued_bytes: 0, queue_age_ms: 0, dirty_partitions: 0, sync_age_ms: 1 };
+    const region = { state: 'active', endpoints: [HOSTILE], nodes_up: 3, nodes_down: [], records: 9 };
+    const eu = { ...region, name: 'eu', links: [{ ...link, region: 'us', queue_age_ms: 61_000, error: HOSTILE }] };
+    const us = { ...region, name: 'us', links: [{ ...link, region: 'eu', sync_age_ms: 300_000 }] };
+    const report = { this_region: 'eu', primary: 'eu', term: 3, regions: [eu, us] };
+    await page.route('**/v1/regions', (route) => route.fulfill({ json: report }));
+    await page.reload();
+    await heading('Replication is behind');
+    await cell('eu → us', 'Lag', '1 min 1 s');
+    await cell('eu → us', 'Last sync', '5 min ago');
+    Object.assign(us, { error: 'no response', links: [] });
+    await page.reload();
+    await heading('Some regions are disconnected');
+    await cell('us', 'State', 'unreachable');
+    await inspect('regions');
+    await page.unroute('**/v1/regions');
+  });
+
   long('does not scan a large cluster unasked, and finds a bucket beyond the rows shown', async () => {
     const change = (path, edit) =>
       page.route(`**${path}`, async (route) => route.fulfill({ json: edit(await (await route.fetch()).json()) }));

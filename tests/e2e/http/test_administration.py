@@ -21,6 +21,7 @@ RESTRICTED = [
     ("POST", "/v1/users/root/tokens", {}),
     ("POST", "/v1/hot-keys", {}),
     ("POST", "/v1/upgrade/finalize", None),
+    ("GET", "/v1/regions", None),
     ("GET", "/v1/backups", None),
     ("GET", "/v1/autopilot", None),
     ("PATCH", "/v1/autopilot", {"min_nodes": 3}),

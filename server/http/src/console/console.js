@@ -13,6 +13,7 @@ import { COUNTED_MAX, buckets } from './buckets.js';
 import { action, bytes, clockTime, count, duration, el, entry, facts, patch, prose, several } from './charts.js';
 import { hotKeys } from './hot-keys.js';
 import { load as loadView } from './load.js';
+import { regions } from './regions.js';
 import { users } from './users.js';
 import { versions } from './versions.js';
 import { STATES, VIEWS, ask, badge, note, notify, part } from './views.js';
@@ -35,6 +36,7 @@ const FEEDS = {
   bucketSettings: ['/v1/bucket-settings', 5_000],
   users: ['/v1/users', 5_000],
   upgrade: ['/v1/upgrade', 3_000],
+  regions: ['/v1/regions', 3_000],
   backups: ['/v1/backups', 5_000],
   autopilot: ['/v1/autopilot', 2_000],
 };
@@ -55,7 +57,7 @@ const { overview, ring, changes, repairs } = VIEWS;
 
 const views = {
   overview, load: loadView, 'hot-keys': hotKeys, keys: { title: 'Keys', needs: [], draw: drawKeys }, buckets, users,
-  ring, changes, autopilot, repairs, backups, versions,
+  ring, regions, changes, autopilot, repairs, backups, versions,
 };
 
 const isAllowed = (view) => view.isAllowed?.(app) ?? true;

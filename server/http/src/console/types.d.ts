@@ -71,6 +71,36 @@ export interface Autopilot {
   unconfirmed: string[];
 }
 
+export interface RegionLink {
+  region: string;
+  up: boolean;
+  error: string | null;
+  round_trip_ms: number;
+  queued_bytes: number;
+  queue_age_ms: number;
+  dirty_partitions: number;
+  sync_age_ms: number;
+}
+
+export interface Region {
+  name: string;
+  state: string;
+  endpoints: string[];
+  error: string | null;
+  nodes_up: number;
+  nodes_down: string[];
+  records: number;
+  links: RegionLink[];
+}
+
+export interface Regions {
+  this_region: string | null;
+  primary: string | null;
+  term: number;
+  change: { region: string; phase: string; percent: number; waiting_for: string | null } | null;
+  regions: Region[];
+}
+
 interface Answers {
   whoami: { node: string; open: boolean; user: string | null; rights: Right[] };
   status: { nodes: { keys?: number }[] };
@@ -83,6 +113,7 @@ interface Answers {
   users: { users: User[] };
   upgrade: Upgrade;
   backups: Backups;
+  regions: Regions;
   autopilot: Autopilot;
 }
 

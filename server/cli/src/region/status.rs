@@ -1,0 +1,110 @@
+//! `quorate region status`: the regions, and the replication lag in each direction.
+
+use std::io;
+
+use admin::regions::{self, RegionStatus, RegionsReport};
+use clap::Args;
+use server::name_list::subject;
+
+use crate::{
+    arguments::Cluster,
+    client,
+    exit::{CommandError, Exit},
+    output::{self, Output, Rows},
+};
+
+/// Show the regions, the replication lag between them, and any change in progress.
+#[derive(Debug, Args)]
+#[command(after_help = "LAG is the age of the oldest queued write. DIRTY counts the partitions with writes that \
+        missed the queue and must be synced. Every write acknowledged at quorum before LAST SYNC has arrived.
+
+The exit code is 0 if all regions reach each other, and 6 otherwise. The command can take 5 s when a region has just \
+        stopped responding.")]
+pub struct Status {
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+impl Status {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        let report = query(&self.cluster)?;
+        match self.cluster.output {
+            Output::Json => output::print_json(&report)?,
+            Output::Table => print(&report)?,
+        }
+        Ok(if regions::is_connected(&report) { Exit::Done } else { Exit::Unavailable })
+    }
+}
+
+pub(super) fn query(cluster: &Cluster) -> Result<RegionsReport, CommandError> {
+    client::with_connection(cluster, async |connection| Ok(regions::status(connection).await?))
+}
+
+pub(crate) fn print(report: &RegionsReport) -> io::Result<()> {
+    let Some(here) = &report.this_region else {
+        return output::print_line(match report.term {
+            0 => "this cluster has no regions\nnext: quorate region add NAME ENDPOINT --this-region NAME",
+            _ => "this region was removed and refuses clients; you can stop its nodes",
+        });
+    };
+    match (regions::is_connected(report), report.regions.len()) {
+        (true, 1) => output::say!("OK: {here} is the only region")?,
+        (true, count) => output::say!("OK: {count} regions are connected; this is {here}")?,
+        (false, _) => output::say!("AT RISK: some regions can't reach each other; this is {here}")?,
+    }
+    if let Some(change) = &report.change {
+        output::print_line(regions::describe(change))?;
+    }
+    region_rows(report).print_below()?;
+    link_rows(report).print_below()?;
+    let warnings: Vec<String> = report.regions.iter().flat_map(warnings).collect();
+    if warnings.is_empty() { Ok(()) } else { output::say!("\nwarning: {}", warnings.join("\nwarning: ")) }
+}
+
+fn region_rows(report: &RegionsReport) -> Rows {
+    let mut rows = Rows::new("REGION | ROLE | STATE | >NODES UP | >RECORDS | ENDPOINTS");
+    for RegionStatus { name, state, endpoints, error, nodes_up, nodes_down, records, .. } in &report.regions {
+        let role = if report.primary.as_ref() == Some(name) { "primary" } else { "secondary" };
+        let total = *nodes_up as usize + nodes_down.len();
+        let [state, nodes, records] = match error {
+            Some(_) => ["unreachable", "-", "-"].map(str::to_owned),
+            None => [state.clone(), format!("{nodes_up} of {total}"), output::grouped(*records)],
+        };
+        rows.push([name.clone(), role.to_owned(), state, nodes, records, endpoints.join(",")]);
+    }
+    rows
+}
+
+fn link_rows(report: &RegionsReport) -> Rows {
+    let mut rows = Rows::new("FROM | TO | LINK | >ROUND TRIP | >LAG | >QUEUED | >DIRTY | >LAST SYNC");
+    let link = |from: &RegionStatus, to: &RegionStatus| from.links.iter().find(|it| it.region == to.name).cloned();
+    for from in &report.regions {
+        for to in report.regions.iter().filter(|to| to.name != from.name) {
+            // The sender knows its queue, and the receiver its last sync. Either may be unreachable.
+            let [state, round_trip, lag, queued, dirty] = match link(from, to) {
+                None => ["unknown", "-", "-", "-", "-"].map(str::to_owned),
+                Some(link) => [
+                    if link.up { "up" } else { "down" }.to_owned(),
+                    if link.up { time(link.round_trip_ms) } else { "-".to_owned() },
+                    time(link.queue_age_ms),
+                    output::bytes(link.queued_bytes),
+                    output::grouped(link.dirty_partitions),
+                ],
+            };
+            let synced = link(to, from).filter(|link| link.sync_age_ms > 0 && to.state != "joining");
+            let synced = synced.map_or_else(|| "-".to_owned(), |link| format!("{} ago", time(link.sync_age_ms)));
+            rows.push([from.name.clone(), to.name.clone(), state, round_trip, lag, queued, dirty, synced]);
+        }
+    }
+    rows
+}
+
+fn warnings(RegionStatus { name, error, nodes_down, links, .. }: &RegionStatus) -> impl Iterator<Item = String> {
+    let down = (!nodes_down.is_empty()).then(|| format!("in {name}, {} down", subject(nodes_down, "is", "are")));
+    let links = links.iter().filter_map(move |it| Some(format!("{name} to {}: {}", it.region, it.error.as_ref()?)));
+    error.clone().into_iter().chain(down).chain(links)
+}
+
+fn time(duration_ms: u64) -> String {
+    if duration_ms < 1_000 { format!("{duration_ms} ms") } else { output::duration(duration_ms / 1_000) }
+}
