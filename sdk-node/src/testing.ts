@@ -36,6 +36,11 @@ const CLOSE_TIMEOUT_MS = 30_000;
 export interface LocalClusterOptions {
   /** The number of nodes. The default is 3. */
   readonly nodes?: number | undefined;
+  /**
+   * Starts linked regions of `nodes` nodes each: their names, or a count for `eu`, `us`, `ap` and so on. The first is
+   * the primary, and the one that `client`, `endpoints` and `addNode` use.
+   */
+  readonly regions?: number | readonly string[] | undefined;
   /** The replication factor N. The default is 3. */
   readonly replicas?: number | undefined;
   /** Buckets that exist from the start, with their conflict rules, for example `{ names: 'strong' }`. */
@@ -78,6 +83,12 @@ export interface ClusterStatus {
   readonly clients: number | null;
 }
 
+interface Region {
+  readonly name: string;
+  readonly nodes: readonly number[];
+  readonly endpoints: readonly string[];
+}
+
 /** A line of output of the command. */
 interface Answer {
   readonly id?: number | null;
@@ -87,6 +98,7 @@ interface Answer {
   readonly nodes?: readonly NodeStatus[];
   readonly groups?: readonly (readonly number[])[];
   readonly clients?: number;
+  readonly regions?: readonly Region[];
   readonly log?: string;
 }
 
@@ -107,6 +119,7 @@ export class LocalCluster {
   readonly #process: ChildProcessByStdio<Writable, Readable, null>;
   readonly #waiting = new Map<number, Waiting>();
   #nodes: readonly NodeStatus[] = [];
+  #regions: readonly Region[] = [];
   #number = READY;
   #unread = '';
   #ended: LocalClusterError | undefined;
@@ -125,6 +138,10 @@ export class LocalCluster {
   /** Starts the nodes and waits until all are ready. */
   static async start(options: LocalClusterOptions = {}): Promise<LocalCluster> {
     const parameters = ['testkit', '--nodes', String(options.nodes ?? 3)];
+    const regions = String(options.regions ?? '');
+    if (regions !== '') {
+      parameters.push(`--regions=${regions}`);
+    }
     if (options.replicas !== undefined) {
       parameters.push('--replicas', String(options.replicas));
     }
@@ -144,6 +161,7 @@ export class LocalCluster {
         throw new LocalClusterError(ready.error ?? JSON.stringify(ready));
       }
       cluster.#nodes = ready.nodes ?? [];
+      cluster.#regions = ready.regions ?? [];
     } catch (error) {
       await cluster.close();
       throw error;
@@ -153,7 +171,7 @@ export class LocalCluster {
 
   /** The addresses of all nodes, for `Client.connect` or `QUORATE_ENDPOINTS`. */
   get endpoints(): string {
-    return this.addresses.join(',');
+    return (this.#regions[0]?.endpoints ?? this.addresses).join(',');
   }
 
   /** A URL with the addresses of all nodes, for `Client.connect` or `QUORATE_URL`. */
@@ -169,6 +187,16 @@ export class LocalCluster {
   /** The name of each node, as shown in receipts and errors. */
   get names(): readonly string[] {
     return this.#nodes.map((node) => node.name);
+  }
+
+  /** The addresses of a region's nodes, for `Client.connect`. */
+  regionEndpoints(region: string): string {
+    return this.#region(region).endpoints.join(',');
+  }
+
+  /** The numbers of a region's nodes. */
+  regionNodes(region: string): readonly number[] {
+    return this.#region(region).nodes;
   }
 
   /** Connects a client to this cluster. */
@@ -229,6 +257,11 @@ export class LocalCluster {
     await this.#command('partition', { groups, clients });
   }
 
+  /** Cuts a region off from the others until `heal` or the next partition. Clients still reach it. */
+  async cutOff(region: string): Promise<void> {
+    await this.#command('cut_off', { region });
+  }
+
   /** Heals the network partition. Data that was in flight is delivered late. */
   async heal(): Promise<void> {
     await this.#command('heal', {});
@@ -260,10 +293,19 @@ export class LocalCluster {
     await this.close();
   }
 
+  #region(name: string): Region {
+    const region = this.#regions.find((one) => one.name.toLowerCase() === name.toLowerCase());
+    if (region === undefined) {
+      throw new LocalClusterError(`this cluster has no region ${name}`);
+    }
+    return region;
+  }
+
   /** Sends a command that adds a node, and returns its number. */
   async #change(verb: string, fields: object): Promise<number> {
-    const { nodes = [] } = await this.#command(verb, fields);
+    const { nodes = [], regions = [] } = await this.#command(verb, fields);
     this.#nodes = nodes;
+    this.#regions = regions;
     return nodes.length - 1;
   }
 

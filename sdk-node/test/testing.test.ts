@@ -14,7 +14,7 @@ import { Client, QuorateError } from 'quorate';
 import type { Level } from 'quorate';
 import { LocalCluster, LocalClusterError, binary } from 'quorate/testing';
 
-import { NODE_SETTINGS } from './world.js';
+import { NODE_SETTINGS, PATIENT } from './world.js';
 
 /** How long an operation on the wrong side of a partition tries: long enough for a first attempt to fail. */
 const TIMEOUT_MS = 800;
@@ -142,4 +142,18 @@ it('the example of the page works as it stands there', () => {
   } finally {
     rmSync(folder, { recursive: true });
   }
+});
+
+it('a region that is cut off catches up after healing', async () => {
+  await using cluster = await LocalCluster.start({ nodes: 1, regions: 2, settings: NODE_SETTINGS });
+  assert.deepEqual(cluster.regionNodes('us'), [1]);
+  assert.throws(() => cluster.regionEndpoints('ap'), LocalClusterError);
+  await cluster.cutOff('us');
+  await using eu = await cluster.client(PATIENT);
+  await eu.put('cart', 'milk');
+  await using us = await Client.connect({ ...PATIENT, endpoints: cluster.regionEndpoints('us') });
+  await sleep(100);
+  assert.ok(!(await us.get('cart')));
+  await cluster.heal();
+  await until('the write arrives', async () => Boolean(await us.get('cart')));
 });

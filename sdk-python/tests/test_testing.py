@@ -193,3 +193,19 @@ def test_the_example_of_the_page_works_as_it_stands_there(tmp_path: pathlib.Path
     command = [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", "--rootdir", str(tmp_path), str(tmp_path)]
     ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=4 * TEST_TIMEOUT)
     assert ended.returncode == 0 and "2 passed" in ended.stdout, ended.stdout + ended.stderr
+
+
+@pytest.mark.long
+def test_a_region_that_is_cut_off_catches_up_after_healing() -> None:
+    with LocalCluster(1, regions=["east", "west"], settings=NODE_SETTINGS) as cluster:
+        with pytest.raises(LocalClusterError, match="no region north"):
+            cluster.cut_off("north")
+        cluster.cut_off("west")
+        assert cluster.add_node() == 2
+        assert (cluster.region_nodes("east"), cluster.region_nodes("West")) == ((0, 2), (1,))
+        with cluster.client(**PATIENT) as east, quorate.connect(cluster.region_endpoints("west"), **PATIENT) as west:
+            east.put("cart", "milk")
+            time.sleep(TIMEOUT)
+            assert west.get("cart") is None
+            cluster.heal()
+            until("the write arrives", lambda: west.get("cart") is not None)

@@ -43,6 +43,7 @@ pub struct LocalClusterError(String);
 #[must_use]
 pub struct LocalClusterBuilder {
     nodes: usize,
+    regions: Vec<String>,
     replicas: Option<u8>,
     settings: Vec<String>,
     buckets: Vec<String>,
@@ -55,6 +56,8 @@ pub struct LocalClusterBuilder {
 pub struct LocalCluster {
     testkit: Mutex<Testkit>,
     nodes: Vec<NodeStatus>,
+    /// The name and node numbers of each region.
+    regions: Vec<(String, Vec<usize>)>,
 }
 
 /// One node and its process.
@@ -99,6 +102,13 @@ impl LocalClusterBuilder {
     /// The number of nodes. The default is 3.
     pub fn nodes(mut self, nodes: usize) -> Self {
         self.nodes = nodes;
+        self
+    }
+
+    /// Starts linked regions with these names, each with the configured number of nodes. The first is the primary, and
+    /// the one that [`LocalCluster::client`], [`LocalCluster::endpoints`] and [`LocalCluster::add_node`] use.
+    pub fn regions(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.regions = names.into_iter().map(Into::into).collect();
         self
     }
 
@@ -147,9 +157,12 @@ impl LocalClusterBuilder {
         for setting in self.settings {
             command.arg("--set").arg(setting);
         }
+        if !self.regions.is_empty() {
+            command.arg(format!("--regions={}", self.regions.join(",")));
+        }
         command.args(self.buckets);
         let (testkit, ready) = Testkit::start(command)?;
-        Ok(LocalCluster { testkit: Mutex::new(testkit), nodes: nodes(&ready)? })
+        Ok(LocalCluster { testkit: Mutex::new(testkit), nodes: nodes(&ready)?, regions: regions(&ready) })
     }
 }
 
@@ -163,6 +176,7 @@ impl LocalCluster {
     pub fn builder() -> LocalClusterBuilder {
         LocalClusterBuilder {
             nodes: 3,
+            regions: Vec::new(),
             replicas: None,
             settings: Vec::new(),
             buckets: Vec::new(),
@@ -178,7 +192,23 @@ impl LocalCluster {
 
     /// Returns the comma-separated addresses of all nodes, for [`Client::connect`] or `QUORATE_ENDPOINTS`.
     pub fn endpoints(&self) -> String {
-        self.nodes.iter().map(|node| node.address.as_str()).collect::<Vec<_>>().join(",")
+        match self.regions.first() {
+            Some((_, nodes)) => self.endpoints_of(nodes.iter().copied()),
+            None => self.endpoints_of(0..self.nodes.len()),
+        }
+    }
+
+    /// Returns the comma-separated addresses of a region's nodes, for [`Client::connect`].
+    pub fn region_endpoints(&self, region: &str) -> Result<String, LocalClusterError> {
+        Ok(self.endpoints_of(self.region_nodes(region)?.iter().copied()))
+    }
+
+    /// Returns the numbers of a region's nodes.
+    pub fn region_nodes(&self, region: &str) -> Result<&[usize], LocalClusterError> {
+        let found = self.regions.iter().find(|(name, _)| name.eq_ignore_ascii_case(region));
+        found
+            .map(|(_, nodes)| &nodes[..])
+            .ok_or_else(|| LocalClusterError(format!("this cluster has no region {region}")))
     }
 
     /// Returns a URL with the addresses of all nodes, for [`Client::connect`] or `QUORATE_URL`.
@@ -251,6 +281,11 @@ impl LocalCluster {
         self.command(json!({ "do": "partition", "groups": groups, "clients": clients })).map(drop)
     }
 
+    /// Cuts a region off from the others until [`LocalCluster::heal`] or the next partition. Clients still reach it.
+    pub fn cut_off(&self, region: &str) -> Result<(), LocalClusterError> {
+        self.command(json!({ "do": "cut_off", "region": region })).map(drop)
+    }
+
     /// Heals the network partition. Data that was in flight is delivered late.
     pub fn heal(&self) -> Result<(), LocalClusterError> {
         self.command(json!({ "do": "heal" })).map(drop)
@@ -270,10 +305,15 @@ impl LocalCluster {
         Ok(Status { nodes: nodes(&answer)?, groups: groups.zip(clients) })
     }
 
+    fn endpoints_of(&self, nodes: impl Iterator<Item = usize>) -> String {
+        nodes.map(|node| self.address(node)).collect::<Vec<_>>().join(",")
+    }
+
     /// Sends a command that adds a node, and returns its number.
     fn change(&mut self, line: Value) -> Result<usize, LocalClusterError> {
         let answer = self.command(line)?;
         self.nodes = nodes(&answer)?;
+        self.regions = regions(&answer);
         Ok(self.nodes.len() - 1)
     }
 
@@ -288,6 +328,11 @@ fn nodes(answer: &Value) -> Result<Vec<NodeStatus>, LocalClusterError> {
     let nodes = answer.get("nodes").and_then(Value::as_array);
     let nodes = nodes.and_then(|nodes| nodes.iter().map(node).collect());
     nodes.ok_or_else(|| LocalClusterError(format!("quorate testkit uses a different protocol version: {answer}")))
+}
+
+fn regions(answer: &Value) -> Vec<(String, Vec<usize>)> {
+    let region = |fields: &Value| serde_json::from_value(json!([fields["name"], fields["nodes"]])).ok();
+    answer["regions"].as_array().into_iter().flatten().filter_map(region).collect()
 }
 
 fn node(fields: &Value) -> Option<NodeStatus> {

@@ -97,6 +97,7 @@ class LocalCluster:
         self,
         nodes: int = 3,
         *,
+        regions: int | Iterable[str] | None = None,
         replicas: int | None = None,
         buckets: Mapping[str, str] | None = None,
         settings: Mapping[str, str | float] | None = None,
@@ -109,8 +110,13 @@ class LocalCluster:
         configuration file, as in ``{"deadlines.default_ms": 500}``. With ``directory``, the data is kept there for the
         next cluster that uses it. ``executable`` is the server binary, which ``binary`` locates by default.
         ``buckets`` are created with their conflict rules, as in ``{"names": "strong"}``.
+
+        ``regions`` starts linked regions of ``nodes`` nodes each: their names, or a count for ``eu``, ``us``, ``ap``
+        and so on. The first is the primary, and the one that ``client``, ``endpoints`` and ``add_node`` use.
         """
         command = [str(executable or binary()), "testkit", "--nodes", str(nodes)]
+        if regions:
+            command.append(f"--regions={regions if isinstance(regions, int | str) else ','.join(regions)}")
         if replicas is not None:
             command += ["--replicas", str(replicas)]
         if directory is not None:
@@ -132,12 +138,12 @@ class LocalCluster:
         except BaseException:
             self.close()
             raise
-        self._nodes = tuple(_node(node) for node in ready["nodes"])
+        self._update(ready)
 
     @property
     def endpoints(self) -> str:
         """The addresses of all nodes, in the format of ``quorate.connect`` and ``QUORATE_ENDPOINTS``."""
-        return ",".join(self.addresses)
+        return self.region_endpoints(next(iter(self._regions))) if self._regions else ",".join(self.addresses)
 
     @property
     def url(self) -> str:
@@ -153,6 +159,16 @@ class LocalCluster:
     def names(self) -> tuple[str, ...]:
         """The name of each node, as it appears in receipts and errors."""
         return tuple(node.name for node in self._nodes)
+
+    def region_endpoints(self, region: str) -> str:
+        """The addresses of a region's nodes, for ``quorate.connect``."""
+        return ",".join(self._nodes[node].address for node in self.region_nodes(region))
+
+    def region_nodes(self, region: str) -> tuple[int, ...]:
+        """The numbers of a region's nodes."""
+        if region.lower() not in self._regions:
+            raise LocalClusterError(f"this cluster has no region {region}")
+        return self._regions[region.lower()]
 
     def client(self, **options: Any) -> Client:
         """Connects with the options of ``quorate.connect``. For asyncio, use ``connect_async(cluster.endpoints)``."""
@@ -206,6 +222,10 @@ class LocalCluster:
         """
         self._command("partition", groups=[list(group) for group in groups], clients=clients)
 
+    def cut_off(self, region: str) -> None:
+        """Cuts a region off from the others until the next ``heal`` or ``partition``. Clients still reach it."""
+        self._command("cut_off", region=region)
+
     def heal(self) -> None:
         """Heals the partition. Data that was in flight is then delivered."""
         self._command("heal")
@@ -233,9 +253,12 @@ class LocalCluster:
                 undo(*nodes)
 
     def _change(self, verb: str, **fields: Any) -> int:
-        answer = self._command(verb, **fields)
-        self._nodes = tuple(_node(node) for node in answer["nodes"])
+        self._update(self._command(verb, **fields))
         return len(self._nodes) - 1
+
+    def _update(self, answer: Mapping[str, Any]) -> None:
+        self._nodes = tuple(_node(node) for node in answer["nodes"])
+        self._regions = {region["name"].lower(): tuple(region["nodes"]) for region in answer.get("regions", ())}
 
     def close(self) -> None:
         """Stops the nodes and deletes their data, unless ``directory`` was given. Safe to call more than once."""

@@ -2,6 +2,7 @@
 //! terminal, nodes can be added, killed and started again.
 
 mod control;
+mod regions;
 mod remote;
 
 use std::{env, net::TcpStream, path::PathBuf, time::Instant};
@@ -22,7 +23,7 @@ use super::{
     client::{self, ClusterConnection, Context, Key, Lookup, sleep},
     encoding::cell,
     exit::{CommandError, Exit},
-    local::{self, LocalCluster, NODES_MAX, Setup},
+    local::{self, LocalCluster, NODES_MAX, RegionNames, Setup},
     output::{self, Output, Rows},
     ring,
 };
@@ -49,8 +50,8 @@ const REPAIR_LOOK: Duration = Duration::from_millis(100);
         other commands), and serve HTTP starting at port 8601. Press Ctrl-C to stop them. The data is deleted on \
         exit unless you use --dir.
 
-To change a running cluster, use --add, --kill or --start in another terminal. They find the cluster by a node's \
-        address (--endpoints, QUORATE_ENDPOINTS) or by --dir.
+To change a running cluster, use --add, --kill, --start, --cut-off or --heal in another terminal. They find the \
+        cluster by a node's address (--endpoints, QUORATE_ENDPOINTS) or by --dir.
 
 Examples:
   quorate dev
@@ -58,12 +59,18 @@ Examples:
   quorate dev --port 9001
   quorate dev --add
   quorate dev --kill n2
-  quorate dev --add --replace n2"
+  quorate dev --add --replace n2
+  quorate dev --regions 3
+  quorate dev --cut-off us"
 )]
 pub struct Dev {
     /// Number of nodes. Default: 3, or the number already in DIRECTORY.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+
+    /// Run linked regions of --nodes nodes each: a count, or names such as eu,us. The first region is the primary.
+    #[arg(long, value_name = "COUNT|NAMES")]
+    regions: Option<RegionNames>,
 
     /// Port of the first node; the others use the following ports. Default: 7601, or 7701 and so on if it is in use.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
@@ -100,6 +107,7 @@ impl Dev {
         // Before any node is started: from here on, a signal stops the nodes in order.
         let mut endings = TerminationSignals::listen()?;
         let setup = Setup {
+            regions: self.regions.clone().unwrap_or_default().0,
             nodes: self.nodes,
             port: self.port,
             directory: self.dir.clone(),
@@ -165,6 +173,13 @@ async fn serve(
 
 /// Writes, reads, creates and resolves a conflict, kills a node, and shows the ring.
 async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
+    if let [first, second, ..] = &cluster.regions()[..] {
+        // In an existing directory, these regions may have been removed.
+        if cluster.is_new() {
+            regions::demonstrate(cluster, first, second).await?;
+        }
+        return show_next(cluster);
+    }
     let connection = client::connect(&arguments_for(cluster.url(), cluster.identity())).await?;
     show_put_and_get(&connection).await?;
     show_conflict(&connection).await?;
@@ -297,6 +312,7 @@ fn show_next(cluster: &LocalCluster) -> Result<(), CommandError> {
     if let [_, .., last] = cluster.nodes() {
         output::say!("{quorate} dev --kill {}", last.files.name)?;
     }
+    regions::show_next(cluster.regions().get(1..).unwrap_or_default())?;
     output::print_line(
         "\n# in Rust, Python and Node (README.md of sdk-rust, sdk-python, sdk-node; other languages: docs/guides/other-languages.md)",
     )?;

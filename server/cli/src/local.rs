@@ -11,8 +11,10 @@ pub mod links;
 mod new_ports;
 mod ports;
 mod process;
+mod regions;
 
 use std::{
+    collections::BTreeSet,
     net::{SocketAddr, TcpListener},
     path::Path,
     process::{Child, ExitStatus},
@@ -24,6 +26,7 @@ pub use directory::{NodeFiles, Setup};
 use links::Links;
 pub use process::{Node, ProcessState};
 pub(super) use process::{own_executable, own_path};
+pub use regions::{LocalRegion, RegionNames};
 
 use super::{arguments::Identity, client::Url, exit::CommandError, url};
 
@@ -35,6 +38,8 @@ pub const NODES_MAX: u16 = 99;
 pub struct LocalCluster {
     nodes: Vec<Node>,
     links: Option<Links>,
+    /// The regions that are cut off, which also applies to nodes that are added later.
+    cut_regions: BTreeSet<String>,
     serve_arguments: Vec<String>,
     has_http: bool,
     is_new: bool,
@@ -51,7 +56,7 @@ impl LocalCluster {
     /// Starts the nodes and waits until each accepts connections; calls `started` for each that does.
     pub async fn start(setup: &Setup, mut started: impl FnMut(&str, &str, Duration)) -> Result<Self, CommandError> {
         let directory = Directory::prepare(setup)?;
-        let links = setup.is_proxied.then(|| proxies(&directory)).transpose()?;
+        let links = directory.is_proxied.then(|| proxies(&directory)).transpose()?;
         let began = Instant::now();
         let mut serve_arguments = setup.serve_arguments.clone();
         // A local cluster may run in a container, and is removed with it.
@@ -68,7 +73,15 @@ impl LocalCluster {
         if is_new {
             serve_arguments.extend(["--found".to_owned(), "--same-release".to_owned()]);
         }
-        let mut cluster = Self { nodes: Vec::new(), links, serve_arguments, has_http, is_new, directory };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            links,
+            cut_regions: BTreeSet::new(),
+            serve_arguments,
+            has_http,
+            is_new,
+            directory,
+        };
         for (at, files) in cluster.directory.nodes.clone().into_iter().enumerate() {
             let process = cluster.spawn(at, &files)?;
             cluster.nodes.push(Node::new(files, process));
@@ -78,7 +91,8 @@ impl LocalCluster {
             node.wait_until_serving(began).await?;
             started(&node.files.name, &node.files.address.to_string(), began.elapsed());
         }
-        cluster.links.iter().for_each(Links::heal);
+        cluster.heal();
+        cluster.link_regions().await?;
         Ok(cluster)
     }
 
@@ -92,6 +106,7 @@ impl LocalCluster {
     /// this name if one is given, and waits until it serves. Returns its number.
     pub async fn add(&mut self, through: &[String], replaces: Option<&str>) -> Result<usize, CommandError> {
         let (at, files) = (self.nodes.len(), self.directory.add(through, replaces)?);
+        self.cut_region_links();
         let process = self.spawn(at, &files).inspect_err(|_| self.directory.take_back())?;
         self.nodes.push(Node::new(files, process));
         self.wait_until_serving(at).await?;
@@ -132,10 +147,6 @@ impl LocalCluster {
         process::log_end(log, bytes).map_err(|error| CommandError::file("read", log, &error))
     }
 
-    pub fn links(&self) -> Option<&Links> {
-        self.links.as_ref()
-    }
-
     pub fn position(&self, name: &str) -> Result<usize, CommandError> {
         let position = self.nodes.iter().position(|node| node.files.name == name);
         position.ok_or_else(|| CommandError::failed(format!("this cluster has no node {name}")))
@@ -145,8 +156,10 @@ impl LocalCluster {
         &self.nodes
     }
 
+    /// The addresses of all nodes; with regions, of those in the first region.
     pub fn endpoints(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.files.address.to_string()).collect()
+        let ring = self.nodes.iter().filter(|node| node.files.region == self.nodes[0].files.region);
+        ring.map(|node| node.files.address.to_string()).collect()
     }
 
     pub fn url(&self) -> Url {
@@ -165,14 +178,15 @@ impl LocalCluster {
 
     /// Where a node serves HTTP, if it does.
     pub fn http_address(&self, files: &NodeFiles) -> Option<SocketAddr> {
-        let port = files.listen.port().checked_add(HTTP_PORTS_ABOVE).filter(|_| self.has_http)?;
+        let port = files.address.port().checked_add(HTTP_PORTS_ABOVE).filter(|_| self.has_http)?;
         Some(SocketAddr::new(files.listen.ip(), port))
     }
 
-    /// The addresses of the nodes that run, and the names of those that have ended.
-    pub fn census(&mut self) -> Result<(Vec<String>, Vec<String>), CommandError> {
+    /// In the ring of node `at`, the addresses of the nodes that run, and the names of those that have ended.
+    pub fn census(&mut self, at: usize) -> Result<(Vec<String>, Vec<String>), CommandError> {
         let (mut running, mut ended) = (Vec::new(), Vec::new());
-        for node in &mut self.nodes {
+        let region = self.nodes[at].files.region.clone();
+        for node in self.nodes.iter_mut().filter(|node| node.files.region == region) {
             match node.state()? {
                 ProcessState::Running => running.push(node.files.address.to_string()),
                 ProcessState::Paused => {}

@@ -32,10 +32,7 @@ use super::{
     arguments, client,
     dev::arguments_for,
     exit::{CommandError, Exit},
-    local::{
-        ANY_FILESYSTEM, LocalCluster, NODES_MAX, Node, ProcessState, Setup,
-        links::{LinkEnd, Links},
-    },
+    local::{ANY_FILESYSTEM, LocalCluster, NODES_MAX, Node, ProcessState, RegionNames, Setup, links::LinkEnd},
 };
 
 /// The first settings of every node: one worker and one shard start quickly, are enough for a test's load, and leave
@@ -61,6 +58,10 @@ pub struct Testkit {
     /// Number of nodes. Default: 3, or the number already in DIRECTORY.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     nodes: Option<u16>,
+
+    /// Run linked regions of --nodes nodes each: a count, or names such as eu,us. The first region is the primary.
+    #[arg(long, value_name = "COUNT|NAMES")]
+    regions: Option<String>,
 
     /// Number of owners per key. Default: 3.
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(dynamo::layout::REPLICAS_MAX)))]
@@ -122,7 +123,9 @@ impl Testkit {
         let parse =
             |text: &String| bucket_with_rule(text).map_err(|why| CommandError::usage(format!("bucket {text}: {why}")));
         let buckets = self.buckets.iter().map(parse).collect::<Result<BTreeMap<_, _>, _>>()?;
-        let cluster = LocalCluster::start(&self.setup(temporary, &buckets), |_, _, _| {}).await?;
+        let regions = self.regions.as_deref().map(str::parse).transpose().map_err(CommandError::usage)?;
+        let setup = self.setup(temporary, &buckets, regions.unwrap_or_default());
+        let cluster = LocalCluster::start(&setup, |_, _, _| {}).await?;
         // A ring that existed, or was founded with a `buckets` setting of the caller's, may lack them.
         let is_overridden = self.settings.iter().any(|setting| setting.trim_start().starts_with("buckets"));
         if !buckets.is_empty() && (!cluster.is_new() || is_overridden) {
@@ -134,7 +137,7 @@ impl Testkit {
         Ok(cluster)
     }
 
-    fn setup(&self, temporary: Option<&Path>, buckets: &BTreeMap<String, ConflictRule>) -> Setup {
+    fn setup(&self, temporary: Option<&Path>, buckets: &BTreeMap<String, ConflictRule>, regions: RegionNames) -> Setup {
         // As in any ring, a bucket with the default rule has no entry.
         let rules = buckets.iter().filter(|(_, rule)| **rule != ConflictRule::default());
         let entries: Vec<String> =
@@ -146,6 +149,7 @@ impl Testkit {
             .chain(buckets.as_deref())
             .chain(self.settings.iter().map(String::as_str));
         Setup {
+            regions: regions.0,
             port: None,
             nodes: self.nodes,
             directory: self.dir.as_deref().or(temporary).map(Path::to_owned),
@@ -228,12 +232,13 @@ impl Session {
                 self.views(nodes)
             }
             Command::Partition(split) => {
-                self.links()?.partition(&ends(split));
+                self.cluster.partition(&ends(split));
                 self.split = Some(split.clone());
                 Ok(Value::Null)
             }
+            Command::CutOff(region) => self.cluster.cut_off(region).map(|()| Value::Null),
             Command::Heal => {
-                self.links()?.heal();
+                self.cluster.heal();
                 self.split = None;
                 Ok(Value::Null)
             }
@@ -265,6 +270,7 @@ impl Session {
     fn all_after(&mut self, added: Option<usize>) -> Result<Value, CommandError> {
         let all: Vec<usize> = (0..self.cluster.nodes().len()).collect();
         let mut answer = self.views(&all)?;
+        answer["regions"] = json!(self.cluster.regions());
         if let Some(added) = added {
             answer["node"] = json!(added);
         }
@@ -299,10 +305,6 @@ impl Session {
             }
         }
         Ok(())
-    }
-
-    fn links(&self) -> Result<&Links, CommandError> {
-        self.cluster.links().ok_or_else(|| CommandError::failed("this cluster has no proxies"))
     }
 
     /// The first line, which says that the cluster is ready.

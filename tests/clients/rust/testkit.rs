@@ -182,3 +182,19 @@ fn nothing_is_left_of_a_cluster_that_is_dropped() {
     }
     assert!(binary().expect("it was just used").is_file());
 }
+
+#[test]
+#[ignore = "long"]
+fn a_region_that_is_cut_off_serves_its_clients_except_for_strong_keys() {
+    let builder = LocalCluster::builder().nodes(1).regions(["eu", "us"]).bucket("names", ConflictRule::Strong);
+    let cluster = builder.start().expect("it starts");
+    assert_eq!((cluster.endpoints().as_str(), cluster.region_nodes("us")), (cluster.address(0), Ok(&[1][..])));
+    block_on(async {
+        let us = Client::connect(&cluster.region_endpoints("us").expect("it exists")).await.expect("it connects");
+        cluster.cut_off("us").expect("it is cut off");
+        put(&us, Level::Quorum).await.expect("a quorum is local");
+        us.bucket("names").get("ada").timeout(TIMEOUT).await.expect_err("the primary is unreachable");
+        cluster.heal().expect("it heals");
+        us.bucket("names").get("ada").timeout(TEST_TIMEOUT).await.expect("the primary is reachable");
+    });
+}

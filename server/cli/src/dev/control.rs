@@ -37,6 +37,8 @@ pub(super) enum Request {
     /// Start another node, which asks to join the ring, in the place of another if one is named.
     Add {
         replaces: Option<String>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        region: Option<String>,
     },
     /// Kill a node with SIGKILL.
     Kill {
@@ -45,6 +47,11 @@ pub(super) enum Request {
     Start {
         node: String,
     },
+    /// Cut the links between a region and all others.
+    CutOff {
+        region: String,
+    },
+    Heal,
 }
 
 /// What was done, and the state of the cluster afterwards.
@@ -187,11 +194,21 @@ pub(super) async fn carry_out(order: PendingRequest, cluster: &mut LocalCluster,
 }
 
 async fn execute(request: &Request, cluster: &mut LocalCluster, control: &Control) -> Result<Reply, CommandError> {
-    let (running, ended) = cluster.census()?;
     let at = match request {
-        Request::Add { replaces } => add(cluster, control, replaces.as_deref(), &running).await?,
+        Request::Add { replaces, region } => add(cluster, control, replaces.as_deref(), region.as_deref()).await?,
+        Request::CutOff { region } => {
+            cluster.cut_off(region)?;
+            eprintln!("{region} is cut off");
+            cluster.region(region)?.nodes[0]
+        }
+        Request::Heal => {
+            cluster.heal();
+            eprintln!("no region is cut off");
+            0
+        }
         Request::Kill { node } => {
             let at = cluster.position(node)?;
+            let (_, ended) = cluster.census(at)?;
             if ended.contains(node) {
                 return Err(CommandError::usage(format!("{node} is not running"))
                     .next(format!("quorate dev --start {node}, or quorate dev --add --replace {node}")));
@@ -202,6 +219,7 @@ async fn execute(request: &Request, cluster: &mut LocalCluster, control: &Contro
         }
         Request::Start { node } => {
             let at = cluster.position(node)?;
+            let (_, ended) = cluster.census(at)?;
             if !ended.contains(node) {
                 return Err(CommandError::usage(format!("{node} is already running")));
             }
@@ -217,18 +235,20 @@ async fn add(
     cluster: &mut LocalCluster,
     control: &Control,
     replaces: Option<&str>,
-    running: &[String],
+    region: Option<&str>,
 ) -> Result<usize, CommandError> {
-    if let Some(replaced) = replaces {
-        cluster.position(replaced)?;
-    }
+    let member = match (replaces, region) {
+        (Some(replaced), _) => cluster.position(replaced)?,
+        (None, Some(region)) => cluster.region(region)?.nodes[0],
+        (None, None) => 0,
+    };
+    let (running, _) = cluster.census(member)?;
     if running.is_empty() {
-        return Err(
-            CommandError::usage("no node is running, so a new node has nothing to join").next("quorate dev --start n1")
-        );
+        return Err(CommandError::usage("no node is running, so a new node has nothing to join")
+            .next(format!("quorate dev --start {}", cluster.nodes()[member].files.name)));
     }
     let at = cluster.nodes().len();
-    let added = cluster.add(running, replaces).await;
+    let added = cluster.add(&running, replaces).await;
     added.inspect_err(|_| give_up(cluster, at))?;
     let NodeFiles { name, address, .. } = &cluster.nodes()[at].files;
     eprintln!("{name} is serving on {address} and has asked to join the ring");
@@ -245,7 +265,7 @@ fn give_up(cluster: &mut LocalCluster, at: usize) {
 }
 
 fn done(cluster: &mut LocalCluster, at: usize) -> Result<Reply, CommandError> {
-    let (endpoints, ended) = cluster.census()?;
+    let (endpoints, ended) = cluster.census(at)?;
     let Node { files, process, .. } = &cluster.nodes()[at];
     let (node, address) = (files.name.clone(), files.address.to_string());
     Ok(Reply { node, address, process: process.id(), endpoints, ended })
@@ -263,7 +283,7 @@ mod tests {
         let held = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
         let addresses = [0, 1].map(|at: usize| held[at].local_addr().unwrap());
         let endpoints = ["nonsense".to_owned(), addresses[1].to_string()];
-        let request = Request::Add { replaces: Some("n2".into()) };
+        let request = Request::Add { replaces: Some("n2".into()), region: None };
         assert_eq!(ask(&endpoints, &request).await.unwrap_err().exit, Exit::Unavailable);
 
         let mut control = Control::listen(addresses).unwrap();

@@ -1,4 +1,4 @@
-//! `quorate dev --add`, `--kill` and `--start`: changes to a cluster that another `quorate dev` runs. The ring is
+//! `quorate dev --add`, `--kill` and the like: changes to a cluster that another `quorate dev` runs. The ring is
 //! changed and shown with the same commands as by an administrator.
 
 use std::{
@@ -35,19 +35,31 @@ const REBALANCE_TIMEOUT: Duration = Duration::from_secs(600);
 #[group(id = "play")]
 pub(super) struct RemoteArguments {
     /// Add a node to a cluster running in another terminal.
-    #[arg(long, conflicts_with_all = ["nodes", "port", "exit_after_demo", "kill", "start"])]
+    #[arg(long, conflicts_with_all = ["nodes", "regions", "port", "exit_after_demo", "kill", "start"])]
     add: bool,
 
     /// With --add, replace this node with the new one.
     #[arg(long, value_name = "NODE", requires = "add")]
     replace: Option<String>,
 
+    /// With --add, the region of the new node. Default: the first.
+    #[arg(long, value_name = "REGION", requires = "add", conflicts_with = "replace")]
+    region: Option<String>,
+
+    /// Cut a region of a running cluster off from the other regions. Clients still reach it.
+    #[arg(long, value_name = "REGION", conflicts_with_all = ["nodes", "regions", "port", "exit_after_demo", "add", "kill", "start"])]
+    cut_off: Option<String>,
+
+    /// Reconnect all regions of a running cluster.
+    #[arg(long, conflicts_with_all = ["nodes", "regions", "port", "exit_after_demo", "add", "kill", "start", "cut_off"])]
+    heal: bool,
+
     /// Kill a node of a running cluster with SIGKILL to simulate a crash.
-    #[arg(long, value_name = "NODE", conflicts_with_all = ["nodes", "port", "exit_after_demo", "start"])]
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["nodes", "regions", "port", "exit_after_demo", "start"])]
     kill: Option<String>,
 
     /// Restart a killed node of a running cluster.
-    #[arg(long, value_name = "NODE", conflicts_with_all = ["nodes", "port", "exit_after_demo"])]
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["nodes", "regions", "port", "exit_after_demo"])]
     start: Option<String>,
 
     /// Node addresses of the running cluster, or its URL.
@@ -68,10 +80,11 @@ pub(super) struct RemoteArguments {
 impl RemoteArguments {
     pub(super) fn request(&self) -> Option<Request> {
         match (self.add, &self.kill, &self.start) {
-            (true, ..) => Some(Request::Add { replaces: self.replace.clone() }),
+            (true, ..) => Some(Request::Add { replaces: self.replace.clone(), region: self.region.clone() }),
             (false, Some(node), _) => Some(Request::Kill { node: node.clone() }),
             (false, None, Some(node)) => Some(Request::Start { node: node.clone() }),
-            (false, None, None) => None,
+            (false, None, None) if self.heal => Some(Request::Heal),
+            (false, None, None) => self.cut_off.clone().map(|region| Request::CutOff { region }),
         }
     }
 
@@ -82,8 +95,18 @@ impl RemoteArguments {
         };
         let done = control::ask(&endpoints, &wish).await?;
         match wish {
-            Request::Add { replaces } => added(&done, replaces.as_deref(), url, &self.identity).await,
+            Request::Add { replaces, .. } => added(&done, replaces.as_deref(), url, &self.identity).await,
             Request::Kill { .. } => killed(&done),
+            Request::CutOff { region } => {
+                let quorate = this_command();
+                output::say!("{region} is cut off from the other regions; clients still reach it at {}", done.address)?;
+                output::say!("\n# next\n{quorate} region status\n{quorate} dev --heal")?;
+                Ok(Exit::Done)
+            }
+            Request::Heal => {
+                output::print_line("no region is cut off")?;
+                Ok(Exit::Done)
+            }
             Request::Start { .. } => {
                 output::say!("{} is serving again on {} with its existing data", done.node, done.address)?;
                 Ok(Exit::Done)
@@ -96,7 +119,9 @@ fn first_address(directory: &Path) -> Result<String, CommandError> {
     let config = Source::defaults().file(directory.join("n1.toml")).load();
     let config =
         config.map_err(|error| CommandError::usage(format!("the directory does not contain a cluster: {error}")))?;
-    Ok(config.listen.to_string())
+    // With regions, a node is known by the address of its proxy.
+    let member = config.members().into_iter().find(|member| member.name == config.name);
+    Ok(member.map_or_else(|| config.listen.to_string(), |member| member.address))
 }
 
 /// Shows the plan for a new node, commits it, and waits for the rebalance.

@@ -2,6 +2,7 @@
 //! start and used again at later ones.
 
 use std::{
+    collections::BTreeSet,
     fmt::Write as _,
     fs::{self, DirBuilder, OpenOptions},
     io::{self, Write as _},
@@ -36,7 +37,9 @@ const SPARE_NODES: usize = 6;
 
 #[derive(Clone, Debug, Default)]
 pub struct Setup {
-    /// How many nodes; `None` for as many as the directory has.
+    /// The names of the regions; empty for those that the directory has, if any. Regions always have proxies.
+    pub regions: Vec<String>,
+    /// How many nodes in each region; `None` for as many as the directory has.
     pub nodes: Option<u16>,
     /// The port of the first node, which the others follow; `None` for any free ones.
     pub port: Option<u16>,
@@ -52,6 +55,12 @@ pub struct Setup {
     /// Whether the nodes serve HTTP, at ports a thousand above their own where these are free.
     pub has_http: bool,
 }
+
+/// In a cluster's directory until its regions are linked, so that an interrupted start is completed by the next one.
+pub(super) const UNLINKED: &str = "unlinked";
+
+/// The extension of the file, next to a node's configuration, that holds the name of its region.
+const REGION: &str = "region";
 
 /// The folder of the certificates in a cluster's directory.
 const CERTIFICATES: &str = "certs";
@@ -82,7 +91,7 @@ pub(super) struct Directory {
     pub(super) nodes: Vec<NodeFiles>,
     /// Files of the nodes that may be added, the next one first.
     pub(super) spare: Vec<NodeFiles>,
-    is_proxied: bool,
+    pub(super) is_proxied: bool,
     /// Reserved for as long as the cluster lives.
     ports: Vec<Reserved>,
     /// Keeps other commands from running the same cluster.
@@ -92,6 +101,7 @@ pub(super) struct Directory {
 #[derive(Clone, Debug)]
 pub struct NodeFiles {
     pub name: String,
+    pub region: Option<String>,
     /// Where the node itself listens.
     pub listen: SocketAddr,
     /// The address that others use: that of its proxy, if it has one.
@@ -122,22 +132,25 @@ impl Directory {
             false => found(&path, setup)?,
             true => make(&path, setup)?,
         };
-        let spare = if setup.is_proxied { spare(&path, &mut ports)? } else { Vec::new() };
-        Ok(Self { path, temporary, nodes, spare, is_proxied: setup.is_proxied, ports, _claim: claim })
+        let is_proxied = nodes.iter().any(|node| node.address != node.listen);
+        let spare = if is_proxied { spare(&path, &mut ports)? } else { Vec::new() };
+        Ok(Self { path, temporary, nodes, spare, is_proxied, ports, _claim: claim })
     }
 
     /// Creates the configuration of another node, which joins the ring that is reached at these addresses, in the place
     /// of a node of this name if one is given.
     pub(super) fn add(&mut self, through: &[String], replaces: Option<&str>) -> Result<NodeFiles, CommandError> {
-        let files = match self.is_proxied {
+        let mut files = match self.is_proxied {
             true => self.spare.first().cloned().ok_or_else(|| {
                 CommandError::failed(format!("no more than {SPARE_NODES} nodes can be added to a test cluster"))
             })?,
             false => self.make_room()?,
         };
-        let zone = ZONES[self.nodes.len() % ZONES.len()];
+        let seed = self.nodes.iter().find(|node| through.contains(&node.address.to_string()));
+        files.region = seed.unwrap_or(&self.nodes[0]).region.clone();
+        let zone = ZONES[self.nodes.iter().filter(|node| node.region == files.region).count() % ZONES.len()];
         let text = joining_text(&files, &self.nodes[0].configuration, through, replaces, zone)?;
-        write(&files.configuration, &text)?;
+        write(&files, &text)?;
         if self.is_proxied {
             self.spare.remove(0);
         }
@@ -183,6 +196,12 @@ impl Directory {
     }
 }
 
+/// The distinct regions of these nodes, in order.
+pub(super) fn region_names(nodes: &[NodeFiles]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    nodes.iter().filter_map(|node| node.region.as_ref()).filter(|name| seen.insert(*name)).cloned().collect()
+}
+
 fn node_name(number: u16) -> String {
     format!("n{number}")
 }
@@ -194,7 +213,7 @@ fn configuration(path: &Path, number: u16) -> PathBuf {
 fn files(path: &Path, number: u16, listen: SocketAddr, address: SocketAddr) -> NodeFiles {
     let name = node_name(number);
     let (configuration, data) = (configuration(path, number), path.join(&name));
-    NodeFiles { listen, address, configuration, data, log: path.join(format!("{name}.log")), name }
+    NodeFiles { listen, address, configuration, data, log: path.join(format!("{name}.log")), name, region: None }
 }
 
 /// The numbers of the nodes that have a file with this ending in a directory, or without one their data.
@@ -243,13 +262,14 @@ fn found(path: &Path, setup: &Setup) -> Result<(Vec<NodeFiles>, Vec<Reserved>), 
         })?;
         let known = config.members().into_iter().find(|member| member.name == config.name);
         let address = known.and_then(|member| member.address.parse().ok()).unwrap_or(config.listen);
-        if (address != config.listen) != setup.is_proxied {
+        let region = fs::read_to_string(file.with_extension(REGION)).ok().map(|name| name.trim().to_owned());
+        if region.is_none() && (address != config.listen) != setup.is_proxied {
             let maker = if setup.is_proxied { "quorate dev" } else { "quorate testkit" };
             let message =
                 format!("the cluster in {} was created by `{maker}` and uses different addresses", path.display());
             return Err(CommandError::usage(message).next(format!("{maker} --dir {}", path.display())));
         }
-        found.push(NodeFiles { data, ..files(path, number, config.listen, address) });
+        found.push(NodeFiles { data, region, ..files(path, number, config.listen, address) });
     }
     if let (Some(port), Some(first)) = (setup.port, found.first().map(|node| node.address.port()))
         && port != first
@@ -260,19 +280,27 @@ fn found(path: &Path, setup: &Setup) -> Result<(Vec<NodeFiles>, Vec<Reserved>), 
         );
         return Err(CommandError::usage(message).next("omit --port, which applies only to new directories"));
     }
-    if let Some(wanted) = setup.nodes
-        && usize::from(wanted) != found.len()
-    {
-        let message = format!("{} holds a cluster of {} nodes, not {wanted}", path.display(), found.len());
-        return Err(CommandError::usage(message).next(format!("--nodes {} --dir …", found.len())));
+    let regions = region_names(&found);
+    if !setup.regions.is_empty() && !setup.regions.join(",").eq_ignore_ascii_case(&regions.join(",")) {
+        let has = if regions.is_empty() { "no regions".to_owned() } else { format!("regions {}", regions.join(",")) };
+        return Err(CommandError::usage(format!("the cluster in {} has {has}", path.display()))
+            .next("omit --regions, which applies only to new directories"));
     }
-    let proxies = found.iter().filter(|_| setup.is_proxied).map(|node| (node, node.address));
+    let size = found.iter().filter(|node| node.region.as_ref() == regions.first()).count();
+    if let Some(wanted) = setup.nodes
+        && usize::from(wanted) != size
+    {
+        let message = format!("{} holds a cluster of {size} nodes, not {wanted}", path.display());
+        return Err(CommandError::usage(message).next(format!("--nodes {size} --dir …")));
+    }
+    let is_proxied = setup.is_proxied || !regions.is_empty();
+    let proxies = found.iter().filter(|_| is_proxied).map(|node| (node, node.address));
     let addresses = found.iter().map(|node| (node, node.listen)).chain(proxies);
     let reserved: Result<Vec<_>, _> = addresses.map(|(node, address)| reserve(path, node, address)).collect();
     match reserved {
         Ok(ports) if !new_ports::are_unfinished(path) => Ok((found, ports)),
         // Proxies and a chosen port are where the user looks for them.
-        Err(taken) if setup.is_proxied || setup.port.is_some() => Err(taken),
+        Err(taken) if is_proxied || setup.port.is_some() => Err(taken),
         others => {
             drop(others);
             let ports = new_ports::choose(path, &mut found)?;
@@ -304,30 +332,37 @@ fn reserve(path: &Path, node: &NodeFiles, address: SocketAddr) -> Result<Reserve
 }
 
 fn make(path: &Path, setup: &Setup) -> Result<(Vec<NodeFiles>, Vec<Reserved>), CommandError> {
-    let nodes = setup.nodes.unwrap_or(NODES_DEFAULT);
+    let ring_size = usize::from(setup.nodes.unwrap_or(NODES_DEFAULT));
+    let count = ring_size * setup.regions.len().max(1);
+    if count > usize::from(NODES_MAX) {
+        return Err(CommandError::usage(format!("a local cluster can have at most {NODES_MAX} nodes, not {count}")));
+    }
+    let no_ports = |error| CommandError::failed(format!("can't listen on loopback ports: {error}"));
     // With proxies, a node may be down for long, and needs its port afterwards; `quorate dev` ends when a node dies.
-    let ports = match setup.port {
-        _ if setup.is_proxied => ports::reserve_lasting(2 * usize::from(nodes)),
-        Some(port) => ports::reserve_from(port, nodes),
-        None => ports::reserve(nodes),
+    let advertised = match setup.port {
+        _ if setup.is_proxied => ports::reserve_lasting(count),
+        Some(port) => ports::reserve_from(port, count as u16),
+        None => ports::reserve(count as u16),
     };
-    let ports = ports.map_err(|error| CommandError::failed(format!("can't listen on loopback ports: {error}")))?;
-    let listen: Vec<SocketAddr> = ports.iter().take(nodes.into()).map(|port| port.address).collect();
-    let addresses: Vec<SocketAddr> = match setup.is_proxied {
-        true => ports[nodes.into()..].iter().map(|port| port.address).collect(),
-        false => listen.clone(),
+    let mut ports = advertised.map_err(no_ports)?;
+    if setup.is_proxied || !setup.regions.is_empty() {
+        ports.extend(ports::reserve_lasting(count).map_err(no_ports)?);
+    }
+    let listen = &ports[ports.len() - count..];
+    let node = |at: usize| NodeFiles {
+        region: setup.regions.get(at / ring_size).cloned(),
+        ..files(path, at as u16 + 1, listen[at].address, ports[at].address)
     };
+    let all: Vec<NodeFiles> = (0..count).map(node).collect();
     let secret = secret()?;
     if setup.is_encrypted {
         certs::create_local(&path.join(CERTIFICATES), CLIENT)?;
     }
-    let mut all = Vec::new();
-    for number in 1..=nodes {
-        let at = usize::from(number - 1);
-        let files = files(path, number, listen[at], addresses[at]);
-        let text = file_text(&files, &addresses, setup, &secret);
-        write(&files.configuration, &text)?;
-        all.push(files);
+    if setup.regions.len() > 1 {
+        fs::write(path.join(UNLINKED), "").map_err(|error| CommandError::file("write in", path, &error))?;
+    }
+    for ring in all.chunks(ring_size) {
+        ring.iter().try_for_each(|files| write(files, &file_text(files, ring, setup, &secret)))?;
     }
     Ok((all, ports))
 }
@@ -343,7 +378,13 @@ fn spare(path: &Path, ports: &mut Vec<Reserved>) -> Result<Vec<NodeFiles>, Comma
     Ok(spare)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), CommandError> {
+/// Writes a node's region and configuration.
+fn write(files: &NodeFiles, text: &str) -> Result<(), CommandError> {
+    let path = &files.configuration;
+    if let Some(region) = &files.region {
+        let file = path.with_extension(REGION);
+        fs::write(&file, region).map_err(|error| CommandError::file("write", &file, &error))?;
+    }
     OpenOptions::new()
         .write(true)
         .create_new(true)
@@ -390,17 +431,18 @@ fn joining_text(
     Ok(text + &tls_text)
 }
 
-fn file_text(files: &NodeFiles, addresses: &[SocketAddr], setup: &Setup, secret: &str) -> String {
+fn file_text(files: &NodeFiles, ring: &[NodeFiles], setup: &Setup, secret: &str) -> String {
     let NodeFiles { name, listen, .. } = files;
     let maker = if setup.is_proxied { "testkit" } else { "dev" };
+    // Each worker has its own connections, and one process holds the file descriptors of all proxies.
+    let workers = if files.region.is_some() { "workers = 1\n" } else { "" };
     let mut text = format!(
         "# Made by `quorate {maker}`. `quorate config default` explains every key.\n\
-         name = \"{name}\"\nlisten = \"{listen}\"\ndata = \"{name}\"\n\n\
+         name = \"{name}\"\nlisten = \"{listen}\"\ndata = \"{name}\"\n{workers}\n\
          [cluster]\nname = \"{maker}\"\nsecret = \"{secret}\"\nreplicas = {}\nmembers = [\n",
         setup.replicas.unwrap_or(REPLICAS_DEFAULT),
     );
-    for (number, address) in addresses.iter().enumerate() {
-        let (name, zone) = (node_name(number as u16 + 1), ZONES[number % ZONES.len()]);
+    for (NodeFiles { name, address, .. }, zone) in ring.iter().zip(ZONES.iter().cycle()) {
         let _ = writeln!(text, "  {{ name = \"{name}\", address = \"{address}\", zone = \"{zone}\", weight = 100 }},");
     }
     text.push_str("]\n");

@@ -15,6 +15,7 @@ pub(super) enum Command {
     Pause(Vec<usize>),
     Resume(Vec<usize>),
     Partition(Split),
+    CutOff(String),
     Heal,
     Add,
     Remove(usize),
@@ -50,10 +51,11 @@ struct Fields {
     nodes: Option<Vec<Name>>,
     groups: Option<Vec<Vec<Name>>>,
     clients: Option<usize>,
+    region: Option<String>,
 }
 
 #[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "snake_case")]
 enum Verb {
     Kill,
     Stop,
@@ -61,6 +63,7 @@ enum Verb {
     Pause,
     Resume,
     Partition,
+    CutOff,
     Heal,
     Add,
     Remove,
@@ -105,7 +108,10 @@ impl Request {
 }
 
 fn command(fields: Fields, names: &[String]) -> Result<Command, String> {
-    let Fields { verb, node, nodes, groups, clients, .. } = fields;
+    let Fields { verb, node, nodes, groups, clients, region, .. } = fields;
+    if !matches!(verb, Verb::CutOff) && region.is_some() {
+        return Err("region applies only to cut_off".into());
+    }
     if !matches!(verb, Verb::Partition) && (groups.is_some() || clients.is_some()) {
         return Err("groups and clients apply only to partition".into());
     }
@@ -115,10 +121,11 @@ fn command(fields: Fields, names: &[String]) -> Result<Command, String> {
         (Some(_), Some(_)) => return Err("specify either node or nodes, not both".into()),
     };
     match verb {
-        Verb::Partition | Verb::Heal | Verb::Add | Verb::Status if named.is_some() => {
+        Verb::Partition | Verb::CutOff | Verb::Heal | Verb::Add | Verb::Status if named.is_some() => {
             Err("this command does not take nodes".into())
         }
         Verb::Partition => split(groups.unwrap_or_default(), clients.unwrap_or(0), names).map(Command::Partition),
+        Verb::CutOff => region.map(Command::CutOff).ok_or_else(|| "the command needs a region".into()),
         Verb::Heal => Ok(Command::Heal),
         Verb::Add => Ok(Command::Add),
         Verb::Remove => one("remove", named, names).map(Command::Remove),
@@ -223,6 +230,8 @@ mod tests {
             (r#"{"do":"log","nodes":[0,1]}"#, "one node"),
             (r#"{"do":"remove","nodes":[0,1]}"#, "one node"),
             (r#"{"do":"add","node":0}"#, "does not take nodes"),
+            (r#"{"do":"cut_off"}"#, "needs a region"),
+            (r#"{"do":"heal","region":"us"}"#, "only to cut_off"),
             (r#"{"do":"kill","nod":0}"#, "nod"),
         ] {
             let error = parse(line).unwrap_err();

@@ -23,7 +23,7 @@ const STAGING_LOOK: Duration = Duration::from_millis(50);
 const WAIT_TIMEOUT: &str = "90s";
 
 pub(super) async fn add(cluster: &mut LocalCluster) -> Result<usize, CommandError> {
-    let (through, _) = cluster.census()?;
+    let (through, _) = cluster.census(0)?;
     let added = cluster.add(&through, None).await?;
     commit(&through, &cluster.nodes()[added].files.name).await?;
     Ok(added)
@@ -31,7 +31,7 @@ pub(super) async fn add(cluster: &mut LocalCluster) -> Result<usize, CommandErro
 
 /// Has a node hand over its data and leave, then stops it.
 pub(super) async fn remove(cluster: &mut LocalCluster, node: usize) -> Result<(), CommandError> {
-    let (through, _) = cluster.census()?;
+    let (through, _) = cluster.census(node)?;
     let name = &cluster.nodes()[node].files.name;
     ring(&through, &["stage", "leave", name]).await?;
     commit(&through, name).await?;
@@ -48,7 +48,7 @@ pub(super) async fn replace(cluster: &mut LocalCluster, node: usize) -> Result<u
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         Ok(()) | Err(_) => {}
     }
-    let (through, _) = cluster.census()?;
+    let (through, _) = cluster.census(node)?;
     let added = cluster.add(&through, Some(&name)).await?;
     commit(&through, &cluster.nodes()[added].files.name).await?;
     Ok(added)
