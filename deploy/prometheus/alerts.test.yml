@@ -22,6 +22,47 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuoratePartitionsWithoutQuorum"}', value: 1 }
 
+  - name: an unreachable region alerts once, and not for its lag
+    interval: 1m
+    input_series:
+      - { series: 'quorate_region_up{job="quorate", instance="n1", region="us"}', values: '1x5 0x15' }
+      - { series: 'quorate_region_up{job="quorate", instance="n2", region="us"}', values: '1x5 0x15' }
+      - { series: 'quorate_region_up{job="quorate", instance="n1", region="ap"}', values: '1x20' }
+      - { series: 'quorate_region_queue_age_seconds{job="quorate", instance="n1", region="us"}', values: '0x5 60+60x15' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="QuorateRegionUnreachable"}', value: 1 }
+
+  - name: a lagging region
+    interval: 1m
+    input_series:
+      - { series: 'quorate_region_up{job="quorate", instance="n1", region="us"}', values: '1x20' }
+      - { series: 'quorate_region_queue_age_seconds{job="quorate", instance="n1", region="us"}', values: '60x9 61x10' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="QuorateRegionLagging"}', value: 1 }
+
+  - name: a region that is not synced
+    interval: 1m
+    input_series:
+      - { series: 'quorate_region_sync_age_seconds{job="quorate", instance="n1", region="us"}', values: '0+60x70' }
+      - { series: 'quorate_region_sync_age_seconds{job="quorate", instance="n1", region="ap"}', values: '660x70' }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 65m
+      - expr: *firing
+        eval_time: 67m
+        exp_samples:
+          - { labels: '{alertname="QuorateRegionSyncOld"}', value: 1 }
+
   # The other nodes still have a quorum, so this is not an outage.
   - name: an isolated node
     interval: 1m

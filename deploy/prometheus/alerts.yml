@@ -330,3 +330,38 @@ groups:
           summary: "{{ $labels.instance }}: a CA in the certificate chain expires in {{ $value | humanizeDuration }}"
           description: Once a root or intermediate CA expires, clients reject the certificates that it issued.
           action: "`quorate status` identifies the CA. Rotate it as described in docs/guides/security.md."
+
+      # Regions. Scrape each region as its own job; the label `region` names the other end of a link.
+
+      - alert: QuorateRegionUnreachable
+        expr: count by (job, region) (quorate_region_up == 0)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: region {{ $labels.region }} is unreachable from {{ $value }} of the nodes"
+          description: >-
+            Their writes are not streamed to it, and fail at each_quorum. If it is the primary, operations on strong
+            keys fail too.
+          action: "`quorate region status` shows the error. If the region is lost, see docs/guides/regions.md."
+
+      - alert: QuorateRegionLagging
+        expr: max by (job, region) (quorate_region_queue_age_seconds and quorate_region_up == 1) > 60
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: replication to {{ $labels.region }} is {{ $value | humanizeDuration }} behind"
+          description: The region responds, but does not keep up with the writes. Its clients read stale values.
+          action: Run `quorate status` in that region, and check the bandwidth to it.
+
+      # Passes run every 10 minutes. Unlike the queue's age, this also covers writes that the stream has lost.
+      - alert: QuorateRegionSyncOld
+        expr: max by (job, region) (quorate_region_sync_age_seconds) > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: no complete sync from {{ $labels.region }} for {{ $value | humanizeDuration }}"
+          description: Writes that it has accepted since then may be missing here, and could be lost with it.
+          action: "`quorate region status` shows why. Sync needs a majority of each partition's owners in both regions."

@@ -7,7 +7,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # One job per cluster. The alert rules apply to all jobs whose names start with `quorate`.
+  # One job per cluster or region. The alert rules apply to all jobs whose names start with `quorate`.
   - job_name: quorate
     # If the nodes use TLS:
     # scheme: https

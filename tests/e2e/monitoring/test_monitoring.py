@@ -54,6 +54,9 @@ WITHOUT_A_CAUSE = {
     "QuorateUpgradeUnfinished": "it needs a ring of an older version; tests/compat checks its metric",
     "QuorateAutopilotBlocked": "the autopilot is off here; tests/e2e/ring/autopilot.rs checks its metric",
     "QuorateReapingWaiting": "several causes of other alerts make it fire; tests/e2e/cli/reaping.rs checks its metric",
+    "QuorateRegionUnreachable": "it needs regions; tests/e2e/regions checks its metric",
+    "QuorateRegionLagging": "it needs regions; tests/e2e/regions checks its metric",
+    "QuorateRegionSyncOld": "it needs regions; tests/e2e/regions checks its metric",
     "QuoratePanics": "it needs a bug, and none is known",
 }
 
@@ -276,7 +279,9 @@ def panels() -> list[tuple[str, str]]:
             query = target["expr"]
             for variable, value in values.items():
                 query = query.replace(variable, value)
-            queries.append((panel["title"], query))
+            # This cluster has no regions; tests/e2e/regions checks their series.
+            if "quorate_region_" not in query:
+                queries.append((panel["title"], query))
     return queries
 
 
