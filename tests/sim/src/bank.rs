@@ -27,6 +27,8 @@ mod plans;
 #[cfg(feature = "bugs")]
 mod reaping;
 #[cfg(feature = "bugs")]
+mod regions;
+#[cfg(feature = "bugs")]
 mod searches;
 #[cfg(feature = "bugs")]
 mod seeds;

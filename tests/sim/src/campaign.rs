@@ -116,22 +116,7 @@ impl Campaign {
         } else {
             self.branches.iter_mut().zip(other.branches).for_each(|(ours, theirs)| ours.1 += theirs.1);
         }
-        let (total, more) = (&mut self.total, other.total);
-        total.operations += more.operations;
-        total.succeeded += more.succeeded;
-        total.unclear += more.unclear;
-        total.acknowledged += more.acknowledged;
-        total.faults += more.faults;
-        more.struck.into_iter().for_each(|(fault, count)| *total.struck.entry(fault).or_default() += count);
-        total.messages_cut += more.messages_cut;
-        total.messages_lost += more.messages_lost;
-        total.messages_doubled += more.messages_doubled;
-        total.messages_damaged += more.messages_damaged;
-        total.copied += more.copied;
-        total.events += more.events;
-        total.simulated_us += more.simulated_us;
-        total.judged += more.judged;
-        total.sometimes += more.sometimes;
+        self.total += other.total;
     }
 
     /// Branches that too few seeds took; empty if there were too few seeds to tell.
@@ -143,6 +128,7 @@ impl Campaign {
         let has_autopilot = Fault::AUTOPILOT.iter().any(|fault| self.total.struck.contains_key(fault));
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
+&& (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
                 && (changes_ring || !RING_BRANCHES.contains(&name))
                 // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
                 && (!has_autopilot || name != "losses_refused")

@@ -190,6 +190,42 @@ sometimes! {
     autopilot_forgets,
     /// Those made by another node than the first acceptor.
     autopilot_failovers,
+    /// Regions that finished joining.
+    region_joins,
+    /// Regions that left with their data copied.
+    region_removals,
+    /// Regions that were removed by force.
+    region_losses,
+    /// Of those, primaries.
+    region_takeovers,
+    /// Destroyed regions that came back after their removal.
+    region_returns,
+    /// Planned promotions that finished.
+    region_promotions,
+    /// Commands to cancel a change of the regions.
+    region_cancellations,
+    /// Buckets that were changed through the primary.
+    region_bucket_changes,
+    /// Checks of a key after a pass.
+    region_passes,
+    /// Writes that were acknowledged at `each_quorum`.
+    region_each_quorum,
+    /// Strong operations that were left to the primary.
+    region_forwards,
+    /// Strong operations that a later primary decided.
+    region_strong_after_handover,
+    /// Answers of replicas with a term that their receiver did not know.
+    region_newer_terms,
+    /// Calls between regions that were held up for seconds.
+    region_late_calls,
+    /// Acknowledged updates of counters and sets in regions.
+    region_updates,
+    /// Touches of expiring values in regions.
+    region_touches,
+    /// Records that were reaped while regions were linked.
+    region_reaped,
+    /// Records that were stripped while regions were linked.
+    region_stripped,
     /// Retries of clients.
     retries,
 }
@@ -261,5 +297,25 @@ impl Figures {
         self.judged = oracle.judged;
         self.sometimes += oracle.seen;
         self.sometimes.retries = retries;
+    }
+}
+
+impl AddAssign for Figures {
+    fn add_assign(&mut self, more: Self) {
+        self.operations += more.operations;
+        self.succeeded += more.succeeded;
+        self.unclear += more.unclear;
+        self.acknowledged += more.acknowledged;
+        self.faults += more.faults;
+        more.struck.into_iter().for_each(|(fault, count)| *self.struck.entry(fault).or_default() += count);
+        self.messages_cut += more.messages_cut;
+        self.messages_lost += more.messages_lost;
+        self.messages_doubled += more.messages_doubled;
+        self.messages_damaged += more.messages_damaged;
+        self.copied += more.copied;
+        self.events += more.events;
+        self.simulated_us += more.simulated_us;
+        self.judged += more.judged;
+        self.sometimes += more.sometimes;
     }
 }

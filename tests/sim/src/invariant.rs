@@ -48,6 +48,18 @@ pub enum Invariant {
     I19,
     /// Distinct keys have distinct short ids, so that a session never takes one for another.
     I20,
+    /// No operation waits for another region, except at `each_quorum` or on a strong key.
+    I21,
+    /// Once faults have ended, all regions hold the same records, users and buckets, and stop sending.
+    I22,
+    /// After a pass, a region has every write that its source acknowledged at `quorum` before the pass began.
+    I23,
+    /// A write that is acknowledged at `each_quorum` is on a majority in every active region.
+    I24,
+    /// One list of regions is decided for each version.
+    I25,
+    /// Once faults have ended, every change of the regions finishes.
+    I26,
     /// The code under test never panics.
     Panic,
 }
@@ -75,6 +87,12 @@ impl Invariant {
             Self::I18 => "the autopilot proposes only justified and safe changes",
             Self::I19 => "the autopilot eventually serves every permitted request",
             Self::I20 => "distinct keys have distinct ids in a session",
+            Self::I21 => "local operations do not depend on other regions",
+            Self::I22 => "regions converge, then stop sending",
+            Self::I23 => "a pass copies every write that was acknowledged before it",
+            Self::I24 => "an each_quorum write is on a majority in every active region",
+            Self::I25 => "each version has one list of regions",
+            Self::I26 => "every change of the regions finishes",
             Self::Panic => "the code under test never panics",
         }
     }

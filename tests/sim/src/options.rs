@@ -35,6 +35,8 @@ pub struct Options {
     pub is_extended: bool,
     /// Whether the autopilot changes the ring; implies `is_ring`.
     pub has_autopilot: bool,
+    /// Whether several rings are linked as regions. Each seed then chooses its kinds of keys and ring changes.
+    pub has_regions: bool,
     /// The number of client operations, if not the default.
     pub operations: Option<u32>,
     /// The number of clients, if not that of the seed.
@@ -57,6 +59,7 @@ quorate-sim                    2,000 seeds and a table of their figures
   --strong                     all keys are in a strong bucket; also with --ring
   --extended                   also counters, sets, maps, touches and groups; also with --ring and --strong
   --autopilot                  the autopilot changes the ring, in some seeds beside operators; implies --ring
+  --regions                    two to four regions, which are added, removed, promoted and lost
   --without FAULT[,FAULT]      switch faults off    --operations N   --clients N   make a run smaller";
 
     pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Self, String> {
@@ -73,6 +76,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             is_strong: false,
             is_extended: false,
             has_autopilot: false,
+            has_regions: false,
             operations: None,
             clients: None,
         };
@@ -92,6 +96,10 @@ quorate-sim                    2,000 seeds and a table of their figures
             }
             if argument == "--autopilot" {
                 options.has_autopilot = true;
+                continue;
+            }
+            if argument == "--regions" {
+                options.has_regions = true;
                 continue;
             }
             if argument == "--ring" {
@@ -135,6 +143,9 @@ quorate-sim                    2,000 seeds and a table of their figures
     }
 
     pub fn plan(&self, seed: u64) -> Plan {
+        if self.has_regions {
+            return self.limited(Plan::with_regions(seed));
+        }
         let plan = match (self.is_strong, self.is_ring || self.has_autopilot) {
             (true, changes_ring) => Plan::strong(seed, changes_ring),
             (false, true) => Plan::changing(seed),

@@ -42,6 +42,7 @@ mod losses;
 pub mod numbers;
 mod reaping;
 mod records;
+pub mod regions;
 pub mod registers;
 mod rings;
 mod states;
@@ -182,6 +183,8 @@ pub struct Oracle {
     /// The same by key, if they hold numbers.
     numbers: Vec<Numbers>,
     violation: Option<Violation>,
+    /// In a region, this oracle judges only layouts and rows, and [`regions`] judges the records.
+    pub is_region: bool,
     /// Events that a test has to meet to prove much.
     pub seen: Sometimes,
     /// Records and replies that were checked.
@@ -230,6 +233,7 @@ impl Oracle {
             numbers: (0..count).map(|_| Numbers::default()).collect(),
             registers: is_strong.then_some(Registers::new(count)),
             violation: None,
+            is_region: false,
             seen: Sometimes::default(),
             judged: 0,
         }

@@ -10,11 +10,13 @@ mod autopilot;
 mod extended;
 mod faults;
 mod reaping;
+mod regions;
 mod strong;
 
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
 pub use reaping::Reaping;
+pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape};
 pub use strong::Strong;
 
 #[derive(Clone, Copy, Debug)]
@@ -103,6 +105,8 @@ pub struct Plan {
     pub extended: Option<Extended>,
     /// `None` if only operators change the ring.
     pub autopilot: Option<Policy>,
+    /// `None` for a single ring.
+    pub regions: Option<Regions>,
 }
 
 /// Client operations of one run: enough for dozens of overwrites of each key, few enough that a failing run can be read.
@@ -162,7 +166,7 @@ impl Plan {
 
     /// Whether operators or the autopilot may change the ring.
     pub fn changes_ring(&self) -> bool {
-        self.faults.change_ring() || self.autopilot.is_some()
+        self.faults.change_ring() || self.autopilot.is_some() || self.regions.is_some()
     }
 
     fn draw(seed: u64, changes_ring: bool) -> Self {
@@ -208,6 +212,7 @@ impl Plan {
             reaping: Reaping::OFF,
             extended: None,
             autopilot: None,
+            regions: None,
         };
         plan.draw_reaping();
         if plan.faults.change_ring() {

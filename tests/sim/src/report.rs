@@ -109,6 +109,8 @@ pub fn command(plan: &Plan) -> String {
     let ring = if is_ring { " --ring" } else { "" };
     let (usual, ring) = if plan.autopilot.is_some() { (usual.with_autopilot(), " --autopilot") } else { (usual, ring) };
     let (usual, extended) = if plan.extended.is_some() { (usual.extend(), " --extended") } else { (usual, "") };
+    let (usual, ring) =
+        if plan.regions.is_some() { (Plan::with_regions(plan.seed), " --regions") } else { (usual, ring) };
     let kind = if plan.is_strong { " --strong" } else { "" };
     let mut command = format!("quorate-sim --seed {}{kind}{ring}{extended} --trace", plan.seed);
     let without: Vec<String> =

@@ -6,7 +6,7 @@ use crate::{
     figures::Figures,
     invariant::{Invariant, Violation},
     plan::Plan,
-    world::World,
+    world::{self, World},
 };
 
 #[derive(Clone, Debug)]
@@ -19,6 +19,9 @@ pub struct Run {
 /// Runs a plan to its end or to the first broken invariant. A panic is a broken invariant, too.
 pub fn run(plan: Plan, is_shown: bool) -> Run {
     let attempt = panic::catch_unwind(AssertUnwindSafe(|| {
+        if let Some(regions) = &plan.regions {
+            return world::regions::run(&plan, regions, is_shown);
+        }
         let mut world = World::new(plan, is_shown);
         world.run();
         Run { hash: world.hash(), figures: world.figures().clone(), violation: world.violation().cloned() }

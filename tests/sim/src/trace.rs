@@ -7,12 +7,17 @@ pub struct Trace {
     hash: u64,
     events: u64,
     is_shown: bool,
+    prefix: String,
 }
 
 impl Trace {
     /// A log that prints its lines, or only hashes events.
     pub fn new(is_shown: bool) -> Self {
-        Self { hash: 0x9e37_79b9_7f4a_7c15, events: 0, is_shown }
+        Self { hash: 0x9e37_79b9_7f4a_7c15, events: 0, is_shown, prefix: String::new() }
+    }
+
+    pub fn set_prefix(&mut self, prefix: String) {
+        self.prefix = prefix;
     }
 
     /// Adds numbers that describe an event to the hash.
@@ -25,7 +30,7 @@ impl Trace {
 
     pub fn line(&self, now_us: u64, text: impl FnOnce() -> String) {
         if self.is_shown {
-            println!("{:>9}.{:03} {}", now_us / 1_000, now_us % 1_000, text());
+            println!("{:>9}.{:03} {}{}", now_us / 1_000, now_us % 1_000, self.prefix, text());
         }
     }
 

@@ -45,6 +45,7 @@ mod peers;
 mod queue;
 mod reap_calls;
 mod reaper;
+pub mod regions;
 mod registers;
 mod ring;
 mod script;
@@ -58,6 +59,7 @@ use faults::FaultEnd;
 use network::Network;
 use node::Node;
 use queue::{Event, Queue};
+use regions::RegionState;
 use watching::Watches;
 
 /// The longest simulated time of a run's first phase: clients whose requests are always rejected must not make it
@@ -73,7 +75,7 @@ const EVENTS_MAX_IN_S: u64 = 100;
 const EVENTS_AT_ONCE_MAX: u64 = 20_000;
 
 /// The wall time at which runs start, in milliseconds since 1970.
-const WALL_MS: u64 = 1_700_000_000_000;
+pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
 
 /// The bucket that resolves siblings by last writer wins.
 const BUCKET_LWW: &str = "lww";
@@ -93,6 +95,7 @@ pub struct World {
     oracle: Oracle,
     watches: Watches,
     piloting: Piloting,
+    region: RegionState,
     trace: Trace,
     figures: Figures,
     incarnations: u64,
@@ -115,6 +118,7 @@ impl World {
         let layout = Arc::new(layout(&plan, &mut random));
         let keys = (0..plan.keys).map(|key| key_of(&plan, &layout, key)).collect();
         let mut oracle = Oracle::new(TokenKey([1; 32]), BucketProperties::default().level, keys, plan.nodes);
+        oracle.is_region = plan.regions.is_some();
         oracle.decided(&layout);
         let nodes = (0..plan.nodes).map(|at| Node::new(at, &plan, &layout, &mut random)).collect();
         let clients = (0..plan.clients).map(|at| Client::new(at, &plan, &layout, &mut random)).collect();
@@ -125,6 +129,7 @@ impl World {
             queue: Queue::default(),
             watches: Watches::new(plan.seed, &layout),
             piloting: Piloting::default(),
+            region: RegionState::new(plan.nodes),
             decided: BTreeMap::from([(1, layout)]),
             nodes,
             doomed: BTreeSet::new(),
@@ -133,7 +138,8 @@ impl World {
             oracle,
             trace: Trace::new(is_shown),
             figures: Figures::default(),
-            incarnations: 0,
+            // They identify proposers, which must differ between regions too.
+            incarnations: ring_number(&plan) << 32,
             scheduled_fetches: BTreeSet::new(),
             graces_ms: BTreeMap::new(),
             instant: 0,
@@ -204,7 +210,9 @@ impl World {
         }
         self.now_us = self.now_us.max(at_us);
         self.oracle.at(self.now_us);
-        self.step_watchers();
+        if !self.is_region() {
+            self.step_watchers();
+        }
         let (code, whom) = event.code();
         self.trace.mix(&[self.now_us, code, whom]);
         let events_max = EVENTS_MAX * (self.now_us / 1_000_000).max(EVENTS_MAX_IN_S) / EVENTS_MAX_IN_S;
@@ -268,6 +276,10 @@ impl World {
     }
 }
 
+fn ring_number(plan: &Plan) -> u64 {
+    plan.regions.as_ref().map_or(0, |regions| regions.ring as u64)
+}
+
 /// The first layout. If the ring is to change, the planner makes it; otherwise every partition has N random owners.
 fn layout(plan: &Plan, random: &mut Random) -> Layout {
     let member = |at: usize| Member {
@@ -279,13 +291,14 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
     let members: Vec<Member> = (0..plan.founders).map(member).collect();
     let lww = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
     let mut buckets = BTreeMap::from([(BUCKET_LWW.to_owned(), lww)]);
-    if plan.is_strong {
+    if plan.is_strong || plan.regions.is_some() {
         let strong = BucketProperties { conflict_rule: ConflictRule::Strong, ..BucketProperties::default() };
         buckets.insert(registers::BUCKET_STRONG.to_owned(), strong);
     }
     if plan.changes_ring() {
         let (replicas, partition_bits) = (plan.replicas, Some(plan.partition_bits));
-        let desired = Desired { replicas, partition_bits, buckets, ..Desired::of(members) };
+        let cluster = u128::from(ring_number(plan)) + 1;
+        let desired = Desired { cluster, replicas, partition_bits, buckets, ..Desired::of(members) };
         return planner::plan(None, &desired).expect("a first ring can be planned").layout;
     }
     let mut slots = Vec::new();
@@ -307,6 +320,10 @@ fn layout(plan: &Plan, random: &mut Random) -> Layout {
 
 /// A key with its conflict rule. One in five is in the bucket with last writer wins.
 fn key_of(plan: &Plan, layout: &Layout, key: usize) -> (Address, ConflictRule) {
+    if let Some(address) = plan.regions.as_ref().map(|regions| regions.address(key)) {
+        let rule = layout.bucket(&String::from_utf8_lossy(&address.bucket)).conflict_rule;
+        return (address, rule);
+    }
     if let Some((bucket, group, sort_key)) = listing::item_of(plan, key) {
         return (Address::named(bucket, Some(group.as_bytes()), sort_key), layout.bucket(bucket).conflict_rule);
     }

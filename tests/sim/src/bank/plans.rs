@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{autopilot, extended, reaping};
+use super::{autopilot, extended, reaping, regions};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Plan, Reaping},
@@ -144,7 +144,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    reaping::plan(bug, seed).or_else(|| extended::plan(bug, seed)).or_else(|| autopilot::plan(bug, seed))
+    [reaping::plan, extended::plan, autopilot::plan, regions::plan].into_iter().find_map(|plan| plan(bug, seed))
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.

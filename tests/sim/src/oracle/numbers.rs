@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
+
 pub const EPOCH: i64 = 1_000_000;
 
 /// What a client asks for.
@@ -80,6 +82,16 @@ impl Numbers {
     /// A call has failed, and its client was told that nothing was written.
     pub fn deny(&mut self, call: usize) {
         self.calls[call].status = Status::Denied;
+    }
+
+    /// Any write so far may have been lost, so no result binds later calls.
+    pub fn forget_results(&mut self) {
+        self.calls
+            .iter_mut()
+            .filter(|call| call.status != Status::Denied)
+            .for_each(|call| call.status = Status::Unknown);
+        self.epochs.clear();
+        self.versions.clear();
     }
 
     /// A call has succeeded with the number that it read or computed, and with a clock unless that is 0.
@@ -185,4 +197,8 @@ impl Numbers {
             _ => Ok(()),
         }
     }
+}
+
+pub fn parse(value: &Bytes) -> Option<i64> {
+    str::from_utf8(value).ok()?.parse().ok()
 }

@@ -28,7 +28,7 @@ impl Oracle {
     pub fn understand(&mut self, key: KeyNumber, bytes: &Bytes) -> Option<Rc<Dots>> {
         let truth = &self.keys[key];
         let digest = record::verify(&truth.address.store_key, bytes).ok()?;
-        if self.registers.is_some() {
+        if self.registers.is_some() || self.is_region {
             return Some(Rc::default());
         }
         if let Some(known) = truth.records.get(&digest) {

@@ -82,10 +82,31 @@ pub enum Fault {
     Maintenance,
     /// An operator stages a change, and clears it later without committing it.
     Stage,
+    /// A region can't reach one other region, or any.
+    RegionCut,
+    /// Only the messages that leave the region are lost.
+    RegionOneWayCut,
+    /// Messages between regions take seconds, and overtake each other.
+    SlowLink,
+    /// One node can't reach other regions.
+    UplinkCut,
+    /// A node's replicator reaches nobody, so its coordinator keeps working under an old list.
+    ReplicatorCut,
+    /// A call between regions arrives long after its caller has given up.
+    LateCall,
+    /// A gateway stalls in the middle of an import.
+    SlowGateway,
+    AddRegion,
+    RemoveRegion,
+    Promote,
+    /// A region is removed by force: a dead primary, or a secondary that is dead or alive.
+    LoseRegion,
+    /// An operator changes a bucket and adds a user, in any region.
+    SetBucket,
 }
 
 impl Fault {
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 52] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -126,6 +147,34 @@ impl Fault {
         Self::PauseAutopilot,
         Self::Maintenance,
         Self::Stage,
+        Self::RegionCut,
+        Self::RegionOneWayCut,
+        Self::SlowLink,
+        Self::UplinkCut,
+        Self::ReplicatorCut,
+        Self::LateCall,
+        Self::SlowGateway,
+        Self::AddRegion,
+        Self::RemoveRegion,
+        Self::Promote,
+        Self::LoseRegion,
+        Self::SetBucket,
+    ];
+
+    /// The faults of runs with several regions.
+    pub const REGIONS: [Self; 12] = [
+        Self::RegionCut,
+        Self::RegionOneWayCut,
+        Self::SlowLink,
+        Self::UplinkCut,
+        Self::ReplicatorCut,
+        Self::LateCall,
+        Self::SlowGateway,
+        Self::AddRegion,
+        Self::RemoveRegion,
+        Self::Promote,
+        Self::LoseRegion,
+        Self::SetBucket,
     ];
 
     /// The faults of runs with the autopilot.
@@ -183,6 +232,8 @@ impl Fault {
                 | Self::ClockDrift
                 | Self::Stall
                 | Self::Delay
+                | Self::LateCall
+                | Self::SlowGateway
         )
     }
 
@@ -211,6 +262,11 @@ impl Fault {
             Self::ScaleUp | Self::RequestLeave | Self::Readdress | Self::Maintenance | Self::Stage => (8_000, 50_000),
             Self::LongCrash | Self::LeaderCut | Self::PauseAutopilot => (10_000, 50_000),
             Self::RequestReplace | Self::ZoneOutage => (25_000, 90_000),
+            Self::RegionCut | Self::RegionOneWayCut | Self::SlowLink => (6_000, 25_000),
+            Self::UplinkCut | Self::ReplicatorCut | Self::SetBucket => (4_000, 15_000),
+            Self::LateCall | Self::SlowGateway => (2, 30),
+            Self::AddRegion | Self::Promote => (1_000, 6_000),
+            Self::RemoveRegion | Self::LoseRegion => (6_000, 20_000),
         };
         random.between(low, high) as u32
     }
@@ -228,7 +284,9 @@ impl Faults {
         let share = *random.pick(&[100, 250, 400, 600]);
         let mut faults = Self::NONE;
         let is_drawn_elsewhere = |fault: &Fault| {
-            matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay) || Fault::AUTOPILOT.contains(fault)
+            matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay)
+                || Fault::AUTOPILOT.contains(fault)
+                || Fault::REGIONS.contains(fault)
         };
         for fault in Fault::ALL.into_iter().filter(|fault| !is_drawn_elsewhere(fault)) {
             let rate = fault.draw(random);

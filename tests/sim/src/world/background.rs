@@ -89,7 +89,7 @@ impl World {
                 Some(RoundAnswer::NotSent)
             }
             RoundRequest::LocalWrite { operation } => {
-                self.submit(node, Origin::Maintenance(call), operation);
+                self.submit(node, Origin::Maintenance(call), operation.with_ballot_base(self.role(node).ballot_base));
                 None
             }
             RoundRequest::LocalHint { operation } => {

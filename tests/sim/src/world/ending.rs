@@ -179,7 +179,7 @@ impl World {
     }
 
     /// A node with data that it does not own.
-    fn strays(&self) -> Option<String> {
+    pub(super) fn strays(&self) -> Option<String> {
         (0..self.plan.keys).find_map(|key| {
             let (owners, store_key) = (self.oracle.owners(key), self.oracle.address(key).store_key);
             let is_stray = |node: &usize| {
@@ -212,7 +212,7 @@ impl World {
         what.join("; ")
     }
 
-    fn heal(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.is_stormy = false;
         self.network.heal();
         for node in 0..self.plan.nodes {

@@ -9,7 +9,7 @@ use dynamo::{
     watch::log::LoggedWrite,
 };
 
-use super::{World, hint_store::HintStore, node::Process, queue::Event, ring::number, store::Origin};
+use super::{World, hint_store::HintStore, node::Process, queue::Event, regions::Notice, ring::number, store::Origin};
 use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
 /// A transaction of hints whose commit has not returned.
@@ -69,7 +69,12 @@ impl World {
                 shown.push((*call, minted.clone()));
             }
             self.figures.sometimes.minted_by_fallback += u64::from(minted.is_some());
-            judge(&mut self.oracle, node, &operation, minted.as_ref(), &before, &hint_store);
+            if self.plan.regions.is_none() {
+                judge(&mut self.oracle, node, &operation, minted.as_ref(), &before, &hint_store);
+            } else if let Some(minted) = minted {
+                let key = self.oracle.number(operation.store_key());
+                self.region.notices.push_back((node, Notice::Minted(key, minted.record)));
+            }
             origins.push(origin);
             operations.push(operation);
         }

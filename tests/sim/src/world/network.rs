@@ -123,6 +123,7 @@ impl World {
         process(from).map_or_else(Connection::default, |sender| Connection {
             mark: sender.reaper.participant.mark(),
             epoch: self.nodes[from].ring.epoch(),
+            region_term: self.role(from).term,
             receiver: process(to).map_or(0, |receiver| receiver.incarnation),
         })
     }
@@ -180,17 +181,18 @@ impl World {
         true
     }
 
-    fn delay_us(&mut self, from: Party, to: Party) -> u64 {
+    pub(super) fn delay_us(&mut self, from: Party, to: Party) -> u64 {
         let usual = 150 + self.random.around(250);
         let extra = if self.befalls(Fault::Reorder) { self.random.below(400_000) } else { 0 };
         let clogged_until = self.network.clogged_until_us[from * self.network.parties + to];
         usual + extra + clogged_until.saturating_sub(self.now_us)
     }
 
-    pub(super) fn arrive(&mut self, message: Message) {
+    pub(super) fn arrive(&mut self, mut message: Message) {
         if self.must_wait(&message) {
             return;
         }
+        self.note_term(&mut message);
         let Message { from, to, incarnation, doubled, connection, body } = message;
         if to >= self.plan.nodes {
             return self.client_hears(to - self.plan.nodes, from, body);

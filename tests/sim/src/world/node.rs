@@ -33,6 +33,7 @@ use super::{
     peers::Peer,
     queue::{Body, Caller, Event},
     reaper::{Reaper, Wake},
+    regions::Notice,
     serving::{Batch, Pending},
     store::{Committing, Origin},
 };
@@ -227,6 +228,8 @@ impl World {
             is_follow_due: false,
         });
         let incarnation = self.incarnations;
+        self.apply_role(node);
+        self.notify(node, Notice::Started);
         self.wake_reaper_in(node, 250_000, Wake::Schedule);
         let at_us = self.now_us + self.random.around(self.plan.repair.scrub_every_ms * 1_000);
         self.queue.push(at_us, Event::Scrub { node, incarnation });
@@ -251,6 +254,7 @@ impl World {
         self.count_process(node);
         let Some(process) = self.nodes[node].process.take() else { return };
         self.trace.line(self.now_us, || format!("n{node} dies"));
+        self.notify(node, Notice::Stopped);
         self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some());
         if let Some(committing) = process.committing {
             self.figures.sometimes.crash_in_commit += 1;
@@ -358,6 +362,7 @@ impl World {
                 Some(to) => self.forward(node, to, call, operation, deadline),
                 None => inputs.push_back(Input::Forwarded { call, result: Err(ForwardFailed { sent: false }) }),
             },
+            Effect::Regions(work) => self.notify(node, Notice::Work(work)),
             Effect::FetchLayout { epoch } => self.schedule_fetch(node, epoch),
             Effect::Reply { request, reply } => self.reply(node, request, reply),
         }

@@ -10,7 +10,7 @@ use quorate::Error;
 use super::World;
 use crate::{
     invariant::Invariant,
-    oracle::numbers::{EPOCH, Intent},
+    oracle::numbers::{EPOCH, Intent, parse},
 };
 
 impl World {
@@ -90,8 +90,4 @@ impl World {
             self.clients[client].numbers.insert(key, (number.unwrap_or(0), context.clone()));
         }
     }
-}
-
-fn parse(value: &Bytes) -> Option<i64> {
-    str::from_utf8(value).ok()?.parse().ok()
 }

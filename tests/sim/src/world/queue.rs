@@ -98,6 +98,8 @@ pub(super) struct Connection {
     pub(super) epoch: u64,
     /// The receiver's process. A call never reaches a later one, because connections end with their process.
     pub(super) receiver: u64,
+    /// The term of the sender's list of regions.
+    pub(super) region_term: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -182,6 +184,10 @@ impl Queue {
     pub(super) fn push(&mut self, at_us: u64, event: Event) {
         self.pushed += 1;
         self.due.push(Reverse(Due { at_us, number: self.pushed, event: Box::new(event) }));
+    }
+
+    pub(super) fn next_us(&self) -> Option<u64> {
+        self.due.peek().map(|Reverse(due)| due.at_us)
     }
 
     pub(super) fn pop(&mut self) -> Option<(u64, Event)> {

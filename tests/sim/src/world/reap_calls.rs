@@ -8,16 +8,26 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     peer::TreePath,
     reap::{
-        Answer, Ask, Audit, AuditPlan, Candidate, Filter, JobResult, Next, Release, Reply, Request, Step, Strip, Sweep,
-        Task, Ticket, confirms,
+        Answer, Ask, Audit, AuditPlan, Candidate, Filter, JobResult, Next, Notes, Release, Reply, Request, Step, Strip,
+        Sweep, Task, Ticket, confirms,
     },
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
 
-use super::{World, queue::Body, reaper::Wake, ring::number, store::Origin};
+use super::{
+    World,
+    queue::Body,
+    reaper::Wake,
+    regions::{Notice, Promise},
+    ring::number,
+    store::Origin,
+};
 
 /// How long a round waits for its answers.
 const TIMEOUT_US: u64 = 2_000_000;
+
+/// The same for a round that asks other regions, which may run a whole audit.
+const REGIONS_TIMEOUT_US: u64 = 20_000_000;
 
 /// The time from the last answer of a round to the next round.
 const TURN_US: u64 = 50;
@@ -36,6 +46,8 @@ pub(super) enum Lane {
 #[derive(Debug)]
 pub(super) enum Work {
     Audit(Box<Audit>, AuditPlan),
+    /// With the partition bits of the primary region.
+    Barrier(Box<Audit>, u8, Promise<Result<Notes, Failure>>),
     Sweep(Ticket, Box<Sweep>),
     Release(Ticket, Release),
     Strip(Strip),
@@ -70,7 +82,7 @@ pub(super) struct Removal {
 impl World {
     pub(super) fn start_task(&mut self, node: usize, work: Work) {
         let lane = match work {
-            Work::Audit(..) => Lane::Audit,
+            Work::Audit(..) | Work::Barrier(..) => Lane::Audit,
             Work::Sweep(..) | Work::Release(..) => Lane::Job,
             Work::Strip(_) => Lane::Strip,
         };
@@ -90,6 +102,7 @@ impl World {
         let (asks, wait_us) = match self.advance(node, &mut work, answers) {
             Next::End(()) => return,
             Next::Wait(ms) => (Vec::new(), ms * 1_000),
+            Next::Ask(asks) if matches!(asks.last(), Some(Ask::Regions(_))) => (asks, REGIONS_TIMEOUT_US),
             Next::Ask(asks) => (asks, TIMEOUT_US),
         };
         if let (Work::Audit(_, plan), Some(Ask::Node { request: Request::Start { step, .. }, .. })) =
@@ -118,6 +131,9 @@ impl World {
             Work::Audit(audit, plan) => {
                 ending(audit.next(answers), |result| self.audit_ended(node, plan.clone(), &result))
             }
+            Work::Barrier(audit, bits, notes) => ending(audit.next(answers), |result| {
+                notes.set(result.map(|_| audit.notes(*bits)).map_err(|blocked| *blocked.failure));
+            }),
             Work::Sweep(ticket, _) if !self.reaper(node).participant.is_current(*ticket) => {
                 self.start_job(node);
                 Next::End(())
@@ -135,6 +151,7 @@ impl World {
     fn ask_for_task(&mut self, call: ReapCall, layout: &Layout, ask: Ask) {
         let node = call.node;
         match ask {
+            Ask::Regions(ask) => self.notify(node, Notice::Ask(call, ask)),
             Ask::Scan { view, after, filter } => {
                 let page = self.scan(node, &view, after, &filter);
                 self.hear_reap(call, page);

@@ -21,6 +21,7 @@ use super::{
     node::Process,
     queue::{Connection, Event},
     reap_calls::{Lane, Removal, Running, Work},
+    regions::Notice,
     ring::{identity, number},
 };
 use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
@@ -98,7 +99,7 @@ impl World {
         &mut self.running(node).reaper
     }
 
-    fn running(&mut self, node: usize) -> &mut Process {
+    pub(super) fn running(&mut self, node: usize) -> &mut Process {
         self.nodes[node].process.as_mut().expect("only a running process reaps")
     }
 
@@ -132,7 +133,7 @@ impl World {
             && !self.reaper(node).tasks.contains_key(&Lane::Strip)
         {
             let strip = self.with_state(node, |_, state| Strip::new(state, grace_ms));
-            self.start_task(node, Work::Strip(strip));
+            self.start_task(node, Work::Strip(strip.in_region(self.role(node))));
         }
     }
 
@@ -148,6 +149,10 @@ impl World {
             _ => Scope::All,
         };
         let (asked, is_dry_run) = (self.random.index(self.plan.nodes), self.random.chance(50));
+        self.request_audit_at(asked, scope, is_dry_run);
+    }
+
+    pub(super) fn request_audit_at(&mut self, asked: usize, scope: Scope, is_dry_run: bool) {
         let is_awake =
             |node: &usize| self.nodes[*node].process.is_some() && self.nodes[*node].paused_until_us <= self.now_us;
         if let Some(leader) = self.leader_at(asked).filter(is_awake) {
@@ -180,7 +185,7 @@ impl World {
         let plan = AuditPlan { scope, grace_ms, is_dry_run, salt, settle_ms };
         self.trace.line(self.now_us, || format!("n{node} leads {plan:?}"));
         let audit = Audit::new(self.nodes[node].ring.newest(), Departures::default(), plan.clone());
-        self.start_task(node, Work::Audit(Box::new(audit), plan));
+        self.start_task(node, Work::Audit(Box::new(audit.in_region(self.role(node))), plan));
     }
 
     pub(super) fn audit_ended(&mut self, node: usize, plan: AuditPlan, result: &Result<Tally, Blocked>) {
@@ -265,7 +270,10 @@ impl World {
                 return self.wake_reaper_in(node, wait_us, Wake::Job(wait_us));
             }
         };
-        self.job_ended(node, ticket, Ok(result));
+        match result {
+            JobResult::Drained if self.is_region() => self.notify(node, Notice::Drain(ticket)),
+            result => self.job_ended(node, ticket, Ok(result)),
+        }
     }
 
     pub(super) fn job_ended(&mut self, node: usize, ticket: Ticket, result: Result<JobResult, Failure>) {
@@ -351,7 +359,7 @@ impl World {
     }
 }
 
-fn is_delete(version: &dynamo::version::Version) -> bool {
+pub(super) fn is_delete(version: &dynamo::version::Version) -> bool {
     version.content.bytes().is_none() && !version.is_stripped()
 }
 

@@ -11,6 +11,7 @@ use dynamo::{
 use super::{
     World, extended,
     queue::{Body, Party},
+    regions::Promise,
 };
 use crate::{invariant::Invariant, oracle::Request, plan::Fault, trace::Short};
 
@@ -22,8 +23,9 @@ pub(super) struct Pending {
     pub(super) deadline: Tick,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Asker {
+    Task(Promise<Reply>),
     Client { batch: u64, index: usize },
     Forwarder { node: Party, incarnation: u64, call: CallId },
 }
@@ -65,7 +67,7 @@ impl World {
         self.request(node, Asker::Forwarder { node: from, incarnation, call }, operation, 1, budget_ms);
     }
 
-    fn request(&mut self, node: usize, asker: Asker, operation: Operation, hops: u8, budget_ms: u64) {
+    pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Operation, hops: u8, budget_ms: u64) {
         let (tick, wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
         let deadline = tick.after(budget_ms.max(1));
         let Some(process) = self.nodes[node].process.as_mut() else { return };
@@ -113,7 +115,7 @@ impl World {
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
-        if !is_relayed {
+        if !is_relayed && !self.is_region() {
             let answered = reply.receipt.answered.iter().filter_map(|index| self.number_at(node, *index)).collect();
             self.oracle.replied(node, &pending.request, &reply, &answered);
             self.note_for_watches(node, &pending.request, &reply);
@@ -122,6 +124,7 @@ impl World {
         }
         self.trace.line(self.now_us, || format!("n{node} replies {}", outline(&pending.request.operation, &reply)));
         match pending.asker {
+            Asker::Task(promise) => promise.set(reply),
             Asker::Client { batch, index } => self.fill(node, batch, index, reply),
             Asker::Forwarder { node: to, incarnation: asked_by, call } => {
                 let body = Body::Forwarded { call, result: Box::new(Ok(reply)) };

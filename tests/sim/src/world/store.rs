@@ -16,6 +16,7 @@ use super::{
     moving::Waiting,
     node::Process,
     queue::{Caller, Event, Party},
+    regions::{Notice, Promise},
 };
 use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
@@ -29,6 +30,8 @@ pub(super) enum Origin {
     Maintenance(CallId),
     /// This node's reaper.
     Reaper { removal: u64, at: usize },
+    /// This node's replicator.
+    Task(Promise<ReplicaReply>),
     /// A peer.
     Peer { node: Party, incarnation: u64, call: Option<Caller>, doubled: bool },
 }
@@ -174,6 +177,9 @@ impl World {
             return self.oracle.may_take_writer(node);
         }
         let key = self.oracle.number(&operation.store_key());
+        if self.is_region() {
+            return self.report_to_regions(node, key, note);
+        }
         // An earlier operation of the group may have rebuilt it.
         let is_unreadable =
             before.as_ref().is_some_and(|before| record::verify(&operation.store_key(), before).is_err());
@@ -223,6 +229,19 @@ impl World {
         }
     }
 
+    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, before, after, .. }: &Note) {
+        match (operation, before.clone(), after.clone()) {
+            _ if before == after => {}
+            (WriteOperation::Mint { .. }, _, Some(record)) => self.notify(node, Notice::Minted(key, record)),
+            (WriteOperation::Reap { .. } | WriteOperation::Strip { .. }, Some(before), after) => {
+                let verb = if after.is_some() { "strips" } else { "reaps" };
+                self.trace.line(self.now_us, || format!("n{node} {verb} key {key}"));
+                self.notify(node, Notice::Removed { key, before, after });
+            }
+            _ => {}
+        }
+    }
+
     /// The commit failed with an unknown result, and the node accepts no more writes until it is restarted.
     fn fail_commit(&mut self, node: usize, changes: Changes, outcomes: Vec<(Origin, ReplicaReply)>) {
         self.figures.faults += 1;
@@ -261,6 +280,10 @@ impl World {
         for (store_key, record) in &changes.records {
             let key = self.oracle.number(store_key);
             self.nodes[node].unreadable.remove(&key);
+            if self.is_region() {
+                record.iter().for_each(|record| self.notify(node, Notice::Committed(key, record.clone())));
+                continue;
+            }
             self.oracle.committed(node, key, record.as_ref());
             match record {
                 Some(record) if self.is_trusted(node) => self.oracle.check_buried(node, key, record),
@@ -295,6 +318,7 @@ impl World {
         match origin {
             Origin::Here(Some(call)) => self.drive(node, Input::LocalWrite { call, outcome }),
             Origin::Here(None) | Origin::Peer { call: None, .. } => {}
+            Origin::Task(promise) => promise.set(outcome),
             Origin::Waiting(waiting) => self.caught_up(node, *waiting, outcome),
             Origin::Reaper { removal, at } => self.reaper_wrote(node, (removal, at), &outcome),
             Origin::Maintenance(call) => self.maintenance_wrote(node, call, outcome),

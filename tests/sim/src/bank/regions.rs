@@ -1,0 +1,96 @@
+//! Staged plans for the failpoints of regions: short runs with only the faults and operations that each one needs.
+
+use dynamo::{bug::Bug, regions::Config};
+
+use crate::plan::{Fault, Faults, KeyKind, Plan, Reaping, Regions, RingShape};
+
+const RING: RingShape = RingShape { founders: 3, replicas: 3, partition_bits: 1, skew_ms: 0, is_healthy: false };
+
+const SINGLE_NODE: RingShape = RingShape { founders: 1, replicas: 1, is_healthy: true, ..RING };
+
+/// Adapts the base plan to a group of failpoints.
+type Stage = fn(&mut Plan, &mut Regions);
+
+/// `None` for the failpoints of other features.
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let (stage, rates): (Stage, &[(Fault, u32)]) = match bug {
+        Bug::LocalWriteAwaitsStream | Bug::FullQueueBlocks => (tiny, &[(Fault::RegionCut, 1_000)]),
+        Bug::ImportMints | Bug::ImportIsStreamed => (tiny, &[]),
+        Bug::SkipEqualContext => (touching, &[]),
+        Bug::StripAsksOneRegion => (stripping, &[(Fault::RegionCut, 4_000)]),
+        Bug::UnalignedSumOmitsRange => (syncing, &[]),
+        Bug::PassAsksOneOwner => (syncing, &[(Fault::Isolate, 1_500)]),
+        Bug::PassSurvivesViewChange => (syncing, &[(Fault::Replace, 2_000), (Fault::Join, 2_000)]),
+        Bug::ActiveBeforePass | Bug::EachQuorumSkipsJoining => (joining, &[]),
+        Bug::SecondaryDecides => (strong, &[(Fault::RegionCut, 3_000)]),
+        Bug::PromoteBeforeFence => (strong, &[(Fault::Promote, 1_000), (Fault::ReplicatorCut, 4_000)]),
+        Bug::PromoteKeepsBallotBase => {
+            (strong, &[(Fault::Promote, 1_000), (Fault::Isolate, 2_000), (Fault::Replace, 3_000)])
+        }
+        Bug::ReapIgnoresQueue => (reaping, &[(Fault::UplinkCut, 3_000)]),
+        Bug::RemovedNodeStreams => {
+            (reaping, &[(Fault::UplinkCut, 2_000), (Fault::Replace, 3_000), (Fault::SetBucket, 1_500)])
+        }
+        Bug::BatchHasNoMark => (reaping, &[(Fault::LateCall, 20)]),
+        Bug::ImportNotNoted => (reaping, &[(Fault::SlowGateway, 200), (Fault::Replace, 3_000)]),
+        Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
+        Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 1_000)]),
+        _ => return None,
+    };
+    let mut faults = Faults::NONE;
+    rates.iter().for_each(|(fault, rate)| faults.set(*fault, *rate));
+    let mut plan =
+        Plan { faults, keys: 6, think_ms: 400, expiring: 0, reaping: Reaping::OFF, ..Plan::with_regions(seed) };
+    let mut regions = Regions {
+        rings: vec![RING, RingShape { partition_bits: 3, ..RING }],
+        ring: 0,
+        linked: 2,
+        latency_ms: 5,
+        config: Config { sync_interval_ms: 20_000, recheck_ms: 10, ..Config::DEFAULT },
+        kinds: &[KeyKind::Plain],
+        each_quorum: 0,
+        touches: 0,
+        deletes: 0,
+        value_bytes: 0,
+    };
+    stage(&mut plan, &mut regions);
+    Some(Plan { regions: Some(regions), ..plan })
+}
+
+fn tiny(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, plan.operations, regions.latency_ms) = (3, 40, 160);
+    (regions.rings, regions.config.queue_bytes_max) = (vec![SINGLE_NODE; 2], 1_500);
+}
+
+fn touching(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, plan.expiring, regions.touches, regions.rings) = (12, 1_000, 600, vec![SINGLE_NODE; 2]);
+}
+
+fn stripping(plan: &mut Plan, regions: &mut Regions) {
+    touching(plan, regions);
+    plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
+}
+
+/// Without a queue, only sync carries writes.
+fn syncing(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, regions.config.queue_bytes_max, regions.config.sync_interval_ms) = (20, 0, 1_000);
+}
+
+fn joining(plan: &mut Plan, regions: &mut Regions) {
+    (plan.think_ms, regions.latency_ms, regions.each_quorum) = (50, 40, 800);
+    (regions.rings, regions.linked) = (vec![SINGLE_NODE; 3], 3);
+}
+
+fn strong(_: &mut Plan, regions: &mut Regions) {
+    regions.kinds = &[KeyKind::Strong];
+}
+
+fn reaping(plan: &mut Plan, regions: &mut Regions) {
+    (plan.reaping.operator_every_ms, regions.deletes) = (Some(700), 600);
+}
+
+/// Each value nearly fills the object that one owner may write.
+fn large_values(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, plan.operations, plan.think_ms) = (1, 12, 1_500);
+    (regions.rings, regions.linked, regions.value_bytes) = (vec![SINGLE_NODE; 3], 3, 3 << 20);
+}

@@ -1,0 +1,152 @@
+//! Plans with several regions. The plan of each region's ring is derived from the plan of the run.
+
+use dynamo::{operation::Address, regions::Config};
+
+use super::{Fault, Faults, Limits, NEVER_MS, Plan, Reaping, Repair};
+use crate::random::Random;
+
+const STREAM: u64 = 0x4e61;
+
+/// Most rings of a run.
+pub const RINGS_MAX: usize = 4;
+
+/// Faults that destroy copies or falsify clocks need the oracle of a single ring.
+const EXCLUDED: [Fault; 9] = [
+    Fault::Damage,
+    Fault::BitRot,
+    Fault::Forget,
+    Fault::Wipe,
+    Fault::Restore,
+    Fault::ClockJump,
+    Fault::ClockDrift,
+    Fault::ForceRemove,
+    Fault::Stall,
+];
+
+#[derive(Clone, Debug)]
+pub struct Regions {
+    pub rings: Vec<RingShape>,
+    /// In the plan of one ring, its position in `rings`.
+    pub ring: usize,
+    /// The first so many rings are linked at the start. [`Fault::AddRegion`] adds the others.
+    pub linked: usize,
+    /// The one-way delay between regions.
+    pub latency_ms: u64,
+    pub config: Config,
+    /// The kinds that keys have in turn.
+    pub kinds: &'static [KeyKind],
+    /// Out of a thousand operations.
+    pub each_quorum: u32,
+    pub touches: u32,
+    pub deletes: u32,
+    /// Plain values are padded to this length.
+    pub value_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct RingShape {
+    pub founders: usize,
+    pub replicas: u8,
+    pub partition_bits: u8,
+    /// How far its wall clocks are ahead.
+    pub skew_ms: u64,
+    /// Whether it has no faults of its own, so that every local operation must succeed.
+    pub is_healthy: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyKind {
+    Plain,
+    Strong,
+    Counter,
+    Set,
+}
+
+impl Regions {
+    pub fn kind(&self, key: usize) -> KeyKind {
+        self.kinds[key % self.kinds.len()]
+    }
+
+    pub fn address(&self, key: usize) -> Address {
+        let bucket = if self.kind(key) == KeyKind::Strong { "strong" } else { "default" };
+        Address::new(bucket.into(), format!("key {key}").into())
+    }
+
+    fn draw(random: &mut Random) -> Self {
+        use KeyKind::{Counter, Plain, Set, Strong};
+        const KINDS: [&[KeyKind]; 4] =
+            [&[Plain], &[Strong], &[Plain, Strong], &[Counter, Plain, Strong, Set, Plain, Plain]];
+        let skew_ms = *random.pick(&[0, 0, 50, 2_000]);
+        let count = *random.pick(&[2, 3, 3, RINGS_MAX]);
+        let shape = |_| {
+            let (founders, replicas) = *random.pick(&[(1, 1), (2, 1), (2, 2), (3, 2), (3, 3), (3, 3), (4, 3)]);
+            let (partition_bits, skew_ms) = (random.between(1, 3) as u8, random.below(skew_ms));
+            RingShape { founders, replicas, partition_bits, skew_ms, is_healthy: random.chance(300) }
+        };
+        Self {
+            rings: (0..count).map(shape).collect(),
+            ring: 0,
+            linked: random.between(2, count as u64) as usize,
+            latency_ms: *random.pick(&[2, 40, 40, 160]),
+            config: Config {
+                queue_bytes_max: *random.pick(&[0, 1_000, 1 << 20, 1 << 20]),
+                sync_interval_ms: random.between(4_000, 20_000),
+                recheck_ms: *random.pick(&[10, 1_000]),
+                leaf_keys_max: *random.pick(&[1, 2, 128, 128]),
+                ..Config::DEFAULT
+            },
+            kinds: KINDS[random.index(KINDS.len())],
+            each_quorum: *random.pick(&[0, 100, 400]),
+            touches: *random.pick(&[0, 200]),
+            deletes: *random.pick(&[50, 300]),
+            value_bytes: 0,
+        }
+    }
+}
+
+impl Plan {
+    pub fn with_regions(seed: u64) -> Self {
+        let random = &mut Random::new(seed ^ STREAM);
+        let mut plan = Self::draw(seed, random.chance(400));
+        EXCLUDED.into_iter().for_each(|fault| plan.faults.set(fault, 0));
+        for fault in Fault::REGIONS {
+            let share = if matches!(fault, Fault::AddRegion | Fault::Promote) { 700 } else { 300 };
+            plan.faults.set(fault, if random.chance(share) { fault.draw(random) } else { 0 });
+        }
+        Self {
+            keys: random.between(2, 12) as usize,
+            clients: 4,
+            operations: 160,
+            think_ms: random.between(200, 700),
+            timeout_ms: random.between(1_000, 2_500),
+            zones: 1,
+            limits: Limits { operations_max: 1_000, value_bytes_max: 4 << 20, ..plan.limits },
+            repair: Repair { exchange_every_ms: 15_000, hints_every_ms: 2_000, scrub_every_ms: NEVER_MS },
+            reaping: Reaping { wrong_clock: None, ..plan.reaping },
+            regions: Some(Regions::draw(random)),
+            ..plan
+        }
+    }
+
+    /// The plan of one ring. It has no clients, because those of the run use all regions.
+    pub(crate) fn of_ring(&self, regions: &Regions, ring: usize) -> Self {
+        let RingShape { founders, replicas, partition_bits, is_healthy, .. } = regions.rings[ring];
+        let mut faults = if is_healthy { Faults::NONE } else { self.faults.clone() };
+        Fault::REGIONS.into_iter().for_each(|fault| faults.set(fault, 0));
+        // The rates are meant for one ring, and a change of the regions needs several.
+        for fault in Fault::ALL.into_iter().filter(|fault| fault.is_episode()) {
+            faults.set(fault, 2 * faults.rate(fault));
+        }
+        Self {
+            seed: self.seed.wrapping_mul(RINGS_MAX as u64) + ring as u64,
+            nodes: founders + if faults.change_ring() { 2 } else { 0 },
+            founders,
+            replicas,
+            partition_bits,
+            clients: 0,
+            faults,
+            regions: Some(Regions { ring, ..regions.clone() }),
+            ..self.clone()
+        }
+    }
+}

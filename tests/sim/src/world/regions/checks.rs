@@ -1,0 +1,203 @@
+//! The checks that look at the state of the rings: after passes, at each new list, and once the faults have ended.
+
+use std::{collections::BTreeSet, rc::Rc};
+
+use bytes::Bytes;
+use dynamo::{
+    layout::BucketProperties,
+    operation::{Consistency, Outcome},
+    reap::Scope,
+    record,
+    regions::{Host, RegionList},
+    replica::OBJECT_BYTES_MAX,
+};
+
+use super::{Globe, Place, clients::GET};
+use crate::{
+    invariant::Invariant,
+    oracle::{KeyNumber, numbers::Intent, regions::ring_of},
+    plan::KeyKind,
+    world::reaper::is_delete,
+};
+
+const PASS_CHECK_MS: u64 = 400;
+
+/// How long the regions may take to reach each goal after the last fault, in checks that are a second apart.
+const CHECKS_MAX: u32 = 200;
+
+type Verdict = Result<(), (Invariant, String)>;
+
+impl Globe {
+    /// By ring: the smallest majority of a key's owners under any of its layouts.
+    pub(super) fn majorities(&self) -> Vec<u32> {
+        let owners = |ring| self.ring(ring).decided.values().map(|layout| layout.owners(0).count() as u32).min();
+        (0..self.rings.len()).map(|ring| owners(ring).unwrap_or(0) / 2 + 1).collect()
+    }
+
+    pub(super) fn check_list(&self, list: &RegionList) {
+        let (primary, term) = (self.oracle.borrow().primary(), self.oracle.borrow().term());
+        if list.term > term {
+            let rings: Vec<_> = list.regions.iter().map(|region| (region.id.0, &region.name)).collect();
+            self.log(|| format!("list {:x}: {rings:?}, primary {}, {:?}", list.version, list.primary.0, list.change));
+            // The manual has operators stop a primary that they remove. This one was promoted after their command.
+            if list.regions.iter().all(|region| ring_of(region) != primary) {
+                self.destroy(primary);
+            }
+        }
+        self.oracle().decided(list, &self.majorities());
+    }
+
+    /// The server accepts the siblings of each owner, and those of one fallback.
+    pub(super) fn check_frame(&self, place: Place, record: &Bytes) {
+        let world = self.ring(place.ring);
+        let remote = world.region.stored[place.node].membership.as_ref().map_or(0, |known| known.remote_owners());
+        let bytes_max = (usize::from(world.newest().replicas) + 1 + remote) * OBJECT_BYTES_MAX as usize;
+        if record.len() > bytes_max {
+            let what = format!("{place} stores a record of {} bytes, and accepts only {bytes_max}", record.len());
+            self.oracle().broken(Invariant::I12, what);
+        }
+    }
+
+    /// Checks that the sync age that each node reports is a true bound for the partitions that it leads.
+    pub(super) async fn watch_passes(self: Rc<Self>) {
+        let ids: Vec<_> = (0..self.plan.keys).map(|key| self.regions.address(key).store_key.id()).collect();
+        while self.is_stormy.get() {
+            self.sleep(PASS_CHECK_MS).await;
+            let majorities = self.majorities();
+            for (place, replicator) in &*self.replicators.borrow() {
+                let host = replicator.host();
+                let (ring, Some(known), Some(me)) = (host.ring(), host.membership(), host.me()) else { continue };
+                let owners = |key: usize| ring.newest().owners(ring.newest().partition(&ids[key]));
+                let is_led = |key: &usize| owners(*key).find(|node| *node == me || host.is_up(*node)) == Some(me);
+                for link in replicator.link_reports().into_iter().filter(|link| link.sync_age_ms > 0) {
+                    let began_ms = host.now().0 - link.sync_age_ms;
+                    let has_passed = host.linked.borrow().get(&link.region).is_some_and(|since| since.0 < began_ms);
+                    let Some(source) = known.list.region(link.region).filter(|_| has_passed) else { continue };
+                    for key in (0..ids.len()).filter(is_led) {
+                        self.oracle().passed((ring_of(source), place.ring), key, 1_000 * began_ms, &majorities);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Ends the faults. Then changes must finish, regions converge, strong keys be readable, and tombstones be reaped.
+    pub(super) async fn converge(&self) {
+        self.log(|| "the faults end".to_owned());
+        self.is_stormy.set(false);
+        let mut quiet_us = self.links.take().late_until_us;
+        for ring in 0..self.rings.len() {
+            let mut world = self.ring(ring);
+            world.heal();
+            quiet_us = quiet_us.max(world.network.stalled_until_us);
+        }
+        self.executor.sleep(quiet_us.saturating_sub(self.now_us())).await;
+        self.eventually(async || self.check_settled().and_then(|()| self.check_equal())).await;
+        for key in 0..self.plan.keys {
+            let record = self.copies(key).pop().and_then(|(_, record)| record);
+            self.oracle().judge_record(key, record.as_ref());
+        }
+        for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Strong) {
+            self.eventually(async || self.read_strong(key).await).await;
+        }
+        if self.plan.reaps() {
+            self.eventually(async || self.reap()).await;
+        }
+    }
+
+    async fn eventually(&self, check: impl AsyncFn() -> Verdict) {
+        for left in (0..CHECKS_MAX).rev() {
+            match check().await {
+                Ok(()) => return,
+                Err((invariant, what)) if left == 0 => self.oracle().broken(invariant, what),
+                Err(_) => self.sleep(1_000).await,
+            }
+        }
+    }
+
+    fn check_settled(&self) -> Verdict {
+        let oracle = self.oracle.borrow();
+        if let Some((ring, phase)) = oracle.change() {
+            return Err((Invariant::I26, format!("r{ring} is still {phase:?}")));
+        }
+        if let Some(ring) = oracle.rings[..self.regions.linked].iter().position(|ring| ring.added_us.is_none()) {
+            return Err((Invariant::I26, format!("r{ring} can't be added")));
+        }
+        for place in oracle.listed().into_iter().flat_map(|ring| self.members(ring)) {
+            let world = self.ring(place.ring);
+            if oracle.rings[place.ring].is_doomed {
+                return Err((Invariant::I26, format!("r{} can't be removed", place.ring)));
+            } else if world.role(place.node).term != oracle.term() {
+                return Err((Invariant::I26, format!("{place} does not get the newest list")));
+            } else if !world.is_stable() || world.strays().is_some() || world.hints(place.node) > 0 {
+                return Err((Invariant::I9, format!("{place} has hints, or its ring is not stable")));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_equal(&self) -> Verdict {
+        let (listed, mut shared) = (self.oracle().listed(), Vec::new());
+        for place in listed.into_iter().flat_map(|ring| self.members(ring)) {
+            let links = self.replicator(place).map(|it| it.link_reports()).unwrap_or_default();
+            if let Some(link) = links.iter().find(|link| link.queued_records + link.dirty_partitions > 0) {
+                return Err((Invariant::I22, format!("{place} keeps sending: {link:?}")));
+            }
+            let world = self.ring(place.ring);
+            let mut buckets = world.newest().buckets.clone();
+            buckets.retain(|_, properties| *properties != BucketProperties::default());
+            shared.push((world.region.stored[place.node].users, buckets));
+        }
+        shared.dedup();
+        if shared.len() > 1 {
+            return Err((Invariant::I22, format!("users or buckets differ: {shared:?}")));
+        }
+        (0..self.plan.keys).try_for_each(|key| {
+            let digest =
+                |(place, bytes): (Place, Option<Bytes>)| (place.to_string(), bytes.map(|it| record::digest(&it)));
+            let digests: Vec<_> = self.copies(key).into_iter().map(digest).collect();
+            match digests.iter().map(|(_, digest)| digest).collect::<BTreeSet<_>>().len() {
+                1 => Ok(()),
+                _ => Err((Invariant::I22, format!("the owners of key {key} differ: {digests:x?}"))),
+            }
+        })
+    }
+
+    async fn read_strong(&self, key: KeyNumber) -> Verdict {
+        let ring = self.pick(&self.oracle().listed());
+        let call = (self.oracle().numbers(key).begin(Intent::Read), self.now_us());
+        let outcome = self.attempt(ring, key, Consistency::default(), GET).await;
+        self.oracle().strong_ended(key, call, &outcome);
+        match outcome {
+            Outcome::Failed(failure) => Err((Invariant::I26, format!("r{ring} can't read key {key}: {failure:?}"))),
+            _ => self.oracle().numbers(key).judge_end().map_err(|what| (Invariant::I13, format!("key {key}: {what}"))),
+        }
+    }
+
+    /// Requests an audit in the primary, unless no region has a deleted key any more.
+    fn reap(&self) -> Verdict {
+        for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain) {
+            let address = self.regions.address(key);
+            let is_deleted =
+                |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| it.versions.iter().all(is_delete));
+            if let Some((place, _)) = self.copies(key).iter().find(|(_, record)| record.iter().any(is_deleted)) {
+                let office = self.any_member(self.oracle().primary());
+                self.ring(office.ring).request_audit_at(office.node, Scope::All, false);
+                return Err((Invariant::I22, format!("audits leave the tombstone of key {key} on {place}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The records of a key's owners in all regions.
+    fn copies(&self, key: KeyNumber) -> Vec<(Place, Option<Bytes>)> {
+        let mut copies = Vec::new();
+        for ring in self.oracle().listed() {
+            let world = self.ring(ring);
+            let record =
+                |node: usize| world.nodes[node].disk.records.get(&world.oracle.address(key).store_key).cloned();
+            copies.extend(world.oracle.owners(key).iter().map(|&node| (Place { ring, node }, record(node))));
+        }
+        copies
+    }
+}

@@ -1,0 +1,219 @@
+//! Clients that send each attempt to any node of any region, so contexts and retries cross regions. They do not use the
+//! client engine, which the runs of a single ring cover.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use dynamo::{
+    condition::{Condition, Increment},
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
+    hlc,
+    ident::OpId,
+    layout::Level,
+    operation::{Action, Basis, Consistency, Operation, Outcome},
+    region_role::RegionRole,
+};
+
+use super::{Globe, Promise, links::unavailable};
+use crate::{
+    invariant::Invariant,
+    oracle::{
+        KeyNumber,
+        numbers::{EPOCH, Intent},
+    },
+    plan::KeyKind,
+    world::WALL_MS,
+};
+
+/// A local operation in a healthy ring takes a few commits. This is less than most round trips between regions.
+const LOCAL_US_MAX: u64 = 75_000;
+
+const TTL_MS_MAX: u64 = 6_000;
+
+pub(super) const GET: Action = Action::Get { without_values: false };
+
+struct Client {
+    globe: Rc<Globe>,
+    id: u64,
+    sequence: u64,
+    /// The stamp of its last strong write.
+    stamp: u64,
+    /// By key, the last context that it received.
+    contexts: Vec<Option<Bytes>>,
+}
+
+impl Globe {
+    pub(super) async fn run_clients(self: &Rc<Self>) {
+        let contexts = vec![None; self.plan.keys];
+        let client = |globe, id| Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone() };
+        Promise::all((1..=self.plan.clients as u64).map(|id| self.spawn(|globe| client(globe, id).run()))).await;
+    }
+
+    /// Sends one attempt to a node of a ring.
+    pub(super) async fn attempt(
+        &self,
+        ring: usize,
+        key: KeyNumber,
+        consistency: Consistency,
+        action: Action,
+    ) -> Outcome {
+        let (place, began_us, budget_ms) = (self.any_member(ring), self.now_us(), self.plan.timeout_ms);
+        if self.replicator(place).is_none() {
+            return Outcome::Failed(unavailable("the connection was refused"));
+        }
+        let operation = Operation { address: self.regions.address(key), consistency, action };
+        let reply = self.run_on(place, async move |it| it.host().request(operation, budget_ms).await).await;
+        let Some(reply) = reply else { return Outcome::Failed(unavailable("the node has died").after_another()) };
+        let failure = if let Outcome::Failed(failure) = &reply.outcome { Some(failure) } else { None };
+        let is_local = self.regions.kind(key) != KeyKind::Strong && !consistency.is_each_quorum();
+        if is_local && self.regions.rings[ring].is_healthy {
+            let closed = RegionRole { is_open: false, ..RegionRole::STANDALONE }.check_open().err();
+            let has_failed =
+                failure.zip(closed).is_some_and(|(it, closed)| it.retryable && it.message != closed.message);
+            let took_us = self.now_us() - began_us;
+            if has_failed || took_us > LOCAL_US_MAX {
+                self.oracle().broken(Invariant::I21, format!("{place} took {took_us} us for key {key}: {failure:?}"));
+            }
+        }
+        let mut figures = self.figures.borrow_mut();
+        figures.operations += 1;
+        figures.succeeded += u64::from(failure.is_none());
+        figures.unclear += u64::from(failure.is_some_and(|failure| failure.maybe_applied));
+        figures.acknowledged += u64::from(matches!(reply.outcome, Outcome::Stored { .. }));
+        reply.outcome
+    }
+}
+
+impl Client {
+    async fn run(mut self) {
+        let globe = Rc::clone(&self.globe);
+        for _ in 0..globe.plan.operations as usize / globe.plan.clients {
+            globe.sleep(globe.below(2 * globe.plan.think_ms)).await;
+            self.sequence += 1;
+            let key = globe.below(globe.plan.keys as u64) as usize;
+            match globe.regions.kind(key) {
+                KeyKind::Plain => self.use_plain(key).await,
+                KeyKind::Strong => self.use_strong(key).await,
+                KeyKind::Counter => self.update(key, Kind::Counter).await,
+                KeyKind::Set => self.update(key, Kind::Set).await,
+            }
+        }
+    }
+
+    async fn use_plain(&mut self, key: KeyNumber) {
+        let (globe, op_id) = (&self.globe, OpId { client: self.id, sequence: self.sequence });
+        let basis = self.contexts[key].clone().filter(|_| globe.chance(400)).map_or(Basis::Local, Basis::Context);
+        let ttl_ms = 1 + globe.below(TTL_MS_MAX);
+        let action = if globe.chance(globe.regions.touches) {
+            put(Bytes::new(), Basis::Context(Condition::Touch.context()), op_id, 4 * ttl_ms)
+        } else if globe.chance(globe.regions.deletes) {
+            Action::Delete { basis, op_id, seen_clock: 0 }
+        } else if globe.chance(300) {
+            GET
+        } else {
+            let mut value = format!("c{}-{}", self.id, self.sequence).into_bytes();
+            value.resize(value.len().max(globe.regions.value_bytes), b'.');
+            put(value.into(), basis, op_id, if globe.chance(globe.plan.expiring) { ttl_ms } else { 0 })
+        };
+        let (ring, consistency, began_us) = (self.any_ring(key), self.any_level(), globe.now_us());
+        let outcome = globe.attempt(ring, key, consistency, action.clone()).await;
+        let (siblings, context) = match outcome {
+            Outcome::Found { siblings, context } => (siblings, context),
+            Outcome::NotFound { context } => (Vec::new(), context),
+            Outcome::Stored { context, .. } => {
+                self.contexts[key] = context;
+                return globe.oracle().acknowledged(ring, (key, op_id), consistency, &globe.majorities());
+            }
+            Outcome::Failed(_) => return,
+        };
+        match action {
+            _ if consistency.level != Some(Level::Quorum) => {}
+            Action::Get { .. } => globe.oracle().read(ring, key, began_us, &siblings),
+            _ => globe.oracle().touched(ring, key, &siblings),
+        }
+        self.contexts[key] = Some(context).filter(|context| !context.is_empty());
+    }
+
+    async fn use_strong(&mut self, key: KeyNumber) {
+        let globe = &self.globe;
+        self.stamp = hlc::clock_of(WALL_MS + globe.now_us() / 1_000).max(self.stamp + 1);
+        let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().numbers(key).next_epoch());
+        let increment = Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false });
+        let (intent, action) = match globe.below(10) {
+            _ if globe.chance(globe.regions.deletes / 2) => {
+                (Intent::Delete, Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 })
+            }
+            0..3 => {
+                let action = put((epoch * EPOCH).to_string().into(), Basis::Local, op_id, 0);
+                (Intent::Put { epoch, if_absent: false, expires: false }, action)
+            }
+            3..6 => (Intent::Increment(None), put("0".into(), Basis::Context(increment.context()), op_id, 0)),
+            _ => (Intent::Read, GET),
+        };
+        let (call, began_us) = (globe.oracle().numbers(key).begin(intent), globe.now_us());
+        let (_, outcome) = self.with_retry(key, Consistency::default(), |_| action.clone()).await;
+        if let Outcome::Failed(failure) = &outcome {
+            self.stamp = self.stamp.max(failure.stale_stamp.as_ref().map_or(0, |stale| stale.least.max(stale.now)));
+        }
+        globe.oracle().strong_ended(key, (call, began_us), &outcome);
+    }
+
+    /// Each update has a bit of its own: as its amount, or as the member that it adds.
+    async fn update(&self, key: KeyNumber, kind: Kind) {
+        let Some(bit) = self.globe.oracle().begin_update(key) else { return };
+        let change = match kind {
+            Kind::Set => Change::Add(bit.to_string().into()),
+            Kind::Counter | Kind::Map => Change::Increment(Bytes::new(), 1 << bit),
+        };
+        let (update, op_id) = (Update { kind, changes: vec![change] }, OpId { client: 1 + bit as u64, sequence: 1 });
+        let action =
+            |is_retry| put(update.encode(), Basis::Context(Condition::Update { is_retry }.context()), op_id, 0);
+        let consistency = self.any_level();
+        let (ring, outcome) = self.with_retry(key, consistency, action).await;
+        self.globe.oracle().update_ended(ring, (key, bit), consistency, &outcome);
+    }
+
+    /// Repeats an operation that is in doubt, or whose reply is lost. Returns the ring of the last attempt.
+    async fn with_retry(
+        &self,
+        key: KeyNumber,
+        level: Consistency,
+        action: impl Fn(bool) -> Action,
+    ) -> (usize, Outcome) {
+        let ring = self.any_ring(key);
+        let outcome = self.globe.attempt(ring, key, level, action(false)).await;
+        let is_in_doubt = matches!(&outcome, Outcome::Failed(failure) if failure.maybe_applied);
+        if !self.globe.chance(if is_in_doubt { 500 } else { 50 }) {
+            return (ring, outcome);
+        }
+        let ring = self.any_ring(key);
+        match self.globe.attempt(ring, key, level, action(true)).await {
+            Outcome::Failed(failure) => (ring, Outcome::Failed(failure.after_another())),
+            outcome => (ring, outcome),
+        }
+    }
+
+    /// A ring that is or was active. A lost primary that returns gives no guarantee for strong keys.
+    fn any_ring(&self, key: KeyNumber) -> usize {
+        let oracle = self.globe.oracle();
+        let is_careless = self.globe.regions.kind(key) != KeyKind::Strong && self.globe.chance(300);
+        let mut rings = if is_careless { (0..oracle.rings.len()).collect() } else { oracle.listed() };
+        rings.retain(|ring| oracle.rings[*ring].opened_version.is_some());
+        self.globe.pick(&rings)
+    }
+
+    fn any_level(&self) -> Consistency {
+        if self.globe.chance(self.globe.regions.each_quorum) {
+            return Consistency::EACH_QUORUM;
+        }
+        let level = self.globe.pick(&[Level::One, Level::Available, Level::Quorum, Level::Quorum]);
+        Consistency { level: Some(level), ..Consistency::default() }
+    }
+}
+
+fn put(value: Bytes, basis: Basis, op_id: OpId, ttl_ms: u64) -> Action {
+    Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
+}

@@ -1,0 +1,108 @@
+//! What a ring does differently as a region: it stores the list, reports terms, and leaves notices for the replicators
+//! and for the oracle of all regions.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use bytes::Bytes;
+use dynamo::{
+    coordinator::RegionWork,
+    layout::NodeIndex,
+    operation::{ErrorCode, Failure},
+    peer::MoveAnswer,
+    reap::{RegionAsk, Ticket},
+    region_role::RegionRole,
+    regions::Membership,
+};
+
+use crate::{
+    oracle::KeyNumber,
+    world::{
+        World,
+        queue::{Body, Message},
+        reap_calls::ReapCall,
+    },
+};
+
+#[derive(Debug)]
+pub(in crate::world) struct RegionState {
+    /// By node.
+    pub(super) stored: Vec<Stored>,
+    /// Each with its node. They are handled before anything else happens.
+    pub(in crate::world) notices: VecDeque<(usize, Notice)>,
+}
+
+/// What a node keeps on its disk.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Stored {
+    pub(super) membership: Option<Arc<Membership>>,
+    pub(super) votes: Bytes,
+    /// Stands for the shared tables: a set of users, as bits.
+    pub(super) users: u64,
+}
+
+#[derive(Debug)]
+pub(in crate::world) enum Notice {
+    Started,
+    Stopped,
+    Work(RegionWork),
+    NewerTerm(NodeIndex),
+    Ask(ReapCall, RegionAsk),
+    Drain(Ticket),
+    Minted(KeyNumber, Bytes),
+    Committed(KeyNumber, Bytes),
+    /// A record was reaped or stripped.
+    Removed {
+        key: KeyNumber,
+        before: Bytes,
+        after: Option<Bytes>,
+    },
+}
+
+impl RegionState {
+    pub(in crate::world) fn new(nodes: usize) -> Self {
+        Self { stored: vec![Stored::default(); nodes], notices: VecDeque::new() }
+    }
+}
+
+impl World {
+    pub(in crate::world) fn is_region(&self) -> bool {
+        self.plan.regions.is_some()
+    }
+
+    pub(in crate::world) fn notify(&mut self, node: usize, notice: Notice) {
+        if self.is_region() {
+            self.region.notices.push_back((node, notice));
+        }
+    }
+
+    pub(in crate::world) fn role(&self, node: usize) -> RegionRole {
+        self.region.stored[node].membership.as_ref().map_or(RegionRole::STANDALONE, |known| known.role())
+    }
+
+    pub(in crate::world) fn apply_role(&mut self, node: usize) {
+        let role = self.role(node);
+        let process = self.running(node);
+        process.coordinator.set_region_role(role);
+        process.reaper.participant.set_region_role(role);
+    }
+
+    /// Takes the term that comes with a replica's answer.
+    pub(in crate::world) fn note_term(&mut self, message: &mut Message) {
+        let (node, term) = (message.to, message.connection.region_term);
+        let is_answer = matches!(message.body, Body::Answer { .. } | Body::AnswerMove { .. });
+        if !is_answer || term <= self.role(node).term || !self.is_process(node, message.incarnation) {
+            return;
+        }
+        self.figures.sometimes.region_newer_terms += 1;
+        match &mut message.body {
+            // A new owner must not take a fenced owner's place before it is fenced itself.
+            Body::AnswerMove { answer, .. } => {
+                *answer = MoveAnswer::Failed(Failure::new(ErrorCode::Unavailable, "the regions have changed"));
+            }
+            _ => self.running(node).coordinator.note_region_term(term),
+        }
+        if let Some(peer) = self.position(node, message.from) {
+            self.notify(node, Notice::NewerTerm(peer));
+        }
+    }
+}

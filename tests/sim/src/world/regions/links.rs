@@ -1,0 +1,174 @@
+//! Calls between replicators. Within a ring they suffer the faults of its network; between rings they have their own.
+
+use std::{fmt::Debug, rc::Rc};
+
+use dynamo::{
+    operation::{ErrorCode, Failure},
+    regions::{Call, Codec, Origin, Query, Request, Response},
+};
+
+use super::{Globe, Place, Promise};
+use crate::plan::Fault;
+
+/// The longest episode of a fault, and the longest delay of a single call. The latter exceeds an import's timeout.
+const EPISODE_MS_MAX: u64 = 10_000;
+const LATE_MS_MAX: u64 = 20_000;
+
+/// The longest extra delay on a slow link.
+const SLOW_MS_MAX: u64 = 3_000;
+
+/// The longest time until a connection that has lost a message is reset.
+const RESET_MS_MAX: u64 = 1_000;
+
+/// How many of a thousand messages are encoded and decoded.
+const ENCODED: u32 = 200;
+
+#[derive(Debug, Default)]
+pub(super) struct Links {
+    pub(super) episodes: Vec<Episode>,
+    /// When the last delayed call arrives.
+    pub(super) late_until_us: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Episode {
+    fault: Fault,
+    place: Place,
+    /// The ring at the other end; the ring of `place` stands for all.
+    other: usize,
+    until_us: u64,
+}
+
+impl Episode {
+    fn hits(&self, from: Place, to: Place) -> bool {
+        let leaves = |from: Place, to: Place| {
+            from.ring == self.place.ring && to.ring != from.ring && [from.ring, to.ring].contains(&self.other)
+        };
+        match self.fault {
+            Fault::RegionOneWayCut => leaves(from, to),
+            Fault::UplinkCut => from.ring != to.ring && [from, to].contains(&self.place),
+            Fault::ReplicatorCut => [from, to].contains(&self.place),
+            _ => leaves(from, to) || leaves(to, from),
+        }
+    }
+}
+
+impl Globe {
+    pub(super) fn disturb_link(&self, fault: Fault, place: Place) {
+        let other = self.below(self.rings.len() as u64) as usize;
+        let episode = Episode { fault, place, other, until_us: self.now_us() + 1_000 * self.below(EPISODE_MS_MAX) };
+        self.log(|| format!("fault: {episode:?}"));
+        let episodes = &mut self.links.borrow_mut().episodes;
+        episodes.retain(|episode| episode.until_us > self.now_us());
+        episodes.push(episode);
+    }
+
+    pub(super) fn is_cut(&self, from: Place, to: Place) -> bool {
+        self.suffers(from, to, |fault| fault != Fault::SlowLink)
+            || from.ring == to.ring && self.ring(from.ring).network.is_cut(from.node, to.node)
+    }
+
+    fn suffers(&self, from: Place, to: Place, is_kind: impl Fn(Fault) -> bool) -> bool {
+        let links = self.links.borrow();
+        links.episodes.iter().any(|it| it.until_us > self.now_us() && is_kind(it.fault) && it.hits(from, to))
+    }
+
+    pub(super) async fn call(
+        self: &Rc<Self>,
+        from: Place,
+        to: Place,
+        call: &Call,
+        timeout_ms: u64,
+    ) -> Result<Response, Failure> {
+        let Some(callee) = self.replicator(to) else {
+            self.travel(from, to).await;
+            return Err(unavailable("the connection was refused"));
+        };
+        let (call, result) = (self.transmit(call.clone()), Promise::new());
+        let caller = result.clone();
+        self.spawn(async move |globe| {
+            if call.request != Request::Ping {
+                globe.sleep(globe.hold_ms(Fault::LateCall, (from, to), &caller)).await;
+            }
+            // A connection ends with the process at its other end.
+            if globe.travel(from, to).await && globe.replicator(to).is_some_and(|it| Rc::ptr_eq(&it, &callee)) {
+                let is_import = matches!(&call.request, Request::Records { queries, .. }
+                    if matches!(queries.first(), Some(Query::Import(..))));
+                let starved_ms = if is_import { globe.hold_ms(Fault::SlowGateway, (from, to), &caller) } else { 0 };
+                let response = globe.serve(from, to, call, starved_ms).await;
+                if globe.travel(to, from).await {
+                    return caller.set(response.map(|response| globe.transmit(response)));
+                }
+            }
+            if globe.chance(900) {
+                globe.sleep(globe.below(RESET_MS_MAX)).await;
+                caller.set(None);
+            }
+        });
+        let response = self.executor.timeout(timeout_ms * 1_000, result).await.flatten();
+        response.ok_or_else(|| unavailable("no response").after_another())
+    }
+
+    /// With `starved_ms`, the callee's task gets no CPU for so long after it has begun.
+    fn serve(&self, from: Place, to: Place, call: Call, starved_ms: u64) -> Promise<Option<Response>> {
+        let origin = if from.ring == to.ring { Origin::OwnRing } else { Origin::OtherRing };
+        self.log(|| format!("{to} serves {from} with list {:x}: {}", call.version, outline(&call.request)));
+        self.run_on(to, async move |replicator| {
+            let (globe, mut serving) = (&replicator.host().globe, Box::pin(replicator.receive(origin, call)));
+            if starved_ms > 0 {
+                if let Some(response) = globe.executor.timeout(0, &mut serving).await {
+                    return response;
+                }
+                globe.sleep(starved_ms).await;
+            }
+            let response = serving.await;
+            globe.log(|| format!("{to} answers {from}: {}", outline(&response.reply)));
+            response
+        })
+    }
+
+    /// For how long a fault holds up a call between regions. Usually the caller's connection is reset meanwhile.
+    fn hold_ms(&self, fault: Fault, (from, to): (Place, Place), caller: &Promise<Option<Response>>) -> u64 {
+        if from.ring == to.ring || !self.is_stormy.get() || !self.chance(self.plan.faults.rate(fault)) {
+            return 0;
+        }
+        if self.chance(800) {
+            caller.set(None);
+        }
+        let (held_ms, mut links) = (self.below(LATE_MS_MAX), self.links.borrow_mut());
+        links.late_until_us = links.late_until_us.max(self.now_us() + 1_000 * held_ms);
+        self.seen().region_late_calls += 1;
+        held_ms
+    }
+
+    /// Waits while a message is in flight. Returns whether it arrives.
+    async fn travel(&self, from: Place, to: Place) -> bool {
+        let mut is_lost = self.is_cut(from, to);
+        let delay_us = if from.ring == to.ring {
+            let mut world = self.ring(from.ring);
+            is_lost |= world.befalls(Fault::Loss);
+            world.delay_us(from.node, to.node)
+        } else {
+            let jitter_ms = if self.suffers(from, to, |fault| fault == Fault::SlowLink) { SLOW_MS_MAX } else { 2 };
+            1_000 * self.regions.latency_ms + self.below(1_000 * jitter_ms)
+        };
+        self.figures.borrow_mut().messages_lost += u64::from(is_lost);
+        self.executor.sleep(delay_us).await;
+        !is_lost
+    }
+
+    fn transmit<T: Codec + Debug + PartialEq>(&self, message: T) -> T {
+        if self.chance(ENCODED) {
+            assert_eq!(T::decode(&message.encode().into()).as_ref(), Some(&message), "the codec changes a message");
+        }
+        message
+    }
+}
+
+pub(super) fn unavailable(message: &'static str) -> Failure {
+    Failure::new(ErrorCode::Unavailable, message)
+}
+
+fn outline(message: &impl Debug) -> String {
+    format!("{message:?}").chars().take(400).collect()
+}
