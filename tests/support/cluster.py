@@ -16,7 +16,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import Self
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
@@ -121,13 +121,13 @@ class Cluster:
 class Node:
     """One node. It keeps its ports and its data across restarts."""
 
-    def __init__(self, name: str, folder: Path, program: Path | None, *, tls: bool) -> None:
+    def __init__(self, name: str, folder: Path, program: Path | None, *, tls: bool, host: str = "127.0.0.1") -> None:
         self.name = name
         self.program = program
         self.data = folder / name
         self.port, self.http_port = free_port(), free_port()
-        self.address = f"127.0.0.1:{self.port}"
-        self.http_address = f"127.0.0.1:{self.http_port}"
+        self.address = f"{host}:{self.port}"
+        self.http_address = f"{host}:{self.http_port}"
         self.url = f"{'https' if tls else 'http'}://{self.http_address}"
         self.configuration = folder / f"{name}.toml"
         own = {"name": name, "data": str(self.data), "listen": self.address, "http.listen": self.http_address}
@@ -137,6 +137,10 @@ class Node:
         self._log = folder / f"{name}.log"
         self._ca = folder / "ca.crt" if tls else None
 
+    def network(self) -> AbstractContextManager[None]:
+        """Enters the network namespace in which the node runs."""
+        return nullcontext()
+
     def start(self, *options: str, **variables: str) -> None:
         """Starts the node with further options and environment variables, after killing it if it runs."""
         self.kill()
@@ -145,7 +149,7 @@ class Node:
         known = {key: value for key, value in self.settings.items() if not self._is_first() or key not in LATER_KEYS}
         self.configuration.write_text("".join(f"{key} = {_toml(value)}\n" for key, value in known.items()))
         command = [self.program or binary(), "serve", "--config", self.configuration, "--until-stdin-closes", *options]
-        with self._log.open("ab") as log:
+        with self.network(), self._log.open("ab") as log:
             self._log_start = log.tell()
             self.process = subprocess.Popen(
                 command, env=inherited | variables, stdin=subprocess.PIPE, stdout=log, stderr=log
@@ -173,7 +177,7 @@ class Node:
         opener = build_opener(ProxyHandler({}), HTTPSHandler(context=context))
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            with suppress(OSError), opener.open(self.url + path, timeout=WAIT_SECONDS) as answer:
+            with self.network(), suppress(OSError), opener.open(self.url + path, timeout=WAIT_SECONDS) as answer:
                 if is_expected(answer.read().decode()):
                     return
             assert self.is_running(), f"{self.name} ended:\n{self.log()}"
