@@ -1,9 +1,9 @@
-//! Scans: every key of a bucket, partition by partition, in the order of their hashes.
+//! Scans: every key of a bucket, or of a segment of it, in the order of their hashes.
 //!
 //! A scan asks owners for their keys and merges the lists. At level `one` it asks a single owner of each partition; at
 //! stronger levels as many as a read waits for, and it then reads each key at that level, so that keys which one owner
 //! lacks are found and deleted ones are left out. When an owner fails, or has records that fail their checksums,
-//! another one continues where it stopped ([`listing`]).
+//! another one continues where it stopped ([`listing`]). Several partitions are listed at a time ([`window`]).
 //!
 //! The nodes apply a prefix, so only matching keys are sent, but they still walk every record.
 //!
@@ -17,9 +17,12 @@
 
 mod listing;
 pub(crate) mod reading;
+mod window;
 
 use std::{
+    ops::Range,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
@@ -29,13 +32,18 @@ use dynamo::{
     ident::{KEY_BYTES_MAX, KeyName, NameError, NodeId, StoreKey, is_bucket_name},
     layout::Level,
     operation::Consistency,
+    segment::Segment,
 };
 use futures_util::{FutureExt, Stream, StreamExt, future::BoxFuture, stream};
 use schema::convert::{Scan as Question, ScanPage};
 
-use crate::{Bucket, Error, Found, IntoBytes, client_level, deadline, driver::jobs::ScanPageError};
+use crate::{
+    Bucket, Error, Found, IntoBytes, client_level, deadline,
+    driver::jobs::{ScanPageError, ScanPageErrorReason},
+};
 use listing::PartitionListing;
 use reading::{ListedKey, Reading};
+use window::Window;
 
 /// How long a scan waits before it checks the layout again.
 const RING_PAUSE: Duration = Duration::from_millis(100);
@@ -55,6 +63,7 @@ pub struct Scan {
     after: String,
     limit: usize,
     first_partition: u32,
+    segment: Segment,
     consistency: Consistency,
     /// Waits for the first layout of a lazy client.
     connecting: Option<BoxFuture<'static, Result<(), Error>>>,
@@ -96,7 +105,7 @@ impl Scanned {
 }
 
 impl Bucket {
-    /// Scans the plain keys of this bucket, one partition at a time. Session guarantees do not apply to scans.
+    /// Scans the plain keys of this bucket, in hash order. Session guarantees do not apply to scans.
     ///
     /// A group can't be scanned; use [`Group::list`](crate::Group::list).
     pub fn scan(&self) -> Scan {
@@ -117,6 +126,7 @@ impl Scan {
             after: String::new(),
             limit: usize::MAX,
             first_partition: 0,
+            segment: Segment::WHOLE,
             consistency,
             connecting: None,
             running: None,
@@ -158,6 +168,13 @@ impl Scan {
     /// Ends the scan after this many keys.
     pub fn limit(mut self, keys: usize) -> Self {
         self.limit = keys;
+        self
+    }
+
+    /// Returns only the keys of one segment, and asks only their owners. Scans of all segments, which can run in
+    /// parallel anywhere, together return every key once.
+    pub fn segment(mut self, segment: Segment) -> Self {
+        self.segment = segment;
         self
     }
 
@@ -230,6 +247,7 @@ impl Scan {
             deleted: self.deleted,
             with_groups: self.with_groups,
             prefix: self.prefix.clone(),
+            segment: self.segment,
             left: self.limit,
             failed: Vec::new(),
             waits_until: None,
@@ -238,49 +256,29 @@ impl Scan {
 
     fn start(&self) -> Result<Running, Error> {
         let (plan, after) = (self.plan()?, parse_cursor(&self.after)?);
-        let layout = &plan.reading.layout;
-        let first = self.first_partition.min(layout.partitions());
-        let resumed = after.filter(|after| layout.partition(&after.id()) >= first);
-        let open = resumed.map(|after| PartitionListing::after(&plan, after));
-        let first = open.as_ref().map_or(first, |open| open.number() + 1);
-        let pieces = stream::try_unfold((plan, first, open), move |(plan, partition, open)| async move {
-            let mut plan: Plan = plan;
-            let mut open: Option<PartitionListing> = open;
-            let mut partition: u32 = partition;
-            loop {
-                let mut current = match open.take() {
-                    _ if plan.left == 0 => return Ok(None),
-                    Some(current) => current,
-                    None if partition == plan.reading.layout.partitions() => return Ok(None),
-                    None => {
-                        partition += 1;
-                        PartitionListing::new(&plan, partition - 1)
-                    }
-                };
-                let keys = match current.next(&mut plan).await {
-                    Ok(keys) => keys,
-                    Err(interrupted) => {
-                        plan.wait_out(interrupted).await?;
-                        let again = current.again(&plan);
-                        (partition, open) = (again.number() + 1, Some(again));
-                        continue;
-                    }
-                };
-                plan.waits_until = None;
-                if !keys.is_empty() {
-                    let found = plan.read(keys).await?;
-                    return Ok(Some((found, (plan, partition, Some(current)))));
-                }
-            }
+        if after.is_some_and(|after| !self.segment.contains(&after.id())) {
+            return Err(Error::invalid(format!(
+                "after: the cursor is not in segment {}; nothing was sent",
+                self.segment
+            )));
+        }
+        let first = self.first_partition.max(plan.partitions().start);
+        let listing = match after.filter(|after| plan.reading.layout.partition(&after.id()) >= first) {
+            Some(after) => PartitionListing::after(&plan, after),
+            None if first < plan.partitions().end => PartitionListing::new(&plan, first),
+            None => return Ok(Box::pin(stream::empty())),
+        };
+        let batches = stream::unfold(Some((Window::new(&plan, listing), plan)), |open| async move {
+            let (mut window, mut plan) = open?;
+            let batch = match plan.next_keys(&mut window).await {
+                Ok(keys) if keys.is_empty() => return None,
+                Ok(keys) => plan.read(keys).await,
+                Err(error) => vec![Err(error)],
+            };
+            let open = batch.last().is_none_or(Result::is_ok).then_some((window, plan));
+            Some((stream::iter(batch), open))
         });
-        Ok(Box::pin(
-            pieces
-                .map(|piece: Result<Vec<Scanned>, Error>| match piece {
-                    Ok(keys) => stream::iter(keys.into_iter().map(Ok).collect::<Vec<_>>()),
-                    Err(error) => stream::iter(vec![Err(error)]),
-                })
-                .flatten(),
-        ))
+        Ok(Box::pin(batches.flatten().fuse()))
     }
 }
 
@@ -305,6 +303,7 @@ struct Plan {
     deleted: bool,
     with_groups: bool,
     prefix: Bytes,
+    segment: Segment,
     /// How many more keys may be returned.
     left: usize,
     /// Nodes that have failed to answer: they are asked last, so that not every partition waits for them again.
@@ -321,16 +320,44 @@ struct Interrupted {
 }
 
 impl Plan {
-    async fn read(&mut self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
-        let scanned = match self.deleted {
-            true => keys.into_iter().filter(|key| key.siblings == 0).map(|key| key.into_scanned(None)).collect(),
-            false => self.reading.read(keys).await?,
-        };
-        self.left -= scanned.len();
-        Ok(scanned)
+    /// The partitions of the segment, in the current layout.
+    fn partitions(&self) -> Range<u32> {
+        self.segment.partitions(self.reading.layout.partition_bits)
     }
 
-    async fn ask(&self, node: NodeId, partition: u32, cursor: Bytes, limit: u32) -> Result<ScanPage, ScanPageError> {
+    async fn next_keys(&mut self, window: &mut Window) -> Result<Vec<ListedKey>, Error> {
+        loop {
+            match window.next(self).await {
+                Ok(keys) => return Ok(keys),
+                Err(interrupted) => self.wait_out(interrupted).await?,
+            }
+            window.reopen(self);
+        }
+    }
+
+    async fn read(&mut self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
+        let scanned = match self.deleted {
+            true => keys.into_iter().filter(|key| key.siblings == 0).map(|key| Ok(key.into_scanned(None))).collect(),
+            false => self.reading.read_each(keys).await,
+        };
+        self.left -= scanned.len();
+        scanned
+    }
+
+    fn note_reply(&mut self, node: NodeId, reply: &Result<ScanPage, ScanPageError>) {
+        if reply.as_ref().is_err_and(|error| error.reason == ScanPageErrorReason::Other) && !self.failed.contains(&node)
+        {
+            self.failed.push(node);
+        }
+    }
+
+    fn ask(
+        &self,
+        node: NodeId,
+        partition: u32,
+        cursor: Bytes,
+        limit: u32,
+    ) -> BoxFuture<'static, Result<ScanPage, ScanPageError>> {
         let Reading { bucket, only, layout, .. } = &self.reading;
         let question = Question {
             bucket: only.clone(),
@@ -342,7 +369,8 @@ impl Plan {
             with_groups: self.with_groups,
         };
         let (budget, epoch) = (bucket.defaults().timeout, layout.epoch);
-        bucket.handle().shared.on_thread(0, move |driver| driver.scan(node, epoch, question, budget)).await?
+        let shared = Arc::clone(&bucket.handle().shared);
+        async move { shared.on_thread(0, move |driver| driver.scan(node, epoch, question, budget)).await? }.boxed()
     }
 
     /// Waits a moment and takes the newest layout, if that may help. Returns the error if it can't, or has not for too

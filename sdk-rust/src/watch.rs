@@ -16,6 +16,7 @@ use bytes::Bytes;
 use dynamo::{
     hlc,
     ident::{KeyName, NameError, is_bucket_name},
+    segment::Segment,
     watch::{StoredChange, Token},
 };
 use futures_util::Stream;
@@ -84,6 +85,7 @@ pub struct Watch {
     bucket: Bucket,
     all_buckets: bool,
     prefix: Bytes,
+    segment: Segment,
     since: String,
     resync: bool,
     state: State,
@@ -113,6 +115,7 @@ impl Bucket {
             bucket: self.clone(),
             all_buckets: false,
             prefix: Bytes::new(),
+            segment: Segment::WHOLE,
             since: String::new(),
             resync: false,
             state: State::New,
@@ -136,6 +139,13 @@ impl Watch {
     /// Restricts the watch to keys with this prefix.
     pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
         self.prefix = prefix.into_bytes();
+        self
+    }
+
+    /// Restricts the watch to one segment of the keys. It then polls only their owners, and its token names only those.
+    /// The token is valid for the same segment only. The watch of a group takes no segment.
+    pub fn segment(mut self, segment: Segment) -> Self {
+        self.segment = segment;
         self
     }
 
@@ -222,17 +232,27 @@ impl Watch {
 
     fn begin(&self) -> Result<Running, Error> {
         match self.bucket.group_name() {
+            Some(_) if !self.segment.is_whole() => {
+                return Err(Error::invalid("segment: a group can't be divided into segments; nothing was sent"));
+            }
             Some(_) => self.bucket.address("?").check().map_err(Error::of_names)?,
             None if !is_bucket_name(self.bucket.name_bytes()) => return Err(Error::of_names(NameError::Bucket)),
             None => {}
         }
         let (sender, batches) = mpsc::channel(BATCHES_WAITING);
         let since = if self.since.is_empty() { None } else { Some(token_text::parse(&self.since)?) };
+        if let Some(token) = since.as_ref().filter(|token| token.segment != self.segment) {
+            return Err(Error::invalid(format!(
+                "since: the token is for segment {}, but this watch is of segment {}; nothing was sent",
+                token.segment, self.segment
+            )));
+        }
         let plan = Plan {
             bucket: self.bucket.outside(),
             all_buckets: self.all_buckets,
             resync: self.resync,
             prefix: self.prefix.clone(),
+            segment: self.segment,
             timeout: self.bucket.defaults().timeout.max(Duration::from_millis(1)),
             since,
         };

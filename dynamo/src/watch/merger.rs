@@ -3,8 +3,9 @@
 //! A write that a majority acknowledged is in the logs of that majority, and is found as long as one of them can be read.
 //! A node that crashes, evicts unread changes or leaves has a *gap*. Open gaps of a majority make the watch incomplete.
 //! A *sweep* closes them: it waits until the writes in flight have ended, reads all logs, and waits until what it found is
-//! delivered. [`verdict`] decides when a change is delivered.
+//! delivered. [`verdict`] decides when a change is delivered, and [`scope`] which nodes the watch of a segment reads.
 
+mod scope;
 mod verdict;
 
 use alloc::{
@@ -27,6 +28,7 @@ use crate::{
     hlc,
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, MemberState},
+    segment::Segment,
 };
 use verdict::Verdict;
 
@@ -51,6 +53,11 @@ const UNSEEN_MAJORITY: usize = 2;
 #[derive(Debug)]
 pub struct Merger {
     layout: Arc<Layout>,
+    segment: Segment,
+    /// Nodes that owned nothing of the segment before it last moved.
+    newcomers: BTreeSet<u64>,
+    /// The nodes that have reported, in this epoch, that their partitions of the segment have finished moving.
+    rebalanced: BTreeSet<NodeId>,
     /// The epoch of the layout whose members have cursors. That of a token can be newer than the client's layout.
     epoch: u64,
     /// The newest epoch that a node has reported. Until the layout has it, there may be logs that are not read.
@@ -61,7 +68,7 @@ pub struct Merger {
     majority: usize,
     /// By [`short`] id, like all nodes here.
     cursors: BTreeMap<u64, Cursor>,
-    /// The other members of the layout.
+    /// The other members that the watch follows.
     departed: BTreeSet<u64>,
     /// Leaving members that may be switched off. Each is read until a request to it fails, and has departed then.
     dispensable: BTreeSet<u64>,
@@ -144,11 +151,23 @@ enum Sweep {
 impl Merger {
     /// A watch from now on, or from where another one stopped.
     pub fn new(layout: Arc<Layout>, token: Option<&Token>) -> Self {
+        Self::create(layout, token.map_or(Segment::WHOLE, |token| token.segment), token)
+    }
+
+    /// A watch of one segment from now on.
+    pub fn of_segment(layout: Arc<Layout>, segment: Segment) -> Self {
+        Self::create(layout, segment, None)
+    }
+
+    fn create(layout: Arc<Layout>, segment: Segment, token: Option<&Token>) -> Self {
         let mut merger = Self {
+            segment,
+            newcomers: BTreeSet::new(),
+            rebalanced: BTreeSet::new(),
             layout: Arc::clone(&layout),
             epoch: 0,
             reported_epoch: 0,
-            stable_epoch: stable_epoch(&layout),
+            stable_epoch: stable_epoch(&layout, segment),
             majority: majority(&layout),
             cursors: BTreeMap::new(),
             departed: BTreeSet::new(),
@@ -206,18 +225,27 @@ impl Merger {
     }
 
     fn follow(&mut self, layout: Arc<Layout>) {
+        let scope = self.enter_scope(&layout);
+        let is_followed = |node: &u64| scope.as_ref().is_none_or(|scope| scope.contains(node));
         let is_off =
             |member: &Member| member.state == MemberState::Leaving && self.departed.contains(&short(member.id));
-        let read: BTreeSet<u64> =
-            read_members(&layout).filter(|member| !is_off(member)).map(|member| short(member.id)).collect();
-        let departed: BTreeSet<u64> =
-            layout.members.iter().map(|member| short(member.id)).filter(|node| !read.contains(node)).collect();
+        let read: BTreeSet<u64> = read_members(&layout)
+            .filter(|member| !is_off(member))
+            .map(|member| short(member.id))
+            .filter(is_followed)
+            .collect();
+        let departed: BTreeSet<u64> = layout
+            .members
+            .iter()
+            .map(|member| short(member.id))
+            .filter(|node| is_followed(node) && !read.contains(node))
+            .collect();
         self.dispensable.clear();
         let is_new = |node: &&u64| !self.cursors.contains_key(*node) && !self.departed.contains(*node);
         let mut gaps: Vec<u64> = departed.iter().filter(is_new).copied().collect();
         let left = self.cursors.iter().filter(|(node, cursor)| !read.contains(*node) && !cursor.is_finished());
         gaps.extend(left.map(|(node, _)| *node));
-        if self.epoch > 0 && layout.epoch >= self.epoch + EPOCHS_TO_VANISH {
+        if scope.is_none() && self.epoch > 0 && layout.epoch >= self.epoch + EPOCHS_TO_VANISH {
             // A new member stands for any node that had its entry in between.
             gaps.extend(read.iter().filter(is_new));
         }
@@ -236,14 +264,20 @@ impl Merger {
             gaps.into_iter().for_each(|node| self.open_gap(node));
         }
         self.is_incomplete |= self.have_gaps_a_majority();
-        if self.sweep.is_some() || self.stable_epoch != stable_epoch(&self.layout) {
+        if self.sweep.is_some() || self.stable_epoch != self.newest_stable_epoch() {
             self.start_sweep();
         }
     }
 
     /// The nodes to read.
     pub fn nodes(&self) -> Vec<NodeId> {
-        read_members(&self.layout).map(|member| member.id).filter(|id| !self.departed.contains(&short(*id))).collect()
+        let first = self.first_to_ask();
+        let is_read = |node: u64| match &first {
+            Some(first) => first.contains(&node),
+            None if self.segment.is_whole() => !self.departed.contains(&node),
+            None => self.cursors.contains_key(&node),
+        };
+        read_members(&self.layout).map(|member| member.id).filter(|id| is_read(short(*id))).collect()
     }
 
     /// So much time has passed since the watch was made.
@@ -267,7 +301,8 @@ impl Merger {
         let is_excused = cursor.contact == Contact::Failed && bug::is_on(Bug::GapEndsAtDisconnect);
         let is_gap = cursor.advance(turn, &page) && !is_excused;
         for change in page.changes {
-            if self.delivered.contains(change.id) {
+            // Nodes before release 0.2.0 ignore the segment.
+            if self.delivered.contains(change.id) || !self.segment.contains_key(&change.bucket, &change.key) {
                 continue;
             }
             let place = (change.clock, change.id);
@@ -325,7 +360,7 @@ impl Merger {
         };
         let is_ready = self.is_layout_current()
             && self.cursors.values().all(|cursor| cursor.contact != Contact::New)
-            && (self.cursors.keys().all(is_live) || (0..self.layout.partitions()).all(is_covered));
+            && (self.cursors.keys().all(is_live) || self.partitions().all(is_covered));
         if is_ready && !mem::replace(&mut self.is_running, true) {
             let now_ms = self.live().map(|cursor| cursor.now_ms).min().unwrap_or(0);
             self.delivered = Delivered::resume(hlc::clock_of(now_ms), Default::default());
@@ -496,6 +531,7 @@ impl Merger {
             epoch: self.epoch,
             stable_epoch: self.stable_epoch,
             majority: self.majority as u64,
+            segment: self.segment,
             ..self.delivered.token()
         }
     }
@@ -509,14 +545,15 @@ impl Merger {
     /// Whether the nodes with gaps may be a majority of some key's owners. The former owners of a partition that has moved are
     /// unknown, so then any nodes may be.
     fn have_gaps_a_majority(&self) -> bool {
-        let is_lost = |partition: u32| {
-            let owners = self.owners(partition);
-            self.layout.spans.of(partition).since > self.stable_epoch
-                || owners.iter().filter(|owner| self.gaps.contains(owner)).count() >= self.majority
-        };
         let are_members =
             self.layout.epoch >= self.epoch && self.gaps.iter().all(|node| self.cursors.contains_key(node));
-        self.gaps.len() >= self.majority && (!are_members || (0..self.layout.partitions()).any(is_lost))
+        let is_lost = |partition: u32| {
+            let owners = self.owners(partition);
+            let has_moved = !are_members || self.layout.spans.of(partition).since > self.stable_epoch;
+            let may_own = |node: &&u64| owners.contains(node) || (has_moved && !self.is_newcomer(**node));
+            self.gaps.iter().filter(may_own).count() >= self.majority
+        };
+        self.gaps.len() >= self.majority && self.partitions().any(is_lost)
     }
 
     fn start_sweep(&mut self) {
@@ -538,12 +575,17 @@ impl Merger {
         if let Some(Sweep::Delivery(turn)) = self.sweep
             && self.has_decided(turn)
         {
-            self.sweep = None;
-            self.gaps.clear();
-            self.stable_epoch = stable_epoch(&self.layout);
-            if self.stable_epoch == self.layout.epoch {
-                self.majority = majority(&self.layout);
-            }
+            self.end_sweep();
+        }
+    }
+
+    fn end_sweep(&mut self) {
+        self.sweep = None;
+        self.gaps.clear();
+        self.stable_epoch = self.newest_stable_epoch();
+        if self.stable_epoch == self.layout.epoch {
+            self.majority = majority(&self.layout);
+            self.narrow_scope();
         }
     }
 
@@ -605,9 +647,9 @@ fn majority(layout: &Layout) -> usize {
 }
 
 /// The oldest epoch whose owners may still acknowledge a write that the newest owners lack.
-fn stable_epoch(layout: &Layout) -> u64 {
-    let moving = layout.spans.runs().iter().filter(|run| !run.span.is_stable());
-    moving.map(|run| run.span.oldest).min().unwrap_or(layout.epoch)
+fn stable_epoch(layout: &Layout, segment: Segment) -> u64 {
+    let spans = segment.partitions(layout.partition_bits).map(|partition| layout.spans.of(partition));
+    spans.filter(|span| !span.is_stable()).map(|span| span.oldest).min().unwrap_or(layout.epoch)
 }
 
 #[cfg(test)]

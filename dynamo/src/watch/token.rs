@@ -2,12 +2,14 @@
 
 use alloc::vec::Vec;
 
+use crate::segment::Segment;
+
 /// How far a watch has come. Nodes are named by the lower half of their ids.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Token {
     /// The wall time up to which changes were delivered. Only clients of release 0.1.0 rely on it.
     pub at_ms: u64,
-    /// For every member of the layout: the node, the id of its log, and the position in it.
+    /// For every member that the watch follows: the node, the id of its log, and the position in it.
     pub nodes: Vec<[u64; 3]>,
     /// The nodes with an open gap.
     pub gaps: Vec<u64>,
@@ -21,6 +23,8 @@ pub struct Token {
     pub horizon: u64,
     /// The ids of the changes that were delivered last, which a slow replica may still log; 0 where there is none.
     pub recent: [u64; 6],
+    /// The keys that the watch covers.
+    pub segment: Segment,
 }
 
 impl Token {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_stored_name},
     operation::Failure,
+    segment::Segment,
     watch::Page,
 };
 
@@ -41,6 +42,7 @@ pub struct ChangesRequest {
     pub wait_ms: u32,
     /// Whether a watch of all buckets understands the items of groups.
     pub with_groups: bool,
+    pub segment: Segment,
 }
 
 /// What a node has stored since a position of its log: a [`Page`] with the rest of the reply.
@@ -61,6 +63,8 @@ pub struct ChangesPage {
     pub writes_begun: u64,
     pub writes_ended: u64,
     pub is_fenced: bool,
+    /// An epoch in which the node's partitions of the segment have finished moving, or 0.
+    pub rebalanced_epoch: u64,
     pub departed: Vec<NodeIndex>,
     pub changes: Vec<StoredChange>,
 }
@@ -108,6 +112,8 @@ impl ChangesRequest {
         wire.set_since_ms(self.since_ms);
         wire.set_wait_ms(self.wait_ms);
         wire.set_with_groups(self.with_groups);
+        wire.set_segment_index(self.segment.index());
+        wire.set_segment_total(self.segment.total());
     }
 
     pub fn decode(wire: wire::changes_request::Reader<'_>) -> Result<Self, Failure> {
@@ -123,6 +129,8 @@ impl ChangesRequest {
             since_ms: wire.get_since_ms(),
             wait_ms: wire.get_wait_ms().min(CHANGES_WAIT_MS_MAX),
             with_groups: wire.get_with_groups(),
+            segment: Segment::new(wire.get_segment_index(), wire.get_segment_total().max(1))
+                .map_err(|_| invalid("segmentIndex", "must be less than segmentTotal"))?,
         })
     }
 }
@@ -142,6 +150,7 @@ pub fn encode_changes_page(mut wire: wire::changes_reply::Builder<'_>, page: &Re
     wire.set_writes_begun(page.writes_begun);
     wire.set_writes_ended(page.writes_ended);
     wire.set_is_fenced(page.is_fenced);
+    wire.set_rebalanced_epoch(page.rebalanced_epoch);
     if !page.departed.is_empty() {
         encode_nodes(wire.reborrow().init_departed(list_length(page.departed.len())), &page.departed);
     }
@@ -193,6 +202,7 @@ pub fn decode_changes_page(
         writes_begun: wire.get_writes_begun(),
         writes_ended: wire.get_writes_ended(),
         is_fenced: wire.get_is_fenced(),
+        rebalanced_epoch: wire.get_rebalanced_epoch(),
         departed: wire.get_departed().into_iter().flatten().take(NODES_MAX).map(NodeIndex).collect(),
         changes: list.iter().take(CHANGES_MAX).map(change).collect::<Result<_, Failure>>()?,
     })

@@ -18,13 +18,14 @@ use tokio::time::sleep;
 
 use super::{
     NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level, retrying, set_properties, timeout,
-    tour::{Required, Tour},
+    tour::{Concurrency, Required, Tour},
     usage::count_on,
 };
 use crate::{Client, Error};
 
-/// Groups of partitions that the nodes empty at a time, each with one batch of deletes in flight.
-const GROUPS_IN_FLIGHT: usize = 4;
+/// Groups of partitions that the nodes empty at a time, each with one batch of deletes in flight. A larger cluster
+/// gets one for each node.
+const GROUPS_IN_FLIGHT_MIN: usize = 4;
 
 /// Deletes in flight at a time, if they are sent from here.
 const DELETES_IN_FLIGHT: usize = 256;
@@ -119,7 +120,9 @@ async fn delete_keys(
         }
         Ok(())
     };
-    let mut result = tour.run(GROUPS_IN_FLIGHT, visit, drop, |partitions| done.set(partitions)).await;
+    // Owners that worked at the same time would delete and count the same keys.
+    let concurrency = Concurrency { groups: client.cached_ring().members.len().max(GROUPS_IN_FLIGHT_MIN), owners: 1 };
+    let mut result = tour.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
     if result.as_ref().is_err_and(|error| error.code() == "unsupported") {
         // For clusters with nodes that can't delete a bucket's keys themselves.
         let (bucket, layout) = (client.bucket(name).level(level), client.cached_ring());

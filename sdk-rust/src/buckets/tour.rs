@@ -3,12 +3,16 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use dynamo::layout::{Layout, NodeIndex};
-use futures_util::{StreamExt, stream};
+use futures_util::{
+    StreamExt,
+    future::join_all,
+    stream::{self, FuturesUnordered},
+};
 use schema::bucket_report::{Cursor, PARTITIONS_MAX};
 use tokio::time::sleep;
 
@@ -28,6 +32,15 @@ pub(super) enum Required {
     All,
 }
 
+/// How much of a tour is in flight at a time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Concurrency {
+    /// Groups of partitions.
+    pub(super) groups: usize,
+    /// Owners of each group.
+    pub(super) owners: usize,
+}
+
 pub(super) struct Tour<'c> {
     pub(super) client: &'c Client,
     required: Required,
@@ -45,20 +58,21 @@ impl<'c> Tour<'c> {
         Self { failed: RefCell::new(nodes.clone()), ..self }
     }
 
-    /// Calls `visit` for the owners of each group of partitions, one owner after the other, with the group's first
-    /// cursor. `on_answers` gets their answers, once for each key range, and `on_done` the number of finished partitions
+    /// Calls `visit` for the owners of each group of partitions, with the group's first cursor.
+    /// `on_answers` gets their answers, once for each key range, and `on_done` the number of finished partitions
     /// of the layout at the start. After a failure, the groups in flight are still finished.
     pub(super) async fn run<T>(
         &self,
-        in_flight: usize,
+        concurrency: Concurrency,
         visit: impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
         mut on_answers: impl FnMut(Vec<T>),
         mut on_done: impl FnMut(u32),
     ) -> Result<(), Error> {
         let (has_failed, mut result, mut done) = (Cell::new(false), Ok(()), 0);
         let groups = groups(&self.client.cached_ring()).into_iter().take_while(|_| !has_failed.get());
-        let visits = stream::iter(groups).map(async |group| (group.partitions.len(), self.cover(group, &visit).await));
-        let mut visits = visits.buffer_unordered(in_flight);
+        let visits = stream::iter(groups)
+            .map(async |group| (group.partitions.len(), self.cover(group, concurrency, &visit).await));
+        let mut visits = visits.buffer_unordered(concurrency.groups);
         while let Some((partitions, visited)) = visits.next().await {
             match visited {
                 Ok(parts) => {
@@ -79,6 +93,7 @@ impl<'c> Tour<'c> {
     async fn cover<T>(
         &self,
         whole: Cursor,
+        concurrency: Concurrency,
         visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
     ) -> Result<Vec<Vec<T>>, Error> {
         let (mut pending, mut parts, mut waiting_since) = (vec![whole], Vec::new(), None::<Instant>);
@@ -88,7 +103,7 @@ impl<'c> Tour<'c> {
                 pending.extend(split(&group, 1));
                 continue;
             }
-            match self.ask_owners(&layout, &group, visit).await {
+            match self.ask_owners(&layout, &group, concurrency, visit).await {
                 Ok(answers) => {
                     parts.push(answers);
                     waiting_since = None;
@@ -102,10 +117,8 @@ impl<'c> Tour<'c> {
                     sleep(RING_PAUSE).await;
                     let is_up = |owner: &NodeIndex| !self.failed.borrow().contains(owner);
                     let owners: Vec<NodeIndex> = layout.owners(group.partitions[0]).filter(is_up).collect();
-                    for owner in owners {
-                        // The next visit reports a node that fails.
-                        _ = fetch_layout(self.client, owner).await;
-                    }
+                    // The next visit reports a node that fails.
+                    join_all(owners.into_iter().map(|owner| fetch_layout(self.client, owner))).await;
                     pending.push(group);
                 }
                 Err(error) => return Err(error),
@@ -118,6 +131,7 @@ impl<'c> Tour<'c> {
         &self,
         layout: &Layout,
         group: &Cursor,
+        concurrency: Concurrency,
         visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let has_failed = |owner: &NodeIndex| self.failed.borrow().contains(owner);
@@ -129,11 +143,17 @@ impl<'c> Tour<'c> {
             Required::All => owners.len(),
         };
         let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        for owner in owners {
-            if has_failed(&owner) && answers.len() >= required {
-                continue;
+        let (mut owners, mut visits) = (VecDeque::from(owners), FuturesUnordered::new());
+        loop {
+            while visits.len() < concurrency.owners
+                && let Some(at) =
+                    owners.iter().position(|owner| !has_failed(owner) || answers.len() + visits.len() < required)
+                && let Some(owner) = owners.remove(at)
+            {
+                visits.push(async move { (owner, visit(owner, group.clone()).await) });
             }
-            match visit(owner, group.clone()).await {
+            let Some((owner, answer)) = visits.next().await else { break };
+            match answer {
                 Ok(answer) => {
                     self.failed.borrow_mut().remove(&owner);
                     answers.push(answer);

@@ -12,12 +12,13 @@ use schema::{
 
 use super::{
     timeout,
-    tour::{Required, Tour},
+    tour::{Concurrency, Required, Tour},
 };
 use crate::{Client, Error, Scan};
 
-/// Groups of partitions that are counted at a time in a small cluster. A larger one gets one for each node.
-const IN_FLIGHT_MIN: usize = 4;
+/// Groups of partitions that are counted at a time, per node. A node serves one page of a connection at a time, for up
+/// to 50 ms, so many more would make calls time out.
+const GROUPS_PER_NODE: usize = 2;
 
 /// What the buckets contain. A bucket without records is absent.
 #[derive(Debug, Default)]
@@ -74,8 +75,8 @@ pub(super) async fn count_on(
             buckets.entry(bucket).or_default().merge(&usage);
         }
     };
-    let in_flight = client.cached_ring().members.len().max(IN_FLIGHT_MIN);
-    let counted = tour.run(in_flight, visit, add, |done| on_progress(done, records.get())).await;
+    let concurrency = Concurrency { groups: GROUPS_PER_NODE * client.cached_ring().members.len(), owners: usize::MAX };
+    let counted = tour.run(concurrency, visit, add, |done| on_progress(done, records.get())).await;
     match counted {
         Ok(()) => Ok(Contents { buckets, is_restricted: is_restricted.get(), is_keys_only: false }),
         Err(error) if error.code() == "unsupported" => count_by_scan(client, name, level).await,

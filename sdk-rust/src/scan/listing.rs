@@ -3,8 +3,11 @@
 //! All owners list keys in the same order, so any of them can continue where another one stopped. That is needed when
 //! an owner fails, and also where an owner has records that fail their checksums: such a gap may hide a key that no
 //! other owner has, so an owner counts only for pages without gaps.
+//!
+//! Pages may be requested long before they are needed. If such a request fails, that only changes which owners are
+//! preferred: the owner may have recovered by the time the scan gets there.
 
-use std::{collections::VecDeque, mem};
+use std::{collections::VecDeque, future::ready, mem};
 
 use bytes::Bytes;
 use dynamo::{
@@ -12,16 +15,15 @@ use dynamo::{
     layout::View,
     operation::Address,
 };
+use futures_util::{FutureExt, future::BoxFuture};
 use schema::convert::{SCAN_LIMIT_MAX, ScanPage};
+use tokio::task::unconstrained;
 
 use super::{Interrupted, ListedKey, Plan};
 use crate::{
     Error,
     driver::jobs::{ScanPageError, ScanPageErrorReason},
 };
-
-/// Most keys that are read together.
-const READ_TOGETHER: usize = 256;
 
 /// Page sizes to try, one after another, where every owner has gaps: the smaller the page, the less likely it is that
 /// all owners have a gap in it.
@@ -35,9 +37,13 @@ pub(super) struct PartitionListing {
     lists: Vec<OwnerList>,
     /// Owners that can replace one that fails.
     spare: VecDeque<NodeId>,
+    /// Owners that have failed to send a page without gaps. They get no requests ahead of time.
+    avoided: Vec<NodeId>,
     /// The last key that was returned.
     after: Option<StoreKey>,
 }
+
+type Reply = Result<ScanPage, ScanPageError>;
 
 /// With two owners, a majority is both.
 const TWO: usize = 2;
@@ -49,6 +55,9 @@ struct OwnerList {
     /// Up to where this list is complete, whichever owner sent it.
     cursor: Bytes,
     finished: bool,
+    pages: usize,
+    /// The request to `node` for the page after `cursor`.
+    request: Option<BoxFuture<'static, Reply>>,
 }
 
 /// Why no owner could send the next page of a list.
@@ -62,23 +71,25 @@ struct NoOwner {
 }
 
 impl PartitionListing {
-    /// The listing of a partition from its first key on.
+    /// The listing of a partition from its first key in the plan's segment on.
     pub(super) fn new(plan: &Plan, number: u32) -> Self {
-        let owners = plan.reading.layout.owners(number);
-        let owners = owners.filter_map(|node| plan.reading.layout.member(node)).map(|member| member.id);
-        let (failed, sound): (Vec<NodeId>, Vec<NodeId>) = owners.partition(|node| plan.failed.contains(node));
-        let mut owners: VecDeque<NodeId> = sound.into_iter().chain(failed).collect();
-        let count = owners.len();
-        let needed = plan.reading.owners_needed(count).min(count);
-        let lists = owners.drain(..needed).map(OwnerList::new).collect();
-        Self { number, bits: plan.reading.layout.partition_bits, owners: count, lists, spare: owners, after: None }
+        let before = plan.segment.key_before().filter(|key| plan.reading.layout.partition(&key.id()) == number);
+        Self::open(plan, number, before, Vec::new())
     }
 
     /// The listing of a key's partition after that key.
     pub(super) fn after(plan: &Plan, key: StoreKey) -> Self {
-        let mut listing = Self { after: Some(key), ..Self::new(plan, plan.reading.layout.partition(&key.id())) };
-        listing.lists.iter_mut().for_each(|list| list.cursor = Bytes::copy_from_slice(&key.0));
-        listing
+        Self::open(plan, plan.reading.layout.partition(&key.id()), Some(key), Vec::new())
+    }
+
+    fn open(plan: &Plan, number: u32, after: Option<StoreKey>, avoided: Vec<NodeId>) -> Self {
+        let layout = &plan.reading.layout;
+        let mut owners: Vec<NodeId> = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id)).collect();
+        owners.sort_by_key(|node| (plan.failed.contains(node), avoided.contains(node)));
+        let count = owners.len();
+        let needed = plan.reading.owners_needed(count).min(count);
+        let lists = owners.drain(..needed).map(|node| OwnerList::new(node, after)).collect();
+        Self { number, bits: layout.partition_bits, owners: count, lists, spare: owners.into(), avoided, after }
     }
 
     /// The same listing after the last key that was returned, with the plan's current layout.
@@ -94,39 +105,66 @@ impl PartitionListing {
         self.number
     }
 
-    /// The next keys of the partition, merged; none at its end.
-    pub(super) async fn next(&mut self, plan: &mut Plan) -> Result<Vec<ListedKey>, Interrupted> {
-        let mut keys: Vec<ListedKey> = Vec::new();
-        while keys.len() < READ_TOGETHER.min(plan.left) {
-            self.refill(plan).await?;
-            let first = self.lists.iter().filter_map(OwnerList::next_key).min();
-            let Some(first) = first else { break };
-            let mut merged: Option<ListedKey> = None;
-            for list in self.lists.iter_mut().filter(|list| list.next_key() == Some(first)) {
-                if let Some(key) = list.keys.pop_front() {
-                    merged = Some(match merged {
-                        Some(earlier) if earlier.siblings >= key.siblings => earlier,
-                        _ => key,
-                    });
-                }
-            }
-            keys.extend(merged);
-        }
-        self.after = keys.last().map(|key| key.address.store_key).or(self.after);
-        Ok(keys)
+    /// Whether an owner has sent several pages.
+    pub(super) fn is_large(&self) -> bool {
+        self.lists.iter().any(|list| list.pages > 1)
     }
 
-    /// Fetches pages until every list has a key or is finished. A page may be empty without being the last.
-    async fn refill(&mut self, plan: &mut Plan) -> Result<(), Interrupted> {
+    /// Whether the next key, or the end of the partition, is known.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.lists.iter().any(OwnerList::needs_page)
+    }
+
+    /// The next key of a listing that is ready; `None` at its end.
+    pub(super) fn pop(&mut self) -> Option<ListedKey> {
+        let first = self.lists.iter().filter_map(OwnerList::next_key).min()?;
+        self.after = Some(first);
+        let holders = self.lists.iter_mut().filter(|list| list.next_key() == Some(first));
+        holders.filter_map(|list| list.keys.pop_front()).reduce(|a, b| if a.siblings >= b.siblings { a } else { b })
+    }
+
+    /// Requests a page of up to `limit` keys for each list that needs one, without waiting.
+    pub(super) fn request_pages(&mut self, plan: &Plan, limit: u32) {
+        let is_sound = |node: &NodeId| !plan.failed.contains(node) && !self.avoided.contains(node);
+        if self.lists.iter().any(|list| list.needs_page() && !is_sound(&list.node)) && self.spare.iter().any(is_sound) {
+            // All lists start again, so that no owner counts twice for the same keys.
+            *self = Self::open(plan, self.number, self.after, mem::take(&mut self.avoided));
+        }
+        for list in &mut self.lists {
+            if list.needs_page() && list.request.is_none() && !self.avoided.contains(&list.node) {
+                let mut request = plan.ask(list.node, self.number, list.cursor.clone(), limit);
+                // The first poll hands it to the I/O thread.
+                list.request = Some(poll_once(&mut request).map_or(request, |reply| ready(reply).boxed()));
+            }
+        }
+    }
+
+    /// Takes in the replies that have arrived.
+    pub(super) fn collect_replies(&mut self, plan: &mut Plan) {
+        for list in &mut self.lists {
+            let Some(reply) = list.request.as_mut().and_then(poll_once) else { continue };
+            list.request = None;
+            plan.note_reply(list.node, &reply);
+            match reply {
+                Ok(page) if page.unreadable == 0 => list.take(page, plan),
+                Ok(_) | Err(_) => self.avoided.push(list.node),
+            }
+        }
+    }
+
+    /// Waits for one page for each list that needs one. A page may be empty without being the last.
+    pub(super) async fn fetch(&mut self, plan: &mut Plan) -> Result<(), Interrupted> {
         let mut at = 0;
         while at < self.lists.len() {
-            let list = &self.lists[at];
-            if !list.keys.is_empty() || list.finished {
+            if !self.lists[at].needs_page() {
                 at += 1;
                 continue;
             }
             match self.fetch_page(plan, at).await {
-                Ok(page) => self.lists[at].take(page, &plan.prefix),
+                Ok(page) => {
+                    self.lists[at].take(page, plan);
+                    at += 1;
+                }
                 Err(_) if plan.reading.accepts_fewer_owners() && self.lists.len() > 1 => drop(self.lists.remove(at)),
                 // With two owners, a majority is both, so each of them has every write that a majority has
                 // acknowledged. While one of them still receives the partition it does not count, and the other has
@@ -155,7 +193,15 @@ impl PartitionListing {
             }
             let mut candidates = VecDeque::from(candidates);
             while let Some(node) = candidates.pop_front() {
-                match plan.ask(node, self.number, self.lists[at].cursor.clone(), limit).await {
+                let list = &mut self.lists[at];
+                let request =
+                    list.request.take().unwrap_or_else(|| plan.ask(node, self.number, list.cursor.clone(), limit));
+                let reply = request.await;
+                plan.note_reply(node, &reply);
+                if !reply.as_ref().is_ok_and(|page| page.unreadable == 0) && !self.avoided.contains(&node) {
+                    self.avoided.push(node);
+                }
+                match reply {
                     Ok(page) if page.unreadable == 0 => {
                         self.lists[at].node = node;
                         // An owner with gaps here may have none elsewhere; it is asked after those that were not asked
@@ -166,9 +212,6 @@ impl PartitionListing {
                     }
                     Ok(_) => failure.with_gaps.push(node),
                     Err(ScanPageError { reason, error }) => {
-                        if reason == ScanPageErrorReason::Other && !plan.failed.contains(&node) {
-                            plan.failed.push(node);
-                        }
                         failure.reasons.push(reason);
                         failure.error = Some(error);
                     }
@@ -213,23 +256,36 @@ impl NoOwner {
 }
 
 impl OwnerList {
-    fn new(node: NodeId) -> Self {
-        Self { node, keys: VecDeque::new(), cursor: Bytes::new(), finished: false }
+    fn new(node: NodeId, after: Option<StoreKey>) -> Self {
+        let cursor = after.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(&key.0));
+        Self { node, keys: VecDeque::new(), cursor, finished: false, pages: 0, request: None }
+    }
+
+    fn needs_page(&self) -> bool {
+        self.keys.is_empty() && !self.finished
     }
 
     fn next_key(&self) -> Option<StoreKey> {
         self.keys.front().map(|key| key.address.store_key)
     }
 
-    fn take(&mut self, mut page: ScanPage, prefix: &[u8]) {
+    fn take(&mut self, mut page: ScanPage, plan: &Plan) {
         // Nodes before release 0.2.0 ignore the prefix.
-        page.keys.retain(|key| user_key(&key.bucket, &key.key).starts_with(prefix));
-        self.finished = page.cursor.is_empty();
+        page.keys.retain(|key| user_key(&key.bucket, &key.key).starts_with(&plan.prefix));
+        let is_past_segment = page.cursor[..].try_into().is_ok_and(|key| !plan.segment.contains(&StoreKey(key).id()));
+        self.finished = page.cursor.is_empty() || is_past_segment;
         self.cursor = page.cursor;
-        self.keys.extend(page.keys.into_iter().map(|key| ListedKey {
+        self.pages += 1;
+        let keys = page.keys.into_iter().map(|key| ListedKey {
             address: Address::new(key.bucket, key.key),
             siblings: key.siblings,
             value_bytes: key.value_bytes,
-        }));
+        });
+        self.keys.extend(keys.filter(|key| plan.segment.contains(&key.address.store_key.id())));
     }
+}
+
+fn poll_once(request: &mut BoxFuture<'static, Reply>) -> Option<Reply> {
+    // Tokio's cooperative scheduling would hide replies once a task has taken many.
+    unconstrained(request).now_or_never()
 }

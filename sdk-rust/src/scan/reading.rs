@@ -14,7 +14,7 @@ pub(crate) struct Reading {
     pub(crate) bucket: Bucket,
     /// `None` for all buckets.
     pub(super) only: Option<String>,
-    values: bool,
+    pub(super) values: bool,
     consistency: Consistency,
     pub(crate) layout: Arc<Layout>,
 }
@@ -75,10 +75,15 @@ impl Reading {
 
     /// Reads the keys as far as that is needed: their values, or whether they are live at the level.
     pub(crate) async fn read(&self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
+        self.read_each(keys).await.into_iter().collect()
+    }
+
+    /// The same with the keys before the first error, followed by that error.
+    pub(super) async fn read_each(&self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
         let as_told = !self.values && self.level() == Level::One && self.consistency.r <= 1;
         if as_told {
             let live = keys.into_iter().filter(|key| key.siblings > 0);
-            return Ok(live.map(|key| key.into_scanned(None)).collect());
+            return live.map(|key| Ok(key.into_scanned(None))).collect();
         }
         let action = Action::Get { without_values: !self.values };
         let operations = keys.iter().map(|key| {
@@ -91,15 +96,20 @@ impl Reading {
         let answers = self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await;
         let mut scanned = Vec::with_capacity(keys.len());
         for (key, found) in keys.into_iter().zip(answers) {
-            if let Some(found) = found? {
-                let found = found.with_origin(Origin::of(&key.address));
-                scanned.push(key.into_scanned(Some(found)));
+            match found {
+                Ok(Some(found)) => {
+                    let found = found.with_origin(Origin::of(&key.address));
+                    let key = key.into_scanned(Some(found));
+                    scanned.push(Ok(Scanned { found: key.found.filter(|_| self.values), ..key }));
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    scanned.push(Err(error));
+                    break;
+                }
             }
         }
-        if !self.values {
-            scanned.iter_mut().for_each(|key| key.found = None);
-        }
-        Ok(scanned)
+        scanned
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the logs of all nodes for one watch, and sends what [`Merger`] makes of them to the application. A task on an
+//! Reads the logs of the nodes for one watch, and sends what [`Merger`] makes of them to the application. A task on an
 //! I/O thread, for as long as the application keeps the watch.
 //!
 //! Nodes hold a request until there is something to tell. As soon as one has told something, the others are asked at once
@@ -16,6 +16,7 @@ use dynamo::{
     ident::NodeId,
     layout::Level,
     operation::{Action, Address, Consistency, Operation},
+    segment::Segment,
     watch::{Merger, Probe, Request, Token},
 };
 use futures_util::{FutureExt, StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
@@ -52,6 +53,7 @@ pub(super) struct Plan {
     pub(super) bucket: Bucket,
     pub(super) all_buckets: bool,
     pub(super) prefix: Bytes,
+    pub(super) segment: Segment,
     pub(super) since: Option<Token>,
     pub(super) resync: bool,
     /// The time to begin in, and for each request.
@@ -133,7 +135,10 @@ pub(super) async fn run(driver: Rc<Driver>, plan: Plan, sender: Sender) {
 impl Watching {
     fn new(driver: &Rc<Driver>, plan: Plan) -> Self {
         Self {
-            merger: Merger::new(driver.newest_layout(), plan.since.as_ref()),
+            merger: match &plan.since {
+                Some(token) => Merger::new(driver.newest_layout(), Some(token)),
+                None => Merger::of_segment(driver.newest_layout(), plan.segment),
+            },
             paces: HashMap::new(),
             requests: FuturesUnordered::new(),
             probes: FuturesUnordered::new(),
@@ -214,7 +219,8 @@ impl Watching {
         self.paces.clear();
         let token = self.merger.token().invalidated();
         let _ = sender.send(Ok(Batch { changes: vec![Marker::Reset.into()], token: token.clone() })).await;
-        let mut batches = listing(&self.plan.bucket, self.plan.all_buckets, self.plan.prefix.clone());
+        let mut batches =
+            listing(&self.plan.bucket, self.plan.all_buckets, self.plan.prefix.clone(), self.plan.segment);
         while let Some(changes) = batches.next().await {
             let batch = Batch { changes: changes?, token: token.clone() };
             let _ = sender.send(Ok(batch)).await;
@@ -291,7 +297,16 @@ impl Watching {
         };
         let hold = if log == 0 { Duration::ZERO } else { hold };
         let wait_ms = hold.as_millis() as u32;
-        let request = ChangesRequest { bucket, prefix, log, after, since_ms: 0, wait_ms, with_groups: true };
+        let request = ChangesRequest {
+            bucket,
+            prefix,
+            log,
+            after,
+            since_ms: 0,
+            wait_ms,
+            with_groups: true,
+            segment: self.plan.segment,
+        };
         // A watch can begin without a node that does not answer, but only once that is known.
         let budget = if self.told.1 == Token::default() { hold + *timeout / 2 } else { hold + *timeout };
         let (driver, nudge) = (Rc::clone(&self.driver), Rc::new(Notify::new()));
@@ -320,6 +335,7 @@ impl Watching {
                 pace.due = if page.changes.is_empty() && pace.is_held { now } else { pace.asked + PAUSE };
                 (pace.answered, pace.retry) = (now, RETRY_MIN);
                 self.problem = None;
+                self.merger.rebalanced(node, page.rebalanced_epoch);
                 self.merger.answered(node, turn, page.into());
             }
             Some(Err(error @ (Error::Forbidden(_) | Error::InvalidRequest(_)))) => {

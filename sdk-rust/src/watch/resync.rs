@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dynamo::{
     layout::Level,
+    segment::Segment,
     watch::{Merger, StoredChange},
 };
 use futures_util::{
@@ -35,11 +36,12 @@ pub(super) fn listing(
     bucket: &Bucket,
     all_buckets: bool,
     prefix: Bytes,
+    segment: Segment,
 ) -> BoxStream<'static, Result<Vec<Change>, Error>> {
     let batches = if bucket.group_name().is_some() && !all_buckets {
         pages(List::new(bucket).prefix(prefix).values().level(Level::Quorum).limit(BATCH_KEYS))
     } else {
-        let scan = bucket.scan().prefix(prefix).values().level(Level::Quorum);
+        let scan = bucket.scan().prefix(prefix).segment(segment).values().level(Level::Quorum);
         let scan = if all_buckets { scan.all_buckets() } else { scan };
         scan.ready_chunks(BATCH_KEYS).map(|keys| keys.into_iter().collect()).boxed()
     };

@@ -5,15 +5,19 @@
 //!
 //! The extension is `2^64 - 1 | epoch | stable epoch | 2^64 - 1 | majority | horizon | 6 × id`, each a u64. Release 0.1.0
 //! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
+//!
+//! The token of a segment begins with `version u8 = 2 | index u32 | total u32`, so that earlier releases reject it.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;
-use dynamo::{operation::value_hash, watch::Token};
+use dynamo::{operation::value_hash, segment::Segment, watch::Token};
 
 use crate::Error;
 
 const FORMAT: u8 = 1;
-const HEAD_BYTES: usize = 11;
+const FORMAT_SEGMENT: u8 = 2;
+const SEGMENT_BYTES: usize = 8;
+const HEAD_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 const EXTENSION: u64 = u64::MAX;
 
@@ -24,16 +28,24 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
     if checksum(content) != *sum {
         return Err(wrong());
     }
+    let (segment, content) = match content {
+        [FORMAT, rest @ ..] => (Segment::WHOLE, rest),
+        [FORMAT_SEGMENT, rest @ ..] => {
+            let (mut numbers, rest) = rest.split_at_checked(SEGMENT_BYTES).ok_or_else(wrong)?;
+            (Segment::new(numbers.get_u32_le(), numbers.get_u32_le()).map_err(|_| wrong())?, rest)
+        }
+        _ => return Err(wrong()),
+    };
     let (mut head, rest) = content.split_at_checked(HEAD_BYTES).ok_or_else(wrong)?;
-    let (format, at_ms, count) = (head.get_u8(), head.get_u64_le(), usize::from(head.get_u16_le()));
+    let (at_ms, count) = (head.get_u64_le(), usize::from(head.get_u16_le()));
     let (chunks, left) = rest.as_chunks::<24>();
-    if format != FORMAT || !left.is_empty() || count > chunks.len() {
+    if !left.is_empty() || count > chunks.len() {
         return Err(wrong());
     }
     let numbers = |mut chunk: &[u8]| [chunk.get_u64_le(), chunk.get_u64_le(), chunk.get_u64_le()];
     let mut nodes: Vec<[u64; 3]> = chunks.iter().map(|chunk| numbers(chunk)).collect();
     let mut rest = nodes.split_off(count);
-    let mut token = Token { at_ms, nodes, ..Token::default() };
+    let mut token = Token { at_ms, nodes, segment, ..Token::default() };
     if let [[EXTENSION, epoch, stable_epoch], [EXTENSION, majority, horizon], [a, b, c], [d, e, f], ..] = rest[..] {
         token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e, f], ..token };
         rest.drain(..4);
@@ -43,8 +55,11 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
 }
 
 pub(super) fn to_text(token: &Token) -> String {
-    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent } = token;
-    let mut bytes = vec![FORMAT];
+    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment } = token;
+    let mut bytes = match segment.is_whole() {
+        true => vec![FORMAT],
+        false => [&[FORMAT_SEGMENT][..], &segment.index().to_le_bytes(), &segment.total().to_le_bytes()].concat(),
+    };
     bytes.extend(at_ms.to_le_bytes());
     bytes.extend(u16::try_from(nodes.len()).unwrap_or(u16::MAX).to_le_bytes());
     let extension = [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent);
@@ -64,7 +79,7 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
 mod tests {
     use base64::Engine as _;
 
-    use super::{Token, URL_SAFE_NO_PAD, checksum, parse, to_text};
+    use super::{Segment, Token, URL_SAFE_NO_PAD, checksum, parse, to_text};
 
     #[test]
     fn a_token_survives_its_text_and_nothing_else_passes_for_one() {
@@ -78,6 +93,7 @@ mod tests {
                 majority: 2,
                 horizon: 5,
                 recent: [1, 2, 3, 4, 5, 0],
+                segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
             };
             let text = to_text(&token);
             assert_eq!(parse(&text).unwrap(), token);

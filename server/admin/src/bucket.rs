@@ -11,6 +11,7 @@ use dynamo::{
     access::{Role, User},
     layout::{BucketProperties, ConflictRule, Layout},
 };
+use futures_util::future::join;
 use quorate::buckets::{Contents, Usage, count};
 pub use quorate::buckets::{effective as properties, level_name as level_word};
 use serde_json::{Value, json};
@@ -37,9 +38,10 @@ pub async fn list(
     name: Option<&str>,
     on_progress: impl FnMut(u32, u64),
 ) -> Result<Listing, AdminError> {
-    let counted = count(connection.client(), name, on_progress).await.map_err(AdminError::from);
+    let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await);
+    let (counted, users) = join(count(connection.client(), name, on_progress), users).await;
     // Only operators and a bucket's owners may see its limits.
-    let users = connection.ask_in_turn(async |node| node.users(UsersRequest::List).await).await.ok();
+    let (counted, users) = (counted.map_err(AdminError::from), users.ok());
     let layout = connection.layout();
     let owned = users.as_ref().map(|users| readable_names(users, &layout));
     let contents = match (counted, name, &owned) {

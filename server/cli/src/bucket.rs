@@ -109,18 +109,20 @@ impl Bucket {
 
 /// Shows one bucket, or all.
 fn show(cluster: &Cluster, name: Option<&str>) -> Result<Exit, CommandError> {
-    let (found, layout) = client::with_connection(cluster, async |connection| {
-        let mut progress = partition_progress("counting", connection);
-        let found = bucket::list(connection, name, |done, records| progress.show(u64::from(done), records)).await;
-        progress.finish();
-        let found = found?;
-        if found.is_restricted {
-            eprintln!("this user can't read every bucket; listing only accessible buckets");
-        }
-        warn_if_partial(connection).await;
-        Ok((found, connection.layout()))
-    })?;
-    if cluster.output == Output::Json {
+    client::with_connection(cluster, async |connection| show_on(connection, cluster.output, name).await)
+}
+
+async fn show_on(connection: &ClusterConnection, format: Output, name: Option<&str>) -> Result<Exit, CommandError> {
+    let mut progress = partition_progress("counting", connection);
+    let found = bucket::list(connection, name, |done, records| progress.show(u64::from(done), records)).await;
+    progress.finish();
+    let found = found?;
+    if found.is_restricted {
+        eprintln!("this user can't read every bucket; listing only accessible buckets");
+    }
+    warn_if_partial(connection).await;
+    let layout = connection.layout();
+    if format == Output::Json {
         output::print_json(&list_as_json(&found, &layout, name))?;
         return Ok(Exit::Done);
     }

@@ -52,14 +52,14 @@ pub(super) async fn watch(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
-    let parameters = Parameters::of(&uri, &["prefix", "since", "resync", "limit", "timeout"])?;
+    let parameters = Parameters::of(&uri, &["prefix", "since", "resync", "limit", "timeout", "segment"])?;
     let scope = Scope::routed(&uri)?;
     let name = scope.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
     let since = parameters.since.unwrap_or_default();
     let bucket = session.whole_bucket(&name);
     let watch = scope.group().map_or_else(|| bucket.watch(), |group| bucket.group(group).watch());
-    let mut watch = watch.prefix(parameters.prefix).since(&since).resync(parameters.resync);
+    let mut watch = watch.prefix(parameters.prefix).segment(parameters.segment).since(&since).resync(parameters.resync);
     // An error before the first change has a status of its own.
     watch.start().await.map_err(|error| match error.code() {
         // The token is of another cluster, and will never work.

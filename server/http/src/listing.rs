@@ -37,15 +37,15 @@ pub(super) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
-    let Parameters { consistency, prefix, limit, after, timeout, .. } =
-        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after"])?;
+    let Parameters { consistency, prefix, limit, after, timeout, segment, .. } =
+        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after", "segment"])?;
     let name = Scope::routed(&uri)?.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout);
     let scan = consistency.level.into_iter().fold(bucket.scan().r(consistency.r), Scan::level);
     let limit = limit.unwrap_or(usize::MAX);
     // One more key shows whether the list goes on.
-    let scan = scan.prefix(prefix).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));
+    let scan = scan.prefix(prefix).segment(segment).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));
     let lines = stream::try_unfold(Some((scan, limit, None::<Scanned>)), |listing| async move {
         let Some((mut scan, left, last)) = listing else { return Ok(None) };
         Ok(Some(match scan.try_next().await? {

@@ -9,6 +9,7 @@ use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
     operation::{Address, Consistency, Failure},
+    segment::Segment,
 };
 use percent_encoding::percent_decode_str;
 
@@ -51,6 +52,7 @@ pub(super) struct Parameters {
     pub(super) after: Option<String>,
     pub(super) since: Option<String>,
     pub(super) resync: bool,
+    pub(super) segment: Segment,
     pub(super) traceparent: Option<String>,
     /// The session of the user for whom it is made.
     pub(super) user: Option<UserSession>,
@@ -127,6 +129,7 @@ impl Parameters {
             }
             "after" => self.after = Some(text.to_owned()),
             "resync" => self.resync = truth(text)?,
+            "segment" => self.segment = text.parse::<Segment>().map_err(|error| error.to_string())?,
             "since" => self.since = Some(text.to_owned()),
             _ => return Err("not supported by this node".to_owned()),
         }

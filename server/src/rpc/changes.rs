@@ -8,6 +8,7 @@ use dynamo::{
     layout::{Member, MemberState, NodeIndex, View},
     operation::{ErrorCode, Failure},
     replica::Refusal,
+    segment::Segment,
     watch::{
         self,
         log::{Excerpt, ReadFrom},
@@ -38,6 +39,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
     let until = Instant::now() + Duration::from_millis(wait_ms.into());
     let mut from = ReadFrom::of_request(recent.id(), asked.log, asked.after, asked.since_ms);
     let is_fenced = is_fenced(node, &known);
+    let is_rebalanced = !asked.segment.is_whole() && is_rebalanced(node, &known, asked.segment);
     // Where the reply begins, and up to where the log was read.
     let (mut begin, mut reached) = (None, 0);
     loop {
@@ -58,6 +60,7 @@ pub(super) async fn next_page(node: &NodeParts, asked: &ChangesRequest) -> Resul
             writes_begun,
             writes_ended,
             is_fenced,
+            rebalanced_epoch: if is_rebalanced { known.layout().epoch } else { 0 },
             departed: departed(node, &known),
             ..ChangesPage::default()
         };
@@ -100,6 +103,20 @@ fn is_fenced(node: &NodeParts, known: &RingSnapshot) -> bool {
     known.me.is_some_and(|me| watch::is_fenced(known.layout(), me, fence))
 }
 
+/// Whether the former owners of this node's partitions in a segment can no longer acknowledge writes.
+fn is_rebalanced(node: &NodeParts, known: &RingSnapshot, segment: Segment) -> bool {
+    let layout = known.layout();
+    segment.partitions(layout.partition_bits).all(|partition| {
+        let span = layout.spans.of(partition);
+        span.is_stable()
+            || !layout.owners(partition).any(|owner| Some(owner) == known.me)
+            || node
+                .store
+                .partition_status(layout.partition_bits, partition)
+                .is_some_and(|row| !row.is_moved && row.view.lo >= span.since)
+    })
+}
+
 /// Nobody can watch without a log.
 pub(super) fn check(watch_bytes: u64) -> Result<(), Failure> {
     if watch_bytes > 0 {
@@ -115,9 +132,10 @@ fn fill(page: &mut ChangesPage, writes: &[(u64, RecentWrite)], asked: &ChangesRe
         Some(bucket) => *bucket.as_bytes() == *change.bucket && change.key.starts_with(&asked.prefix),
         None => user_key(&change.bucket, &change.key).starts_with(&asked.prefix),
     };
+    let is_in_segment = |change: &&StoredChange| asked.segment.contains_key(&change.bucket, &change.key);
     let mut bytes = 0;
     for (position, write) in writes {
-        let Some(change) = write.change().filter(matches) else { continue };
+        let Some(change) = write.change().filter(matches).filter(is_in_segment) else { continue };
         if asked.bucket.is_none() && !asked.with_groups && is_items_name(&change.bucket) {
             return Err(needs_groups("watch"));
         }

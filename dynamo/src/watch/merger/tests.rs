@@ -1,5 +1,7 @@
 //! One schedule for each rule. The simulator runs the merger against whole clusters.
 
+mod segments;
+
 use alloc::{sync::Arc, vec, vec::Vec};
 
 use bytes::Bytes;

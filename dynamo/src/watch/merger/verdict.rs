@@ -179,13 +179,14 @@ impl Merger {
         let partition = self.layout.partition(&held.store_key.id());
         // Of a partition that has moved, the client does not know the former owners.
         let are_owners = self.layout.spans.of(partition).since <= self.stable_epoch;
+        let owners = self.owners(partition);
         let (nodes, majority) = if are_owners {
-            let owners = self.owners(partition);
             let majority = owners.len() / 2 + 1;
             (owners, majority)
         } else {
             let left = self.gaps.iter().filter(|node| !self.cursors.contains_key(*node));
-            (self.cursors.keys().chain(left).copied().collect(), self.majority)
+            let may_own = |node: &u64| owners.contains(node) || !self.is_newcomer(*node);
+            (self.cursors.keys().chain(left).copied().filter(may_own).collect(), self.majority)
         };
         let has_failed = |node: &u64| self.cursors.get(node).is_some_and(|cursor| cursor.contact == Contact::Failed);
         let unknown: Vec<u64> = nodes.into_iter().filter(|node| has_failed(node) || self.gaps.contains(node)).collect();

@@ -11,7 +11,7 @@ use admin::{
 use clap::Args;
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
 
-use super::{old_clients, show};
+use super::{old_clients, show_on};
 use crate::{
     arguments::{self, Cluster},
     auth::LimitArguments,
@@ -107,9 +107,9 @@ impl Create {
         client::with_connection(&self.cluster, async |connection| {
             check_absent(connection, name).await?;
             old_clients::warn(connection, &properties).await;
-            Ok(create(connection, name, &properties, limits).await?)
-        })?;
-        show(&self.cluster, Some(name))
+            create(connection, name, &properties, limits).await?;
+            show_on(connection, self.cluster.output, Some(name)).await
+        })
     }
 }
 

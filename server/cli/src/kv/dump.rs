@@ -19,6 +19,7 @@ use dynamo::{
     layout::{ConflictRule, Layout},
     operation::Consistency,
     record::{self, Record as Stored},
+    segment::Segment,
     version::Version,
 };
 use futures_util::StreamExt;
@@ -59,6 +60,7 @@ With --data, the command reads a stopped node's data directory instead of contac
 
 Examples:
   quorate kv dump --to all.jsonl
+  quorate kv dump --segment 0/4 --to part0.jsonl
   quorate kv dump --data /var/lib/quorate.apart --to apart.jsonl
   quorate kv dump --bucket carts | gzip > carts.jsonl.gz"
 )]
@@ -74,6 +76,10 @@ pub struct Dump {
     /// Dump only keys, and sort keys of items, with this prefix.
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
+
+    /// Dump only one of several equal parts of the key space, such as 0/4 to 3/4. Such dumps can run in parallel.
+    #[arg(long, value_name = "INDEX/TOTAL")]
+    segment: Option<Segment>,
 
     /// Read a stopped node's data directory instead of contacting the cluster.
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "resume")]
@@ -113,6 +119,9 @@ struct DumpState {
     /// The length of the file at that point. What follows it is cut off and written again.
     bytes: u64,
     records: u64,
+    /// Absent for the whole key space.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    segment: Option<String>,
 }
 
 impl Dump {
@@ -126,7 +135,7 @@ impl Dump {
     /// Writes the records of a data directory.
     fn dump_kept(&self, directory: &Path) -> Result<Exit, CommandError> {
         let mut out = self.output(&DumpState::default())?;
-        let found = read(directory, |mut record| {
+        let found = read(directory, self.segment.unwrap_or_default(), |mut record| {
             let is_wanted = (self.bucket.is_none() || self.bucket == record.bucket)
                 && record.key.starts_with(self.prefix.as_bytes());
             record.bucket = record.bucket.filter(|bucket| bucket != BUCKET_DEFAULT);
@@ -155,18 +164,20 @@ impl Dump {
         let state_file = self.to.as_ref().map(|path| StateFile::next_to(path, STATE_SUFFIX));
         let start = self.start(state_file.as_ref())?;
         let (layout, last) = (connection.layout(), start.last()?);
-        let first = last.map_or(0, |key| layout.partition(&key.id()));
-        let partitions = u64::from(layout.partitions());
+        let segment = self.segment.unwrap_or_default();
+        let partitions = segment.partitions(layout.partition_bits);
+        let first = last.map_or(0, |key| layout.partition(&key.id()).saturating_sub(partitions.start));
         let mut dumper = Dumper {
             out: self.output(&start)?,
             is_readable: self.readable,
             state_file,
+            segment,
             layout,
             last,
             saved: Instant::now(),
             records_before: start.records,
             done: 0,
-            progress: Progress::new("dumping", Unit::Partitions, Some(partitions), u64::from(first)),
+            progress: Progress::new("dumping", Unit::Partitions, Some(partitions.len() as u64), u64::from(first)),
         };
         let mut endings = TerminationSignals::listen()?;
         let ended = tokio::select! {
@@ -253,7 +264,8 @@ impl Dump {
         consistency: Consistency,
         dumper: &mut Dumper,
     ) -> Result<Result<(), Error>, CommandError> {
-        let scan = connection.scan(self.bucket.as_deref(), consistency);
+        let scan = connection.scan(self.bucket.as_deref(), consistency).segment(dumper.segment);
+        let first = dumper.segment.partitions(dumper.layout.partition_bits).start;
         let mut keys = scan.values().with_groups().prefix(self.prefix.clone()).after(&dumper.cursor());
         while let Some(key) = keys.next().await {
             let key = match key {
@@ -263,14 +275,22 @@ impl Dump {
             let store_key = StoreKey::of(key.bucket.as_bytes(), &key.key);
             let partition = dumper.layout.partition(&store_key.id());
             dumper.write(store_key, key)?;
-            dumper.progress.show(u64::from(partition), dumper.done);
+            dumper.progress.show(u64::from(partition - first), dumper.done);
         }
         Ok(Ok(()))
     }
 
     fn start(&self, state_file: Option<&StateFile>) -> Result<DumpState, CommandError> {
         let Some(file) = state_file.filter(|_| self.resume) else { return Ok(DumpState::default()) };
-        Ok(file.resume("dumping")?.unwrap_or_default())
+        let state: Option<DumpState> = file.resume("dumping")?;
+        match state {
+            Some(state) if state.segment != self.segment.and_then(segment_text) => {
+                let option =
+                    state.segment.map_or("without --segment".to_owned(), |text| format!("with --segment {text}"));
+                Err(CommandError::usage(format!("the interrupted dump ran {option}; resume it the same way")))
+            }
+            state => Ok(state.unwrap_or_default()),
+        }
     }
 
     fn output(&self, start: &DumpState) -> Result<Output, CommandError> {
@@ -298,6 +318,7 @@ struct Dumper {
     out: Output,
     is_readable: bool,
     state_file: Option<StateFile>,
+    segment: Segment,
     layout: Arc<Layout>,
     last: Option<StoreKey>,
     saved: Instant,
@@ -341,7 +362,12 @@ impl Dumper {
     fn save(&mut self) -> Result<(), CommandError> {
         self.saved = Instant::now();
         self.out.flush()?;
-        let state = DumpState { last: self.cursor(), bytes: self.out.bytes, records: self.records_before + self.done };
+        let state = DumpState {
+            last: self.cursor(),
+            bytes: self.out.bytes,
+            records: self.records_before + self.done,
+            segment: segment_text(self.segment),
+        };
         self.state_file.as_ref().map_or(Ok(()), |file| file.write(&state))
     }
 }
@@ -356,6 +382,10 @@ impl DumpState {
         key.map(|key| Some(StoreKey(key)))
             .map_err(|_| CommandError::failed("the dump's state file is corrupt; start again without --resume"))
     }
+}
+
+fn segment_text(segment: Segment) -> Option<String> {
+    (!segment.is_whole()).then(|| segment.to_string())
 }
 
 struct Output {
@@ -385,7 +415,11 @@ struct Found {
 
 /// Passes on every live record of a directory, and the hints that it keeps for other nodes; a key that has both comes
 /// twice. `take` returns whether it wrote the record.
-fn read(directory: &Path, mut take: impl FnMut(Record) -> Result<bool, CommandError>) -> Result<Found, CommandError> {
+fn read(
+    directory: &Path,
+    segment: Segment,
+    mut take: impl FnMut(Record) -> Result<bool, CommandError>,
+) -> Result<Found, CommandError> {
     let identity = Store::read_identity(directory)
         .map_err(unusable)?
         .ok_or_else(|| CommandError::failed(format!("{} is not a node's data directory", directory.display())))?;
@@ -395,6 +429,9 @@ fn read(directory: &Path, mut take: impl FnMut(Record) -> Result<bool, CommandEr
     let store = Store::open(&config).map_err(unusable)?;
     let (now, mut found) = (client::clock_now(), Found::default());
     let mut hand_over = |key: &StoreKey, bytes: &Bytes, found: &mut Found| {
+        if !segment.contains(&key.id()) {
+            return Ok(());
+        }
         let Ok(stored) = record::decode(key, bytes) else {
             found.unreadable += 1;
             return Ok(());

@@ -12,7 +12,7 @@ use admin::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use clap::Args;
-use dynamo::{layout::Level, operation::Sibling};
+use dynamo::{layout::Level, operation::Sibling, segment::Segment};
 use futures_util::StreamExt;
 use import::readable;
 
@@ -136,8 +136,7 @@ const FLUSH_EVERY: u64 = 64;
 
 /// List keys in ring order.
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Keys are streamed one partition at a time, in MD5 hash order. With --output json, each key is a \
+#[command(after_help = "Keys are streamed in MD5 hash order. With --output json, each key is a \
         JSON object on its own line. --level one is faster, but may miss keys that a replica lacks. A scan of all \
         buckets includes the items of groups; a scan of one bucket does not.
 
@@ -148,8 +147,7 @@ Without --level, a scan that would default to `available` uses `quorum` instead,
 
 Examples:
   quorate kv scan --limit 20
-  quorate kv scan --bucket carts --prefix user: --output json"
-)]
+  quorate kv scan --bucket carts --prefix user: --output json")]
 pub struct Scan {
     /// Scan only this bucket. Default: all buckets.
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
@@ -158,6 +156,10 @@ pub struct Scan {
     /// List only keys with this prefix. The nodes still walk every record, because keys are stored in hash order.
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
+
+    /// Scan only one of several equal parts of the key space, such as 0/4 to 3/4.
+    #[arg(long, value_name = "INDEX/TOTAL")]
+    segment: Option<Segment>,
 
     /// Stop after this many keys.
     #[arg(long, value_name = "COUNT")]
@@ -192,6 +194,7 @@ impl Scan {
         }
         let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
         let keys = connection.scan(bucket, consistency).prefix(self.prefix.clone()).after(&self.after).limit(limit);
+        let keys = keys.segment(self.segment.unwrap_or_default());
         let mut keys = if self.values { keys.values() } else { keys };
         let mut out = BufWriter::new(io::stdout().lock());
         if self.cluster.output == Output::Table && output::is_terminal() {

@@ -4,7 +4,7 @@ use std::io::{self, BufWriter, Write};
 
 use admin::kv::{change_as_json, name_of};
 use clap::Args;
-use dynamo::ident::BUCKET_DEFAULT;
+use dynamo::{ident::BUCKET_DEFAULT, segment::Segment};
 use futures_util::StreamExt;
 
 use crate::{
@@ -42,6 +42,10 @@ pub struct Watch {
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
 
+    /// Watch only one of several equal parts of the key space, such as 0/4 to 3/4, and poll only its owners.
+    #[arg(long, value_name = "INDEX/TOTAL", conflicts_with = "group")]
+    segment: Option<Segment>,
+
     /// Resume from an earlier watch's token. The most recent changes may be repeated.
     #[arg(long, value_name = "TOKEN", default_value = "")]
     since: String,
@@ -71,7 +75,8 @@ impl Watch {
             }
             None => connection.watch(self.bucket.as_deref()),
         };
-        let mut watch = watch.prefix(self.prefix).since(&self.since).resync(self.resync);
+        let mut watch =
+            watch.prefix(self.prefix).segment(self.segment.unwrap_or_default()).since(&self.since).resync(self.resync);
         watch.start().await?;
         eprintln!("watching");
         let mut out = BufWriter::new(io::stdout().lock());

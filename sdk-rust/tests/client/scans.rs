@@ -1,0 +1,92 @@
+//! How far scans read ahead, and which calls the scan of a segment makes.
+
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, TryStreamExt};
+use quorate::{Client, Id, Level, Scan, Segment};
+
+use crate::support::{Cluster, TEST_TIMEOUT, run};
+
+/// The fake cluster has 64 partitions.
+const BITS: u8 = 6;
+
+fn scan_calls(cluster: &Cluster) -> usize {
+    cluster.nodes.iter().map(|node| *node.control.scan_calls.lock().unwrap()).sum()
+}
+
+fn keys_in(partition: u32) -> impl Iterator<Item = String> {
+    let keys = (0..u32::MAX).map(|number| number.to_string());
+    keys.filter(move |key| Id::of(b"default", key.as_bytes()).prefix(BITS) == partition)
+}
+
+async fn client_with(cluster: &Cluster, keys: impl Iterator<Item = String>) -> Client {
+    let db = cluster.client().await;
+    assert!(db.put_many(keys.map(|key| (key, "v"))).await.iter().all(Result::is_ok));
+    db
+}
+
+async fn cursors(scan: Scan) -> Vec<String> {
+    scan.map_ok(|key| key.cursor()).try_collect().await.unwrap()
+}
+
+#[test]
+fn later_partitions_are_requested_before_they_are_needed_and_only_once() {
+    let cluster = Cluster::start(3);
+    run(async {
+        let db = client_with(&cluster, keys_in(20).take(1)).await;
+        let mut scan = db.scan().level(Level::Quorum);
+        scan.next().await.unwrap().unwrap();
+        let began = Instant::now();
+        while scan_calls(&cluster) < 2 << BITS {
+            assert!(began.elapsed() < TEST_TIMEOUT, "the scan does not read ahead");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        assert!(scan.next().await.is_none());
+        assert_eq!(scan_calls(&cluster), 2 << BITS);
+    });
+}
+
+#[test]
+fn a_small_first_page_reads_only_the_partitions_that_it_needs() {
+    let cluster = Cluster::start(3);
+    run(async {
+        let db = client_with(&cluster, (0..20).flat_map(|partition| keys_in(partition).take(2))).await;
+        assert_eq!(cursors(db.scan().level(Level::Quorum).limit(10)).await.len(), 10);
+        assert_eq!(scan_calls(&cluster), 2 * 5);
+    });
+}
+
+#[test]
+fn keys_before_an_unreachable_partition_are_returned_before_its_error() {
+    let cluster = Cluster::start(8);
+    run(async {
+        let db = client_with(&cluster, (0..8).flat_map(|partition| keys_in(partition).take(1))).await;
+        // Its first partition is number 5.
+        *cluster.node(7).control.scan_fails.lock().unwrap() = true;
+        let results: Vec<bool> = db.scan().level(Level::All).map(|key| key.is_ok()).collect().await;
+        assert_eq!(results, [true, true, true, true, true, false]);
+    });
+}
+
+#[test]
+fn segments_read_only_their_partitions_and_add_up_to_the_whole_scan() {
+    let cluster = Cluster::start(3);
+    run(async {
+        let db = cluster.client().await;
+        let scan = |index, total| db.scan().level(Level::One).segment(Segment::new(index, total).unwrap());
+        assert!(cursors(scan(1, 4)).await.is_empty());
+        assert_eq!(scan_calls(&cluster), 16);
+        client_with(&cluster, (0..300).map(|key| key.to_string())).await;
+        let whole = cursors(db.scan()).await;
+        assert!(whole.len() == 300 && whole.is_sorted());
+        for total in [3, 100] {
+            let mut joined = Vec::new();
+            for index in 0..total {
+                joined.extend(cursors(scan(index, total)).await);
+            }
+            assert_eq!(joined, whole);
+        }
+        assert_eq!(cursors(scan(2, 3).after(&whole[290])).await, whole[291..]);
+        assert_eq!(scan(0, 3).after(&whole[290]).next().await.unwrap().unwrap_err().code(), "invalid_request");
+    });
+}
