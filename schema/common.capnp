@@ -54,6 +54,9 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # 0 unless the node's ring is a region. It rises whenever the regions or their roles change; see `RingReply.region`.
   regionClosed @7 :Bool;
   # The node's region serves no clients, because it is joining, leaving or removed.
+  distanceMs @8 :UInt32;
+  # The round-trip time from this node to its farthest peer, in milliseconds; 0 if all peers are close. Add twice this
+  # to the timeout of an attempt. A node that reports a distance supports `ExecuteRequest.unrouted`.
 }
 
 enum Level @0xe9c81d30b6f2a745 {

@@ -214,6 +214,9 @@ struct ExecuteRequest @0xa30cd78f5e91b246 {
   canStamp @2 :Bool;
   # The caller stamps its writes in strong buckets. If its layout is too old to show that a bucket is strong, the node
   # refuses an unstamped write with `staleStamp`.
+  unrouted @3 :Bool;
+  # The caller chose this node because it is close. The node forwards each write to the key's first reachable owner,
+  # so that the key keeps one coordinator. Between distant zones, this saves a round trip.
 }
 
 struct ExecuteReply @0xe61d39b0a8c7f254 {
@@ -451,6 +454,10 @@ struct ChangesRequest @0x9c5904f5fbcb85da {
   withGroups @7 :Bool;
   # The caller understands the items of groups. Without it, a watch of all buckets fails with `unsupported` when it
   # meets one.
+  segmentIndex @8 :UInt32;
+  segmentTotal @9 :UInt32;
+  # Only keys whose id's first 32 bits are at least floor(2^32 * index / total), and below the same for index + 1. A
+  # total of 0 means 1. Nodes before release 0.2.0 ignore both.
 }
 
 struct Change @0x95a8fc05897df534 {
@@ -499,6 +506,8 @@ struct ChangesReply @0xaebd137467ff1661 {
   departed @12 :List(UInt16);
   # Members that have handed everything over or were replaced, by their index in the layout of the header's epoch. The
   # layout lists them as leaving until its next change, although they may be switched off.
+  rebalancedEpoch @13 :UInt64;
+  # An epoch in which all partitions of the requested segment that this node owns have finished moving; otherwise 0.
 }
 
 # ---- status
@@ -543,4 +552,16 @@ struct StatusReply @0xd4a19e6fb8307c52 {
   # Problems that an operator should know of, such as fewer nodes than N.
   peers @15 :List(PeerStatus);
   counters @16 :List(Counter);
+  omittedPeers @17 :List(PeerCount);
+  # The peers that are not in `peers`. A node with more than 32 lists those that it has hints for, and up to 32 others
+  # that have a problem.
+  omittedDownPartners @18 :List(UInt16);
+  # The omitted peers that are down and share a partition with this node.
+}
+
+struct PeerCount @0xa3d85f17c94e6b20 {
+  state @0 :Text;
+  gossip @1 :Text;
+  # As in PeerStatus.
+  count @2 :UInt32;
 }

@@ -212,6 +212,9 @@ struct StagedChangesRequest @0xc6e8940bd7135fa2 {
   # The caller's staged changes (dynamo/src/staging.rs).
   departures @2 :Data;
   # The nodes that the caller knows to have departed (dynamo/src/departures.rs).
+  digest @3 :UInt64;
+  # A hash of the caller's changes and departures; 0 for none. With it, `changes` may be empty: the call then only
+  # compares, and the reply has neither changes nor departures.
 }
 
 struct StagedChangesReply @0xdb27f5c80e6a4913 {
@@ -242,6 +245,8 @@ struct StagedChangesReply @0xdb27f5c80e6a4913 {
   # The merged departures of both nodes, if both have the same layout.
   wallMs @13 :UInt64;
   # The time by its clock, in milliseconds since 1970.
+  isSame @14 :Bool;
+  # The merged changes and departures match the request's `digest`, and are left out.
 }
 
 struct PartitionRun @0xe29b6d1f84c05a37 {

@@ -49,6 +49,7 @@ pub mod record;
 pub mod replica;
 pub mod ring;
 pub mod round;
+pub mod segment;
 pub mod settings;
 pub mod staging;
 pub mod tick;

@@ -15,6 +15,7 @@ mod change;
 mod concurrent_moves;
 mod draft;
 mod history;
+pub mod limits;
 mod members;
 mod occupants;
 mod placement;
@@ -207,6 +208,8 @@ pub enum PlanError {
     },
     /// The old layout's epoch is the largest number there is.
     LastEpoch,
+    /// The next layout would exceed what one ring supports.
+    Limit(limits::Limit),
 }
 
 impl fmt::Display for PlanError {
@@ -231,6 +234,7 @@ impl fmt::Display for PlanError {
                  `quorate ring transfers` is empty, then plan again. If a move is blocked by a permanently lost \
                  node, remove it with `quorate ring stage force-remove NODE`, which is never refused"
             ),
+            Self::Limit(limit) => limit.fmt(formatter),
             Self::LastEpoch => formatter.write_str("the current layout has reached the maximum epoch"),
         }
     }

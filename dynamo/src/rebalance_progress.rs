@@ -100,6 +100,8 @@ pub struct ReportedProgress {
     epoch: u64,
     /// By partition: whether only its newest configuration is active.
     settled: Vec<bool>,
+    /// By owner: the partitions that the layout itself does not show as stable.
+    moving: BTreeMap<NodeIndex, Vec<u32>>,
     /// The nodes that sent a report.
     present: BTreeSet<NodeIndex>,
     /// The nodes that have handed over everything.
@@ -109,8 +111,13 @@ pub struct ReportedProgress {
 impl ReportedProgress {
     /// No reports yet: what the layout itself says.
     pub fn new(layout: &Layout) -> Self {
-        let settled = (0..layout.partitions()).map(|partition| layout.spans.of(partition).is_stable());
-        Self { epoch: layout.epoch, settled: settled.collect(), present: BTreeSet::new(), empty: BTreeSet::new() }
+        let settled: Vec<bool> =
+            (0..layout.partitions()).map(|partition| layout.spans.of(partition).is_stable()).collect();
+        let mut moving: BTreeMap<NodeIndex, Vec<u32>> = BTreeMap::new();
+        for (partition, _) in (0..).zip(&settled).filter(|(_, settled)| !**settled) {
+            layout.owners(partition).for_each(|owner| moving.entry(owner).or_default().push(partition));
+        }
+        Self { epoch: layout.epoch, settled, moving, present: BTreeSet::new(), empty: BTreeSet::new() }
     }
 
     /// Takes the report of a node under the same layout.
@@ -123,8 +130,8 @@ impl ReportedProgress {
         if report.epoch != self.epoch || layout.epoch != self.epoch {
             return;
         }
-        for (partition, settled) in (0..).zip(&mut self.settled).filter(|(_, settled)| !**settled) {
-            *settled = report.confirms_stable(partition) && layout.owners(partition).any(|owner| owner == node);
+        for &partition in self.moving.get(&node).into_iter().flatten() {
+            self.settled[partition as usize] |= report.confirms_stable(partition);
         }
         if report.leftovers == 0 {
             self.empty.insert(node);

@@ -4,6 +4,8 @@
 //! A node index means the same node in all of them: it is given to another node only when no active configuration
 //! refers to it any more ([`crate::layout::MemberState::Gone`]).
 
+pub mod topology;
+
 use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use crate::{

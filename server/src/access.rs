@@ -230,10 +230,14 @@ impl Access {
             let message = format!("cannot read the other node's users and permissions: {error}; nothing was changed");
             Failure::with_message(ErrorCode::InvalidRequest, message)
         })?;
-        self.edit(|table| {
+        let is_news = self.edit(|table| {
             table.join(&theirs);
             Ok(())
         })?;
+        // In a large ring, the sender has told only a few nodes.
+        if is_news && self.membership.ring_snapshot().is_large() {
+            self.changed.notify_one();
+        }
         // A table with users needs no confirmation: a pending node makes none.
         if self.snapshot().is_open { Ok(()) } else { self.end_pending() }
     }

@@ -78,8 +78,8 @@ impl Gossip {
         let socket = std::net::UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
         let body = move || {
-            let running = WhileRunning(&node.view);
-            running.0.set_running(true);
+            let running = WhileRunning(&node);
+            running.0.view.set_running(true);
             let serve = || -> io::Result<()> {
                 let runtime =
                     runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default())?;
@@ -99,11 +99,18 @@ impl Gossip {
 }
 
 /// Records that gossip has ended, also after a panic.
-struct WhileRunning<'n>(&'n MembershipView);
+struct WhileRunning<'n>(&'n NodeParts);
 
 impl Drop for WhileRunning<'_> {
     fn drop(&mut self) {
-        self.0.set_running(false);
+        self.0.view.set_running(false);
+        if self.0.lifecycle.check_serving().is_ok() {
+            let known = self.0.membership.ring_snapshot();
+            known
+                .others()
+                .flat_map(|(index, _)| known.gauges(index))
+                .for_each(|gauge| gauge.set_alive_in_gossip(false));
+        }
         if thread::panicking() {
             tracing::error!("gossip panicked; the node keeps running without it. Please report this with the log");
         }
@@ -222,8 +229,9 @@ impl<'n> Conversation<'n> {
         });
         self.swim.join(self.started.elapsed(), jitter());
         for (id, liveness) in self.swim.members() {
-            if known.index_of(id).is_some() {
+            if let Some(index) = known.index_of(id) {
                 node.view.set_liveness(id, liveness);
+                known.gauges(index).for_each(|gauge| gauge.set_alive_in_gossip(liveness != Liveness::Down));
             }
         }
         // An open connection shows a peer's address best: its host name may have several addresses, and it listens at one of them.

@@ -109,7 +109,7 @@ async fn serve(node: Arc<NodeParts>) {
     tasks.spawn_local(scrub::keep(Rc::clone(&driver)));
     tasks.spawn_local(Rc::clone(&driver).follow_ring());
     tasks.spawn_local(Rc::clone(&driver).follow_views());
-    tasks.spawn_local(layout_fetcher::fetch_missing_layouts(Arc::clone(membership), ring_client()));
+    tasks.spawn_local(layout_fetcher::fetch_missing_layouts(Arc::clone(membership), driver.ring_client()));
     tasks.spawn_local(own_changes::announce(Arc::clone(membership), ring_client()));
     tasks.spawn_local(discovery::discover_peers(Arc::clone(connector)));
     tasks.spawn_local(secrets::follow(Arc::clone(membership)));

@@ -8,6 +8,7 @@ mod acceptor;
 mod alive_peers;
 mod apply_layouts;
 pub(crate) mod autopilot;
+pub(crate) mod bucket_changes;
 pub(crate) mod catch_up;
 pub(crate) mod change_descriptions;
 pub(crate) mod committing;
@@ -65,7 +66,7 @@ pub(crate) use self::{
     known_peers::{DirectoryState, PeerRejection, ProcessId},
     ring_calls::RingCalls,
     ring_snapshot::RingSnapshot,
-    staged::staging_failure,
+    staged::staging_digest,
 };
 
 use self::{
@@ -90,8 +91,9 @@ pub(crate) struct Membership {
     ring_snapshot: watch::Sender<Arc<RingSnapshot>>,
     /// Held while a layout is applied, so that layouts are applied one at a time.
     deciding: Mutex<()>,
-    /// Held while the properties of a bucket are proposed, so that concurrent requests do not preempt each other.
-    bucket_turn: tokio::sync::Mutex<()>,
+    bucket_queue: bucket_changes::BucketQueue,
+    /// Held while a large ring confirms a layout, so that concurrent changes share the result.
+    confirmed: tokio::sync::Mutex<rollout::Confirmed>,
     /// The longest record that is accepted from another node; recomputed when the ring changes.
     record_bytes_max: AtomicUsize,
     /// The epoch of the current ring.
@@ -148,7 +150,8 @@ impl Membership {
             epoch: AtomicU64::new(known.ring.epoch()),
             ring_snapshot: watch::Sender::new(Arc::new(known)),
             deciding: Mutex::new(()),
-            bucket_turn: tokio::sync::Mutex::default(),
+            bucket_queue: bucket_changes::BucketQueue::default(),
+            confirmed: tokio::sync::Mutex::default(),
             known_peers,
             peer_addresses: PeerAddresses::default(),
             secrets: Secrets::new(&config.cluster),
@@ -241,9 +244,26 @@ impl Membership {
         self.layout_fetch_queue.add(epoch, from);
     }
 
-    /// Accepts a peer and remembers it, or rejects it because it has lost data.
+    /// Accepts a peer, or rejects it because it has lost data. [`Self::remember`] must follow.
     pub(crate) fn meet(&self, peer: NodeId, claim: &DirectoryState<'_>) -> Result<(), Failure> {
-        self.known_peers.admit(&self.store, peer, claim).map_err(|rejection| self.rejected(peer, &rejection))
+        self.known_peers.admit(peer, claim).map_err(|rejection| self.rejected(peer, &rejection))
+    }
+
+    /// Waits until the process of a peer that was met is durable. Concurrent handshakes share a flush.
+    pub(crate) async fn remember(self: &Arc<Self>, peer: NodeId) -> Result<(), Failure> {
+        if self.known_peers.is_durable(peer) {
+            return Ok(());
+        }
+        let _turn = self.known_peers.flush_turn.lock().await;
+        if self.known_peers.is_durable(peer) {
+            return Ok(());
+        }
+        let node = Arc::clone(self);
+        unblocked(move || {
+            let flushed = node.known_peers.flush(|bytes| node.store.put_known_peers(bytes));
+            flushed.map_err(|error| node.rejected(peer, &PeerRejection::Forgetful(error)))
+        })
+        .await
     }
 
     /// The failure for a peer that is rejected.

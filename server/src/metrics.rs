@@ -17,7 +17,8 @@ use crate::{
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    reaper, release, rpc,
+    reaper, release,
+    rpc::{self, peer_report::PeerReport},
     upgrade_state::Stage,
     worker::{NodeParts, OperationMetrics},
 };
@@ -235,19 +236,26 @@ fn about_operations(node: &NodeParts) -> Vec<Metric> {
 
 fn about_peers(node: &NodeParts, known: &RingSnapshot, hints: &HintStatus) -> Vec<Metric> {
     let (mut up, mut round_trips, mut kept, mut kept_bytes) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for (index, member) in known.others().filter(|(_, member)| node.membership.departure_of(member.id).is_none()) {
-        let labels = || vec![("peer", member.name.clone())];
-        let health = known.gauges(index).map(PeerGauge::health).max().unwrap_or(PeerHealth::Unknown);
-        let round_trip = known.gauges(index).map(PeerGauge::round_trip_micros).max().unwrap_or_default();
-        up.push((labels(), yes(matches!(health, PeerHealth::Up | PeerHealth::Suspect))));
-        round_trips.push((labels(), f64::from(round_trip) / 1e6));
-        let usage = hints.backlog.iter().find(|(target, _)| *target == member.id).map(|(_, usage)| *usage);
-        let usage = usage.unwrap_or_default();
-        kept.push((labels(), usage.records as f64));
-        kept_bytes.push((labels(), usage.bytes as f64));
+    let PeerReport { listed, omitted } = PeerReport::new(node, known, hints);
+    for peer in listed.iter().filter(|peer| !peer.has_departed) {
+        let labels = || vec![("peer", peer.member.name.clone())];
+        up.push((labels(), yes(peer.health.is_reached())));
+        round_trips.push((labels(), f64::from(peer.round_trip_micros) / 1e6));
+        kept.push((labels(), peer.hints.records as f64));
+        kept_bytes.push((labels(), peer.hints.bytes as f64));
     }
+    let all = || listed.iter().chain(&omitted).filter(|peer| !peer.has_departed);
+    let states = [PeerHealth::Up, PeerHealth::Suspect, PeerHealth::Down, PeerHealth::Unknown];
+    let counts = states.map(|state| (state.word(), all().filter(|peer| peer.health == state).count() as f64));
+    let slowest = all().filter(|peer| peer.health.is_reached()).map(|peer| peer.round_trip_micros).max();
     let gauge = |name, help, values| Metric { name, help, values: Values::Gauge(values) };
     vec![
+        Metric::gauges("quorate_peers", "Other nodes, by their state as seen from this one", "state", counts),
+        Metric::gauge(
+            "quorate_peer_round_trip_max_seconds",
+            "Longest recent round-trip time to a reachable peer",
+            f64::from(slowest.unwrap_or_default()) / 1e6,
+        ),
         gauge("quorate_peer_up", "Whether this node can reach the peer", up),
         gauge("quorate_peer_round_trip_seconds", "Recent round-trip time to the peer", round_trips),
         gauge("quorate_hints", "Hints stored on this node for the peer", kept),

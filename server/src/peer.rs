@@ -10,6 +10,7 @@ mod link_owner;
 mod links;
 mod outbox;
 mod peer_connections;
+mod relay;
 mod ring_client;
 mod timeouts;
 
@@ -28,6 +29,7 @@ pub(crate) use self::{
     links::{Capabilities, Links, OutgoingCall},
     outbox::Urgency,
     peer_connections::PeerConnections,
+    relay::{Caller, Mailbox, Notice},
     ring_client::RingClient,
 };
 
@@ -42,6 +44,8 @@ pub(crate) struct Connector {
     /// Memory for received messages, by the role of the sender.
     pub(crate) budgets: Budgets,
     pub(crate) traces: Traces,
+    /// By worker.
+    pub(crate) mailboxes: Arc<[Mailbox]>,
 }
 
 impl Connector {
@@ -52,7 +56,8 @@ impl Connector {
         lifecycle: Arc<Lifecycle>,
     ) -> Self {
         let (budgets, traces) = (Budgets::new(&config), Traces::new(&config));
-        Self { config, membership, lifecycle, tls, budgets, traces }
+        let mailboxes = (0..config.worker_count()).map(|_| Mailbox::default()).collect();
+        Self { config, membership, lifecycle, tls, budgets, traces, mailboxes }
     }
 
     async fn dial(&self, address: &str) -> io::Result<Socket> {

@@ -11,17 +11,18 @@ pub fn late(name: &str) -> String {
     format!("node {name} does not answer in time, as seen from here")
 }
 
-/// Whether a node's warning says that it does not reach the peer of this name.
-pub fn is_about(warning: &str, name: &str) -> bool {
-    [down(name), late(name)].iter().any(|known| known == warning)
+/// All warnings that say that a node does not reach the peer of this name.
+pub fn about(name: &str) -> [String; 2] {
+    [down(name), late(name)]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{down, is_about, late};
+    use super::{about, down, late};
 
     #[test]
     fn what_is_written_is_recognised_for_its_node_alone() {
+        let is_about = |warning: &str, name| about(name).iter().any(|known| known == warning);
         for warning in [down("n1"), late("n1")] {
             assert!(is_about(&warning, "n1") && !is_about(&warning, "n") && !is_about(&warning, "n11"), "{warning}");
         }

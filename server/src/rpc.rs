@@ -9,6 +9,7 @@ mod kv;
 mod listing;
 mod other_rings;
 mod peer;
+pub(crate) mod peer_report;
 mod rules;
 mod status;
 
@@ -44,6 +45,7 @@ impl<'d> Arrival<'d> {
             load: admission.load(),
             server_micros: u32::try_from(self.at.elapsed().as_micros()).unwrap_or(u32::MAX),
             disk_ms: self.driver.node.store.disk_wait_ms(),
+            distance_ms: self.driver.distance_ms(),
             ..ReplyHeader::default()
         }
     }

@@ -2,7 +2,7 @@
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use super::{Desired, Plan, PlanError, RingHistory, concurrent_moves, plan_after};
+use super::{Desired, Plan, PlanError, RingHistory, concurrent_moves, limits, plan_after};
 use crate::{
     ident::NodeId,
     layout::{BucketProperties, ConflictRule, Layout, Member, MemberState},
@@ -29,7 +29,9 @@ pub fn plan_change<'a>(
         return Err(PlanError::NothingStaged);
     }
     let desired = staged.desired(old, proven).map_err(PlanError::Staging)?;
-    plan_after(Some(past), &desired)
+    let plan = plan_after(Some(past), &desired)?;
+    limits::check(old, &plan.layout).map_err(PlanError::Limit)?;
+    Ok(plan)
 }
 
 /// The hash that names the plan by which `layout` follows `old`: the one it would have if no partition were moving and

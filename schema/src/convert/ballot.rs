@@ -14,7 +14,7 @@ use crate::peer_capnp as wire;
 
 /// Longest layout that can be proposed: it fits into a frame between nodes. The layout of a ring with ten thousand
 /// nodes and a quarter of a million partitions is a tenth of this.
-pub const BALLOT_LAYOUT_BYTES_MAX: usize = 16 << 20;
+pub const BALLOT_LAYOUT_BYTES_MAX: usize = dynamo::planner::limits::LAYOUT_BYTES_MAX;
 
 /// A proposer's request to an acceptor.
 #[derive(Clone, Debug, PartialEq, Eq)]

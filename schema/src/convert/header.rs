@@ -35,6 +35,8 @@ pub struct ReplyHeader {
     pub disk_ms: u32,
     /// Milliseconds for which the node held back the connection's latest writes, for the sake of other clients.
     pub paced_ms: u32,
+    /// The round-trip time to the node's farthest peer in milliseconds; 0 if all peers are close.
+    pub distance_ms: u32,
     /// The term of the node's list of regions; 0 without one.
     pub region_term: u64,
     /// Whether the node's region refuses clients.
@@ -71,6 +73,7 @@ impl ReplyHeader {
         header.set_server_micros(self.server_micros);
         header.set_disk_ms(self.disk_ms);
         header.set_paced_ms(self.paced_ms);
+        header.set_distance_ms(self.distance_ms);
         header.set_region_term(self.region_term);
         header.set_region_closed(self.is_region_closed);
     }
@@ -86,6 +89,7 @@ impl ReplyHeader {
             server_micros: header.get_server_micros(),
             disk_ms: header.get_disk_ms(),
             paced_ms: header.get_paced_ms(),
+            distance_ms: header.get_distance_ms(),
             region_term: header.get_region_term(),
             is_region_closed: header.get_region_closed(),
         }

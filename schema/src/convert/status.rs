@@ -91,8 +91,13 @@ pub struct Status {
     pub connections: u32,
     /// Problems that an operator should know of.
     pub warnings: Vec<String>,
-    /// The other nodes, as seen from this one.
+    /// The other nodes, as seen from this one. A node with more than 32 lists those that it has hints for, and up to 32
+    /// others that have a problem.
     pub peers: Vec<PeerStatus>,
+    /// How many further peers are in each state.
+    pub omitted_peers: Vec<PeerCount>,
+    /// The omitted peers that are down and share a partition with this node.
+    pub omitted_down_partners: Vec<NodeIndex>,
     /// Counters since the node started.
     pub counters: Vec<Counter>,
 }
@@ -110,6 +115,14 @@ pub struct PeerStatus {
     /// The number of hints for it.
     pub hints: u64,
     pub hint_bytes: u64,
+}
+
+/// The number of peers with the same [`PeerStatus::state`] and [`PeerStatus::gossip`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerCount {
+    pub state: String,
+    pub gossip: String,
+    pub count: u32,
 }
 
 /// A number that never decreases.
@@ -222,6 +235,17 @@ pub fn encode_status(mut wire: wire::status_reply::Builder<'_>, status: &Status)
         entry.set_hints(peer.hints);
         entry.set_hint_bytes(peer.hint_bytes);
     }
+    let mut omitted = wire.reborrow().init_omitted_peers(list_length(status.omitted_peers.len()));
+    for (at, peers) in (0..).zip(&status.omitted_peers) {
+        let mut entry = omitted.reborrow().get(at);
+        entry.set_state(&peers.state);
+        entry.set_gossip(&peers.gossip);
+        entry.set_count(peers.count);
+    }
+    let mut down = wire.reborrow().init_omitted_down_partners(list_length(status.omitted_down_partners.len()));
+    for (at, node) in (0..).zip(&status.omitted_down_partners) {
+        down.set(at, node.0);
+    }
     let mut counters = wire.init_counters(list_length(status.counters.len()));
     for (at, counter) in (0..).zip(&status.counters) {
         let mut entry = counters.reborrow().get(at);
@@ -236,6 +260,8 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
     let warnings = wire.get_warnings().map_err(|error| malformed("warnings", error))?;
     let peers = wire.get_peers().map_err(|error| malformed("peers", error))?;
     let counters = wire.get_counters().map_err(|error| malformed("counters", error))?;
+    let omitted = wire.get_omitted_peers().map_err(|error| malformed("omittedPeers", error))?;
+    let down = wire.get_omitted_down_partners().map_err(|error| malformed("omittedDownPartners", error))?;
     Ok(Status {
         header: ReplyHeader::decode(wire.get_header()),
         node: wire.get_node(),
@@ -263,6 +289,16 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
                 hint_bytes: peer.get_hint_bytes(),
             })
             .collect(),
+        omitted_peers: omitted
+            .iter()
+            .take(STATUS_ENTRIES_MAX)
+            .map(|peers| PeerCount {
+                state: lenient_text(peers.get_state()),
+                gossip: lenient_text(peers.get_gossip()),
+                count: peers.get_count(),
+            })
+            .collect(),
+        omitted_down_partners: down.iter().take(STATUS_ENTRIES_MAX).map(NodeIndex).collect(),
         counters: counters
             .iter()
             .take(STATUS_ENTRIES_MAX)

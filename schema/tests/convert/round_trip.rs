@@ -281,7 +281,7 @@ proptest! {
         let mut wire: schema::common_capnp::request_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(RequestHeader::decode(Ok(wire.into_reader())), Ok(header));
-        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, region_term: !epoch, is_region_closed: load > 99 };
+        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99 };
         let mut wire: schema::common_capnp::reply_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(ReplyHeader::decode(Ok(wire.into_reader())), header);
@@ -417,8 +417,10 @@ proptest! {
         [log, after, since_ms] in any::<[u64; 3]>(),
         wait_ms in 0..=convert::CHANGES_WAIT_MS_MAX,
         with_groups in any::<bool>(),
+        index in 0..7_u32,
     ) {
-        let request = convert::ChangesRequest { bucket, prefix, log, after, since_ms, wait_ms, with_groups };
+        let segment = dynamo::segment::Segment::new(index, 7).unwrap();
+        let request = convert::ChangesRequest { bucket, prefix, log, after, since_ms, wait_ms, with_groups, segment };
         let mut message = Builder::new_default();
         request.encode(message.init_root());
         let wire = message.get_root_as_reader::<kv_capnp::changes_request::Reader<'_>>().unwrap();
@@ -426,11 +428,11 @@ proptest! {
     }
 
     #[test]
-    fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 8]>(), is_fenced in any::<bool>()) {
-        let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended] = numbers;
+    fn pages_of_changes_survive(changes in vec(stored_change(), 0..5), numbers in any::<[u64; 9]>(), is_fenced in any::<bool>()) {
+        let [log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, rebalanced_epoch] = numbers;
         // The header is written separately; an absent one says this.
         let header = ReplyHeader { coordinator: Some(NodeIndex(0)), ..ReplyHeader::default() };
-        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, departed: vec![NodeIndex(7); usize::from(is_fenced)], changes };
+        let page = convert::ChangesPage { header, log, from, next, last, since_ms, now_ms, writes_begun, writes_ended, is_fenced, rebalanced_epoch, departed: vec![NodeIndex(7); usize::from(is_fenced)], changes };
         let mut message = Builder::new_default();
         convert::encode_changes_page(message.init_root(), &Ok(page.clone()));
         let wire = message.get_root_as_reader::<kv_capnp::changes_reply::Reader<'_>>().unwrap();

@@ -10,6 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
+    ring::topology::LISTED_PEERS_MAX,
 };
 use futures_util::future::join3;
 use serde_json::{Value, json};
@@ -39,6 +40,8 @@ pub struct ClusterReport {
     pub deviations: Vec<ClockOffset>,
     /// The nodes that have left or were replaced.
     pub departed: Vec<NodeId>,
+    /// The names of the replaced nodes that are down, and stay in the ring until they are locked out.
+    pub replaced: Vec<String>,
     pub upgrade: UpgradeState,
     /// `None` if it is off.
     pub autopilot: Option<AutopilotReport>,
@@ -63,6 +66,8 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
     let losses = OwnerCoverage::query(connection, &layout, &nodes).await;
     let departed = overview.iter().flat_map(|(overview, _)| &overview.nodes).filter(|node| node.departure.is_some());
     let departed = departed.map(|node| node.id).collect();
+    let replaced = connection.replaced().into_iter().filter_map(|id| layout.member(layout.index_of(id)?));
+    let replaced = replaced.map(|member| member.name.clone()).collect();
     let deviations = overview.map(|(overview, here_ms)| clocks::deviations(&layout, &overview, here_ms));
     let upgrade = upgrade::state(connection, &nodes);
     let staged = staging.as_ref().map_or(&[][..], |staging| &staging.staged);
@@ -75,6 +80,7 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
         staging,
         deviations: deviations.unwrap_or_default(),
         departed,
+        replaced,
         upgrade,
         autopilot,
     }
@@ -84,7 +90,10 @@ pub async fn query(connection: &ClusterConnection) -> ClusterReport {
 fn omit_departed(layout: &Layout, nodes: &mut Vec<NodeStatus>) {
     let answers =
         || nodes.iter().filter_map(|node| node.answer.as_ref().ok()).filter(|answer| answer.epoch == layout.epoch);
-    let is_unlisted = |index| answers().any(|answer| answer.peers.iter().all(|peer| peer.node != index));
+    // A full list may have had no room for the peer.
+    let complete =
+        || answers().filter(|answer| answer.omitted_peers.is_empty() || answer.peers.len() < LISTED_PEERS_MAX);
+    let is_unlisted = |index| complete().any(|answer| answer.peers.iter().all(|peer| peer.node != index));
     let silent = nodes.iter().filter(|node| node.answer.is_err()).map(|node| node.index);
     let departed: Vec<_> = silent.filter(|index| !layout.is_active(*index) && is_unlisted(*index)).collect();
     nodes.retain(|node| !departed.contains(&node.index));
@@ -163,6 +172,7 @@ pub fn summary(report: &ClusterReport) -> Value {
     object["epoch"] = report.layout.epoch.into();
     object["staged"] = staged.iter().map(|change| names.describe(change)).collect();
     object["waiting"] = waiting.collect();
+    object["replaced"] = json!(report.replaced);
     object["moving"] = staging.map(|staging| staging.moving).into();
     let deviations = report.deviations.iter().map(|one| json!({"node": one.name, "ahead_ms": one.ahead_ms}));
     object["clocks_off"] = deviations.collect();
@@ -201,6 +211,11 @@ fn node_as_json(node: &NodeStatus) -> Value {
                 "round_trip_us": peer.round_trip_micros,
                 "hints": peer.hints,
                 "hint_bytes": peer.hint_bytes,
+            })).collect::<Vec<_>>(),
+            "omitted_peers": answer.omitted_peers.iter().map(|peers| json!({
+                "state": peers.state,
+                "gossip": peers.gossip,
+                "count": peers.count,
             })).collect::<Vec<_>>(),
             "counters": answer.counters.iter().map(|counter| (counter.name.clone(), counter.value.into()))
                 .collect::<serde_json::Map<String, Value>>(),

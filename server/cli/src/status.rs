@@ -160,6 +160,16 @@ fn moves(found: &ClusterReport) -> Vec<String> {
             )
         })
         .collect();
+    // A single one is locked out automatically, unless reaping is off or waits for another node too.
+    if !found.replaced.is_empty()
+        && (found.replaced.len() > 1 || status::reaping_waits_for(&found.nodes) != found.replaced)
+    {
+        lines.push(format!(
+            "replaced: {} will stay in the ring until locked out. If their data is permanently lost, run quorate reap \
+             --yes once all other nodes respond",
+            list(&found.replaced)
+        ));
+    }
     let Some(staging) = &found.staging else { return lines };
     if !staging.staged.is_empty() {
         let names = Names::new(&found.layout, &staging.staged);

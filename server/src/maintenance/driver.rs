@@ -29,7 +29,10 @@ use super::{
     links::{self, Links, Outgoing},
     local::{self, Answered, Local},
 };
-use crate::{membership::RingSnapshot, peer::PeerConnections};
+use crate::{
+    membership::RingSnapshot,
+    peer::{PeerConnections, RingClient},
+};
 use store::{Completion, CompletionQueue, Progress, Submission};
 
 /// How often a drain checks for the end of the tasks that it waits for.
@@ -109,12 +112,21 @@ impl Driver {
                 self.tell(changed.into_iter().map(|node| Input::PeerState { node, reachable: false }));
                 before = Arc::clone(&known);
             }
-            connections.follow(&known, |to| links::keep(Rc::clone(&self), to));
+            connections
+                .follow(&known, |to| Some(links::keep(Rc::clone(&self), to, known.gauges(to).next()?.watch_reached())));
             tokio::select! {
                 changed = changes.changed() => changed.expect("the node lives as long as its maintenance"),
                 () = connections.panicked() => panic!("a task that keeps a connection ended"),
             }
         }
+    }
+
+    /// A client for requests about the ring that uses this thread's open connections where it can.
+    pub(super) fn ring_client(self: &Rc<Self>) -> RingClient {
+        let driver = Rc::clone(self);
+        RingClient::new(Arc::clone(&self.node.connector)).reusing(move |node| {
+            driver.state.borrow().links.connection(driver.node.membership.ring_snapshot().index_of(node)?)
+        })
     }
 
     /// Passes the views of this node's partitions to the scheduler, for ever.

@@ -1,8 +1,14 @@
 //! The maintenance thread's own connections to the other nodes, so that bulk data never delays clients' requests. Requests for one node are
-//! sent in few large calls: tree questions of all tasks together, operations of one round together. While there is no connection nothing is
-//! sent.
+//! sent in few large calls: tree questions of all tasks together, operations of one round together. Nothing is queued for an unreachable node.
+//!
+//! In a large ring, connections are opened on demand and closed when idle. Meanwhile the workers' link says whether a node is reachable.
 
-use std::{collections::VecDeque, mem, rc::Rc, time::Duration};
+use std::{
+    collections::VecDeque,
+    mem,
+    rc::{Rc, Weak},
+    time::Duration,
+};
 
 use dynamo::{
     coordinator::CallId,
@@ -18,7 +24,7 @@ use schema::convert::{
     decode_tree_answers, encode_move_questions, encode_peer_operations, encode_tree_questions, peer_operation_bytes,
 };
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     time::{sleep, timeout},
 };
 
@@ -27,7 +33,7 @@ use crate::{
     clock::jitter,
     peer::{
         Capabilities,
-        connecting::{self, ConnectError},
+        connecting::{self, ConnectError, PeerConnection},
     },
 };
 
@@ -47,6 +53,9 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// In a large ring, a connection is closed after this many pings without a call: longer than the pauses within one task.
+const IDLE_PINGS_MAX: u32 = 3;
+
 /// The first and the longest wait before another attempt to connect.
 const WAIT_MIN_MS: u64 = 100;
 const WAIT_MAX_MS: u64 = 1_600;
@@ -62,11 +71,15 @@ pub(super) struct Links {
 struct Link {
     /// The node's capabilities, while there is a connection.
     capabilities: Option<Capabilities>,
+    connection: Weak<PeerConnection>,
+    /// Whether calls are accepted. Without a connection, they wait for an attempt to open one.
+    is_reachable: bool,
+    idle_pings: u32,
     questions: VecDeque<(CallId, TreeRequest)>,
     operations: VecDeque<(CallId, ReplicaRequest)>,
     movements: VecDeque<(CallId, MoveRequest)>,
     in_flight: usize,
-    /// Wakes the task that waits to reconnect: the node is alive.
+    /// Wakes the task that waits to connect: the node is alive, or a call is queued.
     alive: Rc<Notify>,
     /// Makes the task that keeps the connection close it.
     broken: Rc<Notify>,
@@ -89,23 +102,23 @@ impl Links {
         self.links.resize_with(count, Link::default);
     }
 
-    /// Queues a question for the next call; `false` if there is no connection.
+    /// Queues a question for the next call; `false` if the node is unreachable.
     pub(super) fn question(&mut self, to: NodeIndex, call: CallId, question: TreeRequest) -> bool {
-        let Some(link) = self.link(to).filter(|link| link.capabilities.is_some()) else { return false };
+        let Some(link) = self.use_link(to) else { return false };
         link.questions.push_back((call, question));
         true
     }
 
-    /// Queues an operation for the next call; `false` if there is no connection.
+    /// Queues an operation for the next call; `false` if the node is unreachable.
     pub(super) fn operation(&mut self, to: NodeIndex, call: CallId, operation: ReplicaRequest) -> bool {
-        let Some(link) = self.link(to).filter(|link| link.capabilities.is_some()) else { return false };
+        let Some(link) = self.use_link(to) else { return false };
         link.operations.push_back((call, operation));
         true
     }
 
-    /// Queues a question about a moving partition for the next call; `false` if there is no connection.
+    /// Queues a question about a moving partition for the next call; `false` if the node is unreachable.
     pub(super) fn movement(&mut self, to: NodeIndex, call: CallId, question: MoveRequest) -> bool {
-        let Some(link) = self.link(to).filter(|link| link.capabilities.is_some()) else { return false };
+        let Some(link) = self.use_link(to) else { return false };
         link.movements.push_back((call, question));
         true
     }
@@ -150,15 +163,44 @@ impl Links {
         }
     }
 
-    fn up(&mut self, node: NodeIndex, capabilities: Capabilities) {
-        if let Some(link) = self.link(node) {
-            (link.capabilities, link.in_flight) = (Some(capabilities), 0);
+    pub(super) fn connection(&self, node: NodeIndex) -> Option<Rc<PeerConnection>> {
+        self.links.get(usize::from(node.0))?.connection.upgrade()
+    }
+
+    /// The link for a call, unless the node is unreachable. Has its connection opened if necessary.
+    fn use_link(&mut self, node: NodeIndex) -> Option<&mut Link> {
+        let link = self.link(node).filter(|link| link.is_reachable)?;
+        link.idle_pings = 0;
+        if link.capabilities.is_none() {
+            link.alive.notify_one();
         }
+        Some(link)
+    }
+
+    fn up(&mut self, node: NodeIndex, connection: &Rc<PeerConnection>) {
+        if let Some(link) = self.link(node) {
+            (link.capabilities, link.connection) = (Some(connection.capabilities.clone()), Rc::downgrade(connection));
+            (link.is_reachable, link.in_flight, link.idle_pings) = (true, 0, 0);
+        }
+    }
+
+    /// Accepts calls without a connection. Returns whether any are queued.
+    fn stand_by(&mut self, node: NodeIndex) -> bool {
+        let Some(link) = self.link(node) else { return false };
+        (link.capabilities, link.is_reachable) = (None, true);
+        !(link.questions.is_empty() && link.operations.is_empty() && link.movements.is_empty())
+    }
+
+    /// Counts a ping, and gives up the connection if it is idle; the caller closes it.
+    fn release_if_idle(&mut self, node: NodeIndex) -> bool {
+        let Some(link) = self.link(node) else { return false };
+        link.idle_pings += 1;
+        link.capabilities.take_if(|_| link.idle_pings > IDLE_PINGS_MAX && link.in_flight == 0).is_some()
     }
 
     pub(super) fn down(&mut self, node: NodeIndex) {
         let Some(link) = self.link(node) else { return };
-        link.capabilities = None;
+        (link.capabilities, link.is_reachable) = (None, false);
         let questions = mem::take(&mut link.questions).into_iter().map(|(call, _)| call);
         let operations = mem::take(&mut link.operations).into_iter().map(|(call, _)| call);
         let movements = mem::take(&mut link.movements).into_iter().map(|(call, _)| call);
@@ -338,28 +380,35 @@ async fn conclude<T>(
     driver.answered(answers);
 }
 
-/// Keeps a connection to a node, for ever.
-pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex) {
+/// Keeps the link to a node connected as needed, for ever. `is_reached` follows the workers' link to it.
+pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex, mut is_reached: watch::Receiver<bool>) {
     let (alive, broken) = driver.change_links(|links| {
         let link = &links.links[usize::from(to.0)];
         (Rc::clone(&link.alive), Rc::clone(&link.broken))
     });
     let mut failures = 0;
     loop {
+        if driver.node.membership.ring_snapshot().shares_links && (failures == 0 || !*is_reached.borrow()) {
+            until_needed(&driver, to, &mut is_reached, &alive).await;
+        }
         let attempt = timeout(INTRODUCTION_TIMEOUT, connecting::open(&driver.node.connector, to, Role::PeerBulk));
         match attempt.await.unwrap_or(Err(ConnectError::TimedOut)) {
             Ok(connection) => {
                 failures = 0;
-                driver.change_links(|links| links.up(to, connection.capabilities.clone()));
+                let connection = Rc::new(connection);
+                driver.change_links(|links| links.up(to, &connection));
                 driver.tell([Input::PeerState { node: to, reachable: true }]);
-                watch(&connection, &broken).await;
-                driver.change_links(|links| links.down(to));
-                driver.tell([Input::PeerState { node: to, reachable: false }]);
+                if monitor(&driver, to, &connection, &broken).await == End::Idle {
+                    continue;
+                }
+                // The layout fetcher may still hold it.
+                connection.connection.0.close();
             }
             Err(error) => {
                 tracing::debug!(peer = to.0, why = error.explain().1, "no maintenance connection to a peer")
             }
         }
+        mark_down(&driver, to);
         let wait_ms = (WAIT_MIN_MS << failures.min(8)).min(WAIT_MAX_MS);
         failures += 1;
         tokio::select! {
@@ -369,17 +418,52 @@ pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex) {
     }
 }
 
-/// Waits until a connection has ended or no longer answers.
-async fn watch(connection: &connecting::PeerConnection, broken: &Notify) {
+/// Waits until a call is queued for a node. Meanwhile it reports each outage to the scheduler, which syncs with the node afterward.
+async fn until_needed(driver: &Rc<Driver>, to: NodeIndex, is_reached: &mut watch::Receiver<bool>, wake: &Notify) {
+    loop {
+        if is_reached.has_changed().unwrap_or(true) || !*is_reached.borrow() {
+            mark_down(driver, to);
+        }
+        if is_reached.wait_for(|is_reached| *is_reached).await.is_err() || is_reached.has_changed().is_err() {
+            // The node has left the ring, and this task is about to be cancelled.
+            return std::future::pending().await;
+        }
+        if driver.change_links(|links| links.stand_by(to)) {
+            return;
+        }
+        driver.tell([Input::PeerState { node: to, reachable: true }]);
+        tokio::select! {
+            () = wake.notified() => {}
+            _ = is_reached.changed() => is_reached.mark_changed(),
+        }
+    }
+}
+
+fn mark_down(driver: &Rc<Driver>, to: NodeIndex) {
+    driver.change_links(|links| links.down(to));
+    driver.tell([Input::PeerState { node: to, reachable: false }]);
+}
+
+#[derive(PartialEq, Eq)]
+enum End {
+    Idle,
+    Failed,
+}
+
+/// Waits until a connection has ended, no longer answers, or is no longer needed.
+async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection, broken: &Notify) -> End {
     loop {
         tokio::select! {
-            _ = connection.connection.0.closed() => return,
-            () = broken.notified() => return,
-            () = sleep(PING_EVERY) => {
-                if timeout(PING_TIMEOUT, connection.node.ping_request().send().promise).await.is_err() {
-                    return;
-                }
-            }
+            _ = connection.connection.0.closed() => return End::Failed,
+            () = broken.notified() => return End::Failed,
+            () = sleep(PING_EVERY) => {}
+        }
+        if driver.node.membership.ring_snapshot().shares_links && driver.change_links(|links| links.release_if_idle(to))
+        {
+            return End::Idle;
+        }
+        if timeout(PING_TIMEOUT, connection.node.ping_request().send().promise).await.is_err() {
+            return End::Failed;
         }
     }
 }

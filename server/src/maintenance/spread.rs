@@ -1,5 +1,7 @@
 //! Spreads the two tables that all nodes share, the users and the cluster settings: to all nodes at the start and after a change, and later
 //! to one after the other, so that those that were away get them, too. A node that does not know the users yet asks all nodes until it does.
+//!
+//! In a large ring, a node contacts only its [`topology::successors`], and each node whose users change does the same.
 
 use std::{
     sync::Arc,
@@ -7,8 +9,9 @@ use std::{
 };
 
 use dynamo::{
-    layout::Member,
+    layout::{Member, NodeIndex},
     operation::{ErrorCode, Failure},
+    ring::topology,
 };
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
@@ -17,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::{
     access::{self, Access},
     clock::jitter,
-    membership::{Membership, unblocked, upgrading::exchange_settings},
+    membership::{Membership, RingSnapshot, unblocked, upgrading::exchange_settings},
     peer::{Connector, RingClient},
 };
 
@@ -39,15 +42,21 @@ const AT_ONCE: usize = 32;
 /// Keeps the tables of all nodes the same, for ever.
 pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, connector: Arc<Connector>) {
     let (mut is_first, started) = (true, Instant::now());
-    let mut warned = started;
+    let (mut warned, mut is_overdue) = (started, false);
     loop {
         let known = membership.ring_snapshot();
         let others: Vec<&Member> = known.others().map(|(_, member)| member).collect();
         let client = RingClient::new(Arc::clone(&connector));
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
-            let compared = stream::iter(&others).map(|member| compare(&access, &membership, &client, member));
+            // Among founders, one node must hear from a majority: an acceptor or, if that takes long, any node.
+            let counts_founders =
+                access.is_pending() && (std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id));
+            let asked = if known.is_large() && !counts_founders { successors(&known) } else { others.clone() };
+            let compared = stream::iter(asked).map(|member| compare(&access, &membership, &client, member));
             answers = compared.buffer_unordered(AT_ONCE).collect().await;
+            // A majority is one of all members.
+            answers.resize(others.len(), None);
         } else if !others.is_empty() {
             compare(&access, &membership, &client, others[jitter() as usize % others.len()]).await;
         }
@@ -65,8 +74,11 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
         let mut pause = COMPARE_EVERY;
         if access.is_pending() {
             pause = (started.elapsed() / PENDING_PAUSE_DIVISOR).clamp(PENDING_PAUSE_MIN, PENDING_PAUSE_MAX);
+            if known.is_large() {
+                pause = PENDING_PAUSE_MAX;
+            }
             if warned.elapsed() >= PENDING_WARNING_INTERVAL {
-                warned = Instant::now();
+                (warned, is_overdue) = (Instant::now(), true);
                 tracing::warn!(
                     "this node started on an empty disk and will not serve clients until it knows whether its \
                      cluster has users; start the other nodes. If the cluster is new and most of its founding nodes \
@@ -79,6 +91,14 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
             () = sleep(pause) => is_first = false,
         }
     }
+}
+
+/// This node's successors among the members that are not known to be down.
+fn successors(known: &RingSnapshot) -> Vec<&Member> {
+    let live = known.others().filter(|(_, member)| !known.is_skipped(member.id));
+    let live: Vec<NodeIndex> = live.map(|(index, _)| index).collect();
+    let me = known.me.unwrap_or_else(|| NodeIndex((jitter() % known.nodes() as u64) as u16));
+    topology::successors(me, &live).filter_map(|index| known.layout().member(index)).collect()
 }
 
 /// Returns whether the node's table is pending; `None` if the tables could not be compared. The node is asked again later.

@@ -14,6 +14,7 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, Member},
     operation::Failure,
+    ring::topology::fan_out,
     settings::Settings,
 };
 use futures_util::{StreamExt, future::join, stream};
@@ -22,7 +23,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     Membership, PeerHealth, RingCalls, RingSnapshot, committing,
-    member_reports::{ANSWER_TIMEOUT, ASKED_TOGETHER_MAX, MemberReports, collect_reports},
+    member_reports::{ANSWER_TIMEOUT, MemberReports, collect_reports},
     unblocked,
     upgrading::exchange_settings,
 };
@@ -64,7 +65,9 @@ impl Membership {
 
     pub(crate) fn autopilot_report(&self) -> NodeReport {
         let known = self.ring_snapshot();
-        let unreachable = known.others().map(|(_, member)| member.id).filter(|id| is_down(&known, *id));
+        // Only the acceptors' lists count, and those of all nodes would grow with the square of the ring.
+        let is_witness = !known.is_large() || known.is_acceptor(self.id);
+        let unreachable = known.others().map(|(_, member)| member.id).filter(|id| is_witness && is_down(&known, *id));
         NodeReport {
             release: release::NUMBER.to_owned(),
             address: self.config.own_address(),
@@ -178,8 +181,8 @@ async fn observe(
         Some((new.id, report(&answer, ask(node, peers, new).await?)))
     });
     let (members, newcomers): (Vec<_>, Vec<_>) = join(
-        members.buffer_unordered(ASKED_TOGETHER_MAX).collect(),
-        newcomers.buffer_unordered(ASKED_TOGETHER_MAX).collect(),
+        members.buffer_unordered(fan_out(layout.members.len())).collect(),
+        newcomers.buffer_unordered(fan_out(layout.members.len())).collect(),
     )
     .await;
     members.into_iter().chain(newcomers).flatten().collect()

@@ -4,16 +4,15 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
-    layout::{BucketProperties, Layout},
+    layout::Layout,
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
     rebalance_progress::RebalanceProgress,
     ring::Ring,
-    staging::{Change, StagedChanges, Subject},
     upgrade::Feature,
 };
-use schema::convert::{CommitRequest, CommitResult, SetBucket};
+use schema::convert::{CommitRequest, CommitResult};
 use tokio::time::timeout;
 
 use super::{
@@ -23,13 +22,9 @@ use super::{
     proposing::propose,
     upgrading,
 };
-use crate::clock::wall_ms;
 
 /// How long a node with an older ring waits for the missing layouts before it answers.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
-const BUCKET_ATTEMPTS: usize = 16;
 
 pub(crate) async fn commit(
     node: &Arc<Membership>,
@@ -63,67 +58,18 @@ pub(crate) async fn commit(
         )));
     }
     let decided = decide(node, peers, layout, &plan).await?;
-    // The request carries the new epoch, so its receivers fetch the layout without waiting for gossip.
-    if let Err(failure) = collect_reports(node, peers).await {
-        tracing::debug!(why = %failure.message, "could not notify the other nodes of the committed layout; gossip will propagate it");
+    if !node.ring_snapshot().is_large() {
+        announce(node, peers).await;
     }
     Ok(decided)
 }
 
-/// Has the properties of a bucket decided by themselves; the result has no changes if it has them already. The caller announces the
-/// layout ([`super::rollout`]).
-///
-/// Staged changes stay staged, but the operator's plan is outdated. So while anything is staged, a bucket may only get its first
-/// properties, which applications do when they start.
-pub(crate) async fn set_bucket(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    SetBucket { bucket: name, properties, before }: SetBucket,
-) -> Result<CommitResult, Failure> {
-    let mut alone = StagedChanges::default();
-    let change = Change::Bucket { name: name.clone(), properties: properties.clone() };
-    let staged = alone.stage(change, alone.next_stamp(wall_ms(), node.id));
-    staged.map_err(|error| refused(format!("{error}; nothing was done")))?;
-    for _ in 0..BUCKET_ATTEMPTS {
-        let gathered = collect_reports(node, peers).await?;
-        catch_up(node, gathered.epoch()).await;
-        let _turn = node.bucket_turn.lock().await;
-        let ring = node.ring();
-        let current = ring.newest().bucket(&name);
-        if current == properties {
-            return Ok(CommitResult { changes: Vec::new(), ..decision(node, ring.newest(), false) });
-        }
-        if current != before {
-            let message = format!("the properties of {name} were changed concurrently; nothing was done");
-            return Err(Failure::with_message(ErrorCode::Conflict, message));
-        }
-        let is_in_the_way = |change: &Change| {
-            current != BucketProperties::default()
-                || matches!(change, Change::Bucket { name: other, .. } if *other == name)
-        };
-        if gathered.staged.pending(ring.newest()).iter().any(is_in_the_way) {
-            let message = "ring changes are staged; nothing was done. Try again after an operator has committed or cleared \
-                 them";
-            return Err(refused(message.to_owned()));
-        }
-        let gathered = MemberReports { staged: alone.clone(), ..gathered };
-        let plan = planned(&ring, &gathered).await.map_err(|error| no_plan(&error))?;
-        if plan.summary.below_quorum > 0 {
-            return Err(refused(
-                "the ring has lost nodes; nothing was done. An operator must commit a plan first".to_owned(),
-            ));
-        }
-        // Properties that were once staged for it, and committed, would be part of the next plan again.
-        let (taker, undo) = (Arc::clone(node), vec![Change::Undo(Subject::Bucket(name.clone()))]);
-        let undone = tokio::task::spawn_blocking(move || taker.stage_changes(undo)).await;
-        undone.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-        let decided = decide(node, peers, Arc::clone(ring.newest()), &plan).await?;
-        if !decided.is_conflict {
-            return Ok(decided);
-        }
+/// Has the members fetch this node's layout without waiting for gossip. In a large ring, [`commit`] leaves that to its caller, which
+/// replies first.
+pub(crate) async fn announce(node: &Arc<Membership>, peers: &impl RingCalls) {
+    if let Err(failure) = collect_reports(node, peers).await {
+        tracing::debug!(why = %failure.message, "could not notify the other nodes of the committed layout; gossip will propagate it");
     }
-    let message = "repeatedly preempted by other ring changes; nothing was done. Try again";
-    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
 }
 
 /// Proposes a plan as the successor of `layout`.
@@ -189,7 +135,7 @@ async fn conclude(node: &Arc<Membership>, decided: &Arc<Layout>, is_conflict: bo
     decision(node, decided, is_conflict)
 }
 
-fn decision(node: &Membership, decided: &Layout, is_conflict: bool) -> CommitResult {
+pub(super) fn decision(node: &Membership, decided: &Layout, is_conflict: bool) -> CommitResult {
     let ring = node.ring();
     let before = decided.epoch.checked_sub(1).and_then(|epoch| ring.layout(epoch));
     CommitResult {
@@ -211,6 +157,6 @@ pub(super) async fn catch_up(node: &Arc<Membership>, epoch: u64) {
     .await;
 }
 
-fn refused(message: String) -> Failure {
+pub(super) fn refused(message: String) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, message)
 }

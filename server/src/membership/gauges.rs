@@ -1,11 +1,11 @@
 //! The health of the other nodes as each worker sees it, for `status`: written by the worker's own traffic, read by any thread.
 
 use std::{
-    sync::atomic::{AtomicU8, AtomicU32, Ordering},
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering},
     time::Duration,
 };
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 #[derive(Debug, Default)]
 pub(crate) struct PeerGauge {
@@ -14,6 +14,8 @@ pub(crate) struct PeerGauge {
     disk_wait_ms: AtomicU32,
     called: Notify,
     doubted: Notify,
+    is_alive_in_gossip: AtomicBool,
+    is_reached: watch::Sender<bool>,
 }
 
 /// The health of a node's connection.
@@ -21,7 +23,7 @@ pub(crate) struct PeerGauge {
 #[repr(u8)]
 pub(crate) enum PeerHealth {
     Unknown = 0,
-    /// The node answers.
+    /// The node answers. If the connection was closed as idle, it answered until then, and is still alive in gossip.
     Up = 1,
     /// The last call to it timed out.
     Suspect = 2,
@@ -57,6 +59,24 @@ impl PeerGauge {
     /// Stores the state after a connection was opened or closed.
     pub(crate) fn set(&self, visible: PeerHealth) {
         self.state.store(visible as u8, Ordering::Relaxed);
+        let is_reached = visible.is_reached();
+        self.is_reached.send_if_modified(|before| std::mem::replace(before, is_reached) != is_reached);
+    }
+
+    /// Follows [`PeerHealth::is_reached`]. The receiver sees a change even if it was undone since.
+    pub(crate) fn watch_reached(&self) -> watch::Receiver<bool> {
+        self.is_reached.subscribe()
+    }
+
+    /// Whether gossip monitors the node and has not declared it down. Only then may an idle connection be closed.
+    pub(crate) fn is_alive_in_gossip(&self) -> bool {
+        self.is_alive_in_gossip.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_alive_in_gossip(&self, is_alive: bool) {
+        if self.is_alive_in_gossip.swap(is_alive, Ordering::Relaxed) && !is_alive {
+            self.request_ping();
+        }
     }
 
     /// The node called, so it is alive: wakes the task that waits before it reconnects.
@@ -69,7 +89,7 @@ impl PeerGauge {
         self.called.notified().await;
     }
 
-    /// Gossip reports the node as down: a worker that has a connection to it sends a ping.
+    /// Gossip reports the node as down: the worker pings it, or reopens its idle connection.
     pub(crate) fn request_ping(&self) {
         self.doubted.notify_one();
     }
@@ -98,6 +118,10 @@ impl PeerGauge {
 }
 
 impl PeerHealth {
+    pub(crate) fn is_reached(self) -> bool {
+        matches!(self, Self::Up | Self::Suspect)
+    }
+
     /// The value in `status`.
     pub(crate) fn word(self) -> &'static str {
         match self {

@@ -22,6 +22,10 @@ use store::{OpenError, Store};
 /// The first bytes of the stored form.
 const MAGIC: &[u8; 8] = b"quorate2";
 
+/// The table is stored as one value, which older releases read too. So that a large ring does not write more for it, positions are
+/// saved once in as many periods as the table has multiples of this number of peers (about 32 KB).
+const PEERS_PER_SAVE: usize = 400;
+
 /// Identifies a process of a node: the number of the start of its data directory, and a random number, because a copy of the directory
 /// counts its starts by itself. Zero if the peer does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,20 +49,27 @@ struct PeerRecord {
     positions: Vec<u64>,
 }
 
-/// The peers that have connected. A new process of a peer is durable at once; growing positions are saved within about a second.
-#[derive(Debug)]
+/// The peers that have connected. A new process of a peer is durable before its handshake ends; growing positions are saved
+/// periodically.
+#[derive(Debug, Default)]
 pub(crate) struct KnownPeers {
     me: ProcessId,
     memory: Mutex<Memory>,
     /// Held from before the memory is read until the store has written it, so that no older state overwrites a newer one. The memory itself
     /// is not locked during the write: every reply of a peer reads it, and must not wait for a disk.
     order: Mutex<()>,
+    /// Held by the handshake that flushes. Those that wait for it share the next flush.
+    pub(super) flush_turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Memory {
     known: BTreeMap<NodeId, PeerRecord>,
     is_unsaved: bool,
+    /// The processes that are not durable yet.
+    unflushed: BTreeMap<NodeId, ProcessId>,
+    /// Calls of [`KnownPeers::save`] since the last write.
+    periods: usize,
 }
 
 /// Why a peer is rejected.
@@ -109,7 +120,7 @@ impl KnownPeers {
         let (starts, known) = decode(&store.known_peers()?)?;
         let me = ProcessId::new(starts + 1, random);
         store.put_known_peers(&encode(me.start(), &known))?;
-        Ok(Self { me, memory: Mutex::new(Memory { known, is_unsaved: false }), order: Mutex::new(()) })
+        Ok(Self { me, memory: Mutex::new(Memory { known, ..Memory::default() }), ..Self::default() })
     }
 
     /// The process that this node runs as.
@@ -127,25 +138,18 @@ impl KnownPeers {
         self.memory().known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
     }
 
-    /// Accepts a peer, or rejects one that has lost data. The first process of a peer and every later one are remembered durably before
-    /// this returns.
-    pub(crate) fn admit(&self, store: &Store, node: NodeId, claim: &DirectoryState<'_>) -> Result<(), PeerRejection> {
-        let _order = self.order();
-        let (before, bytes) = {
-            let mut memory = self.memory();
-            let before = memory.known.get(&node).cloned();
-            let Some(after) = judge(before.as_ref(), claim)? else { return Ok(()) };
+    /// Accepts a peer, or rejects one that has lost data. No data may be exchanged with it until it [`Self::is_durable`].
+    pub(super) fn admit(&self, node: NodeId, claim: &DirectoryState<'_>) -> Result<(), PeerRejection> {
+        let mut memory = self.memory();
+        if let Some(after) = judge(memory.known.get(&node), claim)? {
+            memory.unflushed.insert(node, after.process);
             memory.known.insert(node, after);
-            (before, encode(self.me.start(), &memory.known))
-        };
-        store.put_known_peers(&bytes).map_err(|error| {
-            let known = &mut self.memory().known;
-            match before {
-                Some(before) => known.insert(node, before),
-                None => known.remove(&node),
-            };
-            PeerRejection::Forgetful(error)
-        })
+        }
+        Ok(())
+    }
+
+    pub(super) fn is_durable(&self, node: NodeId) -> bool {
+        !self.memory().unflushed.contains_key(&node)
     }
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
@@ -163,18 +167,29 @@ impl KnownPeers {
         }
     }
 
-    /// Makes the reported positions durable, if any of them changed. Blocks.
+    /// Makes the reported positions durable, if any of them changed and a save is due. To be called periodically. Blocks.
     pub(crate) fn save(&self, store: &Store) -> Result<(), OpenError> {
+        if self.count_period() { self.flush(|bytes| store.put_known_peers(bytes)) } else { Ok(()) }
+    }
+
+    /// Returns whether a save is due.
+    fn count_period(&self) -> bool {
+        let mut memory = self.memory();
+        memory.periods += 1;
+        memory.is_unsaved && memory.periods >= memory.known.len().div_ceil(PEERS_PER_SAVE)
+    }
+
+    /// Has the whole table written.
+    pub(super) fn flush<E>(&self, write: impl FnOnce(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let _order = self.order();
-        let bytes = {
+        let (bytes, written) = {
             let mut memory = self.memory();
-            if !memory.is_unsaved {
-                return Ok(());
-            }
-            memory.is_unsaved = false;
-            encode(self.me.start(), &memory.known)
+            (memory.is_unsaved, memory.periods) = (false, 0);
+            (encode(self.me.start(), &memory.known), memory.unflushed.clone())
         };
-        store.put_known_peers(&bytes).inspect_err(|_| self.memory().is_unsaved = true)
+        write(&bytes).inspect_err(|_| self.memory().is_unsaved = true)?;
+        self.memory().unflushed.retain(|node, process| written.get(node) != Some(process));
+        Ok(())
     }
 
     fn order(&self) -> MutexGuard<'_, ()> {
@@ -297,7 +312,9 @@ mod tests {
 
     use dynamo::ident::NodeId;
 
-    use super::{DirectoryState, PeerRecord, PeerRejection, ProcessId, decode, encode, judge};
+    use super::{
+        DirectoryState, KnownPeers, PEERS_PER_SAVE, PeerRecord, PeerRejection, ProcessId, decode, encode, judge,
+    };
 
     fn claim(start: u64, random: u64, positions: &[u64]) -> DirectoryState<'_> {
         DirectoryState { directory: 1, process: ProcessId::new(start, random), positions }
@@ -305,6 +322,27 @@ mod tests {
 
     fn met(known: &PeerRecord, claim: &DirectoryState<'_>) -> PeerRecord {
         judge(Some(known), claim).unwrap().unwrap_or_else(|| known.clone())
+    }
+
+    #[test]
+    fn one_flush_covers_the_processes_that_were_admitted_before_it() {
+        let peers = KnownPeers::default();
+        let durable = || [0, 1, 2].map(|node| peers.is_durable(NodeId(node)));
+        (0..3).for_each(|node| peers.admit(NodeId(node), &claim(1, 9, &[0])).unwrap());
+        peers.flush(|_| Err(())).unwrap_err();
+        assert_eq!(durable(), [false; 3]);
+        peers.flush(|_| peers.admit(NodeId(2), &claim(2, 9, &[0]))).unwrap();
+        assert_eq!(durable(), [true, true, false], "the last one restarted during the flush");
+    }
+
+    #[test]
+    fn a_long_table_is_saved_less_often() {
+        for (count, due) in [(PEERS_PER_SAVE, [true, true]), (PEERS_PER_SAVE + 1, [false, true])] {
+            let peers = KnownPeers::default();
+            (0..count).for_each(|node| peers.admit(NodeId(node as u128), &claim(1, 9, &[0])).unwrap());
+            peers.note_positions(NodeId(0), ProcessId::new(1, 9), &[1]);
+            assert_eq!([peers.count_period(), peers.count_period()], due);
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use dynamo::{
     layout::{Layout, Member},
     operation::Failure,
     rebalance_progress::{RebalanceProgress, ReportedProgress},
+    ring::topology::fan_out,
     staging::StagedChanges,
 };
 use futures_util::{StreamExt, stream};
@@ -27,9 +28,6 @@ pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// The same for a node that has left the ring, which is switched off as a rule: a running one can be connected to within this time.
 const DEPARTED_TIMEOUT: Duration = Duration::from_millis(300);
-
-/// Nodes that are asked at the same time: few enough connections for any node, and a thousand nodes are through in seconds.
-pub(super) const ASKED_TOGETHER_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemberReports {
@@ -118,12 +116,22 @@ impl Reading {
 
 /// Asks all nodes, sends them what is staged here, and keeps what they have staged.
 pub(crate) async fn collect_reports(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<MemberReports, Failure> {
+    collect_reports_from(node, peers, |_| true).await
+}
+
+/// The same for some of the members. The others count neither as answering nor as away.
+pub(super) async fn collect_reports_from(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    is_wanted: impl Fn(NodeId) -> bool,
+) -> Result<MemberReports, Failure> {
     let mine = node.staged()?;
     let known = node.ring_snapshot();
     let (bytes, departures) = (mine.encode(), node.departures());
     let departures_bytes = departures.encode();
-    let asked: Vec<&Member> =
-        known.others().map(|(_, member)| member).filter(|member| super::is_asked(member.state)).collect();
+    let wanted =
+        known.others().map(|(_, member)| member).filter(|member| super::is_asked(member.state) && is_wanted(member.id));
+    let (skipped, asked): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| known.is_skipped(member.id));
     let answers = stream::iter(asked)
         .map(|member| {
             let limit = if departures.of(member.id).is_some() { DEPARTED_TIMEOUT } else { ANSWER_TIMEOUT };
@@ -134,13 +142,13 @@ pub(crate) async fn collect_reports(node: &Arc<Membership>, peers: &impl RingCal
                 (member, answer, asked_at.0, asked_at.1.elapsed())
             }
         })
-        .buffer_unordered(ASKED_TOGETHER_MAX)
+        .buffer_unordered(fan_out(known.nodes()))
         .collect::<Vec<_>>()
         .await;
     let mut gathered = MemberReports {
         staged: mine,
         answers: Vec::new(),
-        away: Vec::new(),
+        away: skipped.iter().map(|member| (member.name.clone(), member.id)).collect(),
         departures: departures.clone(),
         clocks: BTreeMap::new(),
     };

@@ -17,7 +17,8 @@ use dynamo::{
 use schema::convert::CommitRequest;
 
 use super::{
-    Membership, RingCalls, committing, is_asked, member_reports::collect_reports, planning, reachable::is_unspecified,
+    Membership, RingCalls, committing, is_asked, member_reports::collect_reports_from, planning,
+    reachable::is_unspecified,
 };
 
 /// The pause before the next attempt when no member answered.
@@ -145,7 +146,10 @@ async fn stage(
     layout: &Layout,
     changes: &[Change],
 ) -> Result<(), Failure> {
-    let known = collect_reports(node, peers).await?.staged.pending(layout);
+    // Every plan asks the acceptors, so a newcomer to a large ring tells only them. A new address concerns all members.
+    let ring = node.ring_snapshot();
+    let is_told = |member| !ring.is_large() || ring.me.is_some() || ring.is_acceptor(member);
+    let known = collect_reports_from(node, peers, is_told).await?.staged.pending(layout);
     let missing = changes.iter().filter(|change| !known.contains(change)).cloned();
     let wanted: Vec<Change> = former_selves(changes, &known).chain(missing).collect();
     if !wanted.is_empty() {
@@ -153,7 +157,7 @@ async fn stage(
         let staged = tokio::task::spawn_blocking(move || taker.stage_as(taker.id, wanted)).await;
         staged.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
     }
-    let gathered = collect_reports(node, peers).await?;
+    let gathered = collect_reports_from(node, peers, is_told).await?;
     let no_answer = "no member responded; resending the changes";
     let is_alone = node.ring_snapshot().others().next().is_none();
     let is_received = is_alone || gathered.answers.iter().any(|(id, _)| *id != node.id);

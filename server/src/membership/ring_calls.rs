@@ -11,7 +11,7 @@ pub(crate) trait RingCalls {
     /// Requests a piece of a decided layout.
     async fn layout(&self, to: &Member, question: LayoutRequest) -> Result<LayoutPiece, Failure>;
 
-    /// Exchanges staged changes and departures with another node; the reply has the merged ones.
+    /// Exchanges staged changes and departures with another node; the reply has the merged ones, or no changes if it adds none.
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure>;
 
     /// Exchanges cluster settings with another node; the reply has the merged ones.

@@ -1,12 +1,15 @@
 //! A snapshot of the ring, with everything that is indexed by the layout's nodes. It is immutable, so that node indexes, owners and gauges
 //! always belong together. A change of the ring makes a new snapshot; each worker keeps the latest one and takes no lock to read it.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use dynamo::{
     ident::NodeId,
     layout::{Layout, Member, MemberState, NodeIndex},
-    ring::Ring,
+    ring::{Ring, topology},
 };
 
 use super::{
@@ -22,7 +25,15 @@ pub(crate) struct RingSnapshot {
     pub(crate) layout_hash: [u8; 16],
     /// This node's index in the newest layout; `None` before it has joined, and after it has left.
     pub(crate) me: Option<NodeIndex>,
-    /// By worker, then by node index.
+    /// Whether only one worker connects to each peer, and the others relay through it. It is set once the ring is large, and stays
+    /// set until the process ends.
+    pub(crate) shares_links: bool,
+    workers: usize,
+    /// The members that have not left.
+    indexes: BTreeMap<NodeId, NodeIndex>,
+    /// `None` in a small ring, where every peer is a partner.
+    partners: Option<BTreeSet<NodeIndex>>,
+    /// By node index: one for each worker that connects to the node, beginning with its [`Self::link_worker`].
     gauges: Vec<Vec<Arc<PeerGauge>>>,
     /// Differences to earlier layouts.
     pub(super) deltas: Deltas,
@@ -31,29 +42,68 @@ pub(crate) struct RingSnapshot {
 impl RingSnapshot {
     /// The first snapshot, for a node that starts with so many workers.
     pub(super) fn first(ring: Arc<Ring>, id: NodeId, workers: usize) -> Self {
-        let nodes = ring.newest().members.len();
-        let row = || std::iter::repeat_with(Arc::default).take(nodes).collect();
+        Self::new(ring, id, workers, None)
+    }
+
+    /// The snapshot after a change of the ring. A member that keeps its index keeps its gauges.
+    pub(super) fn next(&self, ring: Arc<Ring>, id: NodeId) -> Self {
+        Self::new(ring, id, self.workers, Some(self))
+    }
+
+    fn new(ring: Arc<Ring>, id: NodeId, workers: usize, before: Option<&Self>) -> Self {
+        let layout = ring.newest();
+        let members = || (0..).map(NodeIndex).zip(&layout.members);
+        let present = members().filter(|(_, member)| member.state != MemberState::Gone);
+        let indexes: BTreeMap<_, _> = present.map(|(index, member)| (member.id, index)).collect();
+        let (me, is_large) = (indexes.get(&id).copied(), topology::is_large(layout));
+        let shares_links = is_large || before.is_some_and(|before| before.shares_links);
+        let gauges = members().map(|(index, member)| {
+            let same = before.filter(|before| before.layout().member(index).is_some_and(|old| old.id == member.id));
+            let kept = same.into_iter().flat_map(|before| &before.gauges[usize::from(index.0)]).cloned();
+            kept.chain(std::iter::repeat_with(Arc::default)).take(if shares_links { 1 } else { workers }).collect()
+        });
         Self {
-            layout_hash: ring.newest().hash(),
-            me: member_index(ring.newest(), id),
-            gauges: std::iter::repeat_with(row).take(workers).collect(),
+            layout_hash: layout.hash(),
+            me,
+            shares_links,
+            workers,
+            indexes,
+            partners: is_large.then(|| me.map(|me| topology::partners(&ring, me)).unwrap_or_default()),
+            gauges: gauges.collect(),
             deltas: Deltas::default(),
             ring,
         }
     }
 
-    /// The snapshot after a change of the ring. A member that keeps its index keeps its gauges.
-    pub(super) fn next(&self, ring: Arc<Ring>, id: NodeId) -> Self {
-        let (old, new) = (self.layout(), ring.newest());
-        let keep = |row: &Vec<Arc<PeerGauge>>| -> Vec<Arc<PeerGauge>> {
-            let gauge = |(at, member): (usize, &Member)| match row.get(at) {
-                Some(gauge) if old.members[at].id == member.id => Arc::clone(gauge),
-                Some(_) | None => Arc::default(),
-            };
-            new.members.iter().enumerate().map(gauge).collect()
-        };
-        let gauges = self.gauges.iter().map(keep).collect();
-        Self { layout_hash: new.hash(), me: member_index(new, id), gauges, deltas: Deltas::default(), ring }
+    /// The number of members that have not left.
+    pub(crate) fn nodes(&self) -> usize {
+        self.indexes.len()
+    }
+
+    /// See [`topology::is_large`].
+    pub(crate) fn is_large(&self) -> bool {
+        self.partners.is_some()
+    }
+
+    /// Whether this node stays connected to a peer even when idle ([`topology::partners`]).
+    pub(crate) fn is_partner(&self, node: NodeIndex) -> bool {
+        self.partners.as_ref().is_none_or(|partners| partners.contains(&node))
+    }
+
+    pub(crate) fn is_acceptor(&self, node: NodeId) -> bool {
+        self.index_of(node).is_some_and(|index| self.layout().electors.contains(&index))
+    }
+
+    /// The worker that connects to a peer in a ring of any size.
+    pub(crate) fn link_worker(&self, node: NodeIndex) -> usize {
+        usize::from(node.0) % self.workers
+    }
+
+    /// Whether requests to all members leave out a peer: the ring is large, and gossip and this node's connection agree that the peer
+    /// is down.
+    pub(crate) fn is_skipped(&self, node: NodeId) -> bool {
+        let is_down = |gauge: &PeerGauge| gauge.health() == PeerHealth::Down && !gauge.is_alive_in_gossip();
+        self.is_large() && self.index_of(node).is_some_and(|index| self.gauges(index).all(is_down))
     }
 
     pub(crate) fn layout(&self) -> &Arc<Layout> {
@@ -68,7 +118,7 @@ impl RingSnapshot {
 
     /// The index of a member in the newest layout.
     pub(crate) fn index_of(&self, node: NodeId) -> Option<NodeIndex> {
-        member_index(self.layout(), node)
+        self.indexes.get(&node).copied()
     }
 
     pub(crate) fn name_of(&self, node: NodeId) -> &str {
@@ -77,12 +127,12 @@ impl RingSnapshot {
     }
 
     pub(crate) fn gauge(&self, worker: usize, node: NodeIndex) -> Option<&Arc<PeerGauge>> {
-        self.gauges.get(worker)?.get(usize::from(node.0))
+        self.gauges.get(usize::from(node.0))?.get((worker + self.workers - self.link_worker(node)) % self.workers)
     }
 
-    /// The gauges of all workers for a node.
+    /// The gauges of the workers that connect to a node.
     pub(crate) fn gauges(&self, node: NodeIndex) -> impl Iterator<Item = &PeerGauge> + Clone {
-        self.gauges.iter().filter_map(move |worker| worker.get(usize::from(node.0))).map(|gauge| &**gauge)
+        self.gauges.get(usize::from(node.0)).into_iter().flatten().map(|gauge| &**gauge)
     }
 
     /// A peer called, so it is alive: workers that wait before they reconnect to it do so at once. Returns whether there are any.
@@ -99,10 +149,4 @@ impl RingSnapshot {
         let is_mine = |partition: &u32| layout.owners(*partition).any(|owner| Some(owner) == self.me);
         (0..layout.partitions()).filter(is_mine)
     }
-}
-
-/// The index of a node that has not left the ring.
-fn member_index(layout: &Layout, node: NodeId) -> Option<NodeIndex> {
-    let index = layout.index_of(node)?;
-    layout.member(index).filter(|member| member.state != MemberState::Gone).map(|_| index)
 }

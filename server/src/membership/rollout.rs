@@ -5,17 +5,18 @@
 //! making a bucket strong succeeds only if every member confirms it. Other properties promise nothing that an absent member could break.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use dynamo::operation::{ErrorCode, Failure};
+use dynamo::{
+    ident::NodeId,
+    operation::{ErrorCode, Failure},
+};
 use schema::convert::CommitResult;
 
-use super::{
-    Membership, RingCalls,
-    member_reports::{MemberReports, collect_reports},
-};
+use super::{Membership, RingCalls, member_reports::collect_reports_from};
 use crate::name_list::subject;
 
 /// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
@@ -27,6 +28,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// How often a member that does not answer is asked to confirm a strong bucket: one that is merely busy may miss a round.
 const SILENT_ROUNDS: u32 = 2;
+
+/// The latest epochs that were confirmed to this node.
+#[derive(Default)]
+pub(super) struct Confirmed {
+    by_all: u64,
+    by_responding: u64,
+}
 
 /// Waits for the members after a commit, if its layout changes buckets.
 pub(crate) async fn confirm_commit(
@@ -58,16 +66,37 @@ pub(crate) async fn confirm(
     strong: Option<&str>,
 ) -> Result<(), Failure> {
     let (until, mut rounds) = (Instant::now() + ROLLOUT_TIMEOUT, 0);
+    let known = node.ring_snapshot();
+    // A caller that has waited for long proceeds by itself, so that a queue can't outlast its timeout.
+    let mut shared = match known.is_large() {
+        true => tokio::time::timeout(ROLLOUT_TIMEOUT / 2, node.confirmed.lock()).await.ok(),
+        false => None,
+    };
+    let mut confirmed =
+        shared.as_deref_mut().map(|all| if strong.is_some() { &mut all.by_all } else { &mut all.by_responding });
+    if confirmed.as_deref().is_some_and(|confirmed| *confirmed >= epoch) {
+        return Ok(());
+    }
+    let mut done = BTreeSet::new();
     let why = loop {
         // The request carries this node's epoch, which makes its receivers fetch the layout.
-        let reports = match collect_reports(node, peers).await {
+        let reports = match collect_reports_from(node, peers, |member: NodeId| !done.contains(&member)).await {
             Ok(reports) => reports,
             Err(failure) => break format!("could not query the members ({})", failure.message),
         };
         rounds += 1;
-        let behind = members_behind(node, &reports, epoch);
+        let (current, behind): (Vec<_>, Vec<_>) =
+            reports.answers.iter().partition(|(_, answer)| answer.rebalance_report.epoch >= epoch);
+        done.extend(current.iter().map(|(id, _)| *id));
+        if strong.is_none() {
+            done.extend(reports.away.iter().map(|(_, id)| *id));
+        }
+        let behind: Vec<String> = behind.iter().map(|(id, _)| known.name_of(*id).to_owned()).collect();
         let silent = if strong.is_some() { reports.away_names() } else { Vec::new() };
         if behind.is_empty() && silent.is_empty() {
+            if let Some(confirmed) = confirmed.take() {
+                *confirmed = epoch;
+            }
             return Ok(());
         }
         if Instant::now() >= until || (behind.is_empty() && rounds >= SILENT_ROUNDS) {
@@ -85,11 +114,4 @@ pub(crate) async fn confirm(
          bucket set {bucket} --conflict-rule strong` succeeds, which requires every member to respond or be removed"
     );
     Err(Failure { retryable: false, maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) })
-}
-
-/// The names of the members that answered with an earlier epoch.
-fn members_behind(node: &Membership, reports: &MemberReports, epoch: u64) -> Vec<String> {
-    let known = node.ring_snapshot();
-    let behind = reports.answers.iter().filter(|(_, answer)| answer.rebalance_report.epoch < epoch);
-    behind.map(|(id, _)| known.name_of(*id).to_owned()).collect()
 }

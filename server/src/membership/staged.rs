@@ -7,6 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    departures::Departures,
     ident::NodeId,
     layout::Member,
     operation::{ErrorCode, Failure},
@@ -14,6 +15,7 @@ use dynamo::{
     staging::{Change, StagedChanges, StagingError},
 };
 use schema::convert::StageReply;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::Membership;
 use crate::clock::wall_ms;
@@ -85,6 +87,28 @@ impl Membership {
         })
     }
 
+    /// Merges a peer's staged changes and departures. Returns this node's report, and whether the merged ones match the peer's
+    /// `digest`. They grow with the ring, so the report leaves them out then, and also if the peer only compares. Blocks.
+    pub(crate) fn answer_stage(
+        &self,
+        changes: &[u8],
+        departures: &Departures,
+        digest: u64,
+    ) -> Result<(StageReply, bool), Failure> {
+        let only_compares = digest != 0 && changes.is_empty();
+        let theirs = match only_compares {
+            true => StagedChanges::default(),
+            false => StagedChanges::decode(changes).map_err(|error| staging_failure("the caller", &error))?,
+        };
+        self.join_departures(departures)?;
+        let mut reply = self.stage_reply(&self.join_staged(&theirs)?);
+        let is_same = staging_digest(&reply.changes, &reply.departures.encode()) == digest;
+        if is_same || only_compares {
+            (reply.changes, reply.departures) = (StagedChanges::default().encode().into(), Departures::default());
+        }
+        Ok((reply, is_same))
+    }
+
     /// The report of this node for a plan: its staged changes, its partitions and its disk space.
     pub(crate) fn stage_reply(&self, staged: &StagedChanges) -> StageReply {
         let store = self.store.status();
@@ -133,6 +157,11 @@ impl Membership {
         }
         Ok(here)
     }
+}
+
+/// A hash of encoded staged changes and departures; never 0.
+pub(crate) fn staging_digest(changes: &[u8], departures: &[u8]) -> u64 {
+    xxh3_64_with_seed(changes, xxh3_64(departures)).max(1)
 }
 
 /// The error when a node's staged changes can't be read.

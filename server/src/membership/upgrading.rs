@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dynamo::{
     layout::Member,
     operation::{ErrorCode, Failure},
+    ring::topology::fan_out,
     upgrade::{ClusterVersion, Feature, Obstacle},
 };
 use futures_util::{StreamExt, stream};
@@ -13,7 +14,7 @@ use schema::convert::SettingsRequest;
 use super::{
     Membership, RingCalls,
     committing::catch_up,
-    member_reports::{ASKED_TOGETHER_MAX, MemberReports, collect_reports},
+    member_reports::{MemberReports, collect_reports},
     unblocked,
 };
 use crate::{
@@ -101,10 +102,13 @@ pub(crate) async fn exchange_settings(
 
 /// Exchanges settings with all members. Returns the names of those that did not confirm.
 pub(crate) async fn spread_settings(node: &Arc<Membership>, peers: &impl RingCalls) -> Vec<String> {
-    let layout = node.layout();
-    let exchanges = stream::iter(node.counted_members(&layout))
-        .map(async |member| exchange_settings(node, peers, member, None).await.err().map(|_| member.name.clone()));
-    exchanges.buffered(ASKED_TOGETHER_MAX).filter_map(std::future::ready).collect().await
+    let known = node.ring_snapshot();
+    let layout = known.layout();
+    let exchanges = stream::iter(node.counted_members(layout)).map(async |member| {
+        let has_failed = known.is_skipped(member.id) || exchange_settings(node, peers, member, None).await.is_err();
+        has_failed.then(|| member.name.clone())
+    });
+    exchanges.buffered(fan_out(layout.members.len())).filter_map(std::future::ready).collect().await
 }
 
 /// Hears from the members of the newest layout that any of them has. A member that is merely busy may miss one round.
@@ -131,7 +135,11 @@ async fn exchange_with_all(
     let layout = node.layout();
     let exchanges =
         stream::iter(node.counted_members(&layout)).map(|member| exchange_settings(node, peers, member, prepare));
-    exchanges.buffer_unordered(ASKED_TOGETHER_MAX).filter_map(async |exchanged| exchanged.err()).collect().await
+    exchanges
+        .buffer_unordered(fan_out(layout.members.len()))
+        .filter_map(async |exchanged| exchanged.err())
+        .collect()
+        .await
 }
 
 fn too_old(state: &UpgradeState, what: &str, version: ClusterVersion) -> Failure {

@@ -1,5 +1,8 @@
 //! Keeps one worker's connection to another node: connects, introduces this node, monitors the connection, and reconnects. While there is
 //! no connection, operations for the node are not sent ([`super::links`]); a successful introduction closes the breaker.
+//!
+//! In a large ring, the connection to a peer that is not a partner is closed when idle, provided that gossip monitors the peer. It is
+//! reopened for the next operation, or when gossip reports the peer as down. So only a failed connection ever marks a peer as down.
 
 use std::{pin::pin, rc::Rc, time::Duration};
 
@@ -8,6 +11,7 @@ use dynamo::{
     layout::{Member, NodeIndex},
     operation::{ErrorCode, Failure},
     peer_health::DisconnectReason,
+    ring::topology,
     upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -37,8 +41,12 @@ const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// part of the time for an introduction.
 const HEAD_START: Duration = Duration::from_millis(200);
 
-/// How often an idle connection is checked with a ping, so that a hanging node is noticed before a client needs it.
-const PING_EVERY: Duration = Duration::from_secs(5);
+/// A node greets every member once, which checks their versions and data directories. Those that are not partners are spread over this
+/// time for each node, so that thousands of handshakes do not time each other out.
+const GREETING_SPACING: Duration = Duration::from_millis(5);
+
+/// Pings that confirm the distance of a new connection: one of a few usually escapes queueing.
+const EARLY_PINGS: u32 = 4;
 
 /// How long the connection to a silent peer is kept: several retransmissions of a lossy network. After that the network path may be broken,
 /// and a new connection can take another one.
@@ -56,6 +64,8 @@ pub(crate) struct PeerConnection {
     pub(super) software: String,
     /// Whether it runs release 0.2.0 or later.
     pub(super) reports_versions: bool,
+    /// How long the peer took to answer the introduction.
+    round_trip: Duration,
 }
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
@@ -78,12 +88,14 @@ pub(crate) enum ConnectError {
     PeerRejected(Failure),
 }
 
-/// Keeps a connection to a node, for ever.
+/// Keeps a worker's link to a node connected as needed. Returns when another worker has taken it over.
 pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
     let gauge = driver.gauge(to);
     let name = driver.ring_snapshot().layout().member(to).map_or("?", |member| &member.name).to_owned();
     let id = driver.ring_snapshot().layout().member(to).map(|member| member.id);
     let has_departed = || id.is_some_and(|id| driver.connector().membership.departure_of(id).is_some());
+    let nodes = || driver.ring_snapshot().nodes();
+    let _ = timeout(random_part(GREETING_SPACING * nodes() as u32), until_needed(&*driver, to)).await;
     let mut logged = None;
     loop {
         let reason = match timeout(INTRODUCTION_TIMEOUT, open(driver.connector(), to, Role::Peer))
@@ -91,12 +103,24 @@ pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
             .unwrap_or(Err(ConnectError::TimedOut))
         {
             Ok(connection) => {
-                tracing::info!(peer = name, "connected");
+                if !gauge.health().is_reached() {
+                    tracing::info!(peer = name, "connected");
+                }
                 logged = None;
                 gauge.set(PeerHealth::Up);
-                let capabilities = connection.capabilities.clone();
-                driver.change_links(|now, links| links.up(now, to, capabilities));
-                let (reason, why) = watch(&driver, to, &connection).await;
+                let connection = Rc::new(connection);
+                driver.change_links(|_, links| links.measure_distance(to, connection.round_trip));
+                driver.change_links(|now, links| links.up(now, to, &connection));
+                let Some((reason, why)) = watch(&driver, to, &connection).await else {
+                    drop(connection);
+                    if driver.links(|links| links.is_relayed(to)) {
+                        return;
+                    }
+                    until_needed(&*driver, to).await;
+                    continue;
+                };
+                // A request about the ring may still hold it.
+                connection.connection.0.close();
                 tracing::warn!(peer = name, why, "disconnected");
                 reason
             }
@@ -125,11 +149,33 @@ pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
             links.down(to);
             wait = links.wait(to, reason, jitter());
         });
+        if driver.links(|links| links.is_relayed(to)) {
+            return;
+        }
+        if !driver.ring_snapshot().is_partner(to) && !gauge.is_alive_in_gossip() {
+            // Every node dials it, and gossip or its own greeting ends the pause.
+            wait += topology::ping_interval(nodes());
+        }
         tokio::select! {
             () = sleep(wait) => {}
             () = gauge.wait_for_call() => {}
         }
     }
+}
+
+/// Waits until an operation is queued for a peer, it becomes a partner, or gossip reports it as down.
+async fn until_needed(driver: &impl LinkOwner, to: NodeIndex) {
+    let gauge = driver.gauge(to);
+    while let Some(demand) = driver.links(|links| links.awaited_demand(to)) {
+        tokio::select! {
+            () = demand.notified() => {}
+            () = gauge.wait_for_ping_request() => return,
+        }
+    }
+}
+
+fn random_part(of: Duration) -> Duration {
+    of.mul_f64(jitter() as f64 / u64::MAX as f64)
 }
 
 /// Connects to a node and introduces this one, for clients' requests or for maintenance.
@@ -181,7 +227,9 @@ async fn open_at(
     let mut request = client.hello_request();
     introduction(connector, role, &member.name).encode(request.get().init_request());
     let lost = |error: capnp::Error| ConnectError::Refused(error.to_string());
+    let sent = Instant::now();
     let response = request.send().promise.await.map_err(lost)?;
+    let round_trip = sent.elapsed();
     let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
     let hello = HelloReply::decode(reply).map_err(ConnectError::RejectedByPeer)?;
     if hello.cluster != known.layout().cluster || hello.node != member.id {
@@ -203,6 +251,7 @@ async fn open_at(
     let process = ProcessId(hello.process);
     let claim = DirectoryState { directory: hello.directory, process, positions: &hello.positions };
     membership.meet(hello.node, &claim).map_err(ConnectError::PeerRejected)?;
+    membership.remember(hello.node).await.map_err(ConnectError::PeerRejected)?;
     if let Some(versions) = hello.versions {
         let noted = membership.note_program(hello.node, &hello.server, versions, hello.header.epoch);
         noted.map_err(ConnectError::PeerRejected)?;
@@ -211,7 +260,15 @@ async fn open_at(
     let capabilities =
         Capabilities { process, kv: reply.get_kv().map_err(lost)?, peer: reply.get_peer().map_err(lost)? };
     let (software, reports_versions) = (hello.server, hello.versions.is_some());
-    Ok(PeerConnection { connection, node: client, capabilities, admin: reply.get_admin(), software, reports_versions })
+    Ok(PeerConnection {
+        connection,
+        node: client,
+        capabilities,
+        admin: reply.get_admin(),
+        software,
+        reports_versions,
+        round_trip,
+    })
 }
 
 /// The introduction of this node to the member that it expects at the address.
@@ -270,25 +327,46 @@ pub(crate) fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId
 }
 
 /// Monitors a connection until it has ended or no longer answers. Pings the peer on request and when the connection is idle, and starts the
-/// trial of a slow peer after its pause.
-async fn watch(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConnection) -> (DisconnectReason, String) {
+/// trial of a slow peer after its pause. Returns `None` if the connection is no longer needed.
+async fn watch(
+    driver: &Rc<impl LinkOwner>,
+    to: NodeIndex,
+    connection: &PeerConnection,
+) -> Option<(DisconnectReason, String)> {
     let (probe, gauge) = (driver.links(|links| links.probe(to)), driver.gauge(to));
-    let mut next_ping = Instant::now() + PING_EVERY;
+    let interval = || topology::ping_interval(driver.ring_snapshot().nodes());
+    let mut next_idle_check = Instant::now() + interval();
+    // A peer that seems distant may only have been busy starting, so the first pings don't wait.
+    let mut early_pings = 0..EARLY_PINGS;
+    let mut ping_due = || {
+        let is_early = early_pings.next().is_some() && driver.links(|links| links.distance_ms(to)) > 0;
+        Instant::now() + if is_early { Duration::ZERO } else { interval() }
+    };
+    let mut next_ping = ping_due();
     loop {
         let mut rest = None;
         driver.change_peer(to, |now, links| rest = links.rest(now, to));
         tokio::select! {
-            reason = connection.connection.0.closed() => return (DisconnectReason::Refused, reason.to_string()),
-            () = sleep(rest.unwrap_or(PING_EVERY)), if rest.is_some() => continue,
+            reason = connection.connection.0.closed() => return Some((DisconnectReason::Refused, reason.to_string())),
+            () = sleep(rest.unwrap_or_default()), if rest.is_some() => continue,
             // A call that becomes overdue may open the breaker; then this loop has to know until when.
             () = probe.notified() => {}
             () = gauge.wait_for_ping_request() => {}
             () = sleep_until(next_ping) => {}
         }
-        if !ping(driver, to, connection).await {
-            return (DisconnectReason::Silent, "the peer did not respond to calls or pings".to_owned());
+        if Instant::now() >= next_idle_check {
+            next_idle_check = Instant::now() + interval();
+            let mut is_released = false;
+            driver
+                .change_peer(to, |now, links| is_released = links.release_if_idle(now, to, gauge.is_alive_in_gossip()));
+            if is_released {
+                return None;
+            }
         }
-        next_ping = Instant::now() + PING_EVERY;
+        if !ping(driver, to, connection).await {
+            return Some((DisconnectReason::Silent, "the peer did not respond to calls or pings".to_owned()));
+        }
+        next_ping = ping_due();
     }
 }
 

@@ -4,14 +4,14 @@
 use std::{cell::Ref, rc::Rc, sync::Arc};
 
 use dynamo::{
-    coordinator::{CallId, ForwardFailed, PeerCallResult},
+    coordinator::{ForwardFailed, PeerCallResult},
     ident::NodeId,
     layout::NodeIndex,
     operation::Reply,
     tick::Tick,
 };
 
-use super::{Connector, links::Links};
+use super::{Caller, Connector, links::Links};
 use crate::{
     counters::Counters,
     membership::{PeerGauge, RingSnapshot},
@@ -38,10 +38,10 @@ pub(crate) trait LinkOwner: Sized + 'static {
     fn change_links(self: &Rc<Self>, change: impl FnOnce(Tick, &mut Links));
 
     /// Passes the results of calls to a peer to the coordinator.
-    fn peer_answered(self: &Rc<Self>, node: NodeIndex, answers: impl Iterator<Item = (CallId, PeerCallResult)>);
+    fn peer_answered(self: &Rc<Self>, node: NodeIndex, answers: impl Iterator<Item = (Caller, PeerCallResult)>);
 
     /// Passes the results of forwarded operations to the coordinator.
-    fn forwarded(self: &Rc<Self>, answers: impl Iterator<Item = (CallId, Result<Reply, ForwardFailed>)>);
+    fn forwarded(self: &Rc<Self>, answers: impl Iterator<Item = (Caller, Result<Reply, ForwardFailed>)>);
 
     /// Receives how long a write waits for another node's disk.
     fn note_disk_wait(&self, node: NodeIndex, wait_ms: u32);

@@ -1,9 +1,16 @@
 //! One worker's links to the other nodes: queues and a circuit breaker for each. An operation that never left its queue was certainly not
 //! sent, and is reported so.
 //!
-//! [`super::connecting`] makes and keeps the connections, [`super::calls`] sends the calls.
+//! [`super::connecting`] makes and keeps the connections, [`super::calls`] sends the calls. In a large ring a worker has links to its
+//! share of the peers only, and reaches the others through the [`super::relay`].
 
-use std::{rc::Rc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    mem,
+    rc::{Rc, Weak},
+    sync::Arc,
+    time::Duration,
+};
 
 use dynamo::{
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
@@ -22,16 +29,15 @@ use schema::{
 use tokio::sync::Notify;
 
 use super::{
+    Connector,
+    connecting::PeerConnection,
     outbox::{Outbox, OutgoingBatch, Urgency, Waiting},
-    timeouts::RttEstimator,
+    relay::{Caller, Mail, Notice, Relay, Request},
+    timeouts::{DistanceEstimator, RttEstimator},
 };
 use crate::membership::{ProcessId, RingSnapshot};
 
-/// An operation for another node's replica. The call is answered, except that of a read repair, which has none.
-pub(crate) type Ask = (Option<CallId>, ReplicaRequest);
-
-/// An operation for another node's coordinator.
-pub(crate) type Forward = (CallId, Operation);
+pub(super) use super::relay::{Ask, Forward};
 
 /// A node's capabilities on this worker's connection to it.
 #[derive(Clone)]
@@ -43,13 +49,20 @@ pub(crate) struct Capabilities {
     pub(crate) peer: peer::Client,
 }
 
-/// The links of one worker to all nodes, by node index. The link of an unused index is closed.
+/// The links of one worker, by node index. The link of an unused index is closed.
 pub(crate) struct Links {
     /// What the memory limit leaves for each queue.
     outbox_bytes: usize,
-    links: Vec<Link>,
+    /// `None` for a peer that this worker has only ever reached through another one.
+    links: Vec<Option<Box<Link>>>,
+    known: Arc<RingSnapshot>,
+    relay: Relay,
+    /// The peers that their link workers have reported as unreachable.
+    reported_down: BTreeSet<NodeIndex>,
     /// Peers that became reachable or unreachable, to be reported to the coordinator.
-    changes: Vec<(NodeIndex, bool)>,
+    changes: VecDeque<(NodeIndex, bool)>,
+    /// Distances that changed, to be reported to the coordinator.
+    distances: Vec<(NodeIndex, u32)>,
     /// Operations that could not be sent, to be reported to the coordinator.
     unsent: Vec<Input>,
     dropped_repairs: u64,
@@ -68,10 +81,18 @@ struct Link {
     single_writes: Outbox<Ask>,
     forwards: Outbox<Forward>,
     state: PeerLinkState,
+    connection: Weak<PeerConnection>,
+    calls_in_flight: usize,
+    /// Whether an operation was queued since the last check for idleness.
+    is_used: bool,
+    /// Notified when a closed connection may be needed.
+    demand: Rc<Notify>,
     breaker: Breaker,
     /// Of calls and of pings. They are kept when the connection ends: they are the best guess for the next one.
     round_trips: RttEstimator,
     pings: RttEstimator,
+    distance: DistanceEstimator,
+    distance_ms: Option<u32>,
     /// What was last reported to the coordinator.
     is_reachable: bool,
     /// Notified when the peer should be pinged.
@@ -82,7 +103,7 @@ struct Link {
 
 /// The state of the connection to a node.
 enum PeerLinkState {
-    /// The first attempt to connect is running: operations wait for it.
+    /// Not connected yet, or closed as idle. The peer counts as reachable: operations wait for an attempt to connect.
     Opening,
     Up(Capabilities),
     /// Not connected: operations are not sent.
@@ -129,26 +150,67 @@ pub(super) enum CallProgress {
 }
 
 impl Links {
-    pub(crate) fn new(outbox_bytes: usize) -> Self {
-        let (links, changes, unsent, ready) = Default::default();
-        Self { outbox_bytes, links, changes, unsent, dropped_repairs: 0, expired: 0, ready }
+    /// The links of a worker. It has none until [`Self::follow`].
+    pub(crate) fn new(connector: &Connector, worker: usize, known: &Arc<RingSnapshot>) -> Self {
+        let outbox_bytes = connector.config.memory.queue_bytes();
+        let (known, relay) = (Arc::clone(known), Relay::new(worker, Arc::clone(&connector.mailboxes), outbox_bytes));
+        let (links, reported_down, changes, unsent, ready) = Default::default();
+        Self {
+            outbox_bytes,
+            links,
+            known,
+            relay,
+            reported_down,
+            changes,
+            unsent,
+            distances: Vec::new(),
+            dropped_repairs: 0,
+            expired: 0,
+            ready,
+        }
     }
 
-    /// Follows a change of the ring: opens links to new members, and closes those to removed ones.
-    pub(crate) fn follow(&mut self, known: &RingSnapshot) {
-        for (at, member) in (0..).map(NodeIndex).zip(&known.layout().members) {
+    /// Follows a change of the ring: adds links to new members, and closes those to removed ones. When the ring becomes large, the
+    /// links that other workers take over finish their calls first.
+    pub(crate) fn follow(&mut self, known: &Arc<RingSnapshot>) {
+        self.known = Arc::clone(known);
+        let members = &known.layout().members;
+        self.links.resize_with(members.len().max(self.links.len()), || None);
+        for (at, member) in (0..).map(NodeIndex).zip(members) {
             let node = (member.state != MemberState::Gone).then_some(member.id);
-            match self.links.get(usize::from(at.0)) {
-                None => self.links.push(Link::new(node, self.outbox_bytes)),
+            let is_relayed = self.is_relayed(at);
+            match self.get(at) {
+                None if is_relayed => continue,
+                None => self.links[usize::from(at.0)] = Some(Box::new(Link::new(node, self.outbox_bytes))),
                 Some(link) if link.node != node => {
                     self.down(at);
                     let is_reachable = self.link(at).is_reachable;
-                    *self.link(at) = Link { is_reachable, ..Link::new(node, self.outbox_bytes) };
+                    *self.link(at) =
+                        Link { is_reachable, ..Link::new(node.filter(|_| !is_relayed), self.outbox_bytes) };
                     self.settle(at);
                 }
-                Some(_) => {}
+                // The peer may have become a partner.
+                Some(link) => link.demand.notify_one(),
+            }
+            if is_relayed {
+                self.changes.push_back((at, !self.reported_down.contains(&at)));
             }
         }
+    }
+
+    /// Whether this worker has a link to a member, and so needs a task to connect it.
+    pub(crate) fn has(&self, node: NodeIndex) -> bool {
+        self.get(node).is_some_and(|link| link.node.is_some())
+    }
+
+    /// Whether new operations for a peer go through another worker.
+    pub(super) fn is_relayed(&self, node: NodeIndex) -> bool {
+        self.known.shares_links && self.known.link_worker(node) != self.relay.worker
+    }
+
+    /// The connection to a peer, if it is open and the peer responds.
+    pub(crate) fn connection(&self, node: NodeId) -> Option<Rc<PeerConnection>> {
+        self.get(self.known.index_of(node)?).filter(|link| link.takes())?.connection.upgrade()
     }
 
     /// Queues an operation for a replica.
@@ -161,16 +223,12 @@ impl Links {
         urgency: Urgency,
     ) {
         let bytes = peer_operation_bytes(&operation);
-        let kind = CallKind::of(&operation.action, urgency);
-        let waiting = Waiting { item: (call, operation), bytes, deadline, trace };
-        match self.links.get_mut(usize::from(to.0)) {
-            Some(link) if link.takes() => {
-                if let Err(item) = link.asks(kind).push(waiting, urgency) {
-                    self.ask_unsent(item);
-                }
-                self.ready.push(to);
-            }
-            Some(_) | None => self.ask_unsent(waiting.item),
+        let caller = call.map(|call| Caller { worker: self.relay.worker, call });
+        let waiting = Waiting { item: (caller, operation), bytes, deadline, trace };
+        if self.is_relayed(to) {
+            self.relay.request(self.known.link_worker(to), Request::Ask(to, waiting, urgency), bytes);
+        } else {
+            self.queue_ask(to, waiting, urgency);
         }
     }
 
@@ -183,23 +241,68 @@ impl Links {
         (deadline, trace): (Tick, Option<TraceContext>),
     ) {
         let bytes = operation_bytes(&operation);
-        let waiting = Waiting { item: (call, operation), bytes, deadline, trace };
-        match self.links.get_mut(usize::from(to.0)) {
-            Some(link) if link.takes() => {
-                if let Err(item) = link.forwards.push(waiting, Urgency::Awaited) {
-                    self.forward_unsent(&item);
-                }
-                self.ready.push(to);
-            }
-            Some(_) | None => self.forward_unsent(&waiting.item),
+        let waiting = Waiting { item: (Caller { worker: self.relay.worker, call }, operation), bytes, deadline, trace };
+        if self.is_relayed(to) {
+            self.relay.request(self.known.link_worker(to), Request::Forward(to, Box::new(waiting)), bytes);
+        } else {
+            self.queue_forward(to, waiting);
         }
     }
 
-    /// Takes the calls that can be sent.
+    /// Queues the operations of other workers, and returns the notices that concern this worker's coordinator.
+    pub(crate) fn receive(&mut self, Mail { requests, mut notices, .. }: Mail) -> Vec<Notice> {
+        for request in requests {
+            match request {
+                Request::Ask(to, waiting, urgency) => self.queue_ask(to, waiting, urgency),
+                Request::Forward(to, waiting) => self.queue_forward(to, *waiting),
+            }
+        }
+        notices.retain(|notice| {
+            let Notice::Reachable(node, is_reachable) = *notice else { return true };
+            match is_reachable {
+                true => self.reported_down.remove(&node),
+                false => self.reported_down.insert(node),
+            };
+            self.is_relayed(node)
+        });
+        notices
+    }
+
+    /// Returns a result to the worker that relayed its operation.
+    pub(crate) fn notify(&mut self, worker: usize, notice: Notice) {
+        self.relay.notify(worker, notice);
+    }
+
+    fn queue_ask(&mut self, to: NodeIndex, waiting: Waiting<Ask>, urgency: Urgency) {
+        let Some(link) = self.use_link(to) else { return self.ask_unsent(waiting.item) };
+        if let Err(item) = link.asks(CallKind::of(&waiting.item.1.action, urgency)).push(waiting, urgency) {
+            self.ask_unsent(item);
+        }
+    }
+
+    fn queue_forward(&mut self, to: NodeIndex, waiting: Waiting<Forward>) {
+        let Some(link) = self.use_link(to) else { return self.forward_unsent(&waiting.item) };
+        if let Err(item) = link.forwards.push(waiting, Urgency::Awaited) {
+            self.forward_unsent(&item);
+        }
+    }
+
+    /// The link for an operation, unless the peer is unreachable. Has its connection opened if necessary.
+    fn use_link(&mut self, to: NodeIndex) -> Option<&mut Link> {
+        let link = self.links.get_mut(usize::from(to.0))?.as_deref_mut().filter(|link| link.takes())?;
+        if !mem::replace(&mut link.is_used, true) {
+            link.demand.notify_one();
+        }
+        self.ready.push(to);
+        Some(link)
+    }
+
+    /// Takes the calls that can be sent, and delivers what is relayed.
     pub(crate) fn depart(&mut self, now: Tick, departures: &mut Vec<OutgoingCall>) {
         let (mut late_asks, mut late_forwards) = (Vec::new(), Vec::new());
+        self.ready.dedup();
         for to in self.ready.drain(..) {
-            let link = &mut self.links[usize::from(to.0)];
+            let Some(link) = self.links[usize::from(to.0)].as_deref_mut() else { continue };
             let PeerLinkState::Up(Capabilities { process, kv, peer }) = &link.state else { continue };
             let asks = [
                 (CallKind::Read, &mut link.reads),
@@ -208,21 +311,29 @@ impl Links {
             ];
             for (kind, outbox) in asks {
                 while let Some(departure) = outbox.next_call(now, &mut late_asks) {
+                    link.calls_in_flight += 1;
                     departures.push(OutgoingCall::Asks(kind, to, *process, peer.clone(), departure));
                 }
             }
             while let Some(departure) = link.forwards.next_call(now, &mut late_forwards) {
+                link.calls_in_flight += 1;
                 departures.push(OutgoingCall::Forwards(to, kv.clone(), departure));
             }
         }
         self.expired += (late_asks.len() + late_forwards.len()) as u64;
         late_asks.into_iter().for_each(|item| self.ask_unsent(item));
         late_forwards.iter().for_each(|item| self.forward_unsent(item));
+        for refused in self.relay.flush() {
+            match refused {
+                Request::Ask(_, waiting, _) => self.ask_unsent(waiting.item),
+                Request::Forward(_, waiting) => self.forward_unsent(&waiting.item),
+            }
+        }
     }
 
     /// Flags the writes that are queued now, for [`Links::has_flagged`].
     pub(crate) fn flag_queued(&mut self) {
-        for link in &mut self.links {
+        for link in self.links.iter_mut().flatten() {
             link.writes.flag_queued();
             link.single_writes.flag_queued();
         }
@@ -230,15 +341,35 @@ impl Links {
 
     /// Whether a flagged write is still queued.
     pub(crate) fn has_flagged(&self) -> bool {
-        self.links.iter().any(|link| link.writes.has_flagged() || link.single_writes.has_flagged())
+        self.links.iter().flatten().any(|link| link.writes.has_flagged() || link.single_writes.has_flagged())
     }
 
     /// A connection to a node was opened.
-    pub(super) fn up(&mut self, now: Tick, node: NodeIndex, capabilities: Capabilities) {
+    pub(super) fn up(&mut self, now: Tick, node: NodeIndex, connection: &Rc<PeerConnection>) {
         let link = self.link(node);
         link.breaker.connected(now);
-        link.state = PeerLinkState::Up(capabilities);
+        link.state = PeerLinkState::Up(connection.capabilities.clone());
+        link.connection = Rc::downgrade(connection);
         self.settle(node);
+    }
+
+    /// Gives up a connection that is not needed and was not used since the last check; the caller closes it. `is_monitored`: gossip
+    /// would report the peer's failure.
+    pub(super) fn release_if_idle(&mut self, now: Tick, node: NodeIndex, is_monitored: bool) -> bool {
+        let is_optional = self.is_relayed(node) || is_monitored && !self.known.is_partner(node);
+        let link = self.link(node);
+        // Operations wait in the queues of an open connection only behind calls in flight.
+        let is_idle = !mem::take(&mut link.is_used) && link.calls_in_flight == 0 && !link.breaker.is_suspect(now);
+        if is_optional && is_idle {
+            link.state = PeerLinkState::Opening;
+        }
+        is_optional && is_idle
+    }
+
+    /// `None` if a connection to the peer is needed now; otherwise what is notified when that may have changed.
+    pub(super) fn awaited_demand(&self, node: NodeIndex) -> Option<Rc<Notify>> {
+        let link = self.own(node);
+        (!link.is_used && !self.known.is_partner(node)).then(|| Rc::clone(&link.demand))
     }
 
     /// The connection to a node has ended, or could not be made. Queued operations are reported as not sent.
@@ -273,6 +404,7 @@ impl Links {
     /// A call has ended, with or without an answer.
     pub(super) fn ended(&mut self, node: NodeIndex, kind: CallKind) {
         let link = self.link(node);
+        link.calls_in_flight = link.calls_in_flight.saturating_sub(1);
         match kind {
             CallKind::Forward => link.forwards.arrived(),
             CallKind::Read | CallKind::Write | CallKind::SingleWrite => link.asks(kind).arrived(),
@@ -280,11 +412,42 @@ impl Links {
         self.ready.push(node);
     }
 
+    /// Records a round trip that needed no disk.
+    pub(super) fn measure_distance(&mut self, node: NodeIndex, round_trip: Duration) {
+        let distance_ms = self.link(node).distance.observe(round_trip);
+        self.set_distance(node, distance_ms);
+    }
+
+    pub(super) fn set_distance(&mut self, node: NodeIndex, distance_ms: u32) {
+        let link = self.link(node);
+        if link.distance_ms.replace(distance_ms) != Some(distance_ms) {
+            link.forwards.is_distant = distance_ms > 0;
+            for outbox in [&mut link.reads, &mut link.writes, &mut link.single_writes] {
+                outbox.is_distant = distance_ms > 0;
+            }
+            self.distances.push((node, distance_ms));
+            if self.known.shares_links && !self.is_relayed(node) {
+                self.relay.announce(|| Notice::Distance(node, distance_ms));
+            }
+        }
+    }
+
+    /// The network's round-trip time to a node; 0 if it is close.
+    pub(super) fn distance_ms(&self, node: NodeIndex) -> u32 {
+        self.own(node).distance_ms.unwrap_or(0)
+    }
+
+    /// The distances that changed since the last call.
+    pub(crate) fn new_distances(&mut self) -> std::vec::Drain<'_, (NodeIndex, u32)> {
+        self.distances.drain(..)
+    }
+
     /// A ping was answered.
     pub(super) fn ponged(&mut self, now: Tick, node: NodeIndex, round_trip: Duration) {
         let link = self.link(node);
         link.breaker.message_received(now);
         link.pings.observe(round_trip);
+        self.measure_distance(node, round_trip);
         self.settle(node);
     }
 
@@ -318,22 +481,22 @@ impl Links {
 
     /// The circuit breaker for a node.
     pub(super) fn breaker(&self, node: NodeIndex) -> &Breaker {
-        &self.links[usize::from(node.0)].breaker
+        &self.own(node).breaker
     }
 
     /// The time after which a call to a node counts as overdue.
     pub(super) fn call_timeout(&self, node: NodeIndex) -> Duration {
-        self.links[usize::from(node.0)].round_trips.for_call()
+        self.own(node).round_trips.for_call()
     }
 
     /// The timeout of a ping to a node; also the time after which an unanswered call causes a ping.
     pub(super) fn ping_timeout(&self, node: NodeIndex) -> Duration {
-        self.links[usize::from(node.0)].pings.for_ping()
+        self.own(node).pings.for_ping(self.distance_ms(node))
     }
 
     /// A call that was sent at `began` has no answer yet. If nothing else has arrived since either, the peer is pinged.
     pub(super) fn request_ping(&self, node: NodeIndex, began: Tick) {
-        let link = &self.links[usize::from(node.0)];
+        let link = self.own(node);
         if link.breaker.is_quiet_since(began) {
             link.probe.notify_one();
         }
@@ -341,17 +504,17 @@ impl Links {
 
     /// Notified when a node should be pinged.
     pub(crate) fn probe(&self, node: NodeIndex) -> Rc<Notify> {
-        Rc::clone(&self.links[usize::from(node.0)].probe)
+        self.get(node).map(|link| Rc::clone(&link.probe)).unwrap_or_default()
     }
 
     /// Notified when a node answers neither calls nor pings.
     pub(super) fn silence(&self, node: NodeIndex) -> Rc<Notify> {
-        Rc::clone(&self.links[usize::from(node.0)].silence)
+        Rc::clone(&self.own(node).silence)
     }
 
     /// The next peer that became reachable (`true`) or unreachable since the last call.
     pub(crate) fn next_change(&mut self) -> Option<(NodeIndex, bool)> {
-        self.changes.pop()
+        self.changes.pop_front()
     }
 
     /// The operations that were not sent, since the last call.
@@ -361,16 +524,24 @@ impl Links {
 
     /// The number of read repairs that were not sent, since the last call.
     pub(crate) fn take_dropped_repairs(&mut self) -> u64 {
-        std::mem::take(&mut self.dropped_repairs)
+        mem::take(&mut self.dropped_repairs)
     }
 
     /// The number of operations that were not sent because their deadline had passed, since the last call.
     pub(crate) fn take_expired(&mut self) -> u64 {
-        std::mem::take(&mut self.expired)
+        mem::take(&mut self.expired)
     }
 
     fn link(&mut self, node: NodeIndex) -> &mut Link {
-        &mut self.links[usize::from(node.0)]
+        self.links[usize::from(node.0)].as_deref_mut().expect("calls and connections belong to a link")
+    }
+
+    fn own(&self, node: NodeIndex) -> &Link {
+        self.get(node).expect("calls and connections belong to a link")
+    }
+
+    fn get(&self, node: NodeIndex) -> Option<&Link> {
+        self.links.get(usize::from(node.0))?.as_deref()
     }
 
     /// Updates a link after a change: if the peer is unreachable, its queued operations are reported as not sent; if its reachability
@@ -390,19 +561,34 @@ impl Links {
         let link = self.link(node);
         if link.is_reachable != is_reachable {
             link.is_reachable = is_reachable;
-            self.changes.push((node, is_reachable));
+            if !self.is_relayed(node) {
+                self.changes.push_back((node, is_reachable));
+            }
+            // Also in a small ring: the other workers rely on it as soon as the ring is large.
+            if self.known.link_worker(node) == self.relay.worker {
+                self.relay.announce(|| Notice::Reachable(node, is_reachable));
+            }
         }
     }
 
-    fn ask_unsent(&mut self, (call, _): Ask) {
-        match call {
-            Some(call) => self.unsent.push(Input::Peer { call, result: PeerCallResult::NotSent }),
+    fn ask_unsent(&mut self, (caller, _): Ask) {
+        match caller {
+            Some(Caller { worker, call }) => {
+                self.report_unsent(worker, Input::Peer { call, result: PeerCallResult::NotSent })
+            }
             None => self.dropped_repairs += 1,
         }
     }
 
-    fn forward_unsent(&mut self, (call, _): &Forward) {
-        self.unsent.push(Input::Forwarded { call: *call, result: Err(ForwardFailed { sent: false }) });
+    fn forward_unsent(&mut self, &(Caller { worker, call }, _): &Forward) {
+        self.report_unsent(worker, Input::Forwarded { call, result: Err(ForwardFailed { sent: false }) });
+    }
+
+    fn report_unsent(&mut self, worker: usize, input: Input) {
+        match worker == self.relay.worker {
+            true => self.unsent.push(input),
+            false => self.relay.notify(worker, Notice::Unsent(Box::new(input))),
+        }
     }
 }
 
@@ -431,9 +617,15 @@ impl Link {
             single_writes: Outbox::new(outbox_bytes),
             forwards: Outbox::new(outbox_bytes),
             state: if node.is_some() { PeerLinkState::Opening } else { PeerLinkState::Down },
+            connection: Weak::new(),
+            calls_in_flight: 0,
+            is_used: false,
+            demand: Rc::default(),
             breaker: Breaker::new(&Settings::NODE),
             round_trips: RttEstimator::default(),
             pings: RttEstimator::default(),
+            distance: DistanceEstimator::default(),
+            distance_ms: None,
             is_reachable: true,
             probe: Rc::new(Notify::new()),
             silence: Rc::new(Notify::new()),

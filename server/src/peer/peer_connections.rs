@@ -1,7 +1,10 @@
 //! The tasks that keep connections to the other nodes: one for each member, started when it joins and ended when it leaves. Each worker has
 //! such tasks, and so has the maintenance thread.
 
-use std::{collections::BTreeMap, future::Future};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    future::Future,
+};
 
 use dynamo::{ident::NodeId, layout::NodeIndex};
 use tokio::task::{AbortHandle, JoinSet};
@@ -17,8 +20,8 @@ pub(crate) struct PeerConnections {
 
 impl PeerConnections {
     /// Ends the tasks of nodes that have left, and starts those of nodes that have joined. If an index now belongs to another node, both
-    /// happen.
-    pub(crate) fn follow<F>(&mut self, known: &RingSnapshot, keep: impl Fn(NodeIndex) -> F)
+    /// happen. `keep` returns `None` for a node that this thread does not connect to.
+    pub(crate) fn follow<F>(&mut self, known: &RingSnapshot, keep: impl Fn(NodeIndex) -> Option<F>)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -32,7 +35,11 @@ impl PeerConnections {
             is_wanted
         });
         for (index, node) in wanted {
-            self.kept.entry(index).or_insert_with(|| (node, self.tasks.spawn_local(keep(index))));
+            if let Entry::Vacant(entry) = self.kept.entry(index)
+                && let Some(task) = keep(index)
+            {
+                entry.insert((node, self.tasks.spawn_local(task)));
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duratio
 
 use dynamo::{
     acceptor::AcceptorReply,
+    departures::Departures,
     ident::NodeId,
     layout::Member,
     operation::{ErrorCode, Failure},
@@ -23,7 +24,10 @@ use super::{
     Connector,
     connecting::{ConnectError, PeerConnection, open_to},
 };
-use crate::{autopilot_report::NodeReport, membership::RingCalls};
+use crate::{
+    autopilot_report::NodeReport,
+    membership::{RingCalls, staging_digest},
+};
 
 /// The time for connecting and introducing this node, as for any connection between nodes.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,22 +38,35 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node may take to accept a connection before it counts as unreachable.
 const KNOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Staged changes and departures that are longer than this together are sent only to nodes that have different ones. Shorter ones are
+/// not worth a second round trip.
+const UNASKED_BYTES_MAX: usize = 4 << 10;
+
+type FindConnection = dyn Fn(NodeId) -> Option<Rc<PeerConnection>>;
+
 /// One thread's connections for requests about the ring.
 pub(crate) struct RingClient {
     connector: Arc<Connector>,
     connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
+    find_open: Box<FindConnection>,
 }
 
 impl RingClient {
     /// Starts without connections.
     pub(crate) fn new(connector: Arc<Connector>) -> Self {
-        Self { connector, connections: RefCell::default() }
+        Self { connector, connections: RefCell::default(), find_open: Box::new(|_| None) }
+    }
+
+    /// Prefers the connections that the thread has open anyway, which saves two or three round trips. Without a new handshake, the
+    /// requests do not refresh what this node knows of a peer's versions.
+    pub(crate) fn reusing(self, find_open: impl Fn(NodeId) -> Option<Rc<PeerConnection>> + 'static) -> Self {
+        Self { find_open: Box::new(find_open), ..self }
     }
 
     /// The connection to a node; a new one if the last has ended.
     async fn connection(&self, to: &Member) -> Result<Rc<PeerConnection>, Failure> {
         let known = self.connections.borrow().get(&to.id).map(Rc::clone);
-        if let Some(connection) = known {
+        if let Some(connection) = known.or_else(|| (self.find_open)(to.id)) {
             return Ok(connection);
         }
         let opened = timeout(INTRODUCTION_TIMEOUT, open_to(&self.connector, to, Role::PeerBulk)).await;
@@ -128,11 +145,27 @@ impl RingCalls for RingClient {
 
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure> {
         let connection = self.connection(to).await?;
-        let mut request = connection.capabilities.peer.stage_request();
-        encode_stage(&self.header(), changes, departures, request.get().init_request());
-        let reply = self.reply(to, request.send().promise).await?;
-        let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-        let reply = StageReply::decode(reply)?;
+        let digest = staging_digest(changes, departures);
+        let exchange = async |changes: &[u8], departures: &[u8]| {
+            let mut request = connection.capabilities.peer.stage_request();
+            let mut question = request.get().init_request();
+            question.set_digest(digest);
+            encode_stage(&self.header(), changes, departures, question);
+            let reply = self.reply(to, request.send().promise).await?;
+            let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
+            StageReply::decode(reply).map(|decoded| (decoded, reply.get_is_same()))
+        };
+        let probed = match connection.reports_versions && changes.len() + departures.len() > UNASKED_BYTES_MAX {
+            true => Some(exchange(&[], &[]).await?),
+            false => None,
+        };
+        let (mut reply, is_same) = match probed {
+            Some(same @ (_, true)) => same,
+            Some((_, false)) | None => exchange(changes, departures).await?,
+        };
+        if is_same {
+            reply.departures = Departures::decode(departures);
+        }
         if !connection.reports_versions {
             // The two releases that report no versions answer `hello` alike, but only the later one sends its time here.
             let supported = if reply.wall_ms > 0 { ClusterVersion::USERS } else { ClusterVersion::FIRST };

@@ -67,13 +67,20 @@ async fn run_job(node: &Arc<NodeParts>, ticket: Ticket, job: Job) -> Result<JobR
         Job::NoteHints(notes) => unblocked(move || store.hints().start_noting(notes)).await.map(JobResult::Noted),
         Job::Drain => {
             let maintenance = async { node.maintenance.drain().await.map_err(|_| stopping()) };
-            let workers = on_workers(node, |driver, done| {
-                let driver = Rc::clone(driver);
-                tokio::task::spawn_local(async move {
-                    driver.drain().await;
-                    let _ = done.send(());
-                });
-            });
+            let drain_workers = || {
+                on_workers(node, |driver, done| {
+                    let driver = Rc::clone(driver);
+                    tokio::task::spawn_local(async move {
+                        driver.drain().await;
+                        let _ = done.send(());
+                    });
+                })
+            };
+            let workers = async {
+                drain_workers().await?;
+                // A worker may have relayed a write to one that had finished draining. It must leave under the old mark too.
+                if node.membership.ring_snapshot().shares_links { drain_workers().await } else { Ok(()) }
+            };
             tokio::try_join!(maintenance, workers).map(|_| JobResult::Drained)
         }
         Job::Flush => {

@@ -12,6 +12,7 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, NodeIndex},
     reap::{self, Audit, AuditPlan, Blocked, Policy, Scope, Tally},
+    ring::topology::LISTED_PEERS_MAX,
 };
 use tokio::time::{sleep, timeout};
 
@@ -83,8 +84,13 @@ fn follow(node: &NodeParts, blocked_by: &[String]) {
     let is_down = |index: &NodeIndex| {
         Some(*index) != known.me && known.gauges(*index).all(|gauge| gauge.health() == PeerHealth::Down)
     };
-    let down: Vec<NodeIndex> =
-        reap::participants(known.layout(), &departures).map(|(index, _)| index).filter(is_down).collect();
+    // The leader names all of them. If every node did, their reports would grow with the square of the ring.
+    let named_max = if reap::leader(known.layout()) == known.me { usize::MAX } else { LISTED_PEERS_MAX };
+    let down: Vec<NodeIndex> = reap::participants(known.layout(), &departures)
+        .map(|(index, _)| index)
+        .filter(is_down)
+        .take(named_max)
+        .collect();
     let waiting_for: BTreeSet<String> = names(known.layout(), &down).into_iter().chain(blocked_by.to_vec()).collect();
     let mut progress = node.reaping.progress();
     if progress.policy != policy {

@@ -41,7 +41,7 @@ use crate::{
     buckets::BucketPages,
     cluster_settings::SettingsAction,
     compact_report::{CompactReport, CompactRequest},
-    membership::{change_descriptions, committing, overview, planning, rollout, unblocked, upgrading},
+    membership::{bucket_changes, change_descriptions, committing, overview, planning, rollout, unblocked, upgrading},
     reap_report::ReapRequest,
     reaper,
     worker::Driver,
@@ -91,7 +91,8 @@ impl Admin {
         }
         let act = change_descriptions::bucket(&change.bucket, &change.properties);
         let strong = (change.properties.conflict_rule == ConflictRule::Strong).then(|| change.bucket.clone());
-        let decision = committing::set_bucket(&node.membership, &node.ring_client(), change).await;
+        let (peers, author) = (self.driver.ring_client(), self.caller.as_ref().map_or("", |caller| caller.user()));
+        let decision = bucket_changes::set_bucket(&node.membership, &peers, change, author).await;
         match &decision {
             Ok(decided) if decided.changes.is_empty() => {}
             Ok(_) => {
@@ -103,16 +104,20 @@ impl Admin {
             }
         }
         let decided = decision?;
-        rollout::confirm(&node.membership, &node.ring_client(), decided.epoch, strong.as_deref()).await?;
+        rollout::confirm(&node.membership, &peers, decided.epoch, strong.as_deref()).await?;
         Ok(decided)
     }
 
     async fn decide_plan(&self, commit: CommitRequest) -> Result<CommitResult, Failure> {
         let node = &self.driver.node;
-        let decision = committing::commit(&node.membership, &node.ring_client(), commit).await;
+        let (membership, peers) = (Arc::clone(&node.membership), node.ring_client());
+        let decision = committing::commit(&membership, &peers, commit).await;
         self.note_author(&decision).await;
         let decided = decision?;
-        rollout::confirm_commit(&node.membership, &node.ring_client(), &decided).await?;
+        rollout::confirm_commit(&membership, &peers, &decided).await?;
+        if membership.ring_snapshot().is_large() {
+            tokio::task::spawn_local(async move { committing::announce(&membership, &peers).await });
+        }
         Ok(decided)
     }
 

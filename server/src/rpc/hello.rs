@@ -56,6 +56,8 @@ pub(crate) struct HelloService {
     connection: RefCell<Option<ConnectionHandle>>,
     caller: Cell<Caller>,
     process: Cell<ProcessId>,
+    /// Held during `hello`, so that two calls can't both be admitted.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl HelloService {
@@ -68,6 +70,7 @@ impl HelloService {
             connection: RefCell::new(None),
             caller: Cell::new(Caller::Unidentified),
             process: Cell::default(),
+            turn: tokio::sync::Mutex::default(),
         })
     }
 
@@ -265,7 +268,8 @@ impl node::Server for HelloService {
             // Founders that start together need only a moment. Half a timeout leaves the client time to hear the refusal.
             node.access.wait_while_pending(Duration::from_millis((node.config.deadlines.default_ms / 2).into())).await;
         }
-        let met = request.and_then(|request| {
+        let _turn = self.turn.lock().await;
+        let mut met = request.and_then(|request| {
             let met = arrival.lifecycle().check_serving().and_then(|()| self.admit_peer(&request)).and_then(
                 |(protocol, caller)| {
                     let client = (caller == Caller::Client).then(|| self.recognise_client(&request)).transpose()?;
@@ -278,6 +282,9 @@ impl node::Server for HelloService {
             }
             met
         });
+        if let Ok((_, Caller::Peer(peer), _)) = met {
+            met = node.membership.remember(peer).await.and(met);
+        }
         let header = arrival.reply_header(&node.client_limit);
         let mut reply = wire.get().init_reply();
         match met {

@@ -5,18 +5,18 @@ use std::fs;
 use dynamo::{
     coordinator::is_disk_slower,
     departures::Departure,
-    hint::HintUsage,
-    ident::NodeId,
     layout::{Member, MemberState, NodeIndex},
+    ring::topology::LISTED_PEERS_MAX,
     upgrade::{ClusterVersion, NodeVersions},
 };
-use schema::convert::{Counter, PeerStatus, ReplyHeader, Status};
+use schema::convert::{Counter, ReplyHeader, Status};
 
+use super::peer_report::{PeerReport, PeerView};
 use crate::{
     certificates,
     counters::Counters,
-    gossip::Liveness,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
+    name_list::list,
     peer_warnings, reap_warnings, reaper, release,
     upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED},
     worker::NodeParts,
@@ -25,10 +25,10 @@ use store::{self, Health, HintStatus, Pressure};
 
 pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());
-    let peers: Vec<Seen<'_>> = known.others().map(|(index, member)| Seen::of(&known, index, member)).collect();
     let mut counters = counters(node);
     counters.extend(store_counters(&store));
     let hints = node.store.hints().status();
+    let peers = PeerReport::new(node, &known, &hints);
     counters.extend(hint_counters(&hints));
     counters.extend(node.gossip.counters().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(node.membership.fetches.counters().map(|(name, value, help)| counter(name, value, help)));
@@ -50,53 +50,11 @@ pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
         resident_bytes: resident_bytes(),
         connections: u32::try_from(node.connections()).unwrap_or(u32::MAX),
         warnings: warnings(node, &known, &store, &hints, &peers),
-        peers: peers
-            .into_iter()
-            .filter(|seen| !is_over(node, &hints, seen))
-            .map(|Seen { index, member, visible, round_trip_micros }| {
-                let kept = kept_for(&hints, member.id);
-                PeerStatus {
-                    gossip: node.gossip.liveness(member.id).map_or("", Liveness::word).to_owned(),
-                    hints: kept.records,
-                    hint_bytes: kept.bytes,
-                    node: index,
-                    state: visible.word().to_owned(),
-                    round_trip_micros,
-                }
-            })
-            .collect(),
+        peers: peers.listed.iter().map(PeerView::status).collect(),
+        omitted_peers: peers.omitted_counts(),
+        omitted_down_partners: peers.omitted_down().filter(|peer| known.is_partner(*peer)).collect(),
         counters,
     }
-}
-
-/// Another node as this one sees it.
-struct Seen<'k> {
-    index: NodeIndex,
-    member: &'k Member,
-    visible: PeerHealth,
-    round_trip_micros: u32,
-}
-
-impl<'k> Seen<'k> {
-    /// Takes the worst state that any worker sees.
-    fn of(known: &RingSnapshot, index: NodeIndex, member: &'k Member) -> Self {
-        let gauges = known.gauges(index);
-        let visible = gauges.clone().map(PeerGauge::health).max().unwrap_or(PeerHealth::Unknown);
-        let round_trip_micros = gauges.map(PeerGauge::round_trip_micros).max().unwrap_or_default();
-        Self { index, member, visible, round_trip_micros }
-    }
-}
-
-/// Whether another node can be left out: it has left the ring, is unreachable, and this node has no hints for it.
-fn is_over(node: &NodeParts, hints: &HintStatus, seen: &Seen<'_>) -> bool {
-    let is_away = !matches!(seen.visible, PeerHealth::Up | PeerHealth::Suspect);
-    is_away && node.membership.departure_of(seen.member.id).is_some() && kept_for(hints, seen.member.id).records == 0
-}
-
-/// The hints for another node.
-fn kept_for(hints: &HintStatus, target: NodeId) -> HintUsage {
-    let kept = hints.backlog.iter().find(|(kept_for, _)| *kept_for == target);
-    kept.map_or_else(HintUsage::default, |(_, usage)| *usage)
 }
 
 /// What `status` calls the state of a node.
@@ -145,7 +103,7 @@ fn warnings(
     known: &RingSnapshot,
     store: &store::StoreStatus,
     hints: &HintStatus,
-    peers: &[Seen<'_>],
+    peers: &PeerReport<'_>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
     let layout = known.layout();
@@ -189,7 +147,7 @@ fn warnings(
     if !silent.is_empty() {
         warnings.push(format!(
             "{} answer(s) over TCP, but no gossip arrives over UDP: allow UDP on port {} too",
-            silent.join(", "),
+            if silent.len() > LISTED_PEERS_MAX { list(&silent) } else { silent.join(", ") },
             node.config.listen.port()
         ));
     }
@@ -231,11 +189,10 @@ fn warnings(
         ));
     }
     // A node that was force-removed, has left or was replaced is expected to be down; `quorate status` counts what still needs it.
-    let is_expected =
-        |member: &Member| member.state == MemberState::Lost || node.membership.departure_of(member.id).is_some();
-    for Seen { member, visible, .. } in peers.iter().filter(|seen| !is_expected(seen.member)) {
+    let is_expected = |peer: &PeerView<'_>| peer.member.state == MemberState::Lost || peer.has_departed;
+    for PeerView { member, health, .. } in peers.listed.iter().filter(|peer| !is_expected(peer)) {
         let name = &member.name;
-        match visible {
+        match health {
             PeerHealth::Down => warnings.push(peer_warnings::down(name)),
             PeerHealth::Suspect => warnings.push(peer_warnings::late(name)),
             PeerHealth::Unknown | PeerHealth::Up => {}

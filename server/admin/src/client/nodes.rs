@@ -105,6 +105,9 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// When the next node is asked as well: a little earlier than a node gives up on others that do not answer it.
 const HEDGE_AFTER: Duration = Duration::from_secs(1);
 
+/// It is later by this for each member: the node asks all of them, and every further request adds as much load.
+const HEDGE_PER_MEMBER: Duration = Duration::from_millis(1);
+
 /// Why no node answered a request that any node can answer.
 #[derive(Debug)]
 pub struct RingRequestError {
@@ -221,6 +224,7 @@ impl ClusterConnection {
     /// Asks one node, another one soon after, and so on until one answers: for requests that change nothing.
     pub(crate) async fn ask_hedged<T>(&self, question: impl AsyncFn(quorate::Node) -> Result<T, Error>) -> Option<T> {
         let (mut waiting, mut asked) = (self.asked().into_iter(), FuturesUnordered::new());
+        let hedge_after = HEDGE_AFTER + HEDGE_PER_MEMBER * waiting.len() as u32;
         loop {
             match waiting.next() {
                 Some(index) => asked.push(question(self.patient_node(index))),
@@ -229,7 +233,7 @@ impl ClusterConnection {
             }
             tokio::select! {
                 Some(answer) = asked.next() => if let Ok(answer) = answer { return Some(answer) },
-                () = sleep(HEDGE_AFTER), if waiting.len() > 0 => {}
+                () = sleep(hedge_after), if waiting.len() > 0 => {}
             }
         }
     }

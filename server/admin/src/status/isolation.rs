@@ -1,7 +1,10 @@
 //! Nodes that answer this command, but do not reach each other: the network between them is cut, or the ring has
 //! addresses for them that are out of date. Requests to single nodes do not show it, and operations fail all the same.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use dynamo::{
     layout::{Layout, MemberState, NodeIndex},
@@ -27,10 +30,11 @@ impl Isolation {
     /// Compares what the nodes that answer report about each other; `None` if all of them reach all.
     pub(super) fn of(layout: &Layout, nodes: &[NodeStatus]) -> Option<Self> {
         let answering = nodes.iter().filter_map(|node| Some((node.index, node.answer.as_ref().ok()?)));
-        let unreached: BTreeMap<NodeIndex, Vec<NodeIndex>> = answering
+        let unreached: BTreeMap<NodeIndex, BTreeSet<NodeIndex>> = answering
+            .clone()
             .map(|(index, answer)| {
                 let down = answer.peers.iter().filter(|peer| peer.state == "down");
-                (index, down.map(|peer| peer.node).collect())
+                (index, down.map(|peer| peer.node).chain(answer.omitted_down_partners.iter().copied()).collect())
             })
             .collect();
         let mut missed: BTreeMap<NodeIndex, usize> = BTreeMap::new();
@@ -40,8 +44,12 @@ impl Isolation {
         let most = missed.values().copied().max()?;
         let is_apart = |node: &&NodeStatus| missed.get(&node.index) == Some(&most);
         let names = nodes.iter().filter(is_apart).map(|node| node.name.clone()).collect();
+        // A node that omits unreachable peers still names all among its partners, so it counts for the partitions it owns.
+        let complete = answering.filter(|(_, answer)| answer.omitted_peers.iter().all(|peers| peers.state != "down"));
+        let complete: BTreeSet<_> = complete.map(|(index, _)| &unreached[&index]).collect();
         let is_served = |partition| {
-            unreached.iter().any(|(_, down)| {
+            let of_owners = layout.owners(partition).filter_map(|owner| unreached.get(&owner));
+            of_owners.chain(complete.iter().copied()).any(|down| {
                 let is_reached = |owner| unreached.contains_key(&owner) && !down.contains(&owner);
                 has_majority(layout, partition, is_reached)
             })

@@ -1,5 +1,7 @@
 //! The warnings of nodes. One that several nodes report is listed once, with their names.
 
+use std::collections::BTreeSet;
+
 use server::{name_list::list, peer_warnings};
 
 use crate::{client::NodeStatus, format};
@@ -10,6 +12,8 @@ pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
         Some((_, names)) => names.push(name.to_owned()),
         None => texts.push((text, vec![name.to_owned()])),
     };
+    let silent = nodes.iter().filter(|node| node.answer.is_err());
+    let redundant: BTreeSet<String> = silent.flat_map(|node| peer_warnings::about(&node.name)).collect();
     for node in nodes {
         if let Some(repair) = node.repair.as_ref().filter(|repair| repair.unreadable > 0) {
             let text = format!(
@@ -20,7 +24,7 @@ pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
         }
         for warning in node.answer.iter().flat_map(|answer| &answer.warnings) {
             // If a node does not answer here either, a peer's warning about it repeats the same fact.
-            if !nodes.iter().any(|other| other.answer.is_err() && peer_warnings::is_about(warning, &other.name)) {
+            if !redundant.contains(warning) {
                 tell(warning.clone(), &node.name);
             }
         }

@@ -25,8 +25,8 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> Rows {
                 output::bytes(answer.disk_bytes),
                 output::bytes(answer.resident_bytes),
                 output::grouped(answer.connections),
-                tally(answer.peers.iter().map(|peer| peer.state.as_str()), "up"),
-                tally(answer.peers.iter().map(|peer| peer.gossip.as_str()).filter(|word| !word.is_empty()), "alive"),
+                tally(peers(node).map(|(state, _, count)| (state, count)), "up"),
+                tally(peers(node).map(|(_, gossip, count)| (gossip, count)), "alive"),
             ]),
             Err(_) => {
                 let mut cells = [const { String::new() }; 12].map(|_| "-".to_owned());
@@ -54,13 +54,21 @@ pub(super) fn hints(layout: &Layout, nodes: &[NodeStatus]) -> Rows {
     rows
 }
 
+/// The state, the state in gossip and the number of a node's listed and omitted peers.
+fn peers(node: &NodeStatus) -> impl Iterator<Item = (&str, &str, u32)> {
+    node.answer.iter().flat_map(|answer| {
+        let listed = answer.peers.iter().map(|peer| (&*peer.state, &*peer.gossip, 1));
+        listed.chain(answer.omitted_peers.iter().map(|peers| (&*peers.state, &*peers.gossip, peers.count)))
+    })
+}
+
 /// "2 up", "1 up, 1 down": how many peers are in each state, the `good` one first.
-fn tally<'a>(peers: impl Iterator<Item = &'a str>, good: &str) -> String {
-    let mut states: Vec<(&str, usize)> = Vec::new();
-    for state in peers {
+fn tally<'a>(peers: impl Iterator<Item = (&'a str, u32)>, good: &str) -> String {
+    let mut states: Vec<(&str, u32)> = Vec::new();
+    for (state, more) in peers.filter(|(state, _)| !state.is_empty()) {
         match states.iter_mut().find(|(known, _)| *known == state) {
-            Some((_, count)) => *count += 1,
-            None => states.push((state, 1)),
+            Some((_, count)) => *count += more,
+            None => states.push((state, more)),
         }
     }
     states.sort_by_key(|(state, _)| *state != good);

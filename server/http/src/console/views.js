@@ -166,12 +166,15 @@ function tiles({ feeds }) {
     tile('Hints', count(hints), hints > 0 ? 'writes held for unreachable nodes' : 'no writes awaiting handoff'));
 }
 
-function peersOf({ peers }, names) {
-  const down = peers.filter((peer) => peer.state !== 'up');
-  if (peers.length === 0) {
+function peersOf({ peers, omitted_peers: omitted = [] }, names) {
+  const isDown = (peer) => peer.state !== 'up';
+  const total = peers.length + sum(omitted, (group) => group.count);
+  if (total === 0) {
     return '–';
   }
-  return down.length === 0 ? `${count(peers.length)} up` : down.map((peer) => `${names[peer.node] ?? '?'} ${peer.state}`).join(', ');
+  const named = peers.filter(isDown).map((peer) => `${names[peer.node] ?? '?'} ${peer.state}`);
+  const more = sum(omitted.filter(isDown), (group) => group.count);
+  return [...named, ...(more > 0 ? [`${count(more)} more not up`] : [])].join(', ') || `${count(total)} up`;
 }
 
 function hintsOf({ peers }, names) {

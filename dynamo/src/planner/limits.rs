@@ -1,0 +1,67 @@
+//! What one ring supports, which is less than what the layout format can express. These limits apply only to new
+//! plans: a layout beyond them stays valid.
+
+use core::fmt;
+
+use crate::layout::{Layout, MemberState};
+
+/// Soon after this, the partitions quadruple, and the layout becomes too large to propose within its timeout.
+pub const ACTIVE_NODES_MAX: usize = 10_000;
+
+/// A proposal carries the layout in one message.
+pub const LAYOUT_BYTES_MAX: usize = 16 << 20;
+
+/// The last epoch whose ballots are above those of all earlier ones, which strong buckets rely on when partitions move.
+pub const STRONG_EPOCH_MAX: u64 = 1 << 17;
+
+/// Bucket changes stop earlier, so that applications can't use up the epochs needed to replace failed nodes.
+pub const BUCKET_EPOCH_MAX: u64 = 120_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Nodes,
+    LayoutBytes,
+    BucketEpochs,
+    Epochs,
+}
+
+/// Checks the layout that is planned to follow `old`.
+pub fn check(old: &Layout, new: &Layout) -> Result<(), Limit> {
+    let active = |layout: &Layout| layout.members.iter().filter(|member| member.state == MemberState::Active).count();
+    if active(new) > ACTIVE_NODES_MAX.max(active(old)) {
+        Err(Limit::Nodes)
+    } else if new.epoch > BUCKET_EPOCH_MAX && new.has_strong_bucket() && new.buckets != old.buckets {
+        Err(Limit::BucketEpochs)
+    } else if new.epoch > STRONG_EPOCH_MAX && new.has_strong_bucket() {
+        Err(Limit::Epochs)
+    } else if new.encode().len() > LAYOUT_BYTES_MAX {
+        Err(Limit::LayoutBytes)
+    } else {
+        Ok(())
+    }
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const START_OVER: &str = "back it up and restore it into a new cluster";
+        match self {
+            Self::Nodes => write!(
+                formatter,
+                "a ring supports at most {ACTIVE_NODES_MAX} nodes; put further nodes in another region"
+            ),
+            Self::LayoutBytes => write!(
+                formatter,
+                "the layout would exceed {} MiB; use fewer partitions, change fewer nodes at once, or add a region",
+                LAYOUT_BYTES_MAX >> 20
+            ),
+            Self::BucketEpochs => write!(
+                formatter,
+                "a ring with strong buckets can't change buckets after epoch {BUCKET_EPOCH_MAX}; {START_OVER}"
+            ),
+            Self::Epochs => write!(
+                formatter,
+                "a ring with strong buckets can't change after epoch {STRONG_EPOCH_MAX}; {START_OVER}"
+            ),
+        }
+    }
+}

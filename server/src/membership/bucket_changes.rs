@@ -1,0 +1,217 @@
+//! Commits the properties of buckets by themselves, without the operator's staged changes. Every epoch makes every node store a whole
+//! layout, so in a large ring, requests that wait at one node share an epoch.
+
+use std::sync::{
+    Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+    atomic::{AtomicBool, Ordering},
+};
+
+use dynamo::{
+    layout::{BucketProperties, ConflictRule, Layout, MemberState},
+    operation::{ErrorCode, Failure},
+    planner::Plan,
+    ring::Ring,
+    staging::{Change, StagedChanges, Subject},
+};
+use schema::convert::{CommitResult, SetBucket};
+
+use super::{
+    Membership, RingCalls, change_descriptions,
+    committing::{catch_up, decide, decision, refused},
+    member_reports::{MemberReports, collect_reports_from},
+    planning::{no_plan, planned},
+    unblocked,
+};
+use crate::clock::wall_ms;
+
+/// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
+const ATTEMPTS: usize = 16;
+
+#[derive(Default)]
+pub(super) struct BucketQueue {
+    /// Held during a proposal, so that concurrent requests do not preempt each other.
+    turn: tokio::sync::Mutex<()>,
+    requests: Mutex<Vec<Weak<Request>>>,
+}
+
+struct Request {
+    change: SetBucket,
+    author: String,
+    /// Whether a proposal that included it may still be decided.
+    is_in_doubt: AtomicBool,
+    result: OnceLock<CommitResult>,
+}
+
+/// Has the properties of a bucket decided; the result has no changes if it has them already. The caller announces the layout
+/// ([`super::rollout`]).
+///
+/// Staged changes stay staged, but the operator's plan is outdated. So while anything is staged, a bucket may only get its first
+/// properties, which applications do when they start.
+pub(crate) async fn set_bucket(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    change: SetBucket,
+    author: &str,
+) -> Result<CommitResult, Failure> {
+    let request = Arc::new(Request {
+        change,
+        author: author.to_owned(),
+        is_in_doubt: AtomicBool::new(false),
+        result: OnceLock::new(),
+    });
+    staged(node, std::slice::from_ref(&request))?;
+    node.bucket_queue.requests().push(Arc::downgrade(&request));
+    commit(node, peers, &request).await.map_err(|failure| {
+        if failure.maybe_applied || !request.is_in_doubt.load(Ordering::Relaxed) {
+            return failure;
+        }
+        let message = "the change was proposed together with others, and may have been committed; it is safe to retry";
+        Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
+    })
+}
+
+async fn commit(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    request: &Arc<Request>,
+) -> Result<CommitResult, Failure> {
+    for _ in 0..ATTEMPTS {
+        // The acceptors know the latest epoch and what is staged. The others can only add the progress of moves.
+        let known = node.ring_snapshot();
+        let asks_all = !known.is_large() || !is_settled(known.layout());
+        let gathered = collect_reports_from(node, peers, |member| asks_all || known.is_acceptor(member)).await?;
+        catch_up(node, gathered.epoch()).await;
+        let _turn = node.bucket_queue.turn.lock().await;
+        if let Some(result) = request.result.get() {
+            return Ok(result.clone());
+        }
+        let ring = node.ring();
+        let (layout, pending) = (ring.newest(), gathered.staged.pending(ring.newest()));
+        if !request.is_needed(layout, &pending)? {
+            return Ok(CommitResult { changes: Vec::new(), ..decision(node, layout, false) });
+        }
+        if !asks_all && !is_settled(layout) {
+            continue;
+        }
+        let mut batch = vec![Arc::clone(request)];
+        if known.is_large() {
+            node.bucket_queue.fill(&mut batch, layout, &pending);
+        }
+        let mut plan = plan_batch(node, &ring, &gathered, &batch).await;
+        if plan.is_err() && batch.len() > 1 {
+            // Another request must not make this one fail.
+            batch.truncate(1);
+            plan = plan_batch(node, &ring, &gathered, &batch).await;
+        }
+        let plan = plan?;
+        // Properties that were once staged for a bucket, and committed, would be part of the next plan again.
+        let undo = batch.iter().map(|one| Change::Undo(Subject::Bucket(one.change.bucket.clone()))).collect();
+        let staging = Arc::clone(node);
+        unblocked(move || staging.stage_changes(undo)).await?;
+        // Beforehand, because this call may be cancelled.
+        let were_in_doubt: Vec<bool> = batch.iter().map(|one| one.is_in_doubt.swap(true, Ordering::Relaxed)).collect();
+        let decided = decide(node, peers, Arc::clone(layout), &plan).await;
+        for (one, was_in_doubt) in batch.iter().zip(were_in_doubt) {
+            let is_in_doubt = was_in_doubt || decided.as_ref().is_err_and(|failure| failure.maybe_applied);
+            one.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);
+        }
+        let decided = decided?;
+        if !decided.is_conflict {
+            for other in &batch[1..] {
+                other.result.get_or_init(|| other.share_of(&decided));
+            }
+            return Ok(if batch.len() > 1 { request.share_of(&decided) } else { decided });
+        }
+    }
+    let message = "repeatedly preempted by other ring changes; nothing was done. Try again";
+    Err(Failure { retryable: true, ..Failure::new(ErrorCode::Unavailable, message) })
+}
+
+async fn plan_batch(
+    node: &Membership,
+    ring: &Arc<Ring>,
+    gathered: &MemberReports,
+    batch: &[Arc<Request>],
+) -> Result<Plan, Failure> {
+    let gathered = MemberReports { staged: staged(node, batch)?, ..gathered.clone() };
+    let plan = planned(ring, &gathered).await.map_err(|error| no_plan(&error))?;
+    if plan.summary.below_quorum > 0 {
+        return Err(refused(
+            "the ring has lost nodes; nothing was done. An operator must commit a plan first".to_owned(),
+        ));
+    }
+    Ok(plan)
+}
+
+fn staged(node: &Membership, batch: &[Arc<Request>]) -> Result<StagedChanges, Failure> {
+    let mut staged = StagedChanges::default();
+    for SetBucket { bucket, properties, .. } in batch.iter().map(|request| &request.change) {
+        let change = Change::Bucket { name: bucket.clone(), properties: properties.clone() };
+        let stamp = staged.next_stamp(wall_ms(), node.id);
+        staged.stage(change, stamp).map_err(|error| refused(format!("{error}; nothing was done")))?;
+    }
+    Ok(staged)
+}
+
+/// Whether a layout itself shows that no partition is moving and no node is leaving.
+fn is_settled(layout: &Layout) -> bool {
+    layout.members.iter().all(|member| matches!(member.state, MemberState::Active | MemberState::Gone))
+        && (0..layout.partitions()).all(|partition| layout.spans.of(partition).is_stable())
+}
+
+impl BucketQueue {
+    /// Adds the waiting requests that can be decided together with a batch.
+    fn fill(&self, batch: &mut Vec<Arc<Request>>, layout: &Layout, pending: &[Change]) {
+        for other in self.requests().iter().filter_map(Weak::upgrade) {
+            let is_open = other.result.get().is_none() && other.is_needed(layout, pending).unwrap_or(false);
+            if is_open && batch.iter().all(|request| request.can_share_with(&other)) {
+                batch.push(other);
+            }
+        }
+    }
+
+    /// The requests whose callers still wait.
+    fn requests(&self) -> MutexGuard<'_, Vec<Weak<Request>>> {
+        let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
+        requests.retain(|request| request.strong_count() > 0);
+        requests
+    }
+}
+
+impl Request {
+    /// Whether the bucket lacks these properties. Fails if it must not get them now.
+    fn is_needed(&self, layout: &Layout, pending: &[Change]) -> Result<bool, Failure> {
+        let SetBucket { bucket: name, properties, before } = &self.change;
+        let current = layout.bucket(name);
+        if current == *properties {
+            return Ok(false);
+        }
+        if current != *before {
+            let message = format!("the properties of {name} were changed concurrently; nothing was done");
+            return Err(Failure::with_message(ErrorCode::Conflict, message));
+        }
+        let is_in_the_way = |change: &Change| {
+            current != BucketProperties::default()
+                || matches!(change, Change::Bucket { name: other, .. } if other == name)
+        };
+        if pending.iter().any(is_in_the_way) {
+            let message = "ring changes are staged; nothing was done. Try again after an operator has committed or \
+                           cleared them";
+            return Err(refused(message.to_owned()));
+        }
+        Ok(true)
+    }
+
+    /// The history records one author for each epoch, and the cluster version may rule out strong buckets.
+    fn can_share_with(&self, other: &Self) -> bool {
+        let is_strong = |request: &Self| request.change.properties.conflict_rule == ConflictRule::Strong;
+        self.change.bucket != other.change.bucket && self.author == other.author && is_strong(self) == is_strong(other)
+    }
+
+    fn share_of(&self, decided: &CommitResult) -> CommitResult {
+        CommitResult {
+            changes: vec![change_descriptions::bucket(&self.change.bucket, &self.change.properties)],
+            ..*decided
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The other nodes as this one sees them, for `status` and metrics. Beyond [`LISTED_PEERS_MAX`], most are only counted.
+
+use std::collections::BTreeMap;
+
+use dynamo::{
+    hint::HintUsage,
+    layout::{Member, MemberState, NodeIndex},
+    ring::topology::LISTED_PEERS_MAX,
+};
+use schema::convert::{PeerCount, PeerStatus};
+use store::HintStatus;
+
+use crate::{
+    gossip::Liveness,
+    membership::{PeerGauge, PeerHealth, RingSnapshot},
+    worker::NodeParts,
+};
+
+pub(crate) struct PeerReport<'k> {
+    /// Includes every peer that this node has hints for, because scans and backups rely on them.
+    pub(crate) listed: Vec<PeerView<'k>>,
+    pub(crate) omitted: Vec<PeerView<'k>>,
+}
+
+pub(crate) struct PeerView<'k> {
+    pub(crate) index: NodeIndex,
+    pub(crate) member: &'k Member,
+    /// The worst state that any worker sees.
+    pub(crate) health: PeerHealth,
+    pub(crate) round_trip_micros: u32,
+    pub(crate) hints: HintUsage,
+    pub(crate) has_departed: bool,
+    liveness: Option<Liveness>,
+}
+
+impl<'k> PeerReport<'k> {
+    /// Ignores the nodes that have left the ring, are unreachable, and have no hints here.
+    pub(crate) fn new(node: &NodeParts, known: &'k RingSnapshot, hints: &HintStatus) -> Self {
+        let hints: BTreeMap<_, _> = hints.backlog.iter().copied().collect();
+        let peers = known.others().map(|(index, member)| PeerView {
+            index,
+            member,
+            health: known.gauges(index).map(PeerGauge::health).max().unwrap_or(PeerHealth::Unknown),
+            round_trip_micros: known.gauges(index).map(PeerGauge::round_trip_micros).max().unwrap_or_default(),
+            hints: hints.get(&member.id).copied().unwrap_or_default(),
+            has_departed: node.membership.departure_of(member.id).is_some(),
+            liveness: node.gossip.liveness(member.id),
+        });
+        let peers: Vec<_> =
+            peers.filter(|peer| !peer.has_departed || peer.health.is_reached() || peer.hints.records > 0).collect();
+        let (lists_all, mut places) = (peers.len() <= LISTED_PEERS_MAX, 0..LISTED_PEERS_MAX);
+        let (listed, omitted) = peers
+            .into_iter()
+            .partition(|peer| lists_all || peer.hints.records > 0 || peer.has_problem() && places.next().is_some());
+        Self { listed, omitted }
+    }
+
+    pub(super) fn omitted_counts(&self) -> Vec<PeerCount> {
+        let mut counts = BTreeMap::new();
+        for peer in &self.omitted {
+            *counts.entry((peer.health, peer.gossip())).or_default() += 1;
+        }
+        counts
+            .into_iter()
+            .map(|((health, gossip), count)| PeerCount {
+                state: health.word().to_owned(),
+                gossip: gossip.to_owned(),
+                count,
+            })
+            .collect()
+    }
+
+    pub(super) fn omitted_down(&self) -> impl Iterator<Item = NodeIndex> {
+        self.omitted.iter().filter(|peer| peer.health == PeerHealth::Down).map(|peer| peer.index)
+    }
+}
+
+impl PeerView<'_> {
+    pub(super) fn status(&self) -> PeerStatus {
+        PeerStatus {
+            node: self.index,
+            state: self.health.word().to_owned(),
+            round_trip_micros: self.round_trip_micros,
+            gossip: self.gossip().to_owned(),
+            hints: self.hints.records,
+            hint_bytes: self.hints.bytes,
+        }
+    }
+
+    fn gossip(&self) -> &'static str {
+        self.liveness.map_or("", Liveness::word)
+    }
+
+    fn has_problem(&self) -> bool {
+        self.health != PeerHealth::Up
+            || self.liveness == Some(Liveness::Down)
+            || self.member.state != MemberState::Active
+    }
+}
