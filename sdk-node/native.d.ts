@@ -21,12 +21,12 @@ export declare class Native {
   bucketName(): string
   /** Cancels connecting. */
   abandon(): void
-  /** Makes the calls that are encoded in the first `length` bytes. */
-  submit(requests: Uint8Array, length: number): void
+  /** Makes the calls that are encoded in the first `length` bytes. Returns whether to `poll` for their answers. */
+  submit(requests: Uint8Array, length: number): boolean
   /** Copies answers into the buffer from `from` on. Returns their length in bytes, or -1 minus it if some did not fit. */
   drain(buffer: Buffer, from: number): number
-  /** TypeScript starts polling: no wake until `rest`. Yields the processor first, which an I/O thread may need. */
-  attend(): void
+  /** TypeScript polls: no wake until `rest`. Returns whether this thread reads the sockets and expects more answers. */
+  poll(): boolean
   /** TypeScript stops polling and needs to be woken. */
   rest(): void
   /** The length of the answer that did not fit, in bytes. */

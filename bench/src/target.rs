@@ -1,15 +1,6 @@
-//! A cluster as the target of a load: uses the client's `submit` with a completer, without allocating a future for each
-//! operation.
-//!
-//! Each slot of the load has at most one operation under way, so the slot's number is the operation's token, and one
-//! completer with an entry for each slot serves the whole run.
+//! A cluster as the target of a load, through the same futures that applications use.
 
-use std::{
-    future::poll_fn,
-    sync::{Arc, Mutex, PoisonError},
-    task::{Poll, Waker},
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dynamo::{
@@ -20,8 +11,7 @@ use dynamo::{
     },
 };
 use quorate::{
-    Action, Address, Basis, Builder, Client, Completer, Consistency, Error, NodeIndex, OpId, Operation, Outcome, Reply,
-    Stats,
+    Action, Address, Basis, Builder, Client, Consistency, Error, NodeIndex, OpId, Operation, Outcome, Reply, Stats,
 };
 
 use crate::{load::Target, measure::OperationResult, report::Stores, slots::Slot};
@@ -55,8 +45,6 @@ pub struct ClusterTarget {
     client: Client,
     bucket: Bytes,
     consistency: Consistency,
-    timeout: Duration,
-    places: Arc<Places>,
     /// The encoded update that writes send, if they are increments.
     increment: Option<Bytes>,
 }
@@ -116,11 +104,9 @@ impl ClusterTarget {
             client,
             bucket: Bytes::copy_from_slice(access.bucket.as_bytes()),
             consistency: access.consistency,
-            timeout: access.timeout,
             increment: access
                 .increments
                 .then(|| Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode()),
-            places: Arc::new(Places((0..access.in_flight).map(|_| Mutex::default()).collect())),
         })
     }
 
@@ -157,18 +143,15 @@ impl ClusterTarget {
         self.client.close().await;
     }
 
-    async fn submit(&self, slot: Slot, key: Bytes, action: Action) -> Result<Reply, Error> {
+    fn submit(&self, key: Bytes, action: Action) -> impl Future<Output = Result<Reply, Error>> {
         let address = Address::new(self.bucket.clone(), key);
-        let operation = Operation { address, consistency: self.consistency, action };
-        let deadline = Instant::now() + self.timeout;
-        self.client.submit(operation, deadline, slot as u64, self.places.clone())?;
-        self.places.take(slot).await
+        self.client.execute(Operation { address, consistency: self.consistency, action })
     }
 }
 
 impl Target for ClusterTarget {
-    async fn read(&self, slot: Slot, key: Bytes, value_bytes: usize) -> OperationResult {
-        match self.submit(slot, key, Action::Get { without_values: false }).await {
+    async fn read(&self, _slot: Slot, key: Bytes, value_bytes: usize) -> OperationResult {
+        match self.submit(key, Action::Get { without_values: false }).await {
             // There may be several values: after a timeout, and with random nodes, two nodes take puts of a key at the same
             // time.
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
@@ -186,55 +169,16 @@ impl Target for ClusterTarget {
         }
     }
 
-    async fn write(&self, slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
+    async fn write(&self, _slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
         let (value, basis) = match &self.increment {
             Some(update) => (update.clone(), Basis::Context(Condition::Update { is_retry: false }.context())),
             None => (value, Basis::Local),
         };
         let action = Action::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms: 0 };
-        match self.submit(slot, key, action).await {
+        match self.submit(key, action).await {
             Ok(Reply { outcome: Outcome::Stored { .. }, .. }) => OperationResult::Well,
             Ok(Reply { .. }) => OperationResult::Failed("internal"),
             Err(error) => OperationResult::Failed(error.code()),
-        }
-    }
-}
-
-/// The completer of all slots.
-#[derive(Debug)]
-struct Places(Box<[Mutex<Place>]>);
-
-/// The state of a slot's result: arrived, or awaited.
-#[derive(Debug, Default)]
-struct Place {
-    result: Option<Result<Reply, Error>>,
-    waker: Option<Waker>,
-}
-
-impl Places {
-    async fn take(&self, slot: Slot) -> Result<Reply, Error> {
-        poll_fn(|context| {
-            let mut place = self.0[slot].lock().unwrap_or_else(PoisonError::into_inner);
-            match place.result.take() {
-                Some(result) => Poll::Ready(result),
-                None => {
-                    if !place.waker.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
-                        place.waker = Some(context.waker().clone());
-                    }
-                    Poll::Pending
-                }
-            }
-        })
-        .await
-    }
-}
-
-impl Completer for Places {
-    fn complete(&self, token: u64, result: Result<Reply, Error>) {
-        let mut place = self.0[token as usize].lock().unwrap_or_else(PoisonError::into_inner);
-        place.result = Some(result);
-        if let Some(waker) = &place.waker {
-            waker.wake_by_ref();
         }
     }
 }

@@ -16,7 +16,8 @@ use napi_derive::napi;
 use quorate::{
     Bucket, Error,
     bridge::{
-        self, Answer, Ask, CallOptions, Ended, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket, Update,
+        self, Answer, Ask, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket,
+        Update,
     },
 };
 
@@ -44,6 +45,8 @@ pub struct Native {
     connected: Option<Connected>,
     /// The tickets of withdrawable calls.
     tickets: HashMap<u64, Ticket>,
+    /// Held only while TypeScript polls.
+    lease: Option<Lease>,
     fresh: Vec<Ended>,
     ended: VecDeque<Ended>,
     writer: Writer,
@@ -136,6 +139,7 @@ impl Native {
             settings: Some(settings),
             connected: None,
             tickets: HashMap::new(),
+            lease: None,
             fresh: Vec::new(),
             ended: VecDeque::new(),
             writer: Writer::default(),
@@ -173,9 +177,10 @@ impl Native {
         self.connected = None;
     }
 
-    /// Makes the calls that are encoded in the first `length` bytes.
+    /// Makes the calls that are encoded in the first `length` bytes. Returns whether to `poll` for their answers.
     #[napi(catch_unwind)]
-    pub fn submit(&mut self, requests: &[u8], length: u32) -> napi::Result<()> {
+    pub fn submit(&mut self, requests: &[u8], length: u32) -> napi::Result<bool> {
+        let mut is_first = self.lease.is_none();
         let mut rest = requests.get(..length as usize).ok_or_else(misused)?;
         while !rest.is_empty() {
             let request = request::read(&mut rest).map_err(|_| misused())?;
@@ -188,9 +193,13 @@ impl Native {
                 }
                 _ => return Err(misused()),
             };
+            if std::mem::take(&mut is_first) {
+                self.lease = self.connected()?.bucket.lease_for(&call);
+            }
             self.ask(call, &request.options, &request.target, request.token, request.withdrawable)?;
         }
-        Ok(())
+        self.lease.take_if(|lease| !lease.send());
+        Ok(self.lease.is_some())
     }
 
     /// Copies answers into the buffer from `from` on. Returns their length in bytes, or -1 minus it if some did not fit.
@@ -211,16 +220,22 @@ impl Native {
         (at - from) as i64
     }
 
-    /// TypeScript starts polling: no wake until `rest`. Yields the processor first, which an I/O thread may need.
+    /// TypeScript polls: no wake until `rest`. Returns whether this thread reads the sockets and expects more answers.
     #[napi(catch_unwind)]
-    pub fn attend(&self) {
+    pub fn poll(&mut self) -> bool {
         self.outbox.attend();
-        thread::yield_now();
+        if self.lease.is_none() {
+            // An I/O thread may need this CPU.
+            thread::yield_now();
+        }
+        self.lease.take_if(|lease| !lease.poll());
+        self.lease.is_some()
     }
 
     /// TypeScript stops polling and needs to be woken.
     #[napi(catch_unwind)]
-    pub fn rest(&self) {
+    pub fn rest(&mut self) {
+        self.lease = None;
         self.outbox.rest();
     }
 
@@ -318,10 +333,10 @@ impl Native {
     #[napi(catch_unwind)]
     pub fn watch(&mut self, mut request: &[u8]) -> napi::Result<NativeScan> {
         let request = request::read(&mut request).map_err(|_| misused())?;
-        let RequestKind::Watch(options, resync) = request.want else { return Err(misused()) };
+        let RequestKind::Watch(options, resync, segment) = request.want else { return Err(misused()) };
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
-        Ok(NativeScan(bucket.watch_pages_with_resync(options, resync)))
+        Ok(NativeScan(bucket.watch_pages_with(options, resync, segment)))
     }
 
     /// Reads the next page of a scan or a watch.
@@ -380,7 +395,9 @@ impl Native {
             self.ended.extend(self.fresh.drain(..));
         }
         let Some(Ended { token, result }) = self.ended.pop_front() else { return false };
-        self.tickets.remove(&token);
+        if !self.tickets.is_empty() {
+            self.tickets.remove(&token);
+        }
         if let Ok(Answer::Connected(client)) = &result {
             self.adopt(client);
         }

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
 use quorate::{
-    Context, Error, Level,
+    Context, Error, Level, Segment,
     bridge::{
         self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, PutEntry, Request as Call, ScanOptions,
         ScanRange, WatchOptions,
@@ -103,7 +103,7 @@ pub(crate) enum RequestKind {
     Scan(ScanOptions, ScanRange),
     /// A watch, page by page.
     /// With whether it resyncs after a gap.
-    Watch(WatchOptions, bool),
+    Watch(WatchOptions, bool, Segment),
 }
 
 /// The bytes are not a valid request: the TypeScript package and the addon have different versions.
@@ -151,7 +151,11 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         10 => RequestKind::Answer(Ask::Ping),
         11 => RequestKind::Answer(Ask::Close),
         12 => RequestKind::Update(text(rest)?, time(rest)?),
-        13 => RequestKind::Scan(scan(flags, &options), range(rest)?),
+        13 => {
+            let mut range = range(rest)?;
+            range.segment = segment(rest)?;
+            RequestKind::Scan(scan(flags, &options), range)
+        }
         14 => RequestKind::Lock {
             entry: put(rest)?,
             wait: time(rest)?.unwrap_or_default(),
@@ -162,6 +166,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         17 => RequestKind::Watch(
             WatchOptions { prefix: text(rest)?, since: string(rest)?, all_buckets: flags & SCAN_ALL_BUCKETS != 0 },
             flags & SCAN_RESYNC != 0,
+            segment(rest)?,
         ),
         18 => RequestKind::Call(Call::PutUntil(put(rest)?, date(rest)?)),
         19 => RequestKind::Call(Call::Touch(text(rest)?, time(rest)?.ok_or(Malformed)?)),
@@ -223,6 +228,10 @@ fn range(rest: &mut Bytes) -> Result<ScanRange, Malformed> {
     let mut range = ScanRange::default();
     (range.prefix, range.after, range.limit) = (text(rest)?, string(rest)?, list(rest, count)?.pop());
     Ok(range)
+}
+
+fn segment(rest: &mut Bytes) -> Result<Segment, Malformed> {
+    string(rest)?.parse().map_err(|_| Malformed)
 }
 
 fn listing(rest: &mut Bytes, flags: u8) -> Result<ListOptions, Malformed> {

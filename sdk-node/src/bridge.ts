@@ -5,6 +5,8 @@
  */
 
 import { availableParallelism } from 'node:os';
+// Not the global function, which fake timers replace.
+import { setImmediate } from 'node:timers';
 
 import type { ConnectOptions, Native } from '../native.js';
 
@@ -14,8 +16,8 @@ import { native } from './native.js';
 import { Kind, NOTHING_APART, Reply } from './reply.js';
 import type { Frame } from './reply.js';
 import { checkedSignal } from './options.js';
-import { RequestWriter } from './request.js';
-import type { Ask, Settings } from './request.js';
+import { Ask, RequestWriter } from './request.js';
+import type { Settings } from './request.js';
 
 /** Converts the reply of a call into its result. */
 export type Read<T> = (reply: Reply, kind: Kind, bridge: Bridge) => T;
@@ -45,6 +47,9 @@ const LOOK_MS = 0.2;
 
 /** With more calls than this, replies arrive in batches, and one wake serves many. */
 const LOOKED_FOR_MAX = 4;
+
+/** The fewest reads that are submitted ahead of the rest of a burst. For fewer, a second call costs more than it gains. */
+const BURST_MIN = Number(process.env['QX_BURST'] ?? 8);
 
 /** Longer waits count as this, so that the average recovers within a few calls. */
 const WAIT_MAX_MS = 1;
@@ -96,6 +101,9 @@ export class Bridge {
   #askedAt = 0;
   #usualWait = WAIT_MAX_MS;
   #looking = false;
+  #unsubmitted = 0;
+  /** So many reads are submitted at once, so that the nodes work on half of a burst while the application makes the other half. */
+  #burst = Infinity;
 
   constructor(options: ConnectOptions) {
     // The addon keeps a reference to its callback, which must not refer to the bridge: an unused client would never be garbage-collected.
@@ -117,10 +125,10 @@ export class Bridge {
     write?: (request: RequestWriter) => void,
     flags = 0,
   ): Promise<T> {
-    return this.call(read, signal, (...call) => {
+    return this.call(read, signal, (slot, generation, withdrawable) => {
       this.request.begin(ask, settings, flags);
       write?.(this.request);
-      this.#submit(...call);
+      this.#submit(slot, generation, withdrawable, ask === Ask.Get);
     });
   }
 
@@ -154,6 +162,7 @@ export class Bridge {
 
   /** Handles every reply that has arrived. */
   drain(): void {
+    this.#burst = this.#pending < 2 * BURST_MIN ? Infinity : Math.ceil(this.#pending / 2);
     for (let more = true; more; ) {
       const [frame, from] = [this.#slab, this.#slabAt];
       const written = this.native.drain(frame.bytes, from);
@@ -167,11 +176,12 @@ export class Bridge {
     }
   }
 
-  #submit(slot: number, generation: number, withdrawable: boolean): void {
+  #submit(slot: number, generation: number, withdrawable: boolean, isRead: boolean): void {
     const { request } = this;
     const first = request.length === 0;
     request.complete(slot, generation, withdrawable);
-    if (request.isFull) {
+    this.#unsubmitted += isRead ? 1 : 0;
+    if (request.isFull || this.#unsubmitted >= this.#burst) {
       this.#flush();
     } else if (first) {
       void Promise.resolve().then(this.#flush);
@@ -184,14 +194,16 @@ export class Bridge {
     if (request.length === 0) {
       return;
     }
+    let hasLease = false;
+    this.#unsubmitted = 0;
     try {
-      this.native.submit(request.buffer, request.length);
+      hasLease = this.native.submit(request.buffer, request.length);
     } catch (error) {
       this.#fail(request.calls(), error);
     } finally {
       request.clear();
     }
-    this.#lookout();
+    this.#lookout(hasLease);
   };
 
   /** Fails calls that the addon did not accept. It may have accepted some of them; their replies are ignored. */
@@ -207,15 +219,17 @@ export class Bridge {
     }
   }
 
-  /** Waking costs more than a whole call that is answered at once. So for a single call the loop stays awake and polls in its turns. */
-  #lookout(): void {
-    if (this.#pending !== 1) {
-      return;
+  /**
+   * Waking costs more than a whole call that is answered at once. So the loop stays awake and polls in its turns: for a single call,
+   * and while the addon has a lease to read the sockets on this thread.
+   */
+  #lookout(hasLease: boolean): void {
+    const isSingle = !hasLease && this.#pending === 1;
+    if (isSingle) {
+      this.#askedAt = performance.now();
     }
-    this.#askedAt = performance.now();
-    if (LOOKING_PAYS && !this.#looking && this.#usualWait < LOOK_MS) {
+    if (!this.#looking && (hasLease || (isSingle && LOOKING_PAYS && this.#usualWait < LOOK_MS))) {
       this.#looking = true;
-      this.native.attend();
       setImmediate(this.#look);
     }
   }
@@ -224,14 +238,14 @@ export class Bridge {
     let goesOn = false;
     try {
       const before = this.#slabAt;
+      const hasLease = this.native.poll();
       this.drain();
       const seen = this.#slabAt !== before;
       const pending = this.#pending;
-      goesOn = !seen && pending > 0 && pending <= LOOKED_FOR_MAX && performance.now() - this.#askedAt <= LOOK_MS;
+      goesOn = pending > 0 && (hasLease || (!seen && pending <= LOOKED_FOR_MAX && performance.now() - this.#askedAt <= LOOK_MS));
     } finally {
       // Also after an error: the addon does not wake a client that polls.
       if (goesOn) {
-        this.native.attend();
         setImmediate(this.#look);
       } else {
         this.#looking = false;

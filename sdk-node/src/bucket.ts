@@ -43,7 +43,7 @@ import { readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
 import { Kind, readValues } from './reply.js';
 import type { Reply } from './reply.js';
-import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, rangeOf, ScanFlag, settingsOf, textOf } from './request.js';
+import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, rangeOf, ScanFlag, segmentOf, settingsOf, textOf } from './request.js';
 import type { Defaults, Delete, Put, Range, RequestWriter } from './request.js';
 import { Session } from './session.js';
 import * as names from './unknown-options.js';
@@ -372,9 +372,11 @@ export abstract class Keyspace<T = Buffer> {
     const { prefix = '', since = '', resync = false, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
+    const segment = segmentOf(options?.segment);
     bridge.request.begin(Ask.Watch, settings, flags | (resync ? ScanFlag.Resync : 0));
     bridge.request.text(keys);
     bridge.request.text(token);
+    bridge.request.text(segment);
     const watch = bridge.native.watch(bridge.request.single());
     const pages = {
       read: async () => {
@@ -442,8 +444,10 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     const { native, request } = this.bridge;
     const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, Boolean(options?.values)];
     const range = rangeOf(options);
+    const segment = segmentOf(options?.segment);
     request.begin(Ask.Scan, settings, flags | (values ? ScanFlag.Values : 0));
     request.range(range);
+    request.text(segment);
     return this.#pages(native.scan(request.single()), signal);
   }
 

@@ -159,6 +159,8 @@ export interface ScanOptions extends ReadOptions {
   readonly values?: boolean | undefined;
   /** Returns only keys with this prefix. The nodes send no other keys, but they still walk every record. */
   readonly prefix?: Key | undefined;
+  /** Scans one of `total` disjoint parts of the keys, counted from 0. */
+  readonly segment?: readonly [index: number, total: number] | undefined;
   /** Resumes an earlier scan after the key with this `cursor`. */
   readonly after?: string | null | undefined;
   /** The maximum number of keys. */
@@ -187,6 +189,8 @@ export interface ListOptions extends ReadOptions {
 export interface WatchOptions {
   /** Restricts the watch to keys with this prefix. */
   readonly prefix?: Key | undefined;
+  /** Watches one of `total` disjoint parts of a bucket, counted from 0, and polls only its owners. */
+  readonly segment?: readonly [index: number, total: number] | undefined;
   /** The resume token of an earlier watch, from any language. Without one, the watch starts at the current time. */
   readonly since?: string | undefined;
   /** Recovers from a gap by listing all current values, instead of failing with `compacted`. See `Change.marker`. */

@@ -108,7 +108,7 @@ export interface Defaults {
 
 /** The settings of a call: its options, and its bucket's defaults for the rest. */
 export interface Settings extends Defaults {
-  readonly n: number;
+  readonly n?: number;
 }
 
 /** The part of the keys that a scan or a listing returns. */
@@ -138,7 +138,7 @@ export interface Delete {
 /** A call's settings. */
 export function settingsOf(bucket: Defaults, options: (ReadOptions & WriteOptions) | undefined): Settings {
   if (options === undefined) {
-    return { ...bucket, n: 0 };
+    return bucket;
   }
   if (typeof options !== 'object' || options === null) {
     throw wrongType('options', 'an object', options);
@@ -190,6 +190,16 @@ export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'after' | 'limit'>
   return { prefix: textOf('prefix', options?.prefix ?? ''), after, limit: limit === undefined ? limit : itemCount('limit', limit) };
 }
 
+/** The text form of a segment; the whole key space by default. */
+export function segmentOf(segment: ScanOptions['segment']): string {
+  const pair = segment ?? [0, 1];
+  const [index, total] = Array.isArray(pair) && pair.length === 2 ? pair : [0, 0];
+  if (!Number.isInteger(index) || !Number.isInteger(total) || index < 0 || index >= total || total >= 2 ** 32) {
+    throw wrongType('segment', '[index, total] with an index from 0 to total - 1', segment);
+  }
+  return `${index}/${total}`;
+}
+
 /** The items of a batch. */
 export function itemsOf<T, U>(name: string, items: Iterable<T>, read: (item: T) => U): U[] {
   // Text and bytes are iterable, too, but are not lists of items.
@@ -231,7 +241,7 @@ export class RequestWriter {
 
   /** Starts a request, replacing one that was not completed. */
   begin(ask: Ask, settings: Settings, flags = 0): void {
-    const { name, group, level, r, w, n, timeoutMs, trace, session, maxStalenessMs } = settings;
+    const { name, group, level, r, w, n = 0, timeoutMs, trace, session, maxStalenessMs } = settings;
     const start = this.#start;
     this.#at = start;
     this.#reserve(HEADER_BYTES);
@@ -289,7 +299,9 @@ export class RequestWriter {
   /** Removes all requests, because they were submitted. */
   clear(): void {
     this.#start = 0;
-    this.#sessions.clear();
+    if (this.#sessions.size > 0) {
+      this.#sessions.clear();
+    }
     if (this.#buffer.length > BUFFER_BYTES) {
       this.#use(Buffer.allocUnsafeSlow(BUFFER_BYTES));
     }

@@ -119,7 +119,7 @@ export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeo
   feature('wait', ['waitMs']),
   feature('(auto)?renew keepalive', ['autoRenew']),
 ]);
-export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix after limit`, [
+export const SCAN_OPTIONS = new OptionNames(`${CALL} values prefix segment after limit`, [
   LEVELS,
   PREFIX,
   VALUES,
@@ -135,7 +135,7 @@ export const LIST_OPTIONS = new OptionNames(`${CALL} values prefix start end aft
   feature('count (page)?size', ['limit']),
   feature('rev reversed desc(ending)? order', ['reverse']),
 ]);
-export const WATCH_OPTIONS = new OptionNames('prefix since resync timeoutMs signal', [
+export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeoutMs signal', [
   PREFIX,
   feature('key', ['prefix']),
   feature('(resume)?token from after (start)?revision', ['since']),

@@ -44,14 +44,14 @@ const CALLS: Record<string, string[]> = {
   set: ['key', 'call', 'members', 'ttl_ms'],
   map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'ttl_ms'],
   list: ['prefix', 'start', 'end', 'after', 'limit', 'reverse', 'values'],
-  scan: ['values', 'prefix', 'after', 'limit'],
-  scan_all: ['values', 'prefix', 'after', 'limit'],
+  scan: ['values', 'prefix', 'segment', 'after', 'limit'],
+  scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
   ensure_bucket: ['conflict_rule'],
   buckets: [],
   empty_bucket: [],
   drop_bucket: [],
-  watch: ['prefix', 'since', 'resync', 'close'],
-  watch_all: ['prefix', 'since', 'resync', 'close'],
+  watch: ['prefix', 'segment', 'since', 'resync', 'close'],
+  watch_all: ['prefix', 'segment', 'since', 'resync', 'close'],
   changes: ['watch', 'key', 'count'],
   connect: ['settings'],
   ring: [],
@@ -227,6 +227,7 @@ export class Scenario {
     const options: Record<string, unknown> = Object.fromEntries(named.map(([field, option]) => [option, step[field]]));
     if (step.context !== undefined) options.context = this.#saved(String(step.context));
     if (step.expires_at_ms !== undefined) options.expiresAt = new Date(Number(step.expires_at_ms));
+    if (step.segment !== undefined) options.segment = step.segment;
     if (step.after !== undefined) options.after = this.#cursor(String(step.after));
     for (const bound of ['prefix', 'start', 'end'].filter((field) => field in step)) options[bound] = pattern.data(step[bound]);
     const keys = (): Array<string | Buffer> => (step.keys as Json[]).map(pattern.data);
@@ -317,7 +318,8 @@ export class Scenario {
   #watchOptions(step: Step): { prefix?: string | Buffer; since?: string; resync: boolean } {
     const since = this.#watches.get(String(step.since))?.token;
     const prefix = step.prefix === undefined ? {} : { prefix: pattern.data(step.prefix) };
-    return { ...prefix, ...(since !== undefined && { since }), resync: step.resync === true };
+    const segment = step.segment === undefined ? {} : { segment: step.segment as [number, number] };
+    return { ...prefix, ...segment, ...(since !== undefined && { since }), resync: step.resync === true };
   }
 
   async #watch(watch: Watch, step: Step): Promise<Fields> {

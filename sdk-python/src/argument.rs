@@ -14,7 +14,7 @@ use pyo3::{
     },
 };
 use quorate::{
-    Bucket, Builder, Consistency, Level,
+    Bucket, Builder, Consistency, Level, Segment,
     bridge::{CallOptions, DeleteEntry, PutEntry},
 };
 
@@ -100,6 +100,15 @@ pub(crate) fn replicas(count: Optional<'_, '_>, what: &str) -> PyResult<u8> {
     let wide = integer(count, what)?;
     u8::try_from(wide)
         .map_err(|_| error::invalid(count.py(), &format!("{what}: {wide} is not a valid number of replicas")))
+}
+
+/// A pair of an index and a total; the whole key space by default.
+pub(crate) fn segment(pair: Optional<'_, '_>) -> PyResult<Segment> {
+    let Some(pair) = pair else { return Ok(Segment::WHOLE) };
+    let [index, total]: [i64; 2] =
+        pair.extract().map_err(|_| PyTypeError::new_err("segment: expected (index, total), such as (0, 4)"))?;
+    let segment = || Segment::new(index.try_into().ok()?, total.try_into().ok()?).ok();
+    segment().ok_or_else(|| error::invalid(pair.py(), "segment: the index must be from 0 to total - 1"))
 }
 
 /// An integer that is not negative.

@@ -64,9 +64,12 @@ pub(crate) fn call<'py>(
     let py = caller.py();
     let (event_loop, mailbox) = running(py)?;
     let token = mailbox.calls().next_token();
+    let is_alone = mailbox.calls().is_idle();
+    let mut lease = if is_alone { caller.get().place().native()?.lease_for(&request) } else { None };
     // The call comes first, so that there is no future if it fails; its answer can't be missed, because this thread
     // drains answers later.
     let ticket = caller.get().place().ask(py, request, options, token, mailbox.outbox.here()?)?;
+    lease.take_if(|lease| !lease.send());
     let future = mailbox.future(&event_loop)?;
     let purpose = Purpose::Call { caller: caller.clone().unbind(), ticket, shape };
     let lonely = {
@@ -74,8 +77,8 @@ pub(crate) fn call<'py>(
         calls.insert(token, Open { future: future.clone().unbind(), purpose });
         calls.is_worth_looking()
     };
-    if lonely {
-        Lookout::begin(&event_loop, mailbox)?;
+    if lonely || lease.is_some() {
+        Lookout::begin(&event_loop, mailbox, lease)?;
     }
     Ok(future)
 }

@@ -10,7 +10,7 @@ use std::{
 use pyo3::{Bound, PyAny, PyResult, Python};
 use quorate::{
     Builder, Error,
-    bridge::{self, Answer, CallOptions, Request, Waiter},
+    bridge::{self, Answer, CallOptions, Lease, Request, Waiter},
 };
 
 use crate::{answer::Shape, client_bucket::ClientBucket, error, fork, gevent};
@@ -35,7 +35,8 @@ pub(crate) fn call<'py>(
         (place.ask(py, request, options, call.token, &call.outbox)?, call.wait())
     } else {
         let waiter = waiter();
-        let asked = (place.ask(py, request, options, 0, &waiter)?, wait(py, &waiter));
+        let lease = place.native()?.lease_for(&request);
+        let asked = (place.ask(py, request, options, 0, &waiter)?, wait(py, &waiter, lease));
         keep(waiter);
         asked
     };
@@ -56,7 +57,7 @@ pub(crate) fn connect(py: Python<'_>, builder: Builder) -> PyResult<ClientBucket
     }
     let waiter = Waiter::new();
     bridge::connect(builder, 0, &waiter).map_err(|cause| error::raised(py, &cause))?;
-    place(py, wait(py, &waiter)?)
+    place(py, wait(py, &waiter, None)?)
 }
 
 /// The client bucket from the answer of a connect call.
@@ -68,9 +69,13 @@ pub(crate) fn place(py: Python<'_>, result: Result<Answer, Error>) -> PyResult<C
 }
 
 /// Waits without the interpreter's lock. An error is an exception from a signal handler; the call is then abandoned.
-fn wait(py: Python<'_>, waiter: &Arc<Waiter>) -> PyResult<Result<Answer, Error>> {
+fn wait(py: Python<'_>, waiter: &Arc<Waiter>, mut lease: Option<Lease>) -> PyResult<Result<Answer, Error>> {
     loop {
-        if let Some(result) = py.detach(|| waiter.wait(Instant::now() + SIGNALS_INTERVAL)) {
+        let waited = py.detach(|| {
+            lease.take().into_iter().for_each(|lease| waiter.drive(lease));
+            waiter.wait(Instant::now() + SIGNALS_INTERVAL)
+        });
+        if let Some(result) = waited {
             return Ok(result);
         }
         if let Err(interrupted) = py.check_signals() {

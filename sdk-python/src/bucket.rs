@@ -404,10 +404,11 @@ macro_rules! methods {
                 error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
             }
 
-            #[pyo3(signature = (prefix, after, limit, values, all_buckets, level, r, n, timeout, /))]
+            #[pyo3(signature = (segment, prefix, after, limit, values, all_buckets, level, r, n, timeout, /))]
             #[allow(clippy::too_many_arguments)]
             fn scan_pages(
                 &self,
+                segment: Optional<'_, '_>,
                 prefix: Optional<'_, '_>,
                 after: Optional<'_, '_>,
                 limit: Optional<'_, '_>,
@@ -421,15 +422,17 @@ macro_rules! methods {
                 let CallOptions { level, r, n, timeout, .. } = argument::options(level, r, None, n, timeout)?;
                 let options = ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() };
                 let mut range = ScanRange::default();
+                range.segment = argument::segment(segment)?;
                 range.prefix = argument::data_or_empty(prefix, "prefix")?;
                 range.after = argument::text_or_empty(after, "after")?;
                 range.limit = limit.map(|limit| argument::size(limit, "limit")).transpose()?;
                 Ok(ScanPages(ProcessBound::new(self.0.native()?.scan_pages_in(&options, range))))
             }
 
-            #[pyo3(signature = (prefix, since, resync, all_buckets, timeout, /))]
+            #[pyo3(signature = (segment, prefix, since, resync, all_buckets, timeout, /))]
             fn watch_pages(
                 &self,
+                segment: Optional<'_, '_>,
                 prefix: Optional<'_, '_>,
                 since: Optional<'_, '_>,
                 resync: bool,
@@ -441,7 +444,7 @@ macro_rules! methods {
                 let options = WatchOptions { prefix, since, all_buckets };
                 let timeout = argument::duration(timeout, "timeout")?;
                 let bucket = timeout.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::timeout);
-                Ok(ScanPages(ProcessBound::new(bucket.watch_pages_with_resync(options, resync))))
+                Ok(ScanPages(ProcessBound::new(bucket.watch_pages_with(options, resync, argument::segment(segment)?))))
             }
 
             #[pyo3(signature = (pages, /))]

@@ -55,10 +55,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "get_many": ({"keys"}, READ),
     "put_many": ({"entries", "ttl_ms"}, (*WRITE, "ttl")),
     "delete_many": ({"keys"}, WRITE),
-    "scan": ({*SCAN}, (*READ, *SCAN)),
-    "scan_all": ({*SCAN}, (*READ, *SCAN)),
-    "watch": ({"prefix", "since", "resync", "close"}, ()),
-    "watch_all": ({"prefix", "since", "resync", "close"}, ()),
+    "scan": ({*SCAN, "segment"}, (*READ, *SCAN, "segment")),
+    "scan_all": ({*SCAN, "segment"}, (*READ, *SCAN, "segment")),
+    "watch": ({"prefix", "segment", "since", "resync", "close"}, ()),
+    "watch_all": ({"prefix", "segment", "since", "resync", "close"}, ()),
     "changes": ({"watch", "key", "count"}, ()),
     "connect": ({"settings"}, ()),
     "ring": (set(), ()),
@@ -178,7 +178,8 @@ class Scenario:
         if name in ("watch", "watch_all"):
             prefix = pattern.data(step["prefix"]) if "prefix" in step else None
             since = self._watches[step["since"]].token if "since" in step else None
-            watch = self._watches[step["save"]] = getattr(about, name)(prefix, since=since, resync="resync" in step)
+            watch = getattr(about, name)(prefix, segment=step.get("segment"), since=since, resync="resync" in step)
+            self._watches[step["save"]] = watch
             await self._called(watch.start)
             if "close" in step:
                 await self._called(watch.close)

@@ -175,7 +175,7 @@ impl Builder {
         self
     }
 
-    /// Sets the zone this client runs in. Reads prefer nodes in the same zone.
+    /// Sets the zone this client runs in. Reads prefer nodes in the same zone, and so do writes if the zones are far apart.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.explicit.zone = Some(zone.into());
         self

@@ -8,7 +8,7 @@ use std::{
 use dynamo::{
     ident::OpId,
     layout::{Layout, NodeIndex},
-    operation::{Consistency, Operation},
+    operation::{Consistency, Operation, Reply},
 };
 use schema::convert::Status;
 
@@ -17,7 +17,7 @@ use crate::{
     PutEntry, Scan, Stats, Stored, Touch, deadline,
     driver::{Shared, bootstrap},
     handle::Handle,
-    request::Defaults,
+    request::{Defaults, Request},
     types,
 };
 
@@ -134,12 +134,12 @@ impl Client {
         self.bucket.map(key)
     }
 
-    /// Scans the keys of the default bucket, one partition at a time.
+    /// Scans the keys of the default bucket, in hash order.
     pub fn scan(&self) -> Scan {
         self.bucket.scan()
     }
 
-    /// Scans the keys of all buckets, one partition at a time. This includes the items of groups; see
+    /// Scans the keys of all buckets, in hash order. This includes the items of groups; see
     /// [`Scanned`](crate::Scanned).
     pub fn scan_all(&self) -> Scan {
         self.bucket.scan().all_buckets()
@@ -219,6 +219,13 @@ impl Client {
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
         self.bucket.handle().submit_with_level(Consistency::default(), operation, (deadline, None), token, completer)
+    }
+
+    /// Like [`Client::submit`], as a future with the client's timeout. For load generators.
+    #[doc(hidden)]
+    pub fn execute(&self, operation: Operation) -> impl Future<Output = Result<Reply, Error>> + use<> {
+        let deadline = deadline::after(self.shared().config.timeout);
+        Request::with_deadline(Arc::clone(self.bucket.handle()), operation, deadline, None)
     }
 
     /// Cancels a pending operation. Its completer is not called, unless that call is already in progress. A write that

@@ -1,14 +1,16 @@
-//! An I/O thread: it performs the effects of the engine ([`crate::engine`]) on connections that never leave the thread.
+//! An I/O thread: it performs the effects of the engine ([`crate::engine`]) and owns the connections.
 //!
 //! One pass takes the contents of the queue, lets the engine route and send the operations, and delivers results; the
-//! same happens when a reply arrives. All decisions are the engine's.
+//! same happens when a reply arrives. All decisions are the engine's. A caller with a [`Lease`] takes over the sending
+//! and receiving for a while.
 
 pub(crate) mod bootstrap;
 mod busy_poll;
-mod call;
 mod connecting;
+mod dispatcher;
 pub(crate) mod endpoints;
 pub(crate) mod jobs;
+mod lease;
 mod queue;
 mod refresh;
 mod shared;
@@ -20,13 +22,14 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Poll, Waker},
     time::{Duration, Instant},
 };
 
 use dynamo::operation::{Outcome, Reply};
 use tokio::task::spawn_local;
+use wire::{ConnectionHandle, DirectAnswers};
 
 use crate::{
     Completer, Error,
@@ -35,6 +38,8 @@ use crate::{
     transport::{self, Connection, Expected},
 };
 use busy_poll::BusyPoll;
+use dispatcher::Dispatcher;
+pub use lease::Lease;
 pub(crate) use queue::Contents;
 use queue::Job;
 pub(crate) use shared::{Config, Shared};
@@ -49,10 +54,8 @@ pub(crate) struct Driver {
     shared: Arc<Shared>,
     /// The number of this I/O thread among the client's.
     thread: usize,
-    engine: RefCell<Engine>,
+    dispatcher: Arc<Mutex<Dispatcher>>,
     connections: RefCell<HashMap<LinkId, Connection>>,
-    /// How many of the published layouts the engine has been given.
-    layouts_seen: Cell<u64>,
     /// Wakes the main loop, which owns the timer.
     waker: RefCell<Waker>,
     timer_at: Cell<Option<Instant>>,
@@ -76,12 +79,16 @@ impl Driver {
         };
         let layouts_seen = shared.layouts();
         let engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());
+        let dispatcher = Arc::new(Mutex::new(Dispatcher::new(engine, layouts_seen)));
+        if config.io_threads == 1 {
+            shared.leases.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
+        }
+        queue::mark_io_thread();
         Rc::new(Self {
             shared,
             thread,
-            engine: RefCell::new(engine),
+            dispatcher,
             connections: RefCell::default(),
-            layouts_seen: Cell::new(layouts_seen),
             waker: RefCell::new(Waker::noop().clone()),
             timer_at: Cell::new(None),
             busy_poll: BusyPoll::default(),
@@ -108,10 +115,10 @@ impl Driver {
             }
             loop {
                 self.pass();
-                if self.shared.is_closed() && queue.is_empty() && self.engine.borrow().is_idle() {
+                if self.shared.is_closed() && queue.is_empty() && self.engine().is_idle() {
                     return Poll::Ready(());
                 }
-                let at = self.engine.borrow().next_event();
+                let at = self.engine().due();
                 if let Some(at) = at
                     && self.timer_at.get() != Some(at)
                 {
@@ -130,9 +137,7 @@ impl Driver {
     /// Fails all operations that are left, because the thread ends.
     pub(crate) fn stop(self: &Rc<Self>, error: &Error) {
         let left = self.shared.queues[self.thread].close();
-        if let Ok(mut engine) = self.engine.try_borrow_mut() {
-            engine.fail_all(error);
-        }
+        self.engine().fail_all(error);
         self.perform();
         self.shared.release(left.submissions.len());
         for submission in left.submissions {
@@ -141,51 +146,55 @@ impl Driver {
         }
     }
 
+    /// Locks the engine. The lock is not reentrant.
+    fn engine(&self) -> MutexGuard<'_, Dispatcher> {
+        self.dispatcher.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Takes the contents of the queue and everything that is due into the engine, and performs its effects.
     fn pass(self: &Rc<Self>) {
         self.gather();
-        let now = Instant::now();
         let mut contents = self.contents.take();
-        self.shared.queues[self.thread].take(&mut contents);
+        let (mut engine, queue) = (self.engine(), &self.shared.queues[self.thread]);
+        let now = Instant::now();
+        if engine.leased_until.is_some_and(|until| now >= until) {
+            queue.wake();
+        }
+        if queue.take(&mut contents) && engine.leased_until.take().is_some() {
+            engine.channels.values().for_each(|channel| channel.calls.give_back());
+        }
         if !contents.submissions.is_empty() {
             self.busy_poll.note_arrival(now);
         }
-        {
-            let mut engine = self.engine.borrow_mut();
-            self.follow_layouts(&mut engine, now);
-            contents.submissions.drain(..).for_each(|submission| engine.submit(now, submission));
-            engine.cancel(now, &mut contents.cancelled);
-            contents.cancelled.clear();
-            engine.sweep(now);
-            engine.pump(now);
-        }
+        engine.follow_layouts(&self.shared, now);
+        contents.submissions.drain(..).for_each(|submission| engine.submit(now, submission));
+        engine.cancel(now, &mut contents.cancelled);
+        contents.cancelled.clear();
+        engine.sweep(now);
+        self.dispatch(engine, now);
         let jobs: Vec<Job> = contents.jobs.drain(..).collect();
         self.contents.replace(contents);
         jobs.into_iter().for_each(|job| job(Rc::clone(self)));
         self.perform();
     }
 
-    /// Gives the engine the newest layout, if it has not got it yet.
-    fn follow_layouts(&self, engine: &mut Engine, now: Instant) {
-        let layouts = self.shared.layouts();
-        if self.layouts_seen.replace(layouts) != layouts {
-            engine.set_layout(self.shared.layout(), now);
+    fn dispatch(self: &Rc<Self>, mut engine: MutexGuard<'_, Dispatcher>, now: Instant) {
+        if engine.dispatch(now) && engine.leased_until.is_none() {
+            self.poll_sockets();
         }
     }
 
     /// Passes an input to the engine, and performs its effects.
-    fn input(self: &Rc<Self>, input: impl FnOnce(&mut Engine, Instant)) {
-        let now = Instant::now();
-        {
-            let mut engine = self.engine.borrow_mut();
-            input(&mut engine, now);
-            engine.pump(now);
-        }
+    fn input(self: &Rc<Self>, input: impl FnOnce(&mut Dispatcher, Instant)) {
+        let (mut engine, now) = (self.engine(), Instant::now());
+        input(&mut engine, now);
+        let is_idle = engine.is_idle() && engine.leased_until.is_none();
+        self.dispatch(engine, now);
         self.perform();
-        if self.engine.borrow().is_idle() {
+        if is_idle {
             self.poll_queue();
         }
-        let due = self.engine.borrow().next_event();
+        let due = self.engine().due();
         let must_wake = match (due, self.timer_at.get()) {
             (Some(at), Some(timer)) => at < timer,
             (Some(_), None) => true,
@@ -198,55 +207,29 @@ impl Driver {
 
     fn perform(self: &Rc<Self>) {
         let mut effects = self.effects.take();
-        loop {
-            let released = {
-                let Ok(mut engine) = self.engine.try_borrow_mut() else { return };
-                std::mem::swap(&mut engine.effects, &mut effects);
-                engine.take_released()
-            };
-            if released > 0 {
-                self.shared.release(released);
-            }
-            if effects.is_empty() {
-                break;
-            }
-            let (mut latest_clock, mut stored) = (0, 0);
-            let mut unflushed: Option<Arc<dyn Completer>> = None;
-            for effect in effects.drain(..) {
-                let Effect::Complete { completer, token, result } = effect else {
-                    flush(unflushed.take());
-                    self.perform_one(effect);
-                    continue;
-                };
-                if let Ok(reply) = &result {
-                    latest_clock = latest_clock.max(clock(&reply.outcome));
-                    stored += usize::from(matches!(reply.outcome, Outcome::Stored { .. }));
-                }
-                if unflushed.as_ref().is_some_and(|last| !Arc::ptr_eq(last, &completer)) {
-                    flush(unflushed.take());
-                }
-                complete(&*completer, token, result);
-                unflushed = Some(completer);
-            }
-            flush(unflushed);
-            if latest_clock > 0 {
-                self.shared.saw_clock(latest_clock);
-                self.busy_poll.note_ended(stored);
-            }
+        let released = {
+            let mut engine = self.engine();
+            std::mem::swap(&mut engine.effects, &mut effects);
+            engine.take_released()
+        };
+        if released > 0 {
+            self.shared.release(released);
+        }
+        if let Some(stored) = deliver(&self.shared, &mut effects, |effect| self.perform_one(effect)) {
+            self.busy_poll.note_ended(stored);
         }
         self.effects.replace(effects);
     }
 
     fn perform_one(self: &Rc<Self>, effect: Effect) {
         match effect {
-            Effect::Complete { completer, token, result } => {
-                complete(&*completer, token, result);
-                flush(Some(completer));
-            }
+            Effect::Send { .. } | Effect::Complete { .. } => unreachable!("calls and results are taken out before"),
             Effect::Health { link, up } => self.notify_health(link, up),
-            Effect::Send { call, link, budget } => self.send(call, link, budget),
             Effect::Connect(link) => drop(spawn_local(Rc::clone(self).connect(link))),
-            Effect::Disconnect(link) => drop(self.connections.borrow_mut().remove(&link)),
+            Effect::Disconnect(link) => {
+                self.engine().channels.remove(&link);
+                self.connections.borrow_mut().remove(&link);
+            }
             Effect::Refresh { link, epoch } => self.refresh_from(link, epoch),
         }
     }
@@ -254,7 +237,7 @@ impl Driver {
     /// Notifies subscribers that this thread has connected to a node or lost the connection.
     fn notify_health(&self, link: LinkId, up: bool) {
         let (name, node) = {
-            let engine = self.engine.borrow();
+            let engine = self.engine();
             let link = engine.link(link);
             (link.name.clone(), link.node)
         };
@@ -273,14 +256,14 @@ impl Driver {
                 && token != shown
             {
                 shown = token;
-                self.input(Engine::renew_connections);
+                self.input(|engine, now| engine.renew_connections(now));
             }
         }
     }
 
     async fn connect(self: Rc<Self>, link: LinkId) {
         let (mut addresses, node, cluster) = {
-            let engine = self.engine.borrow();
+            let engine = self.engine();
             let target = engine.link(link);
             (target.addresses.clone(), target.node, engine.layout().cluster)
         };
@@ -291,9 +274,10 @@ impl Driver {
         let expected = Some(Expected { cluster, node });
         let budget = &self.shared.replies;
         match transport::connect(config.caller(), &addresses, expected, budget).await {
-            Ok(connection) => {
+            Ok((connection, channel, answers)) => {
                 let (limits, handle) = (connection.hello.limits, connection.handle());
                 self.shared.saw_value_limit(limits.value_bytes_max);
+                self.input(|engine, now| engine.note_distance(now, link, connection.hello.header.distance_ms));
                 if connection
                     .hello
                     .versions
@@ -302,14 +286,11 @@ impl Driver {
                     self.shared.saw_no_increments();
                 }
                 self.connections.borrow_mut().insert(link, connection);
-                self.input(|engine, now| engine.connected(now, link, &limits));
-                let reason = handle.closed().await;
-                tracing::debug!(%reason, "connection closed");
-                // After `Disconnect` the entry is that of another connection, or there is none.
-                if self.connections.borrow().get(&link).is_some_and(Connection::has_ended) {
-                    self.connections.borrow_mut().remove(&link);
-                    self.input(|engine, now| engine.disconnected(now, link));
-                }
+                self.input(|engine, now| {
+                    engine.channels.insert(link, channel);
+                    engine.connected(now, link, &limits);
+                });
+                self.receive(link, &handle, answers).await;
             }
             Err(error) => {
                 tracing::debug!(%error, "connection failed");
@@ -320,6 +301,62 @@ impl Driver {
             }
         }
     }
+
+    /// Passes the answers that this thread reads to the engine, until the connection ends.
+    async fn receive(self: &Rc<Self>, link: LinkId, handle: &ConnectionHandle, mut answers: DirectAnswers) {
+        // After `Disconnect` the link has another connection, or none.
+        let is_current = || self.connections.borrow().get(&link).is_some_and(|current| current.handle() == *handle);
+        let mut closed = pin!(handle.closed());
+        let reason = loop {
+            let answer = tokio::select! {
+                biased;
+                Some(answer) = answers.recv() => answer,
+                reason = &mut closed => break reason,
+            };
+            if is_current() {
+                self.input(|engine, now| {
+                    engine.receive(now, link, &answer);
+                    self.shared.leases.note_reply(now);
+                });
+            }
+        };
+        tracing::debug!(%reason, "connection closed");
+        if is_current() {
+            self.connections.borrow_mut().remove(&link);
+            self.input(|engine, now| {
+                engine.channels.remove(&link);
+                engine.disconnected(now, link);
+            });
+        }
+    }
+}
+
+/// Delivers the results among `effects`, and passes the others to `perform`. If any result had a clock, returns the
+/// number of writes.
+fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(Effect)) -> Option<usize> {
+    let (mut latest_clock, mut stored) = (0, 0);
+    let mut unflushed: Option<Arc<dyn Completer>> = None;
+    for effect in effects.drain(..) {
+        let Effect::Complete { completer, token, result } = effect else {
+            flush(unflushed.take());
+            perform(effect);
+            continue;
+        };
+        if let Ok(reply) = &result {
+            latest_clock = latest_clock.max(clock(&reply.outcome));
+            stored += usize::from(matches!(reply.outcome, Outcome::Stored { .. }));
+        }
+        if unflushed.as_ref().is_some_and(|last| !Arc::ptr_eq(last, &completer)) {
+            flush(unflushed.take());
+        }
+        complete(&*completer, token, result);
+        unflushed = Some(completer);
+    }
+    flush(unflushed);
+    (latest_clock > 0).then(|| {
+        shared.saw_clock(latest_clock);
+        stored
+    })
 }
 
 /// Delivers a result. A completer is the application's code; if it panics, the other operations still end.

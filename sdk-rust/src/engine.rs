@@ -13,6 +13,7 @@ mod backoff;
 mod completion;
 mod large;
 pub(crate) mod link;
+mod locality;
 mod paced;
 mod stamps;
 mod sweep;
@@ -44,6 +45,7 @@ use crate::{
 };
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
+use locality::Locality;
 use stamps::Stamps;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
@@ -153,6 +155,7 @@ pub(crate) struct Engine {
     table: Table,
     stamps: Stamps,
     updates: Updates,
+    locality: Locality,
     /// Operations that wait because `in_flight_max` others are under way.
     backlog: VecDeque<OperationTicket>,
     in_flight: usize,
@@ -178,6 +181,7 @@ impl Engine {
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
             updates: Updates::default(),
+            locality: Locality::default(),
             settings,
             layout: Arc::clone(&layout),
             links: Vec::new(),
@@ -270,6 +274,12 @@ impl Engine {
             }
         }
         contexts.first().copied()
+    }
+
+    /// The completer and token of an operation in the latest call that is in flight.
+    pub(crate) fn latest_sent(&self) -> Option<(Arc<dyn Completer>, u64)> {
+        let submission = self.submissions(*self.calls.keys().max()?).next()?;
+        Some((Arc::clone(&submission.completer), submission.token))
     }
 
     fn submissions(&self, call: u64) -> impl Iterator<Item = &Submission> {
@@ -378,12 +388,15 @@ impl Engine {
         let level = operation.consistency.level.unwrap_or_else(|| level_of(&self.layout, &operation.address.bucket));
         let fallbacks = level == Level::Available;
         let route = Route { id: &id, kind: entry.kind, owners_used, fallbacks, tried: &entry.tried };
-        let named = self.named_owner(entry);
+        let named = self.named_owner(entry).or_else(|| self.shortcut(entry));
         let choose = self.settings.choice();
         let chosen = match entry.tried.len() < TRIED_MAX {
             true => named.or_else(|| choose(&self.layout, &self.health, route, &mut self.random)),
             false => None,
         };
+        if entry.kind == Kind::Read {
+            self.locality.last_read = chosen;
+        }
         // After an overload error only a usable node is tried, so that one that asked for a pause gets it.
         let paced = entry.last_error.as_ref().is_some_and(AttemptError::is_overload);
         match chosen {
@@ -406,7 +419,7 @@ impl Engine {
 
     /// Puts an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
-        let due = now + self.settings.attempt_timeout;
+        let due = now + self.attempt_timeout();
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.attempt += 1;
         entry.stage = Stage::Gathered { link };
@@ -450,6 +463,7 @@ impl Engine {
         let mut tickets = Vec::with_capacity(self.links[link.0].gathered.len().min(CALL_OPERATIONS_MAX));
         let (mut bytes, mut large, mut budget, mut trace) = (0, 0, Duration::ZERO, None);
         let (mut unwanted, mut first, paced) = (Vec::new(), None, self.links[link.0].paced);
+        let usual_timeout = self.attempt_timeout();
         let rounds = 1.0 + self.backlog.len() as f64 / self.settings.in_flight_max.max(1) as f64;
         while let Some(ticket) = self.links[link.0].gathered.front().copied() {
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
@@ -461,7 +475,7 @@ impl Engine {
             let more_large = large_bytes(entry, self.links[link.0].answer_bytes);
             let waits_its_turn = !has_room(self.links[link.0].large_bytes + large, more_large);
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
-            let timeout = paced::attempt_timeout(self.settings.attempt_timeout, paced, rounds, entry, now);
+            let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now);
             let this = (entry.kind, timeout.min(until_deadline));
             let full = tickets.len() == CALL_OPERATIONS_MAX
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))

@@ -125,6 +125,7 @@ pub use dynamo::{
     ident::{Id, KeyName, NodeId, OpId},
     layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
+    segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
 pub use schema::convert::{Counter, HintBacklog, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};

@@ -20,7 +20,10 @@ use dynamo::{
 };
 use schema::convert::TraceContext;
 
-use crate::{Completer, Context, Error, Found, Lookup, Stored, deadline, found::Origin, handle::Handle, trace::Trace};
+use crate::{
+    Completer, Context, Error, Found, Lookup, Stored, deadline, driver::Lease, found::Origin, handle::Handle,
+    trace::Trace,
+};
 use slot::Slot;
 
 /// A read request. Resolves to the key's values, or `None` if it has none.
@@ -55,6 +58,7 @@ pub(crate) struct Request {
     stage: Stage,
     /// For the result of a get.
     origin: Option<Origin>,
+    lease: Option<Lease>,
 }
 
 /// The time limit of a request.
@@ -94,6 +98,7 @@ impl Request {
             trace: defaults.trace,
             stage: Stage::New(operation),
             origin: None,
+            lease: None,
         }
     }
 
@@ -104,7 +109,7 @@ impl Request {
         deadline: Instant,
         trace: Option<TraceContext>,
     ) -> Self {
-        Self { handle, until: Until::At(deadline), trace, stage: Stage::New(operation), origin: None }
+        Self { handle, until: Until::At(deadline), trace, stage: Stage::New(operation), origin: None, lease: None }
     }
 
     /// Keeps the bucket and key, so that the result can name them.
@@ -144,15 +149,27 @@ impl Request {
     }
 
     fn poll_reply(&mut self, context: &mut TaskContext<'_>) -> Poll<Result<Reply, Error>> {
-        if let Stage::New(_) = self.stage {
+        let is_new = matches!(self.stage, Stage::New(_));
+        if let Stage::New(operation) = &self.stage {
+            if matches!(operation.action, Action::Get { .. }) {
+                self.lease = self.handle.shared.lease();
+            }
             self.submit();
         }
         let result = match &self.stage {
-            Stage::Submitted(slot) => std::task::ready!(slot.poll(context)),
+            // The task yields once before it sends, so that requests that are made together share a call.
+            Stage::Submitted(_) if is_new && self.lease.is_some() => {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Stage::Submitted(slot) => {
+                let acquire = || self.handle.shared.offered_lease();
+                std::task::ready!(Lease::drive(&mut self.lease, acquire, context, |context| slot.poll(context)))
+            }
             Stage::Wrong(error) => Err(error.clone()),
             Stage::New(_) | Stage::Over => Err(Error::internal("the request was polled after it was ready")),
         };
-        self.stage = Stage::Over;
+        (self.stage, self.lease) = (Stage::Over, None);
         Poll::Ready(result)
     }
 

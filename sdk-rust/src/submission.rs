@@ -7,8 +7,8 @@ use dynamo::operation::{Operation, Reply};
 
 use crate::{Error, trace::Trace};
 
-/// Receives the results of operations. Its methods block an I/O thread, so they must only store the result and wake the
-/// waiting thread.
+/// Receives the results of operations. Its methods block an I/O thread, or another caller's thread that drives the
+/// client, so they must only store the result and wake the waiting thread.
 pub trait Completer: Send + Sync {
     /// Delivers the result of the operation submitted with `token`. Called at most once per submission.
     fn complete(&self, token: u64, result: Result<Reply, Error>);
@@ -22,6 +22,13 @@ pub trait Completer: Send + Sync {
     fn is_wanted(&self, token: u64) -> bool {
         let _ = token;
         true
+    }
+
+    /// Wakes the future that awaits a result, so that it can take over a [`Lease`](crate::bridge::Lease). Returns
+    /// whether there is one.
+    #[doc(hidden)]
+    fn wake(&self, _token: u64) -> bool {
+        false
     }
 }
 

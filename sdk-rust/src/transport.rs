@@ -1,8 +1,8 @@
-//! A connection to one node: connects, completes the handshake, and holds the interfaces that the node offers. The only
-//! file that knows which RPC transport is used.
+//! A connection to one node: connects, completes the handshake, and holds the interfaces that the node offers.
 
 use std::{io, time::Duration};
 
+use capnp::traits::HasTypeId;
 use dynamo::ident::NodeId;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
@@ -12,13 +12,26 @@ use schema::{
     node_capnp::{PROTOCOL_VERSION, node},
 };
 use tokio::time::{sleep, timeout};
-use wire::{Budget, ConnectionHandle, Limits};
+use wire::{Budget, ConnectionHandle, DirectAnswers, DirectCalls, Limits, Method};
 
 use crate::{Error, credentials::Credentials};
 
 /// The longest value that a node can be configured for: replies with such a value must be accepted before the node has
 /// announced its limit.
 pub(crate) const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The ordinal of `execute` in `kv.capnp`.
+const EXECUTE_ORDINAL: u16 = 3;
+
+/// The part of a connection that any thread can use: it carries batches of operations.
+pub(crate) struct Channel {
+    pub(crate) execute: Method,
+    /// Each call has the engine's number for it, and the count of its operations.
+    pub(crate) calls: DirectCalls<(u64, usize)>,
+}
+
+/// A new connection, its channel, and the channel's answers that the I/O thread reads.
+pub(crate) type Opened = (Connection, Channel, DirectAnswers);
 
 /// A connection with a completed handshake. Dropping it closes it.
 pub(crate) struct Connection {
@@ -58,20 +71,20 @@ pub(crate) async fn connect(
     addresses: &[String],
     expected: Option<Expected>,
     budget: &Budget,
-) -> Result<Connection, Error> {
+) -> Result<Opened, Error> {
     let connect_timeout = caller.connect_timeout;
     let attempts = (0..).zip(addresses).map(|(place, address)| async move {
         sleep(HEAD_START * place).await;
         // The only error of this kind: callers may try again what was late.
         let silent = |_| Error::timeout(format!("{address}: no answer within {connect_timeout:?}"));
-        let connection = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
+        let opened = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
         // Another node may have this address now, and the node that is wanted another one of these.
-        check(&connection.hello, expected, address).map(|()| connection)
+        check(&opened.0.hello, expected, address).map(|()| opened)
     });
     let (mut attempts, mut problems) = (attempts.collect::<FuturesUnordered<_>>(), Vec::new());
     while let Some(attempt) = attempts.next().await {
         match attempt {
-            Ok(connection) => return Ok(connection),
+            Ok(opened) => return Ok(opened),
             Err(error) => problems.push(error),
         }
     }
@@ -82,13 +95,14 @@ pub(crate) async fn connect(
     }
 }
 
-async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Connection, Error> {
+async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Opened, Error> {
     let refused = |error: io::Error| match error.kind() {
         io::ErrorKind::InvalidInput => Error::connection(format!("{address}: {error}, expected host:port")),
         _ => Error::connection(format!("{address}: {error}")),
     };
     let stream = wire::open(address, caller.credentials.tls.get().map(|tls| &**tls)).await.map_err(refused)?;
-    let (node, handle) = wire::connect::<node::Client>(stream, Limits::client(VALUE_BYTES_MAX), budget.clone());
+    let (node, handle, calls, answers) =
+        wire::connect_direct::<node::Client, _>(stream, Limits::client(VALUE_BYTES_MAX), budget.clone());
     let handle = Closing(handle);
     let unusable = |error: capnp::Error| {
         let reason = handle.0.reason().map_or_else(|| error.to_string(), |reason| reason.to_string());
@@ -103,7 +117,12 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Conn
     let hello = HelloReply::decode(reply).map_err(Error::from_failure)?;
     let kv = reply.get_kv().map_err(unusable)?;
     let admin = if reply.has_admin() { Some(reply.get_admin().map_err(unusable)?) } else { None };
-    Ok(Connection { node, kv, admin, hello, handle })
+    let import = handle
+        .0
+        .import_id(&kv.client, |results| results.get_as::<node::hello_results::Reader<'_>>()?.get_reply()?.get_kv())
+        .ok_or_else(|| Error::connection(format!("{address}: the node does not host the key-value interface")))?;
+    let execute = Method { import, interface: kv::Client::TYPE_ID, ordinal: EXECUTE_ORDINAL };
+    Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls }, answers))
 }
 
 fn introduction(caller: Caller<'_>) -> Result<HelloRequest, Error> {
@@ -127,11 +146,6 @@ impl Connection {
     /// The handle with which the end of the connection can be awaited.
     pub(crate) fn handle(&self) -> ConnectionHandle {
         self.handle.0.clone()
-    }
-
-    /// Whether the connection has ended.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.handle.0.reason().is_some()
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::fmt;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::time::Instant;
@@ -13,14 +13,17 @@ use capnp_rpc::rpc_twoparty_capnp::Side;
 use capnp_rpc::{Disconnector, RpcSystem};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::sleep;
 
 use crate::budget::Budget;
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
+use crate::direct::{DirectAnswers, DirectCalls, DirectRoute};
 use crate::limits::Limits;
 use crate::network::Network;
+use crate::shared_socket::SharedSocket;
 use crate::tls::Socket;
 use crate::writer;
 
@@ -85,9 +88,25 @@ impl ConnectionHandle {
         self.link.wait_for_outgoing_space().await;
     }
 
+    /// The id by which direct calls name `capability`. It must have come with the latest answer that had capabilities,
+    /// and `read` must read it from that answer's results.
+    pub fn import_id<C>(
+        &self,
+        capability: &Client,
+        read: impl Fn(capnp::any_pointer::Reader<'_>) -> capnp::Result<C>,
+    ) -> Option<u32> {
+        self.link.direct.get()?.import_id(capability, read)
+    }
+
     /// When the last byte arrived from the peer, or when the connection began.
     pub fn last_received_at(&self) -> Instant {
         self.link.traffic.last_received.get().into_std()
+    }
+}
+
+impl PartialEq for ConnectionHandle {
+    fn eq(&self, other: &Self) -> bool {
+        Rc::ptr_eq(&self.link, &other.link)
     }
 }
 
@@ -145,6 +164,23 @@ pub fn connect<C: FromClientHook>(stream: impl Into<Socket>, limits: Limits, bud
             connect_over(reader, writer, limits, budget)
         }
     }
+}
+
+/// The same as [`connect`], for a connection that also carries [`DirectCalls`]. [`Limits::outgoing_stall`] does not
+/// apply: the caller must close a connection whose calls time out.
+pub fn connect_direct<C: FromClientHook, T>(
+    stream: impl Into<Socket>,
+    limits: Limits,
+    budget: Budget,
+) -> (C, ConnectionHandle, DirectCalls<T>, DirectAnswers) {
+    let (socket, writer) = SharedSocket::new(stream.into(), limits.outgoing_bytes);
+    let calls = DirectCalls::new(socket.clone(), limits.clone());
+    let (client, handle) = connect_over(socket.clone(), writer, limits, budget);
+    // The answers in the channel are charged to the budget, which bounds it.
+    let (answers, receiver) = unbounded_channel();
+    handle.link.direct.get_or_init(|| DirectRoute { socket: socket.clone(), answers, grant: None.into() });
+    spawn_local(poll_fn(move |context| socket.poll_backlog(context)));
+    (client, handle, calls, receiver)
 }
 
 /// The same as [`connect`] over any pair of byte streams.

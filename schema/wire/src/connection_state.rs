@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use crate::budget::Budget;
 use crate::calls::{Calls, Kind, classify, payload_of};
 use crate::close_reason::CloseReason;
+use crate::direct::DirectRoute;
 use crate::limits::Limits;
 use crate::outgoing::Outgoing;
 
@@ -26,6 +27,7 @@ pub(crate) struct ConnectionState {
     pub(crate) limits: Limits,
     pub(crate) outgoing: RefCell<Outgoing>,
     pub(crate) traffic: Traffic,
+    pub(crate) direct: OnceCell<DirectRoute>,
     frame_limit_bytes: Cell<usize>,
     budget: RefCell<Budget>,
     is_admitted: Cell<bool>,
@@ -59,6 +61,7 @@ impl ConnectionState {
                 sent_bytes: Cell::new(0),
                 last_received: Cell::new(Instant::now()),
             },
+            direct: OnceCell::new(),
             frame_limit_bytes: Cell::new(limits.frame_bytes_before_hello.min(limits.frame_bytes)),
             budget: RefCell::new(budget),
             is_admitted: Cell::new(limits.hello_timeout.is_none()),

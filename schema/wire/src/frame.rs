@@ -99,7 +99,7 @@ pub(crate) fn table_bytes(segments: usize) -> usize {
 }
 
 /// The segments of one received frame, in one piece of aligned memory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Segments {
     words: Vec<Word>,
     ends: Box<[u32]>,

@@ -23,7 +23,8 @@
 //! # Where it runs
 //!
 //! `capnp-rpc` is single-threaded: call [`serve`] and [`connect`] inside a [`tokio::task::LocalSet`] or a
-//! [`tokio::runtime::LocalRuntime`]. A connection never changes its thread. A [`Budget`] may be shared between threads.
+//! [`tokio::runtime::LocalRuntime`]. A connection never changes its thread. A [`Budget`] may be shared between threads,
+//! and [`DirectCalls`] may be made from any.
 
 mod address;
 mod budget;
@@ -32,6 +33,7 @@ mod cancel;
 mod close_reason;
 mod connection;
 mod connection_state;
+mod direct;
 mod frame;
 mod gate;
 mod limits;
@@ -39,6 +41,7 @@ mod network;
 mod outgoing;
 mod pool;
 mod reader;
+mod shared_socket;
 mod socket;
 mod time;
 mod tls;
@@ -48,7 +51,8 @@ pub use address::{bare_address, endpoint};
 pub use budget::Budget;
 pub use cancel::{new_client, new_client_from_rc};
 pub use close_reason::CloseReason;
-pub use connection::{ConnectionHandle, connect, connect_over, serve, serve_over};
+pub use connection::{ConnectionHandle, connect, connect_direct, connect_over, serve, serve_over};
+pub use direct::{DirectAnswer, DirectAnswers, DirectCalls, Method};
 pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
 pub use socket::{listen_reuseport, tune};

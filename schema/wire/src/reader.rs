@@ -21,7 +21,9 @@ use crate::calls::{Kind, built_upon, classify};
 use crate::cancel::Call;
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
+use crate::direct::{DirectAnswer, QUESTION_FIRST};
 use crate::frame::{Segments, Table, WORD_BYTES, parse_table};
+use crate::limits::Limits;
 use crate::pool::{BUFFER_BYTES, Pool, READING};
 
 /// So much of a large frame must have arrived before its length is claimed from the budget: announcing a length costs
@@ -49,6 +51,14 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
+    pub(crate) fn new(segments: Segments, limits: &Limits) -> Self {
+        let options = ReaderOptions {
+            traversal_limit_in_words: Some((TRAVERSALS * segments.words()).max(TRAVERSAL_FLOOR_WORDS)),
+            nesting_limit: limits.nesting,
+        };
+        Self { message: Message::new(segments, options), _permit: None, call: None }
+    }
+
     pub(crate) fn root(&self) -> capnp::Result<capnp::any_pointer::Reader<'_>> {
         if let Some(call) = &self.call {
             call.record_read();
@@ -125,6 +135,13 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     }
                 },
             };
+            if let Kind::Answer { question: question @ QUESTION_FIRST.., is_final } = kind
+                && let Some(direct) = self.link.direct.get()
+            {
+                // Without a receiver, nobody waits for the answer.
+                _ = direct.answers.send(DirectAnswer { message, question, is_final });
+                continue;
+            }
             if matches!(kind, Kind::Ask(_)) && !self.link.try_take_call() {
                 self.waiting = Some((message, kind));
                 self.link.park_reader(context.waker());
@@ -187,11 +204,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     fn deliver(&mut self, segments: Segments, permit: Option<Permit>) -> Result<(Incoming, Kind), CloseReason> {
         self.clock.frame_is_complete();
         let limits = &self.link.limits;
-        let options = ReaderOptions {
-            traversal_limit_in_words: Some((TRAVERSALS * segments.words()).max(TRAVERSAL_FLOOR_WORDS)),
-            nesting_limit: limits.nesting,
-        };
-        let message = Message::new(segments, options);
+        let Incoming { mut message, .. } = Incoming::new(segments, limits);
         let root = message.get_root::<message::Reader<'_>>()?;
         let (kind, capabilities) = classify(root)?;
         // The RPC layer reads and stores this list, which can be much longer than its frame.
@@ -199,6 +212,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(CloseReason::TooManyCapabilities { count: capabilities as usize, limit: limits.capabilities });
         }
         built_upon(root, |question| self.link.build_upon(question))?;
+        if let Some(direct) = self.link.direct.get().filter(|_| capabilities > 0) {
+            let segments = message.into_segments();
+            direct.grant.replace(Some(Incoming::new(segments.clone(), limits)));
+            message = Incoming::new(segments, limits).message;
+        }
         let call = match kind {
             Kind::Ask(question) => Some(Call::new(Rc::clone(&self.link), question)),
             Kind::Answer { .. } | Kind::Finish(_) | Kind::Other => None,
@@ -278,6 +296,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             Poll::Pending if self.buffer.is_empty() => {
                 self.drop_buffer();
                 self.clock.stream_is_idle();
+                if let Some(direct) = self.link.direct.get().filter(|_| self.link.own_calls() == 0) {
+                    direct.socket.lock().set_quiet();
+                }
                 Poll::Pending
             }
             Poll::Pending => {

@@ -4,7 +4,7 @@
 
 mod certificate;
 mod defects;
-mod explain;
+pub(crate) mod explain;
 mod files;
 #[cfg(test)]
 mod tests;

@@ -474,12 +474,19 @@ class _AsyncKeyspace(Generic[T]):
         return await self._ended(self._calls.wait_lost(handle))
 
     def watch(
-        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: Duration | None = None
+        self,
+        prefix: Data | None = None,
+        *,
+        segment: tuple[int, int] | None = None,
+        since: str | None = None,
+        resync: bool = False,
+        timeout: Duration | None = None,
     ) -> AsyncWatch[T]:
         """Watches this bucket or group for changes, optionally only for keys that start with `prefix`.
 
         To resume an earlier watch, pass its `token` as `since`. With `resync`, the watch recovers from a gap by listing
         all current values; see `Change.marker`. A `with` block starts the watch and closes it.
+        `segment=(index, total)` watches one of `total` disjoint parts of a bucket, and polls only its owners.
 
         >>> moons = db.bucket("moons").watch()
         >>> await moons.start()
@@ -488,7 +495,7 @@ class _AsyncKeyspace(Generic[T]):
         >>> change.key, change.value
         (b'io', b'yellow')
         """
-        return AsyncWatch(self, self._calls.watch_pages(prefix, since, resync, False, timeout), since)
+        return AsyncWatch(self, self._calls.watch_pages(segment, prefix, since, resync, False, timeout), since)
 
     async def explain(self, key: Data) -> Explanation:
         """Returns a key's partition and owners, and the nodes that would currently coordinate its requests.
@@ -551,6 +558,7 @@ class AsyncBucket(_AsyncKeyspace[T]):
         self,
         *,
         prefix: Data | None = None,
+        segment: tuple[int, int] | None = None,
         after: str | None = None,
         limit: int | None = None,
         values: bool = False,
@@ -563,12 +571,13 @@ class AsyncBucket(_AsyncKeyspace[T]):
 
         The nodes send only keys that start with `prefix`, but still walk all of them; to list a few keys among many, use
         a `group`. The scan ends after `limit` keys. To resume it, pass the `cursor` of its last key as `after`.
+        `segment=(index, total)` scans one of `total` disjoint parts of the keys, counted from 0.
 
         >>> stored = await db.bucket("planets").put("mars", "red")
         >>> [each.key async for each in db.bucket("planets").scan()]
         [b'mars']
         """
-        return self._pages(self._calls.scan_pages(prefix, after, limit, values, False, level, r, n, timeout))
+        return self._pages(self._calls.scan_pages(segment, prefix, after, limit, values, False, level, r, n, timeout))
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
@@ -863,6 +872,7 @@ class AsyncClient(AsyncBucket[bytes]):
         self,
         *,
         prefix: Data | None = None,
+        segment: tuple[int, int] | None = None,
         after: str | None = None,
         limit: int | None = None,
         values: bool = False,
@@ -872,13 +882,19 @@ class AsyncClient(AsyncBucket[bytes]):
         timeout: Duration | None = None,
     ) -> AsyncIterator[Scanned]:
         """Iterates over the keys of all buckets, and the items of their groups."""
-        return self._pages(self._calls.scan_pages(prefix, after, limit, values, True, level, r, n, timeout))
+        return self._pages(self._calls.scan_pages(segment, prefix, after, limit, values, True, level, r, n, timeout))
 
     def watch_all(
-        self, prefix: Data | None = None, *, since: str | None = None, resync: bool = False, timeout: Duration | None = None
+        self,
+        prefix: Data | None = None,
+        *,
+        segment: tuple[int, int] | None = None,
+        since: str | None = None,
+        resync: bool = False,
+        timeout: Duration | None = None,
     ) -> AsyncWatch:
         """Watches all buckets for changes."""
-        return AsyncWatch(self, self._calls.watch_pages(prefix, since, resync, True, timeout), since)
+        return AsyncWatch(self, self._calls.watch_pages(segment, prefix, since, resync, True, timeout), since)
 
     @property
     def ring(self) -> Ring:

@@ -263,6 +263,7 @@ class _AnyBucket:
     ) -> Update: ...
     def scan_pages(
         self,
+        segment: tuple[int, int] | None,
         prefix: Data | None,
         after: str | None,
         limit: int | None,
@@ -275,7 +276,14 @@ class _AnyBucket:
         /,
     ) -> ScanPages: ...
     def watch_pages(
-        self, prefix: Data | None, since: str | None, resync: bool, all_buckets: bool, timeout: Duration | None, /
+        self,
+        segment: tuple[int, int] | None,
+        prefix: Data | None,
+        since: str | None,
+        resync: bool,
+        all_buckets: bool,
+        timeout: Duration | None,
+        /,
     ) -> ScanPages: ...
 
 @final

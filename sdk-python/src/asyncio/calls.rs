@@ -62,6 +62,11 @@ impl Calls {
         self.by_token.len() == 1 && self.habit.looking_pays()
     }
 
+    /// Whether no call is open and the loop is not polling.
+    pub(super) fn is_idle(&self) -> bool {
+        self.by_token.is_empty() && !self.habit.looking
+    }
+
     /// Answers have arrived.
     pub(super) fn note_answers(&mut self) {
         self.habit.answered();

@@ -1,17 +1,18 @@
 //! Polls for the answer of a single call in the iterations of the loop, instead of sleeping until an I/O thread wakes
 //! it. Waking costs more than a whole call that is answered at once, and between polls the loop does all its other
-//! work.
+//! work. With a lease, it polls the socket itself.
 
 use std::{
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, Mutex, MutexGuard},
     thread,
     time::{Duration, Instant},
 };
 
 use pyo3::{Bound, PyAny, PyResult, intern, pyclass, pymethods, types::PyAnyMethods};
+use quorate::bridge::Lease;
 
 use super::{Mailbox, running};
-use crate::{error, log};
+use crate::{error, fork::ProcessBound, log};
 
 /// How long a loop polls: a few times what a nearby node takes.
 const LOOK: Duration = Duration::from_micros(200);
@@ -32,7 +33,7 @@ static PAYS: LazyLock<bool> = LazyLock::new(|| thread::available_parallelism().i
 pub(super) struct Habit {
     asked: Option<Instant>,
     usual: Duration,
-    looking: bool,
+    pub(super) looking: bool,
 }
 
 impl Default for Habit {
@@ -64,19 +65,31 @@ impl Habit {
 pub(super) struct Lookout {
     mailbox: Arc<Mailbox>,
     began: Instant,
+    lease: ProcessBound<Mutex<Option<Lease>>>,
 }
 
 impl Lookout {
     /// Starts polling with the loop's next iteration.
-    pub(super) fn begin(event_loop: &Bound<'_, PyAny>, mailbox: Arc<Mailbox>) -> PyResult<()> {
+    pub(super) fn begin(event_loop: &Bound<'_, PyAny>, mailbox: Arc<Mailbox>, lease: Option<Lease>) -> PyResult<()> {
         let Some(outbox) = mailbox.outbox.get().cloned() else { return Ok(()) };
         mailbox.calls().habit.looking = true;
         outbox.attend();
-        let lookout = Bound::new(event_loop.py(), Self { mailbox, began: Instant::now() })?;
+        let lease = ProcessBound::new(Mutex::new(lease));
+        let lookout = Bound::new(event_loop.py(), Self { mailbox, began: Instant::now(), lease })?;
         look_again(event_loop, &lookout)
     }
 
+    fn lease(&self) -> Option<MutexGuard<'_, Option<Lease>>> {
+        self.lease.get()?.try_lock().ok()
+    }
+
+    /// Returns whether the loop still has a lease.
+    fn poll(&self) -> bool {
+        self.lease().is_some_and(|mut lease| lease.as_mut().is_some_and(Lease::poll))
+    }
+
     fn rest(&self) {
+        drop(self.lease().and_then(|mut lease| lease.take()));
         self.mailbox.calls().habit.looking = false;
         if let Some(outbox) = self.mailbox.outbox.get() {
             outbox.rest();
@@ -88,15 +101,17 @@ impl Lookout {
 impl Lookout {
     fn __call__(this: &Bound<'_, Self>) -> PyResult<()> {
         let (py, lookout) = (this.py(), this.get());
-        let seen = error::guarded(py, || Ok(lookout.mailbox.drain(py)))?;
+        let (has_lease, seen) = error::guarded(py, || Ok((lookout.poll(), lookout.mailbox.drain(py))))?;
         let calls = lookout.mailbox.calls().count();
         if seen || calls == 0 || calls > CALLS_MAX || lookout.began.elapsed() > LOOK {
             lookout.rest();
             log::pass_on(py);
             return Ok(());
         }
-        // The I/O thread may be scheduled on this processor.
-        thread::yield_now();
+        if !has_lease {
+            // The I/O thread may be scheduled on this processor.
+            thread::yield_now();
+        }
         look_again(&running(py)?.0, this)
     }
 }

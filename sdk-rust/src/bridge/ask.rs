@@ -13,8 +13,8 @@ use dynamo::{
 };
 
 use super::{
-    Answer, Ask, CallOptions, DeleteEntry, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages, ScanRange,
-    Sink, Ticket, WatchOptions, batch, tasks,
+    Answer, Ask, CallOptions, DeleteEntry, Lease, LockCall, Pinged, PutEntry, Request, ScanOptions, ScanPages,
+    ScanRange, Sink, Ticket, WatchOptions, batch, tasks,
 };
 use crate::{
     Bucket, Client, Completer, Error, Get, List, Lookup, Stored, deadline, expiry,
@@ -201,6 +201,12 @@ impl Bucket {
         }
     }
 
+    /// Returns a lease if the caller should drive `request` itself. Call this before [`Bucket::call`].
+    pub fn lease_for(&self, request: &Request) -> Option<Lease> {
+        let is_read = matches!(request, Request::Ask(Ask::Get { .. } | Ask::Exists { .. }) | Request::View(..));
+        is_read.then(|| self.handle().shared.lease())?
+    }
+
     /// Starts an update on behalf of a language binding.
     ///
     /// Send [`Ask::UpdateRead`], merge the values, and send [`Ask::UpdateWrite`] with the result. Repeat while the
@@ -224,13 +230,13 @@ impl Bucket {
 
     /// Starts a watch on behalf of a language binding. Send [`Ask::ScanPage`] repeatedly to receive changes.
     pub fn watch_pages(&self, options: WatchOptions) -> Arc<ScanPages> {
-        self.watch_pages_with_resync(options, false)
+        self.watch_pages_with(options, false, crate::Segment::WHOLE)
     }
 
-    /// Like [`Bucket::watch_pages`], with the option of [`Watch::resync`](crate::Watch::resync).
+    /// Like [`Bucket::watch_pages`], with the options `resync` and `segment` of a [`Watch`](crate::Watch).
     #[doc(hidden)]
-    pub fn watch_pages_with_resync(&self, options: WatchOptions, resync: bool) -> Arc<ScanPages> {
-        Arc::new(ScanPages::of_watch(self, options, resync))
+    pub fn watch_pages_with(&self, options: WatchOptions, resync: bool, segment: crate::Segment) -> Arc<ScanPages> {
+        Arc::new(ScanPages::of_watch(self, options, resync, segment))
     }
 }
 

@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
 use super::Answer;
-use crate::{Bucket, Change, Context, Error, Found, Page, Scan, Scanned, Watch, deadline};
+use crate::{Bucket, Change, Context, Error, Found, Page, Scan, Scanned, Segment, Watch, deadline};
 
 /// Keys in a page at most: as many as a scan reads together.
 const PAGE_KEYS_MAX: usize = 256;
@@ -55,6 +55,8 @@ pub struct ScanRange {
     pub after: String,
     /// The maximum number of keys.
     pub limit: Option<usize>,
+    /// Only the keys of this segment.
+    pub segment: Segment,
 }
 
 /// How long a page of a watch waits for changes.
@@ -115,16 +117,20 @@ impl ScanPages {
         scan = options.level.into_iter().fold(scan, Scan::level);
         scan = if options.r > 0 { scan.r(options.r) } else { scan };
         let timeout = if range.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
-        scan = range.limit.into_iter().fold(scan.prefix(range.prefix).after(&range.after), Scan::limit);
+        scan = range
+            .limit
+            .into_iter()
+            .fold(scan.segment(range.segment).prefix(range.prefix).after(&range.after), Scan::limit);
         Self::new_in(State::Open(Box::new(scan)), timeout, String::new())
     }
 
-    pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions, resync: bool) -> Self {
+    pub(super) fn of_watch(bucket: &Bucket, options: WatchOptions, resync: bool, segment: Segment) -> Self {
         let watch = bucket
             .watch()
             .prefix(options.prefix)
             .since(&options.since)
             .of_all_buckets(options.all_buckets)
+            .segment(segment)
             .resync(resync);
         let timeout = bucket.defaults().timeout.saturating_mul(2) + WATCH_PAGE;
         Self::new_in(State::Watching(Box::new(watch)), timeout, options.since)

@@ -12,7 +12,7 @@ use std::{
 
 use dynamo::operation::Reply;
 
-use super::{Answer, Parts, Sink};
+use super::{Answer, Lease, Parts, Sink};
 use crate::{Completer, Error};
 
 /// How long a thread polls for its answer before it sleeps: about as long as waking it takes, or a call to a nearby
@@ -81,6 +81,11 @@ impl Waiter {
         WAITING.fetch_sub(1, Ordering::Relaxed);
         note_wait(began.elapsed());
         answer
+    }
+
+    /// Polls until the answer has arrived or the lease has ended. Call [`Waiter::wait`] afterward.
+    pub fn drive(&self, mut lease: Lease) {
+        while lease.poll() && !self.full.load(Ordering::Acquire) {}
     }
 
     /// Stops waiting. The answer will be dropped, and the operation is not sent if it has not been sent yet.

@@ -37,7 +37,8 @@ const PAUSE_MAX: Duration = Duration::from_micros(400);
 const WEIGHT: f32 = 0.25;
 
 /// With a single processor, the caller can't run while the thread polls.
-static PAYS: LazyLock<bool> = LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
+pub(super) static PAYS: LazyLock<bool> =
+    LazyLock::new(|| thread::available_parallelism().is_ok_and(|count| count.get() > 1));
 
 /// Recent timings of the callers of one thread.
 pub(super) struct BusyPoll {
@@ -137,7 +138,8 @@ impl Driver {
         let driver = Rc::clone(self);
         spawn_local(async move {
             let began = Instant::now();
-            while !driver.engine.borrow().is_idle()
+            while !driver.shared.queues[driver.thread].is_held()
+                && !driver.engine().is_idle()
                 && driver.shared.admitted() <= WATCHED_MAX
                 && began.elapsed() < WATCH_MAX
             {
@@ -158,7 +160,7 @@ impl Driver {
         }
         let queue = &self.shared.queues[self.thread];
         queue.stay_awake();
-        while queue.looks_empty() && now.elapsed() < LINGER_MAX {
+        while queue.looks_empty() && !queue.is_held() && now.elapsed() < LINGER_MAX {
             // The caller may be scheduled on this processor.
             thread::yield_now();
         }

@@ -290,7 +290,7 @@ impl Driver {
         // tell whether it was stored.
         shared.saw_value_limit(found.value_bytes_max);
         shared.adopt(found.layout);
-        self.input(|engine, now| self.follow_layouts(engine, now));
+        self.input(|engine, now| engine.follow_layouts(&self.shared, now));
         Ok(())
     }
 }

@@ -200,7 +200,7 @@ async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result
 
 async fn connect_to<'e>(config: &Config, endpoint: &'e str) -> (&'e str, Result<Connection, Error>) {
     let (addresses, budget) = ([endpoint.to_owned()], Budget::new(REPLY_BYTES_MAX));
-    (endpoint, transport::connect(config.caller(), &addresses, None, &budget).await)
+    (endpoint, transport::connect(config.caller(), &addresses, None, &budget).await.map(|(connection, ..)| connection))
 }
 
 async fn layout_of(config: &Config, connection: &Connection) -> Result<Layout, Error> {

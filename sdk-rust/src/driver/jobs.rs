@@ -24,7 +24,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Driver, Shared, call::milliseconds};
+use super::{Driver, Shared, dispatcher::milliseconds};
 use crate::{
     Error,
     engine::{Counts, Effect},
@@ -181,7 +181,7 @@ impl Driver {
         node: NodeId,
         reply: Result<(ReplyHeader, Result<T, Failure>), Error>,
     ) -> Result<T, ScanPageError> {
-        let link = self.engine.borrow().find(node);
+        let link = self.engine().find(node);
         if let (Some(link), Ok((header, _))) = (link, &reply) {
             self.refresh_from(link, header.epoch);
         }
@@ -218,7 +218,8 @@ impl Driver {
             convert::decode_changes_page(reply, VALUE_BYTES_MAX).map_err(Error::from_failure)
         });
         let page = page.await?;
-        if let Some(link) = self.engine.borrow().find(node) {
+        let link = self.engine().find(node);
+        if let Some(link) = link {
             self.refresh_from(link, page.header.epoch);
         }
         Ok(page)
@@ -226,7 +227,7 @@ impl Driver {
 
     /// Whether a node has not failed recently.
     pub(crate) fn is_usable(&self, node: NodeId) -> bool {
-        self.engine.borrow().is_usable(node)
+        self.engine().is_usable(node)
     }
 
     pub(crate) fn newest_layout(&self) -> Arc<Layout> {
@@ -261,7 +262,7 @@ impl Driver {
 
     /// The statistics of this thread and its view of the nodes.
     pub(crate) fn view(&self) -> ThreadView {
-        let engine = self.engine.borrow();
+        let engine = self.engine();
         let (in_flight, waiting) = engine.load();
         let nodes = (0..)
             .zip(engine.members())
@@ -280,7 +281,7 @@ impl Driver {
 
     /// The nodes that a read and a write of this identifier would go to now.
     pub(crate) fn coordinators(&self, id: &Id) -> (Option<NodeIndex>, Option<NodeIndex>) {
-        let mut engine = self.engine.borrow_mut();
+        let mut engine = self.engine();
         let mut ask = |kind| engine.would_go_to(Route { id, kind, owners_used: 0, fallbacks: true, tried: &[] });
         (ask(Kind::Read), ask(Kind::Write))
     }
@@ -289,7 +290,7 @@ impl Driver {
     pub(super) async fn capabilities(self: &Rc<Self>, node: NodeId) -> Result<Capabilities, Error> {
         let gone = || Error::connection("the node is no longer in the layout; nothing was sent");
         let link = {
-            let mut engine = self.engine.borrow_mut();
+            let mut engine = self.engine();
             let link = engine.find(node).ok_or_else(gone)?;
             if engine.want_connection(Instant::now(), link) {
                 engine.effects.push(Effect::Connect(link));
@@ -305,8 +306,8 @@ impl Driver {
                     admin: connection.admin.clone(),
                 });
             }
-            if self.engine.borrow().link(link).is_down() {
-                let engine = self.engine.borrow();
+            if self.engine().link(link).is_down() {
+                let engine = self.engine();
                 let (name, problem) = (&engine.link(link).name, &engine.link(link).problem);
                 let colon = if problem.is_empty() { "" } else { ": " };
                 return Err(Error::connection(format!("{name} can't be reached{colon}{problem}")));
@@ -322,7 +323,7 @@ impl Driver {
     }
 
     pub(crate) fn header(&self, budget: Duration) -> RequestHeader {
-        let epoch = self.engine.borrow().layout().epoch;
+        let epoch = self.engine().layout().epoch;
         RequestHeader { epoch, budget_ms: milliseconds(budget), ..Default::default() }
     }
 

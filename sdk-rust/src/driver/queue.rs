@@ -1,12 +1,13 @@
 //! The queue of an I/O thread. A submission takes its lock for a moment, and wakes the thread only if it was not woken
-//! yet.
+//! yet. Submissions by the holder of a [lease](super::lease) are deferred: they wake nobody.
 
 use std::{
+    cell::Cell,
     mem,
     rc::Rc,
     sync::{
         Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -14,6 +15,21 @@ use futures_util::task::AtomicWaker;
 
 use super::Driver;
 use crate::submission::Submission;
+
+static THREADS: AtomicU64 = AtomicU64::new(1);
+
+thread_local! {
+    static THREAD: Cell<u64> = Cell::new(THREADS.fetch_add(1, Ordering::Relaxed));
+}
+
+/// Identifies the current thread; 0 for an I/O thread, which never holds a lease.
+pub(super) fn this_thread() -> u64 {
+    THREAD.get()
+}
+
+pub(super) fn mark_io_thread() {
+    THREAD.set(0);
+}
 
 /// Rare work on an I/O thread: scans, status, statistics.
 pub(crate) type Job = Box<dyn FnOnce(Rc<Driver>) + Send>;
@@ -23,8 +39,10 @@ pub(crate) struct Queue {
     contents: Mutex<Contents>,
     /// Whether the thread was woken and has not looked at the queue yet.
     woken: AtomicBool,
-    /// Whether something was added since the thread emptied the queue.
+    /// Whether something was added since the thread emptied the queue, apart from deferred submissions.
     filled: AtomicBool,
+    /// The thread that holds the lease, or 0. It is cleared only while `contents` is locked.
+    holder: AtomicU64,
     waker: AtomicWaker,
 }
 
@@ -38,9 +56,16 @@ pub(crate) struct Contents {
 }
 
 impl Queue {
-    /// Returns false if the queue is closed: then nothing will carry out the submission.
-    pub(crate) fn push(&self, submission: Submission) -> bool {
-        self.add(|contents| contents.submissions.push(submission))
+    /// Returns how many submissions are deferred, or `None` if the queue is closed: then nothing will carry it out.
+    pub(crate) fn push(&self, submission: Submission) -> Option<usize> {
+        if self.is_held() {
+            let mut own = self.lock();
+            if !own.closed && self.is_held() && self.is_held_by(this_thread()) {
+                own.submissions.push(submission);
+                return Some(own.submissions.len());
+            }
+        }
+        self.add(|contents| contents.submissions.push(submission)).then_some(0)
     }
 
     pub(crate) fn cancel(&self, sequence: u64) {
@@ -58,7 +83,8 @@ impl Queue {
         self.wake_if_asleep();
     }
 
-    fn wake_if_asleep(&self) {
+    /// Unlike [`Queue::wake`], this does not end a lease.
+    pub(super) fn wake_if_asleep(&self) {
         if !self.woken.swap(true, Ordering::SeqCst) {
             self.waker.wake();
         }
@@ -88,13 +114,52 @@ impl Queue {
         !self.filled.load(Ordering::SeqCst)
     }
 
-    /// Swaps the contents with `contents`, which must be empty and keeps its capacity.
-    pub(crate) fn take(&self, contents: &mut Contents) {
+    /// Swaps the contents with `contents`, which must be empty and keeps its capacity. Returns whether the I/O
+    /// thread was asked for, which ends a lease.
+    pub(crate) fn take(&self, contents: &mut Contents) -> bool {
         let mut own = self.lock();
-        self.filled.store(false, Ordering::SeqCst);
+        let was_filled = self.filled.swap(false, Ordering::SeqCst);
+        if was_filled {
+            self.holder.store(0, Ordering::Relaxed);
+        }
         mem::swap(&mut own.submissions, &mut contents.submissions);
         mem::swap(&mut own.cancelled, &mut contents.cancelled);
         mem::swap(&mut own.jobs, &mut contents.jobs);
+        was_filled
+    }
+
+    /// Swaps the submissions with the empty `submissions`. Returns false instead if the I/O thread was asked for.
+    pub(super) fn take_deferred(&self, submissions: &mut Vec<Submission>) -> bool {
+        let mut own = self.lock();
+        let is_undisturbed = self.looks_empty() && self.is_held();
+        if is_undisturbed {
+            mem::swap(&mut own.submissions, submissions);
+        }
+        is_undisturbed
+    }
+
+    /// Defers the submissions of a thread. Returns false if another holds the queue.
+    pub(super) fn hold(&self, thread: u64) -> bool {
+        self.holder.compare_exchange(0, thread, Ordering::Relaxed, Ordering::Relaxed).is_ok()
+    }
+
+    /// Stops deferring, and leaves any submissions to the I/O thread.
+    pub(super) fn release(&self) {
+        let own = self.lock();
+        self.holder.store(0, Ordering::Relaxed);
+        let has_submissions = !own.submissions.is_empty();
+        drop(own);
+        if has_submissions {
+            self.wake();
+        }
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        !self.is_held_by(0)
+    }
+
+    pub(super) fn is_held_by(&self, thread: u64) -> bool {
+        self.holder.load(Ordering::Relaxed) == thread
     }
 
     /// Closes the queue and returns what is left in it.

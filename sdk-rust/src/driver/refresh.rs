@@ -18,7 +18,7 @@ use schema::{
 };
 use tokio::{task::spawn_local, time::timeout};
 
-use super::{Driver, call::milliseconds, endpoints::find_cluster};
+use super::{Driver, dispatcher::milliseconds, endpoints::find_cluster};
 use crate::{Error, engine::link::LinkId, random::Random};
 
 /// A refresh starts with a random delay up to this: clients that learn of a new epoch together must not ask together.
@@ -59,7 +59,7 @@ impl Driver {
             let jitter = Duration::from_millis(random.below(interval.as_millis() as u64 / 4 + 1));
             tokio::time::sleep(interval + jitter).await;
             let (up, is_lost) = {
-                let engine = self.engine.borrow();
+                let engine = self.engine();
                 let up: Vec<LinkId> = engine.members().filter(|(_, link, _)| link.is_up()).map(|(id, ..)| id).collect();
                 let is_lost = up.is_empty() && engine.members().any(|(_, link, _)| link.is_down());
                 (up, is_lost)
@@ -84,7 +84,7 @@ impl Driver {
         let fetching = async { fetch(&self.capabilities(node).await?.kv, Some(&have), budget).await };
         if let Some(layout) = self.within(budget, fetching).await? {
             self.follow(layout, have.epoch);
-            self.input(|engine, now| self.follow_layouts(engine, now));
+            self.input(|engine, now| engine.follow_layouts(&self.shared, now));
         }
         Ok(())
     }

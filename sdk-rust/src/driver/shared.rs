@@ -20,7 +20,7 @@ use dynamo::{
 use tokio::sync::oneshot;
 use wire::Budget;
 
-use super::{connecting::Gate, queue::Queue};
+use super::{connecting::Gate, lease::Leases, queue::Queue};
 use crate::{
     Completer, Error,
     credentials::Credentials,
@@ -47,6 +47,7 @@ pub(crate) struct Shared {
     client: LazyLock<u64>,
     /// Holds calls until the client has its first layout.
     pub(super) gate: Gate,
+    pub(super) leases: Leases,
     sequence: AtomicU64,
     seen_clock: AtomicU64,
     admitted: AtomicUsize,
@@ -154,6 +155,7 @@ impl Shared {
             config,
             client: LazyLock::new(client_id),
             gate: Gate::default(),
+            leases: Leases::new(),
             sequence: AtomicU64::new(1),
             seen_clock: AtomicU64::new(0),
             admitted: AtomicUsize::new(0),
@@ -206,8 +208,10 @@ impl Shared {
         }
         let trace = self.with_part(trace, &operation, 1);
         let queue = &self.queues[self.thread_of_key(&operation.address.store_key)];
-        let submission = Submission { operation, sequence, started: Instant::now(), deadline, trace, token, completer };
-        if queue.push(submission) {
+        let started = Instant::now();
+        let submission = Submission { operation, sequence, started, deadline, trace, token, completer };
+        if let Some(deferred) = queue.push(submission) {
+            self.on_deferred(deferred, started);
             return Ok(id);
         }
         self.release(1);

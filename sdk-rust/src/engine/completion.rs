@@ -114,7 +114,7 @@ impl Engine {
         if let AttemptError::Refused(failure) = &error
             && error.is_transient()
         {
-            entry.refusal = Some(failure.clone());
+            entry.refusal = Some(Box::new(failure.clone()));
         }
         entry.last_error = Some(error.clone());
         self.leave_link(ticket);
@@ -172,7 +172,7 @@ impl Engine {
             // An earlier answer of a node explains more than that the last one had no time left or can't be reached any
             // more.
             _ if out_of_time && entry.refusal.is_some() => {
-                Error::from_failure(entry.refusal.clone().unwrap_or_else(misunderstood))
+                Error::from_failure(entry.refusal.as_deref().cloned().unwrap_or_else(misunderstood))
             }
             // It waited for its turn on a connection that is open or being opened: that is overload, not an unreachable
             // node.
@@ -346,6 +346,7 @@ impl Engine {
         let target = &mut self.links[link.0];
         target.call_answered(now);
         (target.paced, target.paced_until) = (Duration::from_millis(header.paced_ms.into()), now + PACED_FOR);
+        self.note_distance(now, link, header.distance_ms);
         self.mark_dirty(link);
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {

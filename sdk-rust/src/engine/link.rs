@@ -22,7 +22,7 @@ use crate::{engine::table::OperationTicket, random::Random};
 const LATENCY_WEIGHT: f32 = 0.2;
 
 /// Identifies a link for the life of the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId(pub(crate) usize);
 
 /// The state of a link's connection.
@@ -51,6 +51,8 @@ pub(crate) struct Link {
     pub(super) gathered_bytes: usize,
     pub(super) calls: u32,
     pub(super) calls_max: u32,
+    /// The node's round-trip time to its farthest peer; `None` until it has reported a distant one.
+    pub(super) distance_ms: Option<u32>,
     /// Bytes of large operations under way.
     pub(super) large_bytes: usize,
     /// The average size of its replies to reads.
@@ -83,6 +85,7 @@ impl Link {
             gathered_bytes: 0,
             calls: 0,
             calls_max: u32::MAX,
+            distance_ms: None,
             large_bytes: 0,
             answer_bytes: 0.0,
             last_sent: now,

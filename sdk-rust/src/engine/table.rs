@@ -60,7 +60,7 @@ pub(crate) struct Entry {
     /// The nodes that answered with an error or not at all, each once.
     pub(super) asked: Vec<LinkId>,
     /// The last error from a node that may be transient.
-    pub(super) refusal: Option<Failure>,
+    pub(super) refusal: Option<Box<Failure>>,
     /// Whether an attempt may have stored something.
     pub(super) maybe_applied: bool,
     /// Whether it must be sent in a call of its own, because its reply did not fit into a batch.

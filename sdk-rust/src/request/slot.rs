@@ -63,6 +63,15 @@ impl Completer for Slot {
         }
     }
 
+    fn wake(&self, _token: u64) -> bool {
+        let waker = match &*self.lock() {
+            State::Awaited(waker) => waker.clone(),
+            State::Empty | State::Full(_) | State::Left => return false,
+        };
+        waker.wake();
+        true
+    }
+
     fn is_wanted(&self, _token: u64) -> bool {
         !matches!(*self.lock(), State::Left)
     }

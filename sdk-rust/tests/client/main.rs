@@ -9,6 +9,7 @@ mod lazy;
 mod operations;
 mod retries;
 mod ring;
+mod scans;
 mod support;
 mod updates;
 mod waking;

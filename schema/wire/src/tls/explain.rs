@@ -118,7 +118,7 @@ pub(super) fn incoming(error: &io::Error) -> io::Error {
 }
 
 /// An error after the handshake: with TLS 1.3 a client learns only then that its certificate is refused.
-pub(super) fn later(error: io::Error) -> io::Error {
+pub(crate) fn later(error: io::Error) -> io::Error {
     match reason(&error) {
         Some(Error::AlertReceived(alert)) => io::Error::new(error.kind(), refused(*alert)),
         _ => error,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use quorate::{Bucket, Client, Context, Error, Level, Scan, Session};
+use quorate::{Bucket, Client, Context, Error, Level, Scan, Segment, Session};
 use serde_json::{Value, json};
 
 use super::{Scenario, pattern::bytes, results};
@@ -268,7 +268,7 @@ impl Scenario<'_> {
     }
 
     async fn scan(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["values", "prefix", "after", "limit"])?;
+        self.check_call(step, &["values", "prefix", "segment", "after", "limit"])?;
         let mut scan: Scan = if name == "scan" { bucket.scan() } else { client.scan_all() };
         if step["values"] == true {
             scan = scan.values();
@@ -282,6 +282,7 @@ impl Scenario<'_> {
         for (name, given) in step.as_object().into_iter().flatten() {
             scan = match name.as_str() {
                 "prefix" => scan.prefix(bytes(given)?),
+                "segment" => scan.segment(segment(given)?),
                 "after" => scan.after(&self.cursor(given)?),
                 "limit" => scan.limit(given.as_u64().ok_or("limit is a number")? as usize),
                 _ => scan,
@@ -294,11 +295,14 @@ impl Scenario<'_> {
 
     /// Begins a watch, from now on or where a saved one is.
     async fn watch(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {
-        self.check_call(step, &["prefix", "since", "resync", "close"])?;
+        self.check_call(step, &["prefix", "segment", "since", "resync", "close"])?;
         let saved = |name: &str| Some(self.watches.lock().unwrap().get(name)?.token());
         let since = step["since"].as_str().map(|name| saved(name).ok_or(format!("no watch was saved as {name}")));
         let watch = if name == "watch" { bucket.watch() } else { client.watch_all() };
         let mut watch = watch.since(&since.transpose()?.unwrap_or_default()).resync(step["resync"] == true);
+        if let Some(given) = step.get("segment") {
+            watch = watch.segment(segment(given)?);
+        }
         if step.get("prefix").is_some() {
             watch = watch.prefix(bytes(&step["prefix"])?);
         }
@@ -401,4 +405,8 @@ pub(super) fn level(step: &Value) -> Result<Option<Level>, String> {
 
 pub(super) fn milliseconds(step: &Value, name: &str) -> Option<Duration> {
     step[name].as_u64().map(Duration::from_millis)
+}
+
+fn segment(pair: &Value) -> Result<Segment, &'static str> {
+    format!("{}/{}", pair[0], pair[1]).parse().map_err(|_| "segment is [index, total]")
 }

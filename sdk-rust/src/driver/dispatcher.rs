@@ -1,0 +1,144 @@
+//! The engine together with the channels on which it sends: all that an operation needs when nothing goes wrong. It is
+//! behind a lock, because an I/O thread shares it with the holder of a [lease](super::lease).
+
+use std::{
+    collections::BTreeMap,
+    ops::{Deref, DerefMut},
+    time::{Duration, Instant},
+};
+
+use dynamo::operation::{ErrorCode, Failure, Reply};
+use schema::{
+    convert::{self, ReplyHeader, RequestHeader},
+    kv_capnp::{execute_reply, kv},
+};
+use wire::DirectAnswer;
+
+use super::Shared;
+use crate::{
+    engine::{Effect, Engine, link::LinkId},
+    submission::Submission,
+    transport::Channel,
+};
+
+/// The room that a request reserves for its header and for each operation: enough for short keys and values.
+const OPERATION_WORDS: u32 = 32;
+
+pub(super) struct Dispatcher {
+    engine: Engine,
+    pub(super) channels: BTreeMap<LinkId, Channel>,
+    /// How many of the published layouts the engine has been given.
+    layouts_seen: u64,
+    /// When the I/O thread takes the sockets back, if a lease may have borrowed some.
+    pub(super) leased_until: Option<Instant>,
+    /// Kept for its capacity.
+    pub(super) deferred: Vec<Submission>,
+}
+
+impl Dispatcher {
+    pub(super) fn new(engine: Engine, layouts_seen: u64) -> Self {
+        Self { engine, channels: BTreeMap::new(), layouts_seen, leased_until: None, deferred: Vec::new() }
+    }
+
+    /// When the I/O thread has to make its next pass.
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.engine.next_event().into_iter().chain(self.leased_until).min()
+    }
+
+    /// Gives the engine the newest layout, if it has not got it yet.
+    pub(super) fn follow_layouts(&mut self, shared: &Shared, now: Instant) {
+        let layouts = shared.layouts();
+        if std::mem::replace(&mut self.layouts_seen, layouts) != layouts {
+            self.engine.set_layout(shared.layout(), now);
+        }
+    }
+
+    /// Sends what can be sent, and returns whether there was anything. The other effects stay in the engine.
+    pub(super) fn dispatch(&mut self, now: Instant) -> bool {
+        let before = self.engine.effects.len();
+        self.engine.pump(now);
+        let mut has_sent = false;
+        for effect in self.engine.effects.split_off(before) {
+            match effect {
+                Effect::Send { call, link, budget } => {
+                    self.send(now, call, link, budget);
+                    has_sent = true;
+                }
+                other => self.engine.effects.push(other),
+            }
+        }
+        has_sent
+    }
+
+    /// Passes the answer to a call to the engine.
+    pub(super) fn receive(&mut self, now: Instant, link: LinkId, answer: &DirectAnswer) {
+        let finished = self.channels.get_mut(&link).and_then(|channel| channel.calls.finish(answer));
+        let Some((call, expected)) = finished else { return };
+        match answer.results().and_then(|results| results.get_as::<kv::execute_results::Reader<'_>>()?.get_reply()) {
+            Ok(reply) => {
+                let header = ReplyHeader::decode(reply.get_header());
+                match results(reply, expected) {
+                    Ok(replies) => self.engine.answered(now, call, &header, replies),
+                    Err(failure) => self.engine.refused(now, call, &header, &failure),
+                }
+            }
+            Err(error) => match error.kind {
+                // The connection failed, not the node.
+                capnp::ErrorKind::Disconnected | capnp::ErrorKind::Overloaded => self.engine.lost(now, call),
+                _ => {
+                    let failure = Failure {
+                        maybe_applied: true,
+                        ..Failure::with_message(ErrorCode::Internal, format!("the node failed to respond: {error}"))
+                    };
+                    self.engine.refused(now, call, &ReplyHeader::default(), &failure);
+                }
+            },
+        }
+    }
+
+    fn send(&mut self, now: Instant, call: u64, link: LinkId, budget: Duration) {
+        let Some(channel) = self.channels.get_mut(&link) else { return self.engine.lost(now, call) };
+        let engine = &self.engine;
+        let header = RequestHeader {
+            epoch: engine.layout().epoch,
+            budget_ms: milliseconds(budget),
+            traceparent: engine.leave_in_trace(call, link).map(|trace| trace.to_string()),
+            hops: 0,
+        };
+        let count = engine.operations(call).count();
+        channel.calls.call(channel.execute, (call, count), (count as u32 + 1) * OPERATION_WORDS, |parameters| {
+            let mut wire = parameters.init_as::<kv::execute_params::Builder<'_>>().init_request();
+            header.encode(wire.reborrow().init_header());
+            wire.set_can_stamp(true);
+            wire.set_unrouted(engine.is_unrouted(link));
+            convert::encode_operations(wire.init_operations(count as u32), engine.operations(call));
+        });
+    }
+}
+
+impl Deref for Dispatcher {
+    type Target = Engine;
+
+    fn deref(&self) -> &Engine {
+        &self.engine
+    }
+}
+
+impl DerefMut for Dispatcher {
+    fn deref_mut(&mut self) -> &mut Engine {
+        &mut self.engine
+    }
+}
+
+fn results(reply: execute_reply::Reader<'_>, expected: usize) -> Result<Vec<Reply>, Failure> {
+    let results = reply.get_results().map_err(|error| Failure {
+        maybe_applied: true,
+        ..Failure::with_message(ErrorCode::Internal, format!("the node's reply could not be decoded: {error}"))
+    })?;
+    convert::decode_replies(results, expected)
+}
+
+/// At least 1: zero would mean the node's own default.
+pub(super) fn milliseconds(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX).max(1)
+}

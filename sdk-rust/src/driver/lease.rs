@@ -1,0 +1,274 @@
+//! Lets a caller send its operations and read the replies on its own thread, instead of handing both to the I/O thread.
+//!
+//! The I/O thread keeps all timers, and takes the sockets back as soon as it has other work or the caller stops polling.
+//! So a lease changes only who does the work. It is granted only while polling pays: replies are quick and follow each
+//! other closely, and no other thread uses the client (`docs/decisions/0061-callers-drive-their-reads.md`).
+
+use std::{
+    sync::{
+        Arc, Mutex, OnceLock, Weak,
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+    },
+    task::{Context, Poll},
+    thread,
+    time::{Duration, Instant},
+};
+
+use super::{Shared, busy_poll::PAYS, deliver, dispatcher::Dispatcher, queue::this_thread};
+use crate::engine::Effect;
+
+/// How long after the last poll the I/O thread takes over. It wakes this often during a lease.
+const TERM: Duration = Duration::from_millis(2);
+
+/// How long a caller polls without a reply: a few times what a nearby node takes.
+const WAIT_MAX: Duration = Duration::from_micros(250);
+
+/// A lease is granted only this soon after a reply, so that a client with occasional calls never polls.
+const PAUSE_MAX: Duration = Duration::from_micros(400);
+
+/// With more operations, one handoff serves many, and the I/O thread should work in parallel.
+const OPERATIONS_MAX: usize = 128;
+
+/// The fewest operations that are sent ahead of the rest of a burst. For fewer, a second call costs more than it gains.
+const BURST_MIN: usize = 8;
+
+/// After a lease has failed, the next is refused for this long, doubled for each point of penalty.
+const BACKOFF: Duration = Duration::from_micros(25);
+
+/// A failure adds this many points and a reply removes one, so leases stop unless most of them succeed.
+const PENALTY: u32 = 3;
+
+/// Makes the longest backoff 100 ms: polling in vain then takes a quarter of a percent of the time.
+const PENALTY_MAX: u32 = 12;
+
+static KNOBS: std::sync::LazyLock<[usize; 2]> = std::sync::LazyLock::new(|| {
+    [("QX_OPS", OPERATIONS_MAX), ("QX_BURST", BURST_MIN)]
+        .map(|(n, d)| std::env::var(n).map_or(d, |v| v.parse().unwrap()))
+}); // KNOB
+
+/// The right to drive a client's connections from the current thread.
+///
+/// While it lasts, operations that this thread submits wait for [`Lease::poll`] or [`Lease::send`], which also run the
+/// completers. If the holder stops calling them, the I/O thread takes over within a few milliseconds.
+pub struct Lease {
+    shared: Arc<Shared>,
+    thread: u64,
+    /// When something was last sent or received; `None` once the lease has ended.
+    active_at: Option<Instant>,
+}
+
+/// Decides whether a client grants a lease. Races between threads only make that decision less exact.
+pub(super) struct Leases {
+    /// Set if the client has a single I/O thread.
+    pub(super) dispatcher: OnceLock<Weak<Mutex<Dispatcher>>>,
+    origin: Instant,
+    /// Leases are granted between these times, in microseconds since `origin`.
+    from_micros: AtomicU64,
+    until_micros: AtomicU64,
+    penalty: AtomicU32,
+    /// The last holder has left operations in flight, and woken one of their futures to go on.
+    is_offered: AtomicBool,
+    /// So many deferred operations are sent at once. The node then works on half of a burst while the caller prepares
+    /// the other half.
+    burst: AtomicUsize,
+}
+
+impl Lease {
+    /// Sends the submitted operations and reads the replies that have arrived, without blocking. Returns whether to poll
+    /// again. If not, drop the lease; any remaining results come from the I/O thread.
+    pub fn poll(&mut self) -> bool {
+        self.step(true)
+    }
+
+    /// Like [`Lease::poll`], but only sends.
+    pub fn send(&mut self) -> bool {
+        self.step(false)
+    }
+
+    /// Polls `result` for a future that may hold a lease, and keeps its task awake while it does.
+    pub(crate) fn drive<T>(
+        lease: &mut Option<Self>,
+        acquire: impl FnOnce() -> Option<Self>,
+        context: &mut Context<'_>,
+        mut result: impl FnMut(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        lease.take_if(|lease| !lease.poll());
+        let polled = result(context);
+        *lease = if polled.is_ready() { None } else { lease.take().or_else(acquire) };
+        if lease.is_some() {
+            context.waker().wake_by_ref();
+        }
+        polled
+    }
+
+    fn step(&mut self, reads: bool) -> bool {
+        let Some(active_at) = self.active_at.take() else { return false };
+        let (shared, now) = (&*self.shared, Instant::now());
+        let queue = &shared.queues[0];
+        if !queue.is_held_by(self.thread) {
+            shared.leases.penalize(now);
+            return false;
+        }
+        let stepped = shared.with_dispatcher(|dispatcher| {
+            dispatcher.leased_until = dispatcher.leased_until.and(Some(now + TERM));
+            dispatcher.leased_until?;
+            let has_sent = shared.send_deferred(dispatcher, now)?;
+            // The reply to a call that has just left can't be there yet.
+            let has_received = reads && !has_sent && shared.receive(dispatcher, now)?;
+            shared.complete(dispatcher)?;
+            Some((has_sent || has_received, dispatcher.is_idle()))
+        });
+        // While the I/O thread has the lock, there is nothing to do but try again.
+        match stepped.unwrap_or(Some((false, false))) {
+            Some((_, true)) => queue.release(),
+            Some((true, _)) if self.thread == this_thread() && shared.admitted() <= KNOBS[0] => {
+                self.active_at = Some(Instant::now());
+            }
+            Some((false, _)) if now < active_at + WAIT_MAX => {
+                self.active_at = Some(active_at);
+                // The node may run on this machine and be scheduled on this CPU.
+                thread::yield_now();
+            }
+            Some(_) | None => shared.revoke_lease(now),
+        }
+        self.active_at.is_some()
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let shared = &self.shared;
+        if self.active_at.is_none() || !shared.queues[0].is_held_by(self.thread) {
+            return;
+        }
+        shared.queues[0].release();
+        shared.leases.is_offered.store(true, Relaxed);
+        let successor = shared.with_dispatcher(|dispatcher| dispatcher.latest_sent()).flatten();
+        if !successor.is_some_and(|(completer, token)| completer.wake(token)) {
+            shared.revoke_lease(Instant::now());
+        }
+    }
+}
+
+impl Shared {
+    /// Grants a lease if that is likely to pay.
+    pub(crate) fn lease(self: &Arc<Self>) -> Option<Lease> {
+        let (queue, leases) = (&self.queues[0], &self.leases);
+        if queue.is_held() {
+            return None;
+        }
+        let was_offered = leases.is_offered.load(Relaxed) && leases.is_offered.swap(false, Relaxed);
+        let lease = self.grant_lease();
+        if was_offered && lease.is_none() {
+            queue.wake();
+        }
+        lease
+    }
+
+    /// The lease that its last holder has left to another future.
+    pub(crate) fn offered_lease(self: &Arc<Self>) -> Option<Lease> {
+        self.leases.is_offered.load(Relaxed).then(|| self.lease())?
+    }
+
+    /// The holder of the lease has submitted an operation, and `count` are waiting now.
+    pub(super) fn on_deferred(&self, count: usize, now: Instant) {
+        if count >= self.leases.burst.load(Relaxed) {
+            self.with_dispatcher(|dispatcher| self.send_deferred(dispatcher, now));
+        }
+    }
+
+    fn grant_lease(self: &Arc<Self>) -> Option<Lease> {
+        let (queue, leases, thread) = (&self.queues[0], &self.leases, this_thread());
+        if thread == 0 || self.admitted() >= KNOBS[0] || !queue.looks_empty() || self.is_closed() {
+            return None;
+        }
+        let now = Instant::now();
+        if !(leases.from_micros.load(Relaxed)..leases.until_micros.load(Relaxed)).contains(&leases.micros(now)) {
+            return None;
+        }
+        let is_first = self.with_dispatcher(|dispatcher| {
+            queue.hold(thread).then(|| dispatcher.leased_until.replace(now + TERM).is_none())
+        })??;
+        if is_first {
+            // The I/O thread must set its timer.
+            queue.wake_if_asleep();
+        }
+        Some(Lease { shared: Arc::clone(self), thread, active_at: Some(now) })
+    }
+
+    fn revoke_lease(&self, now: Instant) {
+        self.leases.penalize(now);
+        self.queues[0].wake();
+    }
+
+    /// Never waits for the lock: the caller may hold one that a completer needs, or be a completer itself.
+    fn with_dispatcher<T>(&self, work: impl FnOnce(&mut Dispatcher) -> T) -> Option<T> {
+        let dispatcher = self.leases.dispatcher.get()?.upgrade()?;
+        let mut dispatcher = dispatcher.try_lock().ok()?;
+        Some(work(&mut dispatcher))
+    }
+
+    /// Returns whether a call was sent. Here and below, `None` means that the I/O thread has to take over.
+    fn send_deferred(&self, dispatcher: &mut Dispatcher, now: Instant) -> Option<bool> {
+        let mut deferred = std::mem::take(&mut dispatcher.deferred);
+        self.queues[0].take_deferred(&mut deferred).then_some(())?;
+        dispatcher.follow_layouts(self, now);
+        deferred.drain(..).for_each(|submission| dispatcher.submit(now, submission));
+        dispatcher.deferred = deferred;
+        Some(dispatcher.dispatch(now))
+    }
+
+    /// Returns whether a reply has arrived.
+    fn receive(&self, dispatcher: &mut Dispatcher, now: Instant) -> Option<bool> {
+        let mut answers = Vec::new();
+        let mut awaited = dispatcher.channels.iter().filter(|(_, channel)| !channel.calls.is_idle());
+        let found = awaited.find(|(_, channel)| !channel.calls.poll(&mut answers) || !answers.is_empty());
+        let Some((&link, _)) = found else { return Some(false) };
+        answers.first()?;
+        answers.iter().for_each(|answer| dispatcher.receive(now, link, answer));
+        dispatcher.dispatch(now);
+        let leases = &self.leases;
+        leases.note_reply(now);
+        leases.penalty.store(leases.penalty.load(Relaxed).saturating_sub(1), Relaxed);
+        leases.burst.store(self.admitted().div_ceil(2).max(KNOBS[1]), Relaxed);
+        Some(true)
+    }
+
+    /// Delivers results under the lock, so that the client can't report its end before them.
+    fn complete(&self, dispatcher: &mut Dispatcher) -> Option<()> {
+        dispatcher.effects.iter().all(|effect| matches!(effect, Effect::Complete { .. })).then_some(())?;
+        self.release(dispatcher.take_released());
+        deliver(self, &mut dispatcher.effects, drop);
+        Some(())
+    }
+}
+
+impl Leases {
+    pub(super) fn new() -> Self {
+        Self {
+            dispatcher: OnceLock::new(),
+            origin: Instant::now(),
+            from_micros: AtomicU64::new(0),
+            until_micros: AtomicU64::new(0),
+            penalty: AtomicU32::new(0),
+            is_offered: AtomicBool::new(false),
+            burst: AtomicUsize::new(OPERATIONS_MAX),
+        }
+    }
+
+    pub(super) fn note_reply(&self, now: Instant) {
+        if *PAYS {
+            self.until_micros.store(self.micros(now + PAUSE_MAX), Relaxed);
+        }
+    }
+
+    fn penalize(&self, now: Instant) {
+        let penalty = (self.penalty.load(Relaxed) + PENALTY).min(PENALTY_MAX);
+        self.penalty.store(penalty, Relaxed);
+        self.from_micros.store(self.micros(now + BACKOFF * (1 << penalty)), Relaxed);
+    }
+
+    fn micros(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.origin).as_micros() as u64
+    }
+}

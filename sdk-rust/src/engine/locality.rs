@@ -1,0 +1,84 @@
+//! Shortcuts that take precedence over [`crate::routing`] on an operation's first attempt.
+//!
+//! Reads that are submitted together go to the same owner, because a call costs far more than a read. Between distant
+//! zones, a write goes to the owner in the client's zone, which forwards it to the usual coordinator and saves a round
+//! trip (`docs/concepts/protocol.md`, "Distant zones").
+
+use std::time::{Duration, Instant};
+
+use dynamo::{condition::Condition, layout::NodeIndex};
+
+use super::{BATCH_WANTED, Effect, Engine, link::LinkId, table::Entry};
+use crate::routing::Kind;
+
+/// Reads of values larger than this cost more than their call, so they are spread over the owners.
+const SHARED_READ_BYTES_MAX: f32 = 16_384.0;
+
+/// Round trips between zones that an attempt may take beyond its timeout: a write may read first.
+const EXTRA_ROUND_TRIPS: u32 = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Locality {
+    /// The node that was chosen for the latest read.
+    pub(super) last_read: Option<NodeIndex>,
+    /// The longest round trip between nodes that any member has reported.
+    distance: Duration,
+}
+
+impl Engine {
+    /// Records a node's round-trip time to its farthest peer.
+    pub(crate) fn note_distance(&mut self, now: Instant, link: LinkId, distance_ms: u32) {
+        let known = &mut self.links[link.0].distance_ms;
+        if known.unwrap_or(0) == distance_ms {
+            return;
+        }
+        *known = Some(distance_ms);
+        let reported = self.of_member.iter().filter_map(|link| self.links[link.0].distance_ms);
+        self.locality.distance = Duration::from_millis(reported.max().unwrap_or(0).into());
+        // Older nodes don't forward writes, so each node of this zone must report a distance itself.
+        for at in 0..self.of_member.len() {
+            let link = self.of_member[at];
+            if distance_ms > 0 && self.health[at].near && self.want_connection(now, link) {
+                self.effects.push(Effect::Connect(link));
+            }
+        }
+    }
+
+    /// Whether calls on this link may contain writes that another owner must coordinate.
+    pub(crate) fn is_unrouted(&self, link: LinkId) -> bool {
+        let link = &self.links[link.0];
+        link.distance_ms.is_some() && link.member.is_some_and(|node| self.health[usize::from(node.0)].near)
+    }
+
+    pub(super) fn attempt_timeout(&self) -> Duration {
+        self.settings.attempt_timeout + self.locality.distance * EXTRA_ROUND_TRIPS
+    }
+
+    pub(super) fn shortcut(&self, entry: &Entry) -> Option<NodeIndex> {
+        let operation = &entry.submission.operation;
+        if entry.attempt > 0 || operation.consistency.n > 0 || self.settings.random_node {
+            return None;
+        }
+        let health = |node: &NodeIndex| &self.health[usize::from(node.0)];
+        let link = |node: &NodeIndex| &self.links[self.of_member[usize::from(node.0)].0];
+        let partition = self.layout.partition(&operation.address.store_key.id());
+        let mut owners = self.layout.owners(partition).filter(|node| health(node).usable);
+        match entry.kind {
+            Kind::Read => {
+                let node = owners.clone().find(|node| Some(*node) == self.locality.last_read)?;
+                let link = link(&node);
+                let has_room =
+                    (1..BATCH_WANTED).contains(&link.gathered.len()) && link.answer_bytes <= SHARED_READ_BYTES_MAX;
+                let is_closest = health(&node).near || !owners.any(|other| health(&other).near);
+                (link.is_up() && has_room && is_closest).then_some(node)
+            }
+            Kind::Write if self.locality.distance.is_zero() => None,
+            // A node can't resend these, so it would save no round trip.
+            Kind::Write if Condition::of(&operation.action).is_some() || entry.is_strong_write(&self.layout) => None,
+            Kind::Write => {
+                let node = owners.find(|node| health(node).near)?;
+                (link(&node).is_up() && link(&node).distance_ms > Some(0)).then_some(node)
+            }
+        }
+    }
+}
