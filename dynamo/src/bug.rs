@@ -116,6 +116,14 @@ bugs! {
     DeleteCoversNothing,
     /// A put without a context at a quorum replaces what its coordinator holds, not what a majority does.
     PutTrustsItself,
+    /// A witness counts towards W with any record of the key, even one that lacks the write.
+    WitnessHasAnyRecord,
+    /// A witness counts towards W although the coordinator has already counted it.
+    WitnessCountsTwice,
+    /// A blind put at a quorum is forwarded with W = 1, so its coordinator does not read from a majority first.
+    WitnessSkipsCatchUp,
+    /// A digest counts towards R although it matches no record that was read.
+    CountUnmatchedDigest,
     /// A write ends at its deadline with success although too few replicas have it.
     SucceedAtDeadline,
     /// A reply is taken by the operation that has since got the slot of the one that asked.

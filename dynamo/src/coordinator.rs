@@ -39,24 +39,29 @@ mod context;
 mod deadlines;
 mod deciding;
 mod disks;
+mod distances;
 mod failure;
 mod forwarding;
 mod hedging;
+mod local_get;
 mod lock_queue;
 mod proposal;
 mod quorum_read;
 mod reading;
 mod registers;
 mod route;
+mod sampling;
 mod stage;
 mod start;
 mod view_cache;
+mod witnessing;
 mod writing;
 mod writing_back;
 
 pub use call::CallId;
 pub use deciding::replies::stale_stamp;
 pub use disks::is_disk_slower;
+pub use local_get::LocalGet;
 
 use call::Calls;
 use context::{OperationState, Shared, Transition};
@@ -100,8 +105,10 @@ pub struct CoordinatorConfig {
     /// After so many milliseconds, a read that has no reply yet asks one more owner for its record, and an operation at
     /// consistency `available` replaces owners that have not answered by fallbacks; then again after twice, four times
     /// as many, and so on. 0 for never. Choose it above the usual p95 of a replica's answer, or too many operations
-    /// send additional requests.
+    /// send additional requests. The round trip to distant owners is added to it.
     pub hedge_after_ms: u64,
+    /// How many gets in a burst also ask the owners beyond R, for read repair. Of further gets, only a sample does.
+    pub repair_burst: u64,
 }
 
 impl CoordinatorConfig {
@@ -125,6 +132,8 @@ impl CoordinatorConfig {
             late_replies_bytes_max: 64 << 20,
             timeout_max_ms: 60_000,
             hedge_after_ms: 100,
+            // A full batch.
+            repair_burst: 1_024,
         }
     }
 }
@@ -172,6 +181,8 @@ pub enum Input {
     /// About how long a write waits for a node's disk: measured for this node, reported by the others. A disk is
     /// regarded as fast until this input says otherwise.
     Disk { node: NodeIndex, wait_ms: u32 },
+    /// The network's round-trip time to a peer; 0 if it is too short to matter.
+    Distance { node: NodeIndex, round_trip_ms: u32 },
     /// The view of one of this node's partitions, as its row in the store durably says.
     View { view: View },
     /// [`Coordinator::next_deadline`] has been reached.
@@ -260,7 +271,9 @@ pub struct Counters {
     pub forwarded: u64,
     /// Of these, writes that an owner with a slow disk forwarded to one with a faster disk.
     pub slow_disk_avoided: u64,
-    /// Restarts of operations because a replica reported a newer view.
+    /// Forwarded writes whose second copy was confirmed in this zone.
+    pub witnessed: u64,
+    /// Restarts of operations because a replica reported a newer view, or a witness did not confirm a write.
     pub renewals: u64,
     /// Times that an operation had to wait for a layout.
     pub parked: u64,
@@ -350,6 +363,11 @@ impl Coordinator {
         }
     }
 
+    /// The round-trip time to the farthest peer; 0 if all are close.
+    pub fn distance_ms(&self) -> u32 {
+        self.shared.distances.farthest_ms()
+    }
+
     pub fn counters(&self) -> Counters {
         self.shared.counters
     }
@@ -410,6 +428,7 @@ impl Coordinator {
             }
             Input::PeerState { node, reachable } => self.shared.set_reachable(node, reachable),
             Input::Disk { node, wait_ms } => self.shared.disks.set(node, wait_ms),
+            Input::Distance { node, round_trip_ms } => self.shared.distances.set(node, round_trip_ms),
             Input::View { view } => self.shared.newer_views.raise(view, &self.shared.config.ring),
             Input::Deadline => self.run_timers(),
         }
@@ -530,12 +549,13 @@ impl Coordinator {
         self.wake_at(deadline, calls);
     }
 
-    /// Schedules the next hedge of an operation that has not replied yet: after `hedge_after_ms`, and then each time
-    /// its age has doubled.
+    /// Schedules the next hedge of an operation that has not replied yet: after a round trip and `hedge_after_ms`, and
+    /// then each time its age has doubled.
     fn set_hedge(&mut self, slot: usize) {
         let Some(pending) = self.operations.get(slot) else { return };
         let (now, hedge_after_ms) = (self.shared.now, self.shared.config.hedge_after_ms);
-        let due = now.after(hedge_after_ms.max(now.since(pending.state.begun)));
+        let usual_ms = hedge_after_ms + u64::from(self.shared.distances.across(&pending.state.route));
+        let due = now.after(usual_ms.max(now.since(pending.state.begun)));
         if hedge_after_ms > 0 && pending.may_hedge() && due < pending.state.deadline {
             self.wake_at(due, pending.state.calls);
         }

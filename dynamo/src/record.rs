@@ -32,8 +32,8 @@ mod decode;
 mod encode;
 mod packed;
 
-pub(crate) use decode::read;
 pub use decode::{bucket, claimed_key, dead_since, decode, newest_clock, outline, summary, verify};
+pub(crate) use decode::{read, read_versions};
 pub use encode::encode;
 pub use packed::{pack, unpack, unpacked};
 

@@ -28,7 +28,7 @@ use tokio::{net::TcpListener, runtime, task::JoinHandle};
 
 use crate::{
     lifecycle::{Lifecycle, NodePhase},
-    peer::{PeerConnections, connecting},
+    peer::{LinkOwner, PeerConnections, connecting},
 };
 
 pub use self::local_caller::{LocalCall, LocalCaller, WorkerHandle};
@@ -126,6 +126,7 @@ fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
         tokio::task::spawn_local(ReplicaRequests::complete(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).watch_deadlines()),
         tokio::task::spawn_local(worker_tasks::carry_out(Rc::clone(driver))),
+        tokio::task::spawn_local(Rc::clone(driver).serve_relay()),
         tokio::task::spawn_local(follow_ring(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).follow_secrets()),
         tokio::task::spawn_local(follow_views(Rc::clone(driver))),
@@ -145,7 +146,9 @@ async fn follow_ring(driver: Rc<Driver>) {
     loop {
         let known = Arc::clone(&changes.borrow_and_update());
         driver.follow(&known);
-        connections.follow(&known, |to| connecting::keep_connected(Rc::clone(&driver), to));
+        connections.follow(&known, |to| {
+            driver.links(|links| links.has(to)).then(|| connecting::keep_connected(Rc::clone(&driver), to))
+        });
         tokio::select! {
             changed = changes.changed() => changed.expect("the node lives as long as its workers"),
             () = connections.panicked() => panic!("a task that keeps a connection ended"),

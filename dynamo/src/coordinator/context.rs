@@ -8,9 +8,11 @@ use super::{
     call::{Ask, CallId, Calls, next_serial},
     consistency::ResolvedConsistency,
     disks::Disks,
+    distances::Distances,
     hedging::HedgeBudget,
     registers::Registers,
     route::Route,
+    sampling::RepairSamples,
     view_cache::ViewCache,
     writing_back::ReadResult,
 };
@@ -39,6 +41,10 @@ pub(super) struct Shared {
     /// By node index: whether the node is regarded as unreachable.
     unreachable: Vec<bool>,
     pub(super) disks: Disks,
+    pub(super) distances: Distances,
+    /// No write uses a witness before this time.
+    pub(super) witnesses_resume: Tick,
+    pub(super) repair_samples: RepairSamples,
     /// By partition: its fallbacks while the set of unreachable nodes stays the same. Without this cache, every write
     /// to a partition without a reachable fallback would search the whole layout.
     fallbacks: BTreeMap<u32, Vec<NodeIndex>>,
@@ -107,6 +113,7 @@ pub(super) enum Transition {
     /// This node's disk is slow, but no node with a faster one accepted the operation: this node coordinates it itself.
     Coordinate,
     /// A replica reported a newer view: restarts under it, or waits for the layouts that the view refers to.
+    /// Also resends a write that its witness did not confirm.
     Restart,
     /// The input did not match any call of the operation.
     Unmatched,
@@ -117,6 +124,9 @@ impl Shared {
         let layout = config.ring.newest();
         let (unreachable, disks) = (vec![false; layout.members.len()], Disks::new(layout));
         Self {
+            distances: Distances::new(layout),
+            witnesses_resume: Tick(0),
+            repair_samples: RepairSamples::new(config.repair_burst),
             config,
             unreachable,
             disks,
@@ -154,6 +164,7 @@ impl Shared {
         });
         self.unreachable = unreachable.collect();
         self.disks.follow(before, ring.newest());
+        self.distances.follow(before, ring.newest());
         self.fallbacks.clear();
         self.newer_views.set_ring(&ring);
         self.requested_layout = (0, Tick(0));
@@ -170,6 +181,11 @@ impl Shared {
 
     pub(super) fn is_unreachable(&self, node: NodeIndex) -> bool {
         self.unreachable.get(usize::from(node.0)).copied().unwrap_or(true)
+    }
+
+    /// Whether a write would end earlier on the disk of `other` than on that of `node`, even after a detour.
+    pub(super) fn is_disk_slow(&self, node: NodeIndex, other: NodeIndex) -> bool {
+        self.disks.is_slow_beside(node, other, self.distances.farthest_ms())
     }
 
     /// The nodes of a route that are regarded as unreachable; never this node.

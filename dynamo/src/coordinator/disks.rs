@@ -46,15 +46,19 @@ impl Disks {
         }
     }
 
-    /// Whether a write would end earlier if `other` coordinated it.
-    pub(super) fn is_slow_beside(&self, node: NodeIndex, other: NodeIndex) -> bool {
-        is_disk_slower(self.of(node), self.of(other))
+    /// Whether a write would end earlier if `other` coordinated it, which costs `detour_ms`.
+    pub(super) fn is_slow_beside(&self, node: NodeIndex, other: NodeIndex, detour_ms: u32) -> bool {
+        is_disk_slower(self.of(node).saturating_sub(detour_ms), self.of(other))
     }
 
-    /// Adjusts to a new layout, in which the same nodes may have other indexes.
+    /// Adjusts to a new layout, in which a new node may have the index of a removed one.
     pub(super) fn follow(&mut self, before: &Layout, after: &Layout) {
-        let of = |id| before.members.iter().position(|member| member.id == id).map(|at| NodeIndex(at as u16));
-        self.waits_ms = after.members.iter().map(|member| of(member.id).map_or(0, |known| self.of(known))).collect();
+        self.waits_ms.resize(after.members.len(), 0);
+        for ((wait_ms, before), after) in self.waits_ms.iter_mut().zip(&before.members).zip(&after.members) {
+            if before.id != after.id {
+                *wait_ms = 0;
+            }
+        }
     }
 
     /// Notes that this node forwards a write because its disk is slow.

@@ -10,10 +10,11 @@
 use alloc::boxed::Box;
 
 use super::{
-    Effect, ForwardFailed,
+    Effect, ForwardFailed, PeerCallResult,
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
     failure::{FailureReason, QuorumFailure},
+    witnessing::{self, Witnessing},
 };
 use crate::{
     layout::REPLICAS_MAX,
@@ -41,14 +42,22 @@ pub(super) struct Forwarding {
     at: ReplicaIndex,
     /// This node is an owner, and coordinates the operation itself if none of the preferred owners accepts it.
     can_coordinate: bool,
+    /// If the write was last forwarded with W = 1: the owner that must confirm the second copy.
+    witness: Option<ReplicaIndex>,
+    /// Set once that write is acknowledged.
+    witnessing: Option<Box<Witnessing>>,
 }
 
 impl Forwarding {
+    fn new(untried: ReplicaSet, can_coordinate: bool) -> Self {
+        Self { untried, at: ReplicaIndex::FIRST, can_coordinate, witness: None, witnessing: None }
+    }
+
     /// Forwards an operation to the first owner that can be reached. `None` if there is none and this node, as the first
     /// fallback, has to coordinate the operation.
     pub(super) fn begin(state: &mut OperationState, shared: &mut Shared) -> Result<Option<Self>, Failure> {
         let untried = state.route.owners().without(shared.unreachable(&state.route));
-        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, can_coordinate: false };
+        let mut forwarding = Self::new(untried, false);
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => Ok(Some(forwarding)),
             ForwardTarget::Me => Ok(None),
@@ -62,11 +71,11 @@ impl Forwarding {
         let me = shared.config.me.filter(|_| waits_for_own_disk(state))?;
         let mut untried = ReplicaSet::NONE;
         for replica in state.route.owners().without(shared.unreachable(&state.route)).iter() {
-            if shared.disks.is_slow_beside(me, state.route.node(replica)) {
+            if shared.is_disk_slow(me, state.route.node(replica)) {
                 untried.insert(replica);
             }
         }
-        let mut forwarding = Self { untried, at: ReplicaIndex::FIRST, can_coordinate: true };
+        let mut forwarding = Self::new(untried, true);
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => {
                 shared.disks.avoid(shared.now);
@@ -88,14 +97,16 @@ impl Forwarding {
         let mut untried = ReplicaSet::NONE;
         for node in configuration.owners().take_while(|node| *node != me) {
             if let Some(replica) = state.route.find(node).filter(|replica| reachable.contains(*replica))
-                && !(waits_for_own_disk(state) && shared.disks.is_slow_beside(node, me))
+                && !(waits_for_own_disk(state) && shared.is_disk_slow(node, me))
             {
                 untried.insert(replica);
             }
         }
-        let at = untried.iter().next()?;
+        if untried.is_empty() {
+            return None;
+        }
         // A strong write whose forwarding is in doubt fails, and its client retries it: only the client may choose a new stamp.
-        let mut forwarding = Self { untried, at, can_coordinate: !state.consistency.is_strong };
+        let mut forwarding = Self::new(untried, !state.consistency.is_strong);
         matches!(forwarding.forward(state, shared), ForwardTarget::Other).then_some(forwarding)
     }
 
@@ -107,7 +118,7 @@ impl Forwarding {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Transition {
-        if call.replica() != self.at || call.ask() != Ask::Whole {
+        if call.replica() != self.at || call.ask() != Ask::Whole || self.witnessing.is_some() {
             return Transition::Unmatched;
         }
         match result {
@@ -123,8 +134,12 @@ impl Forwarding {
                     ForwardTarget::Unavailable => self.fail(failure, state, shared),
                 }
             }
-            Ok(Reply { outcome, receipt }) => {
-                state.reply(outcome, receipt, shared);
+            Ok(reply) => {
+                if let (Some(witness), Outcome::Stored { .. }) = (self.witness, &reply.outcome) {
+                    let witnessing = Box::new(Witnessing::new(witness, reply, shared.now));
+                    return self.witnessing.insert(witnessing).begin(state, shared);
+                }
+                state.reply(reply.outcome, reply.receipt, shared);
                 Transition::End
             }
             Err(ForwardFailed { sent }) => {
@@ -156,6 +171,21 @@ impl Forwarding {
         has_done_nothing(failure) || is_full && self.can_coordinate
     }
 
+    pub(super) fn on_witness(
+        &mut self,
+        call: CallId,
+        result: PeerCallResult,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
+        let Some(witnessing) = &mut self.witnessing else { return Transition::Unmatched };
+        witnessing.on_answer(call, result, state, shared)
+    }
+
+    pub(super) fn on_timer(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        self.witnessing.as_mut().map_or(Transition::Wait, |witnessing| witnessing.poll(state, shared))
+    }
+
     pub(super) fn on_deadline(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
         shared.counters.timeouts += 1;
         let failure = unanswered(state.writes(), state).timeout();
@@ -175,12 +205,12 @@ impl Forwarding {
         self.at = replica;
         shared.counters.forwarded += 1;
         let (call, to) = (state.call(replica, Ask::Whole), state.route.node(replica));
-        shared.effects.push(Effect::Forward {
-            call,
-            to,
-            operation: Box::new(state.operation.clone()),
-            deadline: state.deadline,
-        });
+        let mut operation = Box::new(state.operation.clone());
+        self.witness = witnessing::choose(replica, state, shared);
+        if self.witness.is_some() {
+            operation.consistency.w = 1;
+        }
+        shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
         ForwardTarget::Other
     }
 
@@ -188,7 +218,7 @@ impl Forwarding {
     fn next_owner(&self, state: &OperationState, shared: &Shared) -> Option<ReplicaIndex> {
         let is_slow = |replica: &ReplicaIndex| {
             let node = state.route.node(*replica);
-            self.untried.iter().any(|other| shared.disks.is_slow_beside(node, state.route.node(other)))
+            self.untried.iter().any(|other| shared.is_disk_slow(node, state.route.node(other)))
         };
         self.untried.iter().find(|replica| !waits_for_own_disk(state) || !is_slow(replica))
     }

@@ -1,4 +1,4 @@
-//! A read (paper, section 4.5): requests the record of R replicas and digests of the others, merges records that
+//! A read (paper, section 4.5): requests the record of R replicas, samples the others, merges records that
 //! differ, and repairs replicas that are behind, before or after the reply. At consistency `available` (section 4.6) it
 //! also reads the hints of fallbacks when too few owners answer. Owners always come first, because a fallback has only
 //! what they missed.
@@ -39,6 +39,8 @@ pub(super) struct Reading {
     read: QuorumRead,
     /// The merge of all records received; `None` while every replica that answered holds nothing.
     merged: Option<Merged>,
+    /// Those of the R owners whose digest is awaited instead of their record.
+    confirming: ReplicaSet,
 }
 
 #[derive(Debug)]
@@ -66,12 +68,12 @@ struct Merged {
 }
 
 impl Reading {
-    /// Requests the record of R owners and, for a get, a digest from the other owners in use.
+    /// Requests the record of R owners and, for a sampled get, a digest from the other owners in use.
     pub(super) fn begin(purpose: Purpose, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
         shared.hedges.earn();
         let unreachable = shared.unreachable(&state.route);
         let read = QuorumRead::new(state.route.read_quorums(&state.consistency)?, unreachable);
-        let mut reading = Self { purpose, read, merged: None };
+        let mut reading = Self { purpose, read, merged: None, confirming: ReplicaSet::NONE };
         if reading.verdict(state, shared) == Verdict::Lost {
             let quorums = reading.read.tally.quorums();
             let need_and_got =
@@ -79,8 +81,19 @@ impl Reading {
             return Err(QuorumFailure { need_and_got, ..reading.read.failure(state) }.lost());
         }
         let readers = reading.read.tally.next_readers();
-        readers.iter().for_each(|replica| reading.read.ask(replica, Ask::Whole, state, shared));
-        if let Purpose::Get { .. } = reading.purpose {
+        let is_get = matches!(reading.purpose, Purpose::Get { .. });
+        let is_sampled = is_get && shared.repair_samples.take(shared.now);
+        // A digest that differs from the local record costs another round trip, so distant owners send their record.
+        let has_record = state.route.is_local() && !state.route.is_fallback();
+        if is_get && !is_sampled && has_record && shared.distances.across(&state.route) == 0 {
+            reading.confirming = readers.intersection(state.route.owners());
+            reading.confirming.remove(ReplicaIndex::FIRST);
+        }
+        for replica in readers.iter() {
+            let ask = if reading.confirming.contains(replica) { Ask::Digest } else { Ask::Whole };
+            reading.read.ask(replica, ask, state, shared);
+        }
+        if is_sampled {
             let others = state.route.owners().without(readers).without(unreachable);
             others.iter().for_each(|replica| reading.read.ask(replica, Ask::Digest, state, shared));
         }
@@ -93,8 +106,9 @@ impl Reading {
         if state.route.is_local() {
             mine.insert(ReplicaIndex::FIRST);
         }
-        let has_others = state.consistency.is_sloppy || self.read.records_pending != state.route.replicas();
-        !state.is_answered && !self.read.records_pending.without(mine).is_empty() && has_others
+        let awaited = self.read.records_pending.union(self.confirming);
+        let has_others = state.consistency.is_sloppy || awaited != state.route.replicas();
+        !state.is_answered && !awaited.without(mine).is_empty() && has_others
     }
 
     pub(super) fn record_bytes(&self) -> usize {
@@ -194,9 +208,17 @@ impl Reading {
         shared: &mut Shared,
     ) {
         let is_taken_for_absent = is_taken_for_absent(ask, &result);
+        let is_confirming = self.confirming.contains(replica);
+        self.confirming.remove(replica);
         let answer = match found(ask, result) {
             _ if is_taken_for_absent => ReadAnswer::Record(None),
-            Ok(Found::Nothing) if ask == Ask::Digest => ReadAnswer::Digest(None),
+            Ok(Found::Digest(digest)) if is_confirming => {
+                if !self.read.tally.has_read(digest) && !bug::is_on(Bug::CountUnmatchedDigest) {
+                    return self.read.ask(replica, Ask::Whole, state, shared);
+                }
+                ReadAnswer::Record(Some(digest))
+            }
+            Ok(Found::Nothing) if ask == Ask::Digest && !is_confirming => ReadAnswer::Digest(None),
             Ok(Found::Nothing) => ReadAnswer::Record(None),
             Ok(Found::Digest(digest)) => ReadAnswer::Digest(Some(digest)),
             Ok(Found::Record(bytes)) => match self.merge(bytes, &state.operation.address) {

@@ -158,6 +158,11 @@ impl Route {
         self.owners = self.owners.union(replicas);
     }
 
+    /// Reorders the other owners of a [`Route::stable`] route, the closest first.
+    pub(super) fn prefer_close(&mut self, distance: impl Fn(NodeIndex) -> u32) {
+        self.nodes[usize::from(self.is_local)..usize::from(self.count)].sort_by_key(|node| distance(*node));
+    }
+
     /// The replica index of a node. The node is added if it has none and there is room.
     fn replica_of(&mut self, node: NodeIndex) -> Option<ReplicaIndex> {
         let known = self.nodes[..usize::from(self.count)].iter().position(|&used| used == node);

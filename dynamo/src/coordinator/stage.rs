@@ -52,7 +52,8 @@ impl PendingOperation {
             Stage::Writing(writing) => writing.on_peer(replica, result, state, shared),
             Stage::WritingBack(writing_back) => writing_back.on_answer(replica, result, state, shared),
             Stage::Deciding(deciding) => deciding.on_answer(replica, result, state, shared),
-            Stage::Forwarding(_) | Stage::AwaitingLayout(_) => Transition::Unmatched,
+            Stage::Forwarding(forwarding) => forwarding.on_witness(call, result, state, shared),
+            Stage::AwaitingLayout(_) => Transition::Unmatched,
         }
     }
 
@@ -134,6 +135,7 @@ impl PendingOperation {
             Stage::WritingBack(writing_back) => writing_back.on_deadline(state, shared),
             Stage::Deciding(deciding) if is_hedge => deciding.on_timer(state, shared),
             Stage::Deciding(deciding) => deciding.on_deadline(state, shared),
+            Stage::Forwarding(forwarding) if is_hedge => forwarding.on_timer(state, shared),
             Stage::Forwarding(forwarding) => forwarding.on_deadline(state, shared),
             Stage::AwaitingLayout(_) => {
                 shared.counters.timeouts += 1;

@@ -143,6 +143,9 @@ fn find_route(state: &mut OperationState, shared: &mut Shared) -> Result<RouteSt
     if span.is_stable() && state.reported_view.is_none() && shared.newer_views.is_empty() {
         let (ring, me) = (&shared.config.ring, shared.config.me);
         state.route = Route::stable(ring, me, partition, span.since, state.consistency.owners);
+        if shared.distances.farthest_ms() > 0 && !state.writes() && !state.consistency.is_strong {
+            state.route.prefer_close(|node| shared.distances.to(node));
+        }
         return Ok(RouteStatus::Found);
     }
     find_route_while_moving(state, shared)
@@ -395,10 +398,11 @@ pub(super) fn resume(
 fn may_have_missed_writes(state: &OperationState, shared: &Shared) -> bool {
     let layout = shared.layout();
     let usual = layout.owners(layout.partition(&state.operation.address.store_key.id())).next();
-    (state.hops > 0 && usual != shared.config.me) || shared.disks.was_avoided(shared.now)
+    let is_detour = state.hops > 0 || (state.is_unrouted && usual.is_some_and(|node| !shared.is_unreachable(node)));
+    (is_detour && usual != shared.config.me) || shared.disks.was_avoided(shared.now)
 }
 
-fn bucket_properties(address: &Address, shared: &Shared) -> BucketProperties {
+pub(super) fn bucket_properties(address: &Address, shared: &Shared) -> BucketProperties {
     let layout = shared.layout();
     if layout.buckets.is_empty() {
         return BucketProperties::default();

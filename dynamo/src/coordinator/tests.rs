@@ -20,9 +20,11 @@ use crate::{
 mod catching_up;
 mod deciding;
 mod disks;
+mod distances;
 mod fuzz;
 mod reads;
 mod routes;
+mod sampling;
 mod sloppy;
 mod start;
 mod writes;

@@ -53,6 +53,14 @@ pub(crate) fn read(address: &Address, bytes: &Bytes) -> Result<(Object, u128), R
     if is_of_address { Ok((object, digest)) } else { Err(RecordError::OtherKey) }
 }
 
+/// Decodes what a get returns from the verified record of `address`. The object lacks its overwritten operations, so it
+/// must not be merged or stored.
+pub(crate) fn read_versions(address: &Address, bytes: &Bytes) -> Option<Object> {
+    let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?)?;
+    let is_of_address = parts.bucket == address.bucket && parts.key == address.key;
+    read_object(&Parts { spent: &[], ..parts }, bytes).filter(|_| is_of_address)
+}
+
 /// Verifies a record and summarises it for a scan, without allocating.
 pub fn summary<'r>(store_key: &StoreKey, bytes: &'r [u8]) -> Result<Summary<'r>, RecordError> {
     let digest = verify(store_key, bytes)?;

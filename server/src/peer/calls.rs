@@ -9,7 +9,7 @@ use std::{pin::pin, rc::Rc, sync::Arc, time::Instant};
 
 use capnp::capability::Promise;
 use dynamo::{
-    coordinator::{CallId, ForwardFailed, PeerCallResult},
+    coordinator::{ForwardFailed, PeerCallResult},
     layout::NodeIndex,
     operation::{Failure, Outcome, Receipt, Reply},
     replica::ReplicaReply,
@@ -26,7 +26,7 @@ use schema::{
 use tokio::time::Duration;
 
 use super::{
-    LinkOwner,
+    Caller, LinkOwner,
     links::{Ask, CallKind, CallProgress, Forward, OutgoingCall},
     outbox::OutgoingBatch,
     timeouts::answer_within,
@@ -77,7 +77,7 @@ async fn ask(
     header(&*driver, deadline, 0, span.as_ref()).encode(wire.reborrow().init_header());
     wire.set_mark(mark);
     encode_peer_operations(wire.init_operations(items.len() as u32), items.iter().map(|(_, operation)| operation));
-    let calls: Vec<Option<CallId>> = items.into_iter().map(|(call, _)| call).collect();
+    let calls: Vec<Option<Caller>> = items.into_iter().map(|(call, _)| call).collect();
     let (reply, count) = (request.send().promise, calls.len());
     let record_bytes_max = driver.connector().membership.record_bytes_max();
     let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));
@@ -112,7 +112,7 @@ async fn forward(driver: Rc<impl LinkOwner>, to: NodeIndex, kv: &kv::Client, dep
     let mut wire = request.get().init_request();
     header(&*driver, deadline, 1, span.as_ref()).encode(wire.reborrow().init_header());
     encode_operations(wire.init_operations(items.len() as u32), items.iter().map(|(_, operation)| operation));
-    let calls: Vec<CallId> = items.into_iter().map(|(call, _)| call).collect();
+    let calls: Vec<Caller> = items.into_iter().map(|(call, _)| call).collect();
     let (reply, count) = (request.send().promise, calls.len());
     let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));
     let read = move |response: capnp::capability::Response<kv::execute_results::Owned>| {

@@ -10,6 +10,13 @@ use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext};
 /// operations gather into large batches behind them.
 const CALLS_IN_FLIGHT_MAX: usize = 4;
 
+/// The same for a distant peer, where waiting for a call to return would add a round trip. The four queues of a link together stay below
+/// the 256 calls that a connection runs at once.
+const DISTANT_CALLS_IN_FLIGHT_MAX: usize = 60;
+
+/// Most bytes in each of those additional calls: together they carry less than one full batch.
+const DISTANT_CALL_BYTES_MAX: usize = 64 << 10;
+
 /// Most operations in the queue: with four calls of 1,024 ahead of them, what a peer does in about half a second.
 pub(crate) const WAITING_MAX: usize = 16_384;
 
@@ -37,6 +44,7 @@ pub(crate) struct Outbox<T> {
     bytes: usize,
     bytes_max: usize,
     in_flight: usize,
+    pub(crate) is_distant: bool,
     /// How many of the first operations were already waiting at [`Outbox::flag_queued`].
     flagged: usize,
 }
@@ -72,6 +80,7 @@ impl<T> Outbox<T> {
             bytes: 0,
             bytes_max: bytes_max.min(WAITING_BYTES_MAX),
             in_flight: 0,
+            is_distant: false,
             flagged: 0,
         }
     }
@@ -92,15 +101,18 @@ impl<T> Outbox<T> {
         Ok(())
     }
 
-    /// The next call, if operations wait and fewer than [`CALLS_IN_FLIGHT_MAX`] calls are in flight. Operations whose deadline has passed
+    /// The next call, if operations wait and the limit on calls in flight allows it. Operations whose deadline has passed
     /// go to `expired`. [`Outbox::arrived`] must follow when the call has ended, with or without an answer.
     pub(crate) fn next_call(&mut self, now: Tick, expired: &mut Vec<T>) -> Option<OutgoingBatch<T>> {
-        if self.in_flight >= CALLS_IN_FLIGHT_MAX {
+        let is_widened = self.is_distant && self.bytes <= DISTANT_CALL_BYTES_MAX;
+        let calls_max = if is_widened { DISTANT_CALLS_IN_FLIGHT_MAX } else { CALLS_IN_FLIGHT_MAX };
+        if self.in_flight >= calls_max || self.waiting.is_empty() {
             return None;
         }
         // The last call that may be in flight takes all that waits, whatever trace each operation belongs to.
-        let is_last = self.in_flight + 1 == CALLS_IN_FLIGHT_MAX;
-        let mut departure = OutgoingBatch { items: Vec::new(), deadline: now, trace: None };
+        let is_last = self.in_flight + 1 == calls_max;
+        let items = Vec::with_capacity(self.waiting.len().min(BATCH_OPERATIONS_MAX));
+        let mut departure = OutgoingBatch { items, deadline: now, trace: None };
         let mut bytes = 0;
         while let Some(first) = self.waiting.front() {
             let is_full = departure.items.len() >= BATCH_OPERATIONS_MAX
@@ -159,6 +171,18 @@ mod tests {
 
     fn waiting(item: u32, bytes: usize, deadline: u64) -> Waiting<u32> {
         Waiting { item, bytes, deadline: Tick(deadline), trace: None }
+    }
+
+    #[test]
+    fn a_distant_peer_gets_more_calls_if_they_are_small() {
+        for (bytes, calls) in [(64 << 10, 60), ((64 << 10) + 1, 4)] {
+            let mut outbox = Outbox { is_distant: true, ..Outbox::new(usize::MAX) };
+            let sent = (0..100).filter_map(|item| {
+                outbox.push(waiting(item, bytes, 100), Urgency::Awaited).unwrap();
+                outbox.next_call(Tick(1), &mut Vec::new())
+            });
+            assert_eq!(sent.count(), calls);
+        }
     }
 
     #[test]

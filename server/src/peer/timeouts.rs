@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout_at};
 const CALL_MIN: Duration = Duration::from_millis(1_000);
 const CALL_MAX: Duration = Duration::from_millis(2_000);
 
-/// The limits of a ping's timeout. A ping needs no disk, only a thread that runs: longer than a scheduler on a busy machine delays it, and
-/// long enough for a peer across an ocean.
+/// The limits of a ping's timeout. A ping needs no disk, only a thread that runs: longer than a scheduler on a busy machine delays it. The
+/// peer's distance is added to both.
 const PING_MIN: Duration = Duration::from_millis(150);
 const PING_MAX: Duration = Duration::from_millis(1_000);
 
@@ -20,6 +20,26 @@ const DEVIATIONS: u32 = 4;
 
 /// How late this thread may wake before a missing answer says more about the thread than about the peer.
 const LAG_MAX: Duration = Duration::from_millis(40);
+
+/// A peer with a shorter round trip is close: saving one would gain less than the extra hop and flush cost.
+const DISTANT_FROM: Duration = Duration::from_millis(10);
+
+/// How many pings a distance is the minimum of: enough that one escapes queueing, and under a minute's worth.
+const DISTANCE_SAMPLES: usize = 8;
+
+/// The network's share of the round trip to a peer: the minimum of the latest pings.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DistanceEstimator([Option<Duration>; DISTANCE_SAMPLES]);
+
+impl DistanceEstimator {
+    /// Adds a round trip, and returns the distance in milliseconds; 0 for a close peer.
+    pub(crate) fn observe(&mut self, round_trip: Duration) -> u32 {
+        self.0.rotate_right(1);
+        self.0[0] = Some(round_trip.min(PING_MAX));
+        let shortest = self.0.iter().flatten().min().filter(|shortest| **shortest >= DISTANT_FROM);
+        shortest.map_or(0, |shortest| shortest.as_millis() as u32)
+    }
+}
 
 /// An estimate of the round trips of one kind to one peer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,8 +66,9 @@ impl RttEstimator {
     }
 
     /// The timeout of a ping.
-    pub(crate) fn for_ping(&self) -> Duration {
-        self.usual().clamp(PING_MIN, PING_MAX)
+    pub(crate) fn for_ping(&self, distance_ms: u32) -> Duration {
+        let distance = Duration::from_millis(distance_ms.into());
+        self.usual().clamp(PING_MIN + distance, PING_MAX + distance)
     }
 
     fn usual(&self) -> Duration {
@@ -76,21 +97,31 @@ mod tests {
 
     use tokio::time::sleep;
 
-    use super::{RttEstimator, answer_within};
+    use super::{DISTANCE_SAMPLES, DistanceEstimator, RttEstimator, answer_within};
+
+    #[test]
+    fn distance_ignores_queueing_but_follows_a_longer_path() {
+        let mut distance = DistanceEstimator::default();
+        let mut observe = |ms| distance.observe(Duration::from_millis(ms));
+        assert_eq!([5_000, 10, 9].map(&mut observe), [1_000, 10, 0]);
+        assert!((1..DISTANCE_SAMPLES).all(|_| observe(80) == 0));
+        assert_eq!(observe(90), 80);
+    }
 
     #[test]
     fn it_follows_the_round_trips_between_its_bounds() {
         let mut rtt = RttEstimator::default();
-        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping().as_millis()), (1_000, 150));
+        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping(0).as_millis()), (1_000, 150));
         (0..100).for_each(|_| rtt.observe(Duration::from_millis(1)));
-        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping().as_millis()), (1_000, 150));
+        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping(0).as_millis()), (1_000, 150));
         (0..100).for_each(|_| rtt.observe(Duration::from_millis(300)));
-        let ping = rtt.for_ping().as_millis();
+        let ping = rtt.for_ping(0).as_millis();
         assert!((300..400).contains(&ping), "an ocean is between them: {ping}");
+        assert_eq!(rtt.for_ping(300).as_millis(), 450, "a steady link keeps the same margin as a close one");
         rtt.observe(Duration::from_millis(900));
-        assert!(rtt.for_ping() > Duration::from_millis(800), "one surprise makes it careful");
+        assert!(rtt.for_ping(0) > Duration::from_millis(800), "one surprise makes it careful");
         (0..100).for_each(|_| rtt.observe(Duration::from_secs(9)));
-        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping().as_millis()), (2_000, 1_000));
+        assert_eq!((rtt.for_call().as_millis(), rtt.for_ping(0).as_millis()), (2_000, 1_000));
     }
 
     #[test]

@@ -49,6 +49,7 @@ impl Kv {
         arrival: &Arrival<'_>,
         header: capnp::Result<request_header::Reader<'_>>,
         count: usize,
+        is_unrouted: bool,
         decode: impl FnOnce(usize) -> Result<Vec<Result<Operation, Failure>>, Failure>,
     ) -> Result<Begun, Failure> {
         let begun = RequestHeader::decode(header).and_then(|header| {
@@ -58,7 +59,7 @@ impl Kv {
                 hops: header.hops,
                 deadline: arrival.driver.deadline(header.budget_ms),
                 trace,
-                is_unrouted: false,
+                is_unrouted: is_unrouted && header.hops == 0,
             };
             self.intake.begin(terms, count, decode)
         });
@@ -72,7 +73,7 @@ impl Kv {
         header: capnp::Result<request_header::Reader<'_>>,
         decode: impl FnOnce(usize) -> Result<Operation, Failure>,
     ) -> Result<Begun, Failure> {
-        self.begin(arrival, header, 1, |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
+        self.begin(arrival, header, 1, false, |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
     }
 
     /// Waits for the replies of the started operations, and for space to send them.
@@ -149,7 +150,8 @@ impl kv::Server for Kv {
             Ok(decoded)
         };
         // The decoder refuses a batch above the limit, with its own message.
-        let begun = self.begin(&arrival, request.get_header(), operations.len() as usize, decode);
+        let begun =
+            self.begin(&arrival, request.get_header(), operations.len() as usize, request.get_unrouted(), decode);
         // Everything was copied out of the message; its memory must not be held until the replies have come.
         drop(params);
         let replies = self.replies(&arrival, begun).await?;

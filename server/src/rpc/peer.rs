@@ -19,7 +19,6 @@ use dynamo::{
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
     reap::Mark,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
-    staging::StagedChanges,
 };
 use schema::{
     convert::{
@@ -34,7 +33,7 @@ use schema::{
 
 use super::{Arrival, list_length, results};
 use crate::{
-    membership::{ProcessId, catch_up, staging_failure, unblocked},
+    membership::{ProcessId, catch_up, unblocked},
     peer::LinkOwner,
     reaper,
     traces::{Kind, TraceSpan},
@@ -179,16 +178,12 @@ impl Peer {
     async fn join_staged(
         &self,
         question: Result<(RequestHeader, Bytes, Departures), Failure>,
-    ) -> Result<StageReply, Failure> {
+        digest: u64,
+    ) -> Result<(StageReply, bool), Failure> {
         let (header, changes, departures) = question?;
         self.note_header(&header);
-        let theirs = StagedChanges::decode(&changes).map_err(|error| staging_failure("the caller", &error))?;
         let membership = Arc::clone(&self.driver.node.membership);
-        unblocked(move || {
-            membership.join_departures(&departures)?;
-            membership.join_staged(&theirs).map(|staged| membership.stage_reply(&staged))
-        })
-        .await
+        unblocked(move || membership.answer_stage(&changes, &departures, digest)).await
     }
 
     /// Answers questions one by one, and lets other tasks run in between.
@@ -303,10 +298,13 @@ impl peer::Server for Peer {
 
     async fn stage(self: Rc<Self>, params: peer::StageParams, mut wire: peer::StageResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
-        let question = decode_stage(params.get()?.get_request()?);
+        let request = params.get()?.get_request()?;
+        let (question, digest) = (decode_stage(request), request.get_digest());
         drop(params);
-        let staged = self.join_staged(question).await;
-        StageReply::encode(&staged, &arrival.reply_header(self.share.limit()), wire.get().init_reply());
+        let staged = self.join_staged(question, digest).await;
+        let mut reply = wire.get().init_reply();
+        reply.set_is_same(matches!(staged, Ok((_, true))));
+        StageReply::encode(&staged.map(|(staged, _)| staged), &arrival.reply_header(self.share.limit()), reply);
         Ok(())
     }
 

@@ -9,6 +9,7 @@ mod counting;
 mod disks;
 mod draining;
 mod features;
+mod local_gets;
 mod parts;
 mod peers;
 mod proposers;
@@ -171,7 +172,7 @@ impl Driver {
             coordinator: Coordinator::new(config),
             has_stamps: false,
             clients: PendingCalls::new(),
-            links: Links::new(node.config.memory.queue_bytes()),
+            links: Links::new(&node.connector, number, &known),
             reads: (Vec::new(), Vec::new()),
             hint_reads: Vec::new(),
             results: Vec::new(),
@@ -290,7 +291,7 @@ impl Driver {
         };
         admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations), began));
         let is_bulk = admitted.as_ref().is_some_and(Admitted::is_bulk);
-        let client = Client {
+        let mut client = Client {
             kinds: operations.iter().map(asked).collect(),
             began,
             late_answers: Vec::new(),
@@ -300,6 +301,9 @@ impl Driver {
             admitted,
             _write_call: self.node.writes_in_flight.begin(&operations),
         };
+        if let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
+            return Results::Now(replies);
+        }
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start_in_parts(call, operations, terms, is_bulk);
         self.state.borrow_mut().clients.results(call)

@@ -35,6 +35,9 @@ const PEER_OPERATIONS_MAX: usize = 262_144;
 /// of a thousand connections come on top, and are less than 64 MiB.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
 
+/// Connection slots that a large ring adds for each node: its link, its maintenance thread, and two requests about the ring.
+const SLOTS_PER_PEER: usize = 4;
+
 pub(crate) struct NodeParts {
     pub(crate) config: Arc<Config>,
     pub(crate) store: Arc<Store>,
@@ -152,7 +155,9 @@ impl NodeParts {
     /// Takes one of the connection slots; `false` if all are taken.
     pub(crate) fn acquire_connection_slot(&self) -> bool {
         let taken = self.connections.fetch_add(1, Ordering::Relaxed);
-        if taken < self.config.admission.connections_max {
+        let known = self.membership.ring_snapshot();
+        let for_peers = if known.is_large() { SLOTS_PER_PEER * known.nodes() } else { 0 };
+        if taken < self.config.admission.connections_max.saturating_add(for_peers) {
             return true;
         }
         self.release_connection_slot();
@@ -165,12 +170,14 @@ impl NodeParts {
     }
 
     /// Whether clients have taken all connection slots that are not reserved for other nodes. Each worker of each peer and its maintenance
-    /// thread keep a connection here, and a node that is crowded with clients must stay reachable for its peers.
+    /// thread keep a connection here, and a node that is crowded with clients must stay reachable for its peers. In a large ring, peers
+    /// have slots of their own.
     pub(crate) fn is_full_of_clients(&self) -> bool {
         let clients: u64 = self.counters.iter().map(|counters| counters.clients.read()).sum();
         // At most half of the slots are reserved, even if the cluster needs more.
         let most = self.config.admission.connections_max;
-        let others = self.membership.ring_snapshot().others().count();
+        let known = self.membership.ring_snapshot();
+        let others = if known.is_large() { 0 } else { known.others().count() };
         let reserved = (others * (self.counters.len() + 1)).min(most / 2);
         clients >= (most - reserved) as u64
     }

@@ -66,6 +66,10 @@ sometimes! {
     upgrades,
     /// Reads that were hedged because an owner was slow.
     hedges,
+    /// Forwarded writes whose second copy a witness confirmed.
+    witnessed,
+    /// Gets that took the fast path.
+    local_gets,
     /// Puts without a context whose coordinator first fetched newer versions.
     levelled,
     /// Writes that a node with a slow disk forwarded.
@@ -201,6 +205,7 @@ impl Sometimes {
         self.fetches += counters.fetches;
         self.upgrades += counters.upgrades;
         self.hedges += counters.hedges;
+        self.witnessed += counters.witnessed;
         self.levelled += counters.caught_up;
         self.slow_disk_avoided += counters.slow_disk_avoided;
         self.corrupt += counters.corrupt;

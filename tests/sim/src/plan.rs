@@ -49,6 +49,10 @@ pub struct Limits {
     pub lingering_max: usize,
     /// After how long a read is hedged; 0 for never.
     pub hedge_after_ms: u64,
+    /// How many gets in a burst ask every owner.
+    pub repair_burst: u64,
+    /// The round trip that nodes believe they have to other zones; 0 if all zones are close.
+    pub distance_ms: u32,
     pub value_bytes_max: u64,
     pub call_timeout_ms: u64,
     pub group_writes_max: usize,
@@ -246,6 +250,8 @@ impl Limits {
         operations_max: 1_000,
         lingering_max: 1_000,
         hedge_after_ms: 0,
+        repair_burst: 1_024,
+        distance_ms: 0,
         value_bytes_max: 1 << 20,
         call_timeout_ms: 300,
         group_writes_max: 4_096,
@@ -256,11 +262,16 @@ impl Limits {
     fn draw(random: &mut Random, is_tiny: bool) -> Self {
         let call_timeout_ms = random.between(100, 600);
         let hedge_after_ms = if random.chance(300) { 0 } else { random.between(2, 60) };
+        // Derived instead of drawn, so that the rest of a seed's plan does not depend on them.
+        let repair_burst = [0, 1, 1_024, 1_024][call_timeout_ms as usize % 4];
+        let distance_ms = if call_timeout_ms.is_multiple_of(3) { 10 } else { 0 };
         if is_tiny {
             Self {
                 operations_max: random.between(2, 6) as usize,
                 lingering_max: random.below(3) as usize,
                 hedge_after_ms,
+                repair_burst,
+                distance_ms,
                 value_bytes_max: random.between(40, 120),
                 call_timeout_ms,
                 group_writes_max: random.between(1, 3) as usize,
@@ -268,7 +279,7 @@ impl Limits {
                 page_bytes_max: PAGE_BYTES_MAX,
             }
         } else {
-            Self { hedge_after_ms, call_timeout_ms, ..Self::WIDE }
+            Self { hedge_after_ms, repair_burst, distance_ms, call_timeout_ms, ..Self::WIDE }
         }
     }
 }

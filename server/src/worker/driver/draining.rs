@@ -1,6 +1,6 @@
 //! A worker's part in the drain of a reaping audit.
 
-use std::time::Duration;
+use std::{rc::Rc, time::Duration};
 
 use tokio::time::sleep;
 
@@ -12,11 +12,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 impl Driver {
     /// Waits until the operations that are in flight have ended, and their calls have left the queues. Both have
     /// deadlines, so this ends under any load.
-    pub(crate) async fn drain(&self) {
+    pub(crate) async fn drain(self: &Rc<Self>) {
         let since = self.now();
         while self.state.borrow().coordinator.oldest_begun().is_some_and(|begun| begun <= since) {
             sleep(POLL_INTERVAL).await;
         }
+        self.receive_relayed();
         self.state.borrow_mut().links.flag_queued();
         while self.state.borrow().links.has_flagged() {
             sleep(POLL_INTERVAL).await;

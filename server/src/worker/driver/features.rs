@@ -20,7 +20,7 @@ impl Driver {
     }
 }
 
-fn needed_feature(operation: &Operation) -> Option<Feature> {
+pub(super) fn needed_feature(operation: &Operation) -> Option<Feature> {
     let is_typed = matches!(Condition::of(&operation.action), Some(Condition::Update { .. } | Condition::Touch));
     (is_typed || operation.address.is_item()).then_some(Feature::DataTypes)
 }

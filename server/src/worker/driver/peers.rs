@@ -3,18 +3,78 @@
 use std::{cell::Ref, rc::Rc, sync::Arc};
 
 use dynamo::{
-    coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
+    coordinator::{ForwardFailed, Input, PeerCallResult},
     layout::NodeIndex,
     operation::Reply,
     tick::Tick,
 };
 
-use super::Driver;
+use super::{Driver, State};
 use crate::{
     counters::Counters,
     membership::{PeerGauge, RingSnapshot},
-    peer::{Connector, LinkOwner, Links},
+    peer::{Caller, Connector, LinkOwner, Links, Notice, RingClient},
 };
+
+impl Driver {
+    /// The round-trip time to the farthest peer; 0 if all are close.
+    pub(crate) fn distance_ms(&self) -> u32 {
+        self.state.borrow().coordinator.distance_ms()
+    }
+
+    /// A client for requests about the ring that uses this worker's open connections where it can.
+    pub(crate) fn ring_client(self: &Rc<Self>) -> RingClient {
+        let driver = Rc::clone(self);
+        self.node.ring_client().reusing(move |node| driver.links(|links| links.connection(node)))
+    }
+
+    /// Receives what other workers relay, for ever.
+    pub(crate) async fn serve_relay(self: Rc<Self>) {
+        loop {
+            self.node.connector.mailboxes[self.number].arrived.notified().await;
+            self.receive_relayed();
+            // Steady mail must not starve this worker's sockets.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    pub(super) fn receive_relayed(self: &Rc<Self>) {
+        let mail = self.node.connector.mailboxes[self.number].take();
+        // After taking the mail, so that this worker's ring is at least as new as the senders'.
+        self.catch_up();
+        self.advance(|now, state, effects| {
+            let mut last_answered = None;
+            for notice in state.links.receive(mail) {
+                let input = match notice {
+                    Notice::Answered(node, call, result) => {
+                        if last_answered.replace(node) != Some(node) {
+                            self.pass_gauge(state, node);
+                        }
+                        if matches!(result, PeerCallResult::Answered(_)) {
+                            self.note_answer(state, call, Some(node));
+                        }
+                        Input::Peer { call, result }
+                    }
+                    Notice::Forwarded(call, result) => Input::Forwarded { call, result: *result },
+                    Notice::Reachable(node, reachable) => Input::PeerState { node, reachable },
+                    Notice::Distance(node, round_trip_ms) => Input::Distance { node, round_trip_ms },
+                    Notice::Unsent(input) => {
+                        self.counters.peer_operations_unsent.one();
+                        *input
+                    }
+                };
+                state.coordinator.step(now, input, effects);
+            }
+        });
+    }
+
+    /// Tells the coordinator what another worker has measured of a peer.
+    fn pass_gauge(&self, state: &mut State, node: NodeIndex) {
+        if let Some(gauge) = self.ring_snapshot.borrow().gauges(node).next() {
+            self.pass_disk_wait(state, node, gauge.disk_wait_ms());
+        }
+    }
+}
 
 impl LinkOwner for Driver {
     fn connector(&self) -> &Connector {
@@ -44,15 +104,22 @@ impl LinkOwner for Driver {
     fn change_links(self: &Rc<Self>, change: impl FnOnce(Tick, &mut Links)) {
         self.advance(|now, state, effects| {
             change(now, &mut state.links);
+            for (node, round_trip_ms) in state.links.new_distances() {
+                state.coordinator.step(now, Input::Distance { node, round_trip_ms }, effects);
+            }
             while let Some((node, reachable)) = state.links.next_change() {
                 state.coordinator.step(now, Input::PeerState { node, reachable }, effects);
             }
         });
     }
 
-    fn peer_answered(self: &Rc<Self>, node: NodeIndex, answers: impl Iterator<Item = (CallId, PeerCallResult)>) {
+    fn peer_answered(self: &Rc<Self>, node: NodeIndex, answers: impl Iterator<Item = (Caller, PeerCallResult)>) {
         self.advance(|now, state, effects| {
-            for (call, result) in answers {
+            for (Caller { worker, call }, result) in answers {
+                if worker != self.number {
+                    state.links.notify(worker, Notice::Answered(node, call, result));
+                    continue;
+                }
                 if matches!(result, PeerCallResult::Answered(_)) {
                     self.note_answer(state, call, Some(node));
                 }
@@ -61,10 +128,13 @@ impl LinkOwner for Driver {
         });
     }
 
-    fn forwarded(self: &Rc<Self>, answers: impl Iterator<Item = (CallId, Result<Reply, ForwardFailed>)>) {
+    fn forwarded(self: &Rc<Self>, answers: impl Iterator<Item = (Caller, Result<Reply, ForwardFailed>)>) {
         self.advance(|now, state, effects| {
-            for (call, result) in answers {
-                state.coordinator.step(now, Input::Forwarded { call, result }, effects);
+            for (Caller { worker, call }, result) in answers {
+                match worker == self.number {
+                    true => state.coordinator.step(now, Input::Forwarded { call, result }, effects),
+                    false => state.links.notify(worker, Notice::Forwarded(call, Box::new(result))),
+                }
             }
         });
     }

@@ -27,10 +27,10 @@ pub(super) const NOTED_FROM: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct LateAnswer {
     /// The number of the operation in its call.
-    operation: usize,
+    pub(super) operation: usize,
     /// `None` for this node.
-    node: Option<NodeIndex>,
-    after: Duration,
+    pub(super) node: Option<NodeIndex>,
+    pub(super) after: Duration,
 }
 
 /// The lines of this second, and the operations that got none.
@@ -74,7 +74,7 @@ impl Driver {
     }
 
     /// How long an operation takes that is slow, if such are logged.
-    fn slow_from(&self) -> Option<Duration> {
+    pub(super) fn slow_from(&self) -> Option<Duration> {
         let slow_ms = self.node.config.log.slow_ms;
         (slow_ms > 0).then(|| Duration::from_millis(u64::from(slow_ms)))
     }

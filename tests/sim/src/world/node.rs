@@ -181,6 +181,7 @@ impl World {
             operations_max: limits.operations_max,
             late_replies_max: limits.lingering_max,
             hedge_after_ms: limits.hedge_after_ms,
+            repair_burst: limits.repair_burst,
             proposer: self.incarnations,
             has_stamps: true,
             lanes_max: self.plan.strong.lanes_max,

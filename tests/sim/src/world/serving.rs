@@ -76,7 +76,16 @@ impl World {
         let pending = Pending { asker, request: judged, deadline };
         process.requests.insert(request, pending);
         self.tell_disks(node);
-        self.drive(node, Input::Client { request, operation, hops, deadline, now_wall_ms: wall_ms });
+        if let Some(reply) = self.answer_locally(node, &operation, tick, wall_ms) {
+            self.figures.sometimes.local_gets += 1;
+            return self.reply(node, request, reply);
+        }
+        let is_unrouted = hops == 0 && self.plan.limits.distance_ms > 0;
+        let input = match is_unrouted {
+            true => Input::Unrouted { request, operation, deadline, now_wall_ms: wall_ms },
+            false => Input::Client { request, operation, hops, deadline, now_wall_ms: wall_ms },
+        };
+        self.drive(node, input);
         let limits = &self.plan.limits;
         let (waiting, in_flight) = self.nodes[node]
             .process
@@ -87,14 +96,24 @@ impl World {
         }
     }
 
-    /// Reports the speed of the disks to a coordinator, as every answer in the server does.
+    fn answer_locally(&mut self, node: usize, operation: &Operation, tick: Tick, wall_ms: u64) -> Option<Reply> {
+        let (get, read) = self.nodes[node].process.as_mut()?.coordinator.begin_local_get(tick, operation)?;
+        let result = self.read(node, &read);
+        self.nodes[node].process.as_ref()?.coordinator.finish_local_get(get, &result, wall_ms)
+    }
+
+    /// Reports the speed of the disks and the distances to a coordinator, as answers and pings in the server do.
     fn tell_disks(&mut self, node: usize) {
         for index in (0..self.nodes[node].ring.newest().members.len() as u16).map(NodeIndex) {
             let wait_ms = self.number_at(node, index).map_or(0, |other| self.nodes[other].slow_ms as u32);
+            let is_close =
+                self.number_at(node, index).is_some_and(|other| other % self.plan.zones == node % self.plan.zones);
+            let round_trip_ms = if is_close { 0 } else { self.plan.limits.distance_ms };
             let tick = self.nodes[node].tick(self.now_us);
             let Some(process) = self.nodes[node].process.as_mut() else { return };
             // This has no effects until there is a write.
             process.coordinator.step(tick, Input::Disk { node: index, wait_ms }, &mut Vec::new());
+            process.coordinator.step(tick, Input::Distance { node: index, round_trip_ms }, &mut Vec::new());
         }
     }
 

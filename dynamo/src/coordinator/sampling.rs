@@ -1,0 +1,38 @@
+//! Limits how many gets also ask the owners beyond R for a digest, which only serves read repair. A quiet node does so for
+//! every get, and a busy one for a sample. Hinted handoff and anti-entropy repair the rest.
+
+use crate::tick::Tick;
+
+/// Samples are granted several at a time, so that they share their calls to peers. 160 a second cost a busy worker
+/// less than 1% of its time, and still reach its hot keys.
+const REFILL: u64 = 16;
+const REFILL_INTERVAL_MS: u64 = 100;
+
+/// A token bucket.
+#[derive(Debug)]
+pub(super) struct RepairSamples {
+    tokens: u64,
+    burst: u64,
+    refilled: Tick,
+}
+
+impl RepairSamples {
+    pub(super) fn new(burst: u64) -> Self {
+        Self { tokens: burst, burst, refilled: Tick(0) }
+    }
+
+    /// Whether the next get is sampled.
+    pub(super) fn is_due(&mut self, now: Tick) -> bool {
+        let intervals = now.since(self.refilled) / REFILL_INTERVAL_MS;
+        if intervals > 0 {
+            (self.tokens, self.refilled) = ((self.tokens + intervals * REFILL).min(self.burst), now);
+        }
+        self.tokens > 0
+    }
+
+    pub(super) fn take(&mut self, now: Tick) -> bool {
+        let is_due = self.is_due(now);
+        self.tokens -= u64::from(is_due);
+        is_due
+    }
+}

@@ -1,0 +1,144 @@
+//! Distant owners: timers, the choice of readers, and witnessed writes.
+
+use super::*;
+use crate::{
+    bug::{Bug, assert_noticed},
+    operation::Receipt,
+};
+
+/// Node `me` of five, where nodes 0 and 1 are 220 ms away. The owners are nodes 0, 1 and 2.
+fn distant(me: u16) -> TestCoordinator {
+    let mut desk = TestCoordinator::with(5, 3, |config| config.me = Some(NodeIndex(me)));
+    for (node, round_trip_ms) in (0..).map(NodeIndex).zip([220, 220, 0, 0, 0]) {
+        desk.step(Input::Distance { node, round_trip_ms });
+    }
+    desk
+}
+
+/// Takes the write that was forwarded to the first owner, and returns its explicit W.
+fn forwarded(desk: &mut TestCoordinator) -> (CallId, u8) {
+    desk.take(|effect| match effect {
+        Effect::Forward { call, to: NodeIndex(0), operation, .. } => Some((*call, operation.consistency.w)),
+        _ => None,
+    })
+}
+
+fn submit(desk: &mut TestCoordinator, level: Level, action: Action) -> (CallId, u8) {
+    let (operation, deadline) =
+        (Operation { address: address(), consistency: at(level), action }, desk.now.after(BUDGET_MS));
+    desk.step(Input::Unrouted { request: RequestId(1), operation, deadline, now_wall_ms: WALL_MS });
+    forwarded(desk)
+}
+
+/// A put that the first owner acknowledges with one copy, on node `holder`.
+fn put_with_one_copy(desk: &mut TestCoordinator, holder: u16, epoch: u64, has_context: bool) {
+    let (call, w) = submit(desk, Level::Available, put_of("v", Basis::Local));
+    assert_eq!(w, 1);
+    let context = has_context.then(|| token::seal_object(&TOKEN_KEY, &address().store_key, &written(1, "v")));
+    let receipt = Receipt { answered: vec![NodeIndex(holder)], epoch, need: 1, durable: 1, ..Receipt::default() };
+    desk.step(Input::Forwarded {
+        call,
+        result: Ok(Reply { outcome: Outcome::Stored { context, siblings: 1, clock: 1 }, receipt }),
+    });
+}
+
+#[test]
+fn a_write_is_acknowledged_once_the_witness_has_it_or_its_successor() {
+    assert_noticed(Bug::WitnessHasAnyRecord, || {
+        for (me, has_context) in [(2, true), (2, false), (3, true)] {
+            for object in [written(1, "v"), overwritten(&written(1, "v"), 1, value("next"))] {
+                let mut desk = distant(me);
+                put_with_one_copy(&mut desk, 0, 4, has_context);
+                for held in [written(7, "older"), object] {
+                    assert!(!desk.has_reply());
+                    let read = if me == 2 { desk.local_read() } else { desk.read_at(2) };
+                    desk.answer(read, ReplicaReply::Record(record_of(&held)));
+                    desk.pass(1);
+                }
+                let Receipt { answered, need, durable, .. } = desk.reply().receipt;
+                assert_eq!((answered, need, durable), (vec![NodeIndex(0), NodeIndex(2)], 2, 2));
+                assert!(desk.is_done());
+            }
+        }
+    });
+}
+
+#[test]
+fn a_copy_on_the_witness_itself_or_under_another_layout_is_not_enough() {
+    assert_noticed(Bug::WitnessCountsTwice, || {
+        for (holder, epoch) in [(2, 4), (0, 3), (0, 5)] {
+            let mut desk = distant(2);
+            put_with_one_copy(&mut desk, holder, epoch, true);
+            assert_eq!(forwarded(&mut desk).1, 0);
+        }
+    });
+}
+
+#[test]
+fn a_frozen_witness_suspends_the_shortcut() {
+    let mut desk = distant(3);
+    put_with_one_copy(&mut desk, 0, 4, true);
+    desk.read_at(2);
+    desk.pass(319);
+    assert!(desk.effects.is_empty());
+    desk.pass(80);
+    assert_eq!(forwarded(&mut desk).1, 0);
+    for (pause_ms, w) in [(1_999, 0), (1, 1)] {
+        desk.pass(pause_ms);
+        assert_eq!(submit(&mut desk, Level::Available, put_of("v", Basis::Local)).1, w);
+    }
+}
+
+#[test]
+fn a_resent_write_that_is_refused_may_have_been_applied() {
+    let mut desk = distant(2);
+    put_with_one_copy(&mut desk, 0, 4, true);
+    let read = desk.local_read();
+    desk.answer_local(read, ReplicaReply::Corrupt);
+    let (call, _) = forwarded(&mut desk);
+    let outcome = Outcome::Failed(Failure::new(ErrorCode::Unavailable, "nothing was done"));
+    desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt: Receipt::default() }) });
+    assert!(desk.failure().maybe_applied);
+}
+
+#[test]
+fn only_repeatable_writes_of_two_copies_that_skip_no_read_use_a_witness() {
+    assert_noticed(Bug::WitnessSkipsCatchUp, || {
+        let w = |level, action| submit(&mut distant(2), level, action).1;
+        assert_eq!(w(Level::Quorum, put_of("v", Basis::Beside)), 1);
+        assert_eq!(w(Level::Quorum, put_of("v", Basis::Local)), 0);
+        assert_eq!(w(Level::All, put_of("v", Basis::Beside)), 0);
+        assert_eq!(w(Level::Available, Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 }), 0);
+    });
+}
+
+#[test]
+fn a_fallback_is_asked_only_after_the_round_trip_and_the_usual_delay() {
+    let mut desk = distant(2);
+    desk.put_and_mint(Level::Available);
+    for (pause_ms, hints) in [(319, 0), (1, 1)] {
+        desk.pass(pause_ms);
+        assert_eq!(desk.coordinator.counters().hints, hints);
+    }
+}
+
+#[test]
+fn a_get_goes_to_the_closest_owner() {
+    let mut desk = distant(3);
+    desk.get(Level::Quorum);
+    assert_eq!(desk.forwarded().1, 2);
+    let mut desk = distant(2);
+    desk.step(Input::Distance { node: NodeIndex(1), round_trip_ms: 80 });
+    desk.get(Level::Quorum);
+    desk.read_at(1);
+}
+
+#[test]
+fn a_slow_disk_is_avoided_only_if_that_pays_for_the_detour() {
+    for (wait_ms, avoided) in [(269, 0), (270, 1)] {
+        let mut desk = distant(2);
+        desk.step(Input::Disk { node: NodeIndex(2), wait_ms });
+        desk.put(Level::Available);
+        assert_eq!(desk.coordinator.counters().slow_disk_avoided, avoided);
+    }
+}

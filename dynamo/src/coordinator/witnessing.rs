@@ -1,0 +1,167 @@
+//! Acknowledges a write that was forwarded to a distant coordinator after one round trip instead of two.
+//!
+//! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the owner in this zone, the
+//! *witness*, at about the same time as its reply reaches this node. Reads return only what is durable, so finding the
+//! version at the witness proves the second copy. The witness mints nothing: the key keeps its one coordinator, and
+//! blind puts from different zones overwrite each other. Without that proof, the write is resent with its real W.
+
+use super::{
+    Effect, PeerCallResult,
+    call::{Ask, CallId},
+    context::{OperationState, Shared, Transition},
+};
+use crate::{
+    bug::{self, Bug},
+    condition::Condition,
+    operation::{Action, Basis, Outcome, Reply},
+    quorum::ReplicaIndex,
+    record,
+    replica::ReplicaReply,
+    tick::Tick,
+    token,
+    version::{Content, Object, put::DuplicateCheck},
+};
+
+/// The coordinator's copy and the witness's.
+const COPIES: u8 = 2;
+
+/// How long the witness may take beyond one round trip: several flushes of a hard disk.
+const PATIENCE_MS: u64 = 100;
+
+/// Each pause between reads of the witness is this fraction of the time waited so far, and at least a millisecond.
+const BACKOFF_DIVISOR: u64 = 4;
+
+/// How long writes are forwarded with their real W after a witness was too slow, so that few of them wait in vain.
+const SUSPENSION_MS: u64 = 2_000;
+
+#[derive(Debug)]
+pub(super) struct Witnessing {
+    witness: ReplicaIndex,
+    /// The coordinator's acknowledgement, and when it arrived.
+    reply: Reply,
+    replied: Tick,
+    is_reading: bool,
+}
+
+/// The witness for a write that is about to be forwarded to `coordinator`, if one would save a round trip.
+pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: &Shared) -> Option<ReplicaIndex> {
+    let OperationState { route, consistency, operation, .. } = state;
+    if shared.distances.to(route.node(coordinator)) == 0 || shared.now < shared.witnesses_resume {
+        return None;
+    }
+    let is_plain = state.writes() && !consistency.is_strong && Condition::of(&operation.action).is_none();
+    // With W = 1, the coordinator would not read from a majority first.
+    let reads_first = matches!(operation.action, Action::Put { basis: Basis::Local, .. })
+        && route.writes_to_majority(consistency)
+        && !bug::is_on(Bug::WitnessSkipsCatchUp);
+    let layout = shared.layout();
+    let is_stable = route.epoch == layout.epoch && layout.spans.of(route.view.prefix).is_stable();
+    if !is_plain || reads_first || !is_stable || state.restarts > 0 || state.is_unrepeatable() {
+        return None;
+    }
+    let needs_two = route.write_quorums(consistency).ok()?.need() == COPIES && !operation.consistency.is_each_quorum();
+    if !needs_two || !route.owners().contains(coordinator) {
+        return None;
+    }
+    route.owners().without(shared.unreachable(route)).iter().find(|&owner| {
+        let is_close = route.is_me(owner) || shared.distances.to(route.node(owner)) == 0;
+        is_close && !shared.is_disk_slow(route.node(owner), route.node(coordinator))
+    })
+}
+
+impl Witnessing {
+    pub(super) fn new(witness: ReplicaIndex, reply: Reply, now: Tick) -> Self {
+        Self { witness, reply, replied: now, is_reading: false }
+    }
+
+    /// Examines the coordinator's acknowledgement.
+    pub(super) fn begin(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        state.maybe_applied = true;
+        let receipt = &self.reply.receipt;
+        // Under another layout, the two copies might not be a quorum of one configuration.
+        if receipt.epoch != state.route.epoch {
+            return Transition::Restart;
+        }
+        if receipt.durable >= COPIES {
+            return self.acknowledge(state, shared);
+        }
+        // The coordinator's own disk is slow or full.
+        if receipt.answered.contains(&state.route.node(self.witness)) && !bug::is_on(Bug::WitnessCountsTwice) {
+            return Transition::Restart;
+        }
+        self.poll(state, shared)
+    }
+
+    /// Reads the witness's record again, or gives up.
+    pub(super) fn poll(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        let waited_ms = shared.now.since(self.replied);
+        if waited_ms >= PATIENCE_MS + u64::from(shared.distances.across(&state.route)) {
+            shared.witnesses_resume = shared.now.after(SUSPENSION_MS);
+            return Transition::Restart;
+        }
+        state.wake_at = Some(shared.now.after((waited_ms / BACKOFF_DIVISOR).max(1)));
+        if !core::mem::replace(&mut self.is_reading, true) {
+            let call = state.call(self.witness, Ask::Whole);
+            let operation = state.route.read(state.operation.address.store_key, self.witness, Ask::Whole);
+            shared.effects.push(if state.route.is_me(self.witness) {
+                Effect::LocalRead { call, operation }
+            } else {
+                Effect::Peer { to: state.route.node(self.witness), call: Some(call), operation }
+            });
+        }
+        Transition::Wait
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        call: CallId,
+        result: PeerCallResult,
+        state: &mut OperationState,
+        shared: &mut Shared,
+    ) -> Transition {
+        if call != state.call(self.witness, Ask::Whole) {
+            return Transition::Unmatched;
+        }
+        self.is_reading = false;
+        let object = match result {
+            PeerCallResult::Answered(ReplicaReply::Absent) => return Transition::Wait,
+            PeerCallResult::Answered(ReplicaReply::Record(bytes)) => {
+                record::decode_of(&state.operation.address, &bytes).ok()
+            }
+            PeerCallResult::Answered(_) | PeerCallResult::NotSent | PeerCallResult::Unanswered => None,
+        };
+        let Some(object) = object else { return Transition::Restart };
+        if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
+            return Transition::Wait;
+        }
+        shared.counters.witnessed += 1;
+        self.reply.receipt.answered.push(state.route.node(self.witness));
+        self.reply.receipt.durable += 1;
+        self.acknowledge(state, shared)
+    }
+
+    /// Whether an object contains the write, or a later one that replaced it.
+    fn is_in(&self, object: &Object, action: &Action) -> bool {
+        let Outcome::Stored { context, clock, .. } = &self.reply.outcome else { return false };
+        if let Some(context) = context {
+            return token::covered(context).is_ok_and(|covered| object.context.includes(&covered));
+        }
+        // A write that has siblings gets no context.
+        let (op_id, content) = match action {
+            Action::Put { op_id, value, .. } => {
+                (op_id, Content::Value { bytes: value.clone(), hash: xxhash_rust::xxh3::xxh3_128(value) })
+            }
+            Action::Delete { op_id, .. } => (op_id, Content::Tombstone),
+            Action::Get { .. } => return false,
+        };
+        object.versions.iter().any(|version| (version.op_id, version.clock) == (*op_id, *clock))
+            || object.recognise(op_id, &content) == DuplicateCheck::Overwritten
+    }
+
+    fn acknowledge(&self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        let Reply { outcome, mut receipt } = self.reply.clone();
+        receipt.need = COPIES;
+        state.reply(outcome, receipt, shared);
+        Transition::End
+    }
+}

@@ -1,0 +1,48 @@
+//! Answers a batch at once if it consists of gets that need only this node's replica.
+
+use std::time::Instant;
+
+use dynamo::operation::{Failure, Operation, Reply};
+
+use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
+use crate::{clock::wall_ms, maintenance::read_all};
+
+impl Driver {
+    /// The replies to a whole batch, or `None` if any operation must take the ordinary path.
+    pub(super) fn answer_locally(
+        &self,
+        operations: &[Result<Operation, Failure>],
+        terms: Terms,
+        client: &mut Client,
+    ) -> Option<Vec<Reply>> {
+        let (coordinator, now) = (&mut self.state.borrow_mut().coordinator, self.node.clock.tick_of(client.began));
+        if client.span.is_some() || terms.deadline <= now {
+            return None;
+        }
+        let (mut gets, mut reads) = (Vec::new(), Vec::new());
+        for operation in operations {
+            let operation = operation.as_ref().ok().filter(|operation| needed_feature(operation).is_none())?;
+            let (get, read) = coordinator.begin_local_get(now, operation)?;
+            gets.push(get);
+            reads.push(read);
+        }
+        let (mut results, mut replies) = (Vec::with_capacity(gets.len()), Vec::with_capacity(gets.len()));
+        read_all(&self.node.store, &self.node.maintenance, &reads, &mut results);
+        let now_wall_ms = wall_ms();
+        for (get, result) in gets.into_iter().zip(results) {
+            replies.push(coordinator.finish_local_get(get, &result, now_wall_ms)?);
+        }
+        let ended = Instant::now();
+        self.busy_poll.note_event(ended);
+        let took = ended.saturating_duration_since(client.began);
+        let is_slow = !client.is_forwarded && self.slow_from().is_some_and(|slow| took >= slow);
+        for (at, reply) in replies.iter().enumerate() {
+            self.count(client.kinds[at].0, &reply.outcome, took, client.is_forwarded);
+            if is_slow {
+                client.late_answers.push(LateAnswer { operation: at, node: None, after: took });
+                self.note_slow(client, at, reply, took);
+            }
+        }
+        Some(replies)
+    }
+}
