@@ -1,5 +1,4 @@
-<!-- Fetches Cassandra for the comparison, where its binary distribution is not at hand:
-       mvn -f bench/peers/cassandra.xml dependency:copy-dependencies -DoutputDirectory=FOLDER/lib -->
+<!-- The version of Cassandra that comparison/install.py downloads. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorate</groupId>

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import shutil
 import signal
 import sys
 import tempfile
@@ -14,6 +13,7 @@ from pathlib import Path
 from typing import NoReturn
 
 import guests
+import install
 import loads
 import programs
 import ratios
@@ -22,7 +22,7 @@ import routing
 from arguments import positive
 from environment import BuildError
 from rounds import Outcome, measure
-from servers import ETCD_MISSING, REDIS_MISSING, ServerError
+from servers import ServerError
 from workers import WorkerError, Workload
 
 # By this name `--only` chooses the comparison of the ways to route.
@@ -31,8 +31,8 @@ ROUTING = "routing"
 # Fewer have no median that one disturbed round could not move.
 ROUNDS_MIN = 3
 
-# A flush there costs nothing, so every figure of a put would be wrong.
-IN_MEMORY = ("tmpfs", "ramfs")
+# The trial of each setup takes this share of a turn.
+TRIAL_SHARE = 0.4
 
 
 def main() -> int:
@@ -46,10 +46,6 @@ def main() -> int:
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, interrupt)
     try:
-        # Checked before minutes of building.
-        for program, missing in (("redis-server", REDIS_MISSING), ("etcd", ETCD_MISSING)):
-            if shutil.which(program) is None:
-                raise ServerError(missing)
         return compare(arguments, chosen)
     except (BuildError, ServerError, WorkerError, routing.BenchError) as error:
         print(f"bench/peers: {error}", file=sys.stderr)
@@ -63,7 +59,11 @@ def interrupt(number: int, _frame: object) -> NoReturn:
 
 
 def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
-    found = guests.find(arguments.cassandra, arguments.garage)
+    install.etcd()
+    found = guests.find(
+        arguments.cassandra or (install.cassandra() if "cassandra" in arguments.guests else None),
+        arguments.garage or (install.garage() if "garage" in arguments.guests else None),
+    )
     built = programs.prepare(build=not arguments.no_build, profile="debug" if arguments.debug else "dist")
     workload = Workload(arguments.keys, arguments.value_bytes, arguments.seed)
     wanted = [row for row in loads.rows(found) if row.name in chosen]
@@ -72,23 +72,24 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
     began = time.monotonic()
 
     def show(outcome: Outcome) -> None:
-        print(report.table(outcome), flush=True, file=progress)
+        print(ratios.line(outcome, found), flush=True, file=progress)
 
     with tempfile.TemporaryDirectory(prefix="quorate-peers-", dir=arguments.directory) as scratch:
         machine = {
-            **report.machine_with_stores(built.quorate, Path(scratch)),
+            **programs.machine(Path(scratch)),
+            "quorate": report.printed([str(built.quorate), "--version"]),
             "etcd": report.printed(["etcd", "--version"]).splitlines()[0],
             **{name: guest.version() for name, guest in found.items()},
         }
-        if machine["file_system"] in IN_MEMORY:
-            raise ServerError(f"{arguments.directory} is in memory ({machine['file_system']}); name a folder on a disk with --directory")
         print(", ".join(f"{name}: {value}" for name, value in machine.items()), file=progress)
         outcomes, latencies = [], []
         if wanted:
-            print(report.HEADER, flush=True, file=progress)
+            print(ratios.header(found), flush=True, file=progress)
             most = max(row.in_flight for row in wanted)
             with guests.FieldWithGuests(built, workload, Path(scratch), most, found, warm_up=not arguments.quick).running() as started:
-                outcomes = measure(started, wanted, arguments.rounds, arguments.seconds, show)
+                for row in wanted:
+                    fastest = started.fastest(row, arguments.seconds * TRIAL_SHARE)
+                    outcomes += measure(started, [fastest], arguments.rounds, arguments.seconds, show)
         if ROUTING in chosen:
             latencies = routing.measure(
                 built.quorate,
@@ -102,10 +103,9 @@ def compare(arguments: argparse.Namespace, chosen: set[str]) -> int:
     if arguments.output == "json":
         settings = {"rounds": arguments.rounds, "seconds": arguments.seconds, "routing_seconds": arguments.routing_seconds, **vars(workload)}
         more = {"routing": routing.as_json(latencies), "left_out": guests.left_out(found)}
-        print(json.dumps({**report.as_json(outcomes, machine, settings), **more}, indent=2))
+        print(json.dumps({**ratios.as_json(outcomes, machine, settings), **more}, indent=2))
         return 0
     if outcomes:
-        print("\n" + ratios.table(outcomes))
         for line in guests.left_out(found):
             print("\n" + line)
     if latencies:
@@ -125,6 +125,7 @@ def parse() -> argparse.Namespace:
     parser.add_argument("--value-bytes", type=positive(int), default=100, help="bytes of a value (100)")
     parser.add_argument("--seed", type=int, default=1, help="where the random choices begin (1)")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="where the stores keep their data: on the disk that is to be measured (/var/tmp)")
+    parser.add_argument("--with", dest="guests", action="append", default=[], choices=("cassandra", "garage"), help="install this store and include it")
     parser.add_argument("--cassandra", type=Path, metavar="FOLDER", help="where Cassandra 5 has its jars in lib/ (CASSANDRA_HOME, or by the PATH; else left out)")
     parser.add_argument("--garage", type=Path, metavar="PROGRAM", help="Garage 2, built with K2V (by the PATH; else left out)")
     parser.add_argument("--output", choices=("table", "json"), default="table")

@@ -15,10 +15,6 @@ from cases import Store
 from nodes import Nodes, starting
 from servers import HOST, ServerError, free_ports
 
-HOW_TO_GET = (
-    "Java 17 and `mvn -f bench/peers/cassandra.xml dependency:copy-dependencies -DoutputDirectory=FOLDER/lib`, then --cassandra FOLDER"
-)
-
 # What Cassandra uses of Java's internals.
 OPENED = (
     *(f"java.base/java.{name}" for name in ("io", "lang", "lang.module", "lang.reflect", "math", "net", "nio", "util")),
@@ -32,7 +28,7 @@ OPENED = (
 )
 
 JAVA_OPTIONS = (
-    *("-Xms1g", "-Xmx1g", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
+    *("-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
     # Ends at once on SIGTERM, without saving data that is about to be removed.
     "-Xrs",
     *(f"--add-opens={package}=ALL-UNNAMED" for package in OPENED),
@@ -63,19 +59,22 @@ class Cassandra:
     def start(self, store: Store, count: int, folder: Path) -> Nodes:
         """A ring without a table, which the load generator creates."""
         ports = free_ports(2 * count)
-        logging = folder / "logback.xml"
-        logging.write_text(LOGGING)
-        java = [self.java, *JAVA_OPTIONS, *(f"-javaagent:{jar}" for jar in self.jar.parent.glob("jamm-*.jar"))]
-        java += ["-cp", f"{self.jar.parent}/*", f"-Dlogback.configurationFile={logging}", f"-Djava.io.tmpdir={folder}"]
-        commands = []
-        for number, port in enumerate(ports[:count]):
-            file = folder / f"{port}.yaml"
-            # JSON is YAML, too.
-            file.write_text(json.dumps(settings(number, port, ports[count:]), indent=1))
-            own = [f"-Dcassandra.config={file.as_uri()}", f"-Dcassandra.storagedir={folder / str(port)}"]
-            commands.append([*java, *own, "org.apache.cassandra.service.CassandraDaemon"])
+        (folder / "logback.xml").write_text(LOGGING)
+        commands = [self.command(settings(number, port, ports[count:]), folder) for number, port in enumerate(ports[:count])]
         with starting(store, commands, ports[:count], folder) as nodes:
             return nodes
+
+    def jvm(self, folder: Path) -> list[str]:
+        java = [self.java, *JAVA_OPTIONS, *(f"-javaagent:{jar}" for jar in self.jar.parent.glob("jamm-*.jar"))]
+        return [*java, "-cp", f"{self.jar.parent}/*", f"-Dlogback.configurationFile={folder}/logback.xml", f"-Djava.io.tmpdir={folder}"]
+
+    def command(self, node: dict[str, object], folder: Path, *properties: str) -> list[str]:
+        port = node["native_transport_port"]
+        file = folder / f"{port}.yaml"
+        # JSON is YAML, too.
+        file.write_text(json.dumps(node, indent=1))
+        own = [f"-Dcassandra.config={file.as_uri()}", f"-Dcassandra.storagedir={folder / str(port)}"]
+        return [*self.jvm(folder), *own, *properties, "org.apache.cassandra.service.CassandraDaemon"]
 
 
 def find(named: Path | None) -> Cassandra | None:
@@ -94,11 +93,15 @@ def find(named: Path | None) -> Cassandra | None:
 
 
 def settings(number: int, port: int, peer_ports: list[int]) -> dict[str, object]:
-    """Default settings, except for addresses, flushes and patience."""
+    """Default settings, except for addresses, flushes, patience and the faster storage formats of version 5."""
     seeds = ",".join(f"{HOST}:{peer_port}" for peer_port in peer_ports)
     return {
         "cluster_name": "bench",
         "commitlog_sync": "batch",
+        "storage_compatibility_mode": "NONE",
+        "sstable": {"selected_format": "bti"},
+        "memtable": {"configurations": {"default": {"class_name": "TrieMemtable"}}},
+        "memtable_allocation_type": "offheap_objects",
         "partitioner": "org.apache.cassandra.dht.Murmur3Partitioner",
         "endpoint_snitch": "SimpleSnitch",
         "num_tokens": 1,

@@ -15,8 +15,6 @@ from cases import Store
 from nodes import Nodes, starting
 from servers import HOST, START_TIMEOUT_S, ServerError, free_ports
 
-HOW_TO_GET = "`micromamba create -p FOLDER -c conda-forge garage`, then --garage FOLDER/bin/garage"
-
 # As the load generator calls it.
 BUCKET = "bench"
 

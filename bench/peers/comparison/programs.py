@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import os
+import platform
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+import report
 from cases import WorkerKind
 from environment import existing, step, target_folder
+from servers import ServerError
 
 MANIFEST = Path(__file__).resolve().parent.parent / "Cargo.toml"
+
+# A flush there costs nothing, so every figure of a put would be wrong.
+IN_MEMORY = ("tmpfs", "ramfs")
 
 
 @dataclass(frozen=True)
@@ -33,13 +39,25 @@ class Programs:
 
 def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Programs:
     """Builds them; without `build`, uses the existing builds of this profile. The node for `debug` is the one that was built for tests."""
-    nodes = target_folder()
-    # A folder of its own: the load generator has other dependencies, for which shared ones would be built again and again.
-    loads = nodes / "peers"
+    target, named = target_folder(), os.environ.get("QUORATE_BINARY")
     if build:
-        options = ["--profile", "dist"] if profile == "dist" else []
-        if profile == "dist":
-            step("dist build of a node", ["cargo", "build", *options, "--locked", "-p", "quorate-server"])
-        manifest = ["--manifest-path", str(MANIFEST), "--target-dir", str(loads)]
-        step("load generator", ["cargo", "build", *options, "--locked", *manifest])
-    return Programs(existing(nodes / profile / "quorate"), existing(loads / profile / "quorate-peers"))
+        if profile == "dist" and not named:
+            step("dist build of a node", ["cargo", "build", "--profile", "dist", "--locked", "-p", "quorate-server"])
+        options = ["--profile", "peers" if profile == "dist" else "dev", "--manifest-path", str(MANIFEST), "--target-dir", str(target)]
+        step("load generator", ["cargo", "build", "--locked", *options])
+    node = Path(named).absolute() if named else target / profile / "quorate"
+    return Programs(existing(node), existing(target / ("peers" if profile == "dist" else profile) / "quorate-peers"))
+
+
+def machine(scratch: Path) -> dict[str, object]:
+    """Describes the machine, and refuses a data directory that is not on a disk."""
+    file_system = report.printed(["stat", "--file-system", "--format", "%T", str(scratch)])
+    if file_system in IN_MEMORY:
+        raise ServerError(f"{scratch.parent} is in memory ({file_system}); name a folder on a disk with --directory")
+    return {
+        "processors": os.cpu_count(),
+        "processor": report.processor_name(),
+        "system": f"{platform.system()} {platform.release()}",
+        "file_system": file_system,
+        "load_before": os.getloadavg()[0],
+    }

@@ -2,42 +2,43 @@
 
 from __future__ import annotations
 
-from loads import DURABILITY, GUESTS
-from rounds import Figures, Outcome
+from collections.abc import Collection
+from typing import Any
 
-SYSTEMS = {
-    "redis": "Redis",
-    "redis-unpipelined": "Redis, unpipelined",
-    "etcd": "etcd",
-    "cassandra": "Cassandra",
-    "garage": "Garage",
-    "disk": "the disk alone",
-}
+import report
+from rounds import Outcome
+
+SYSTEMS = {"valkey": "Valkey", "etcd": "etcd", "cassandra": "Cassandra", "garage": "Garage", "disk": "raw disk"}
 
 
-def table(outcomes: list[Outcome]) -> str:
-    """A guest has a column only if it took part."""
-    present = {system(theirs) for outcome in outcomes for theirs in outcome.theirs}
-    systems = [name for name in SYSTEMS if name in present or name not in GUESTS]
-    header = "| | durability | Quorate, a second | p50 | client, nodes |" + "".join(f" to {SYSTEMS[name]} |" for name in systems)
-    return "\n".join([header, "|---" * (header.count("|") - 1) + "|", *(line(outcome, systems) for outcome in outcomes)])
+def columns(guests: Collection[str]) -> list[str]:
+    return [name for name in SYSTEMS if name in (*guests, "etcd", "disk")]
 
 
-def line(outcome: Outcome, systems: list[str]) -> str:
+def header(guests: Collection[str]) -> str:
+    cells = ["load", "in flight", "Quorate ops/s", "p50", *(f"Quorate / {SYSTEMS[name]}" for name in columns(guests)), "fastest setups"]
+    return f"| {' | '.join(cells)} |\n{'|---' * len(cells)}|"
+
+
+def line(outcome: Outcome, guests: Collection[str]) -> str:
     row, ours = outcome.row, outcome.ours
-    by_system = {system(theirs): f"{outcome.ratio(theirs):.2f}" for theirs in outcome.theirs}
-    durability = [DURABILITY[row.family], *(how for name, how in GUESTS.items() if name in by_system)]
+    others = {theirs.contender.store.partition("-")[0]: theirs for theirs in outcome.theirs}
+    by_system = {name: f"{outcome.ratio(one):.2f} ({min(outcome.ratios(one)):.2f}–{max(outcome.ratios(one)):.2f})" for name, one in others.items()}
     cells = [
-        f"{row.family}, {row.operation}s, {row.in_flight:,} in flight",
-        ", ".join(durability) if row.operation == "put" else "",
+        f"{row.family}, {row.operation}s",
+        f"{row.in_flight:,}",
         f"{ours.per_second:,.0f}",
-        f"{ours.latencies.percentile_us(50):,.0f} us",
-        f"{ours.client_us:.1f}, {ours.server_us:.1f} us",
-        *(by_system.get(name, "") for name in systems),
+        f"{ours.latencies.percentile_us(50):,.0f} µs",
+        *(by_system.get(name, "") for name in columns(guests)),
+        f"`{ours.contender}`, `{others['valkey'].contender}`",
     ]
     return f"| {' | '.join(cells)} |"
 
 
-def system(figures: Figures) -> str:
-    name = figures.contender.client.name
-    return "disk" if name.startswith("disk") else name
+def as_json(outcomes: list[Outcome], machine: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
+    """Leaves out the tail latencies, which are not collected from the stores' own tools."""
+    result = report.as_json(outcomes, machine, settings)
+    for row in result["rows"]:
+        for figures in (row["ours"], *row["theirs"]):
+            figures["latency_us"] = {"p50": figures["latency_us"]["p50"]}
+    return result

@@ -1,20 +1,25 @@
-//! Cassandra, through prepared statements at `QUORUM` on a table of keys and values, of which every node has a replica.
+//! Cassandra, through prepared statements at `QUORUM`. Every node has a replica, and a group is a partition.
 
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_bench::{load::Target, measure::OperationResult, slots::Slot};
 use tokio::time::sleep;
 
 use crate::{
     Outcome,
     cql::{self, Connection, Level},
-    failed,
+    store::{Item, Slot, Store},
 };
 
-const TABLE: &str = "CREATE TABLE IF NOT EXISTS bench.pairs (key blob PRIMARY KEY, value blob)";
+/// Uncompressed, because the values are random.
+const TABLES: [&str; 2] = [
+    "pairs (key blob PRIMARY KEY, value blob) WITH compression = {'enabled': false}",
+    "items (name blob, key blob, value blob, PRIMARY KEY (name, key)) WITH compression = {'enabled': false}",
+];
 const PUT: &str = "INSERT INTO bench.pairs (key, value) VALUES (?, ?)";
 const GET: &str = "SELECT value FROM bench.pairs WHERE key = ?";
+const INSERT: &str = "INSERT INTO bench.items (name, key, value) VALUES (?, ?, ?)";
+const SCAN: &str = "SELECT value FROM bench.items WHERE name = ? AND key >= ? LIMIT ?";
 
 /// How long the nodes may take to learn of each other and of the table.
 const AGREEMENT: Duration = Duration::from_secs(45);
@@ -29,10 +34,12 @@ struct Node {
     connection: Connection,
     put: Bytes,
     get: Bytes,
+    insert: Bytes,
+    scan: Bytes,
 }
 
 impl Cassandra {
-    /// Creates the table, and waits until the nodes, whose addresses have commas between them, all write to all.
+    /// Creates the tables, and waits until the nodes, whose addresses have commas between them, all write to all.
     pub(crate) async fn connect(endpoints: &str, in_flight: usize) -> Outcome<Self> {
         let began = Instant::now();
         loop {
@@ -52,10 +59,13 @@ impl Cassandra {
             let connection = Connection::open(endpoint, in_flight).await?;
             if nodes.is_empty() {
                 connection.query(&keyspace).await?;
-                connection.query(TABLE).await?;
+                for table in TABLES {
+                    connection.query(&format!("CREATE TABLE IF NOT EXISTS bench.{table}")).await?;
+                }
             }
             let (put, get) = (connection.prepare(PUT).await?, connection.prepare(GET).await?);
-            nodes.push(Node { connection, put, get });
+            let (insert, scan) = (connection.prepare(INSERT).await?, connection.prepare(SCAN).await?);
+            nodes.push(Node { connection, put, get, insert, scan });
         }
         for Node { connection, put, .. } in &nodes {
             connection.execute(0, put, Level::All, &[b"ready", b""]).await?;
@@ -63,27 +73,33 @@ impl Cassandra {
         Ok(Self(nodes))
     }
 
-    fn node(&self, slot: Slot) -> &Node {
-        &self.0[slot % self.0.len()]
+    /// Moves on to the next node if a connection is lost, as Cassandra's drivers do with idempotent statements.
+    async fn execute(&self, slot: Slot, statement: fn(&Node) -> &Bytes, values: &[&[u8]]) -> Outcome<Bytes> {
+        for node in self.0.iter().cycle().skip(slot % self.0.len()).take(self.0.len()) {
+            match node.connection.execute(slot, statement(node), Level::Quorum, values).await {
+                Err(_) if node.connection.is_closed() => {}
+                result => return result,
+            }
+        }
+        Err("all connections to Cassandra are closed".into())
     }
 }
 
-impl Target for Cassandra {
-    async fn read(&self, slot: Slot, key: Bytes, value_bytes: usize) -> OperationResult {
-        let Node { connection, get, .. } = self.node(slot);
-        match connection.execute(slot, get, Level::Quorum, &[&key]).await.and_then(cql::first_length) {
-            Ok(Some(length)) if length == value_bytes => OperationResult::Well,
-            Ok(Some(_)) => OperationResult::Wrong("length"),
-            Ok(None) => OperationResult::Wrong("not_found"),
-            Err(error) => failed(&error),
-        }
+impl Store for Cassandra {
+    async fn get(&self, slot: Slot, key: Bytes, found: impl FnMut(&[u8])) -> Outcome<()> {
+        cql::rows(self.execute(slot, |node| &node.get, &[&key]).await?, found)
     }
 
-    async fn write(&self, slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
-        let Node { connection, put, .. } = self.node(slot);
-        match connection.execute(slot, put, Level::Quorum, &[&key, &value]).await {
-            Ok(_) => OperationResult::Well,
-            Err(error) => failed(&error),
-        }
+    async fn put(&self, slot: Slot, key: Bytes, value: Bytes) -> Outcome<()> {
+        self.execute(slot, |node| &node.put, &[&key, &value]).await.map(drop)
+    }
+
+    async fn insert(&self, slot: Slot, item: Item, value: Bytes) -> Outcome<()> {
+        self.execute(slot, |node| &node.insert, &[&item.group, &item.sort_key, &value]).await.map(drop)
+    }
+
+    async fn scan(&self, slot: Slot, start: Item, limit: u32, found: impl FnMut(&[u8])) -> Outcome<()> {
+        let values = [&start.group[..], &start.sort_key, &limit.to_be_bytes()];
+        cql::rows(self.execute(slot, |node| &node.scan, &values).await?, found)
     }
 }

@@ -70,6 +70,10 @@ impl Connection {
         Ok(connection)
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.waiting.lock().expect("nothing panics with the lock").is_empty() || self.requests.is_closed()
+    }
+
     /// Runs a statement without values, on the first stream.
     pub(crate) async fn query(&self, statement: &str) -> Outcome<()> {
         let mut body = Vec::new();
@@ -124,10 +128,15 @@ impl Connection {
     }
 }
 
-/// The length of the first value in the result of `execute`; none if it has no row.
-pub(crate) fn first_length(mut result: Bytes) -> Outcome<Option<usize>> {
+/// Calls `found` for each row in a result of `execute` that has one column.
+pub(crate) fn rows(mut result: Bytes, mut found: impl FnMut(&[u8])) -> Outcome<()> {
     let (_kind, _flags, _columns) = (result.try_get_u32()?, result.try_get_u32()?, result.try_get_u32()?);
-    Ok(if result.try_get_u32()? == 0 { None } else { result.try_get_i32()?.try_into().ok() })
+    for _ in 0..result.try_get_u32()? {
+        let length = result.try_get_u32()? as usize;
+        found(result.get(..length).ok_or("a row is null or truncated")?);
+        result.advance(length);
+    }
+    Ok(())
 }
 
 /// Writes all requests that wait at once.
@@ -141,7 +150,7 @@ async fn send(mut queue: mpsc::UnboundedReceiver<Vec<u8>>, mut output: OwnedWrit
 }
 
 async fn receive(input: OwnedReadHalf, waiting: &Waiting) -> io::Result<()> {
-    let mut input = BufReader::new(input);
+    let mut input = BufReader::with_capacity(64 << 10, input);
     loop {
         let (_version, flags) = (input.read_u8().await?, input.read_u8().await?);
         let (stream, opcode) = (input.read_u16().await?, input.read_u8().await?);

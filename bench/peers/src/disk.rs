@@ -14,7 +14,12 @@ use std::{
 
 use quorate_bench::keys;
 
-use crate::{Operation, Outcome, Run, Subject, histogram::Histogram};
+use crate::{
+    Outcome, Subject,
+    driver::{Run, Tally},
+    histogram::Histogram,
+    workload::Operation,
+};
 
 /// After so many bytes a log begins again: far more than one write has.
 const LOG_BYTES: usize = 64 << 20;
@@ -43,13 +48,13 @@ impl Logs {
 }
 
 impl Subject for Logs {
-    fn load(&self) -> Outcome<()> {
+    async fn load(&self, _grouped: bool) -> Outcome<()> {
         Ok(())
     }
 
     /// Counts an operation when every log has it: the logs together have as many times more records.
-    fn run(&self, run: Run) -> Outcome<Histogram> {
-        if run.operation == Operation::Get {
+    async fn run(&self, run: &Run) -> Outcome<Tally> {
+        if run.operation != Operation::Put {
             return Err("the disk alone is measured with puts".into());
         }
         let records = keys::value(run.in_flight * self.record_bytes, 2);
@@ -65,7 +70,8 @@ impl Subject for Logs {
         let of_one_log = flushes.iter().skip(self.logs.len() / 2).step_by(self.logs.len());
         let mut histogram = Histogram::default();
         of_one_log.for_each(|flush| histogram.add(*flush, run.in_flight as u64));
-        Ok(histogram)
+        let elapsed_ns = Duration::from_secs_f64(run.seconds).as_nanos();
+        Ok(Tally { operations: histogram.count(), elapsed_ns, buckets: histogram, ..Tally::default() })
     }
 }
 
@@ -89,15 +95,15 @@ fn append(log: &File, records: &[u8], duration: Duration) -> io::Result<Vec<Dura
 
 #[cfg(test)]
 mod tests {
-    use super::Logs;
-    use crate::{Operation, Run, Subject};
+    use super::{Logs, Operation, Run, Subject};
 
-    #[test]
-    fn a_flush_counts_for_all_operations_in_flight() {
+    #[tokio::test]
+    async fn a_flush_counts_for_all_operations_in_flight() {
         let folder = tempfile::tempdir().unwrap();
         let logs = Logs::create(folder.path(), 3, 116).unwrap();
-        let operations = logs.run(Run { operation: Operation::Put, in_flight: 16, seconds: 0.2 }).unwrap().count();
+        let run = |operation| Run { operation, in_flight: 16, seconds: 0.2, rate: None, hold: None };
+        let operations = logs.run(&run(Operation::Put)).await.unwrap().operations;
         assert!(operations > 0 && operations.is_multiple_of(16), "{operations}");
-        assert!(logs.run(Run { operation: Operation::Get, in_flight: 16, seconds: 0.2 }).is_err());
+        assert!(logs.run(&run(Operation::Get)).await.is_err());
     }
 }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use prost::Message;
-use quorate_bench::{load::Target, measure::OperationResult, slots::Slot};
 use tokio::time::sleep;
 use tonic::{
     Request, Status,
@@ -15,7 +14,10 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use crate::{Outcome, failed};
+use crate::{
+    Outcome,
+    store::{Item, Slot, Store},
+};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -42,6 +44,10 @@ struct PutResponse {}
 struct RangeRequest {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    end: Bytes,
+    #[prost(int64, tag = "3")]
+    limit: i64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -98,6 +104,12 @@ impl Etcd {
         Err(format!("{endpoints}: no leader after {} s", ELECTION.as_secs()).into())
     }
 
+    async fn range(&self, request: RangeRequest, mut found: impl FnMut(&[u8])) -> Outcome<()> {
+        let response: RangeResponse = self.call(RANGE, request).await?;
+        response.found.iter().for_each(|pair| found(&pair.value));
+        Ok(())
+    }
+
     async fn call<Q, A>(&self, path: &'static str, request: Q) -> Result<A, Status>
     where
         Q: Message + 'static,
@@ -110,22 +122,26 @@ impl Etcd {
     }
 }
 
-impl Target for Etcd {
-    async fn read(&self, _slot: Slot, key: Bytes, value_bytes: usize) -> OperationResult {
-        match self.call(RANGE, RangeRequest { key }).await {
-            Ok(RangeResponse { found }) => match found.as_slice() {
-                [one] if one.value.len() == value_bytes => OperationResult::Well,
-                [] => OperationResult::Wrong("not_found"),
-                _ => OperationResult::Wrong("length"),
-            },
-            Err(error) => failed(&error),
-        }
+impl Store for Etcd {
+    async fn get(&self, _slot: Slot, key: Bytes, found: impl FnMut(&[u8])) -> Outcome<()> {
+        self.range(RangeRequest { key, ..RangeRequest::default() }, found).await
     }
 
-    async fn write(&self, _slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
-        match self.call::<_, PutResponse>(PUT, PutRequest { key, value }).await {
-            Ok(PutResponse {}) => OperationResult::Well,
-            Err(error) => failed(&error),
-        }
+    async fn put(&self, _slot: Slot, key: Bytes, value: Bytes) -> Outcome<()> {
+        let PutResponse {} = self.call(PUT, PutRequest { key, value }).await?;
+        Ok(())
     }
+
+    async fn insert(&self, slot: Slot, item: Item, value: Bytes) -> Outcome<()> {
+        self.put(slot, path(&item.group, &item.sort_key), value).await
+    }
+
+    async fn scan(&self, _slot: Slot, start: Item, limit: u32, found: impl FnMut(&[u8])) -> Outcome<()> {
+        let (key, end) = (path(&start.group, &start.sort_key), path(&start.group, b"\xff"));
+        self.range(RangeRequest { key, end, limit: limit.into() }, found).await
+    }
+}
+
+fn path(group: &[u8], sort_key: &[u8]) -> Bytes {
+    [group, b"/", sort_key].concat().into()
 }

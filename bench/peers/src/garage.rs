@@ -6,7 +6,6 @@ use http::{Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
-use quorate_bench::{load::Target, measure::OperationResult, slots::Slot};
 use ring::{
     digest::{SHA256, digest},
     hmac::{self, HMAC_SHA256, Key},
@@ -14,7 +13,12 @@ use ring::{
 use time::UtcDateTime;
 use tokio::{net::TcpStream, sync::Mutex};
 
-use crate::{BUCKET, Outcome, failed};
+use crate::{
+    BUCKET, Outcome,
+    store::{Item, Slot, Store},
+};
+
+const NO_GROUPS: &str = "Garage is measured with gets and puts only";
 
 const REGION: &str = "garage";
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
@@ -69,32 +73,35 @@ impl Garage {
     }
 }
 
-impl Target for Garage {
-    async fn read(&self, slot: Slot, key: Bytes, value_bytes: usize) -> OperationResult {
-        match self.call(slot, Method::GET, &key, Bytes::new()).await {
-            Ok(answer) => match answer.status() {
-                StatusCode::OK if answer.body().len() == value_bytes => OperationResult::Well,
-                StatusCode::OK => OperationResult::Wrong("length"),
-                StatusCode::NOT_FOUND => OperationResult::Wrong("not_found"),
-                _ => refused(&answer),
-            },
-            Err(error) => failed(&error),
+impl Store for Garage {
+    async fn get(&self, slot: Slot, key: Bytes, mut found: impl FnMut(&[u8])) -> Outcome<()> {
+        let answer = self.call(slot, Method::GET, &key, Bytes::new()).await?;
+        if answer.status() != StatusCode::NOT_FOUND {
+            found(&body(answer)?);
         }
+        Ok(())
     }
 
     /// Without a causality token, which only a read would give. So Garage keeps the earlier values of the key; as they
     /// are equal, a read shows one.
-    async fn write(&self, slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
-        match self.call(slot, Method::PUT, &key, value).await {
-            Ok(answer) if answer.status().is_success() => OperationResult::Well,
-            Ok(answer) => refused(&answer),
-            Err(error) => failed(&error),
-        }
+    async fn put(&self, slot: Slot, key: Bytes, value: Bytes) -> Outcome<()> {
+        body(self.call(slot, Method::PUT, &key, value).await?).map(drop)
+    }
+
+    async fn insert(&self, _slot: Slot, _item: Item, _value: Bytes) -> Outcome<()> {
+        Err(NO_GROUPS.into())
+    }
+
+    async fn scan(&self, _slot: Slot, _start: Item, _limit: u32, _found: impl FnMut(&[u8])) -> Outcome<()> {
+        Err(NO_GROUPS.into())
     }
 }
 
-fn refused(answer: &Response<Bytes>) -> OperationResult {
-    failed(&format_args!("{}: {}", answer.status(), String::from_utf8_lossy(answer.body())))
+fn body(answer: Response<Bytes>) -> Outcome<Bytes> {
+    if !answer.status().is_success() {
+        return Err(format!("{}: {}", answer.status(), String::from_utf8_lossy(answer.body())).into());
+    }
+    Ok(answer.into_body())
 }
 
 /// Version 4 of the signature of AWS. All requests carry the moment of connecting, which Garage accepts for a day.

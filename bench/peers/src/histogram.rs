@@ -1,6 +1,6 @@
 //! Latencies as the workers of all languages send them: `bench/sdk/comparison/histogram.py` adds them up.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use serde::{Serialize, Serializer};
 
@@ -9,30 +9,30 @@ const BUCKET_BITS: u32 = 7;
 
 /// How many operations fell into each bucket.
 #[derive(Debug, Default)]
-pub(crate) struct Histogram(BTreeMap<u64, u64>);
+pub(crate) struct Histogram(Vec<u64>);
 
 impl Histogram {
     pub(crate) fn add(&mut self, latency: Duration, operations: u64) {
-        *self.0.entry(bucket(latency.as_nanos() as u64)).or_default() += operations;
+        let bucket = bucket(latency.as_nanos() as u64) as usize;
+        if bucket >= self.0.len() {
+            self.0.resize(bucket + 1, 0);
+        }
+        self.0[bucket] += operations;
     }
 
     pub(crate) fn count(&self) -> u64 {
-        self.0.values().sum()
+        self.0.iter().sum()
     }
-}
 
-/// From pairs of nanoseconds and operations.
-impl FromIterator<(u64, u64)> for Histogram {
-    fn from_iter<I: IntoIterator<Item = (u64, u64)>>(counts: I) -> Self {
-        let mut histogram = Self::default();
-        counts.into_iter().for_each(|(nanoseconds, count)| histogram.add(Duration::from_nanos(nanoseconds), count));
-        histogram
+    #[cfg(test)]
+    pub(crate) fn count_from(&self, latency: Duration) -> u64 {
+        self.0.iter().skip(bucket(latency.as_nanos() as u64) as usize).sum()
     }
 }
 
 impl Serialize for Histogram {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(&self.0)
+        serializer.collect_seq(self.0.iter().enumerate().filter(|(_, count)| **count > 0))
     }
 }
 
@@ -43,12 +43,15 @@ fn bucket(nanoseconds: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Histogram, bucket};
+    use super::{Duration, Histogram, bucket};
 
     #[test]
     fn buckets_are_those_of_the_other_workers() {
         assert_eq!([0, 1, 255, 256, 257, 258, 1_000_000].map(bucket), [0, 1, 255, 256, 256, 257, 1780]);
-        let histogram: Histogram = [(256, 2), (257, 1), (3, 4)].into_iter().collect();
+        let mut histogram = Histogram::default();
+        for (nanoseconds, count) in [(256, 2), (257, 1), (3, 4)] {
+            histogram.add(Duration::from_nanos(nanoseconds), count);
+        }
         assert_eq!(serde_json::to_string(&histogram).unwrap(), "[[3,4],[256,3]]");
         assert_eq!(histogram.count(), 7);
     }

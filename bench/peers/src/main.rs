@@ -1,47 +1,49 @@
-//! One client under load, in a process of its own, for Quorate and other stores alike. It starts and compares nothing: that
-//! is the room of `bench/peers/comparison`, which writes commands as lines of JSON and gets a line for each, as from the
-//! workers in `bench/sdk/workers`.
+//! The load generator for Quorate and the stores it is compared with. It reads commands as JSON lines and answers each
+//! with a line. Starting the stores and comparing them is left to `bench/peers/comparison`.
 //!
-//! The load is that of `quorate bench` for every store: one thread with a fixed number of slots, each with one operation
-//! in flight, and one more thread for the client's connections. So what differs between two stores is the store and its
-//! client. The disk alone takes part, too, as the limit of what any of them could store.
+//! One thread issues the operations and runs the client's connections, so no store pays for a handoff between threads.
 
 mod cassandra;
 mod cql;
 mod disk;
+mod driver;
 mod etcd;
 mod garage;
 mod histogram;
-mod redis;
+mod quorate_client;
+mod store;
+mod valkey;
+mod workload;
 
 use std::{
     error::Error,
-    fmt::Display,
-    io::{self, BufRead, Write},
+    io::{self, Write},
     process::ExitCode,
-    sync::Once,
-    thread,
+    rc::Rc,
     time::Duration,
 };
 
-use quorate::Consistency;
-use quorate_bench::{
-    keys::{KEY_BYTES, Keys},
-    load::{self, Target},
-    measure::{Measured, OperationResult},
-    target::{Access, ClusterTarget},
-    workload::{Distribution, Workload},
-};
+use quorate_bench::keys::KEY_BYTES;
 use rustix::time::{ClockId, clock_gettime};
-use serde::{Deserialize, Serialize};
-use tokio::runtime::{self, Handle};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::json;
+use tokio::task::{JoinSet, LocalSet, spawn_blocking};
 
-use crate::{cassandra::Cassandra, disk::Logs, etcd::Etcd, garage::Garage, histogram::Histogram, redis::Redis};
+use crate::{
+    cassandra::Cassandra,
+    disk::Logs,
+    driver::{Run, Tally},
+    etcd::Etcd,
+    garage::Garage,
+    store::Store,
+    valkey::Valkey,
+    workload::Workload,
+};
 
 /// Loading keeps this many writes under way, like the workers for Python and Node.
 const LOAD_IN_FLIGHT: usize = 64;
 
-/// Longer than any stall of a disk that others use: an operation that fails ends the comparison.
+/// An operation that takes longer counts as an error. No stall of a shared disk is this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The bucket in Quorate and in Garage.
@@ -66,10 +68,10 @@ struct Opening {
 #[serde(rename_all = "kebab-case")]
 enum ClientKind {
     Quorate,
-    /// One connection, on which commands follow one another without waiting for answers.
-    Redis,
-    /// A connection for each operation in flight.
-    RedisUnpipelined,
+    /// One pipelined connection for reads and one for writes.
+    Valkey,
+    /// Four of each, so that batches overlap.
+    ValkeyPool,
     Etcd,
     Cassandra,
     Garage,
@@ -80,47 +82,29 @@ enum ClientKind {
 }
 
 /// Every further line.
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Debug, Deserialize)]
 #[serde(tag = "do", rename_all = "lowercase")]
 enum Command {
-    /// Write every key once.
-    Load,
-    /// Measure.
+    /// Write every record once.
+    Load {
+        #[serde(default)]
+        grouped: bool,
+    },
+    /// Measure, and fail unless every operation succeeds.
     Run(Run),
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-struct Run {
-    operation: Operation,
-    in_flight: usize,
-    seconds: f64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Operation {
-    Get,
-    Put,
-}
-
-/// The answer to a run.
-#[derive(Debug, Serialize)]
-struct Figures {
-    operations: u64,
-    elapsed_ns: u128,
-    processor_ns: u128,
-    buckets: Histogram,
+    /// Measure, and count the operations that fail.
+    Tally(Run),
 }
 
 /// What commands are carried out on.
 trait Subject {
-    fn load(&self) -> Outcome<()>;
-    /// Measures, and returns how many operations took how long.
-    fn run(&self, run: Run) -> Outcome<Histogram>;
+    async fn load(&self, grouped: bool) -> Outcome<()>;
+    async fn run(&self, run: &Run) -> Outcome<Tally>;
 }
 
-fn main() -> ExitCode {
-    match converse() {
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    match LocalSet::new().run_until(connect_and_serve()).await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");
@@ -129,31 +113,57 @@ fn main() -> ExitCode {
     }
 }
 
+async fn connect_and_serve() -> Outcome<()> {
+    let opening: Opening = read_line().await?.ok_or("no command arrived")?;
+    let (endpoint, most) = (&opening.endpoint, opening.most.max(LOAD_IN_FLIGHT));
+    let logs = |count| Logs::create(endpoint.as_ref(), count, KEY_BYTES + opening.value_bytes);
+    match opening.client {
+        ClientKind::Quorate => serve_store(quorate_client::connect(endpoint).await?, &opening).await,
+        ClientKind::Valkey => serve_store(Valkey::connect(endpoint, 1, most).await?, &opening).await,
+        ClientKind::ValkeyPool => serve_store(Valkey::connect(endpoint, 4, most).await?, &opening).await,
+        ClientKind::Etcd => serve_store(Etcd::connect(endpoint, most).await?, &opening).await,
+        ClientKind::Cassandra => serve_store(Cassandra::connect(endpoint, most).await?, &opening).await,
+        ClientKind::Garage => serve_store(Garage::connect(endpoint, most).await?, &opening).await,
+        ClientKind::Disk => serve(logs(1)?).await,
+        ClientKind::DiskThrice => serve(logs(3)?).await,
+    }
+}
+
+async fn serve_store(store: impl Store, opening: &Opening) -> Outcome<()> {
+    serve(Rc::new(Workload::new(store, opening.keys, opening.value_bytes, opening.seed)?)).await
+}
+
 /// Answers commands until there are no more.
-fn converse() -> Outcome<()> {
-    let mut lines = io::stdin().lock().lines();
-    let opening: Opening = serde_json::from_str(&lines.next().ok_or("no command arrived")??)?;
-    let connections = start_connections()?;
-    // Timers of the clients need the runtime, although their futures are polled on this thread.
-    let _context = connections.enter();
-    let subject = subject(opening, &connections)?;
-    answer(&serde_json::json!({ "ready": true }))?;
-    for line in lines {
-        match serde_json::from_str(&line?)? {
-            Command::Load => {
-                subject.load()?;
-                answer(&serde_json::json!({}))?;
+async fn serve(subject: impl Subject) -> Outcome<()> {
+    answer(&json!({ "ready": true }))?;
+    while let Some(command) = read_line().await? {
+        match command {
+            Command::Load { grouped } => {
+                subject.load(grouped).await?;
+                answer(&json!({}))?;
             }
             Command::Run(run) => {
                 let before = processor_time();
-                let buckets = subject.run(run)?;
+                let Tally { operations, elapsed_ns, buckets, errors, first_error, invalid } = subject.run(&run).await?;
                 let processor_ns = (processor_time() - before).as_nanos();
-                let elapsed_ns = Duration::from_secs_f64(run.seconds).as_nanos();
-                answer(&Figures { operations: buckets.count(), elapsed_ns, processor_ns, buckets })?;
+                if errors + invalid > 0 {
+                    let first = first_error.unwrap_or_default();
+                    return Err(format!("{invalid} reads were invalid and {errors} operations failed. {first}").into());
+                }
+                answer(&json!({
+                    "operations": operations, "elapsed_ns": elapsed_ns, "processor_ns": processor_ns, "buckets": buckets
+                }))?;
             }
+            Command::Tally(run) => answer(&subject.run(&run).await?)?,
         }
     }
     Ok(())
+}
+
+/// Waits on another thread, so that the connections stay alive between commands.
+async fn read_line<T: DeserializeOwned>() -> Outcome<Option<T>> {
+    let line = spawn_blocking(|| io::stdin().lines().next().transpose()).await??;
+    Ok(line.map(|line| serde_json::from_str(&line)).transpose()?)
 }
 
 fn answer(answer: &impl Serialize) -> Outcome<()> {
@@ -163,100 +173,25 @@ fn answer(answer: &impl Serialize) -> Outcome<()> {
     Ok(output.flush()?)
 }
 
-/// The thread on which the clients of other stores have their connections, as that of Quorate has one of its own. It
-/// ends with the process.
-fn start_connections() -> Outcome<Handle> {
-    let runtime = runtime::Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    thread::Builder::new()
-        .name("connections".to_owned())
-        .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
-    Ok(handle)
-}
-
-fn subject(opening: Opening, connections: &Handle) -> Outcome<Box<dyn Subject>> {
-    let most = opening.most.max(LOAD_IN_FLIGHT);
-    let endpoint = opening.endpoint.clone();
-    Ok(match opening.client {
-        ClientKind::Quorate => {
-            let access = Access {
-                builder: quorate::Client::builder(),
-                endpoints: vec![endpoint],
-                bucket: BUCKET.to_owned(),
-                consistency: Consistency::default(),
-                timeout: TIMEOUT,
-                in_flight: most,
-                io_threads: 1,
-                random_node: false,
-                increments: false,
-            };
-            Box::new(Store::new(connections.block_on(ClusterTarget::connect(&access))?, opening))
+impl<S: Store> Subject for Rc<Workload<S>> {
+    async fn load(&self, grouped: bool) -> Outcome<()> {
+        let mut slots = JoinSet::new();
+        for slot in 0..LOAD_IN_FLIGHT {
+            let workload = self.clone();
+            slots.spawn_local(async move {
+                for record in (slot as u64..workload.records()).step_by(LOAD_IN_FLIGHT) {
+                    Workload::load(&workload, slot, record, grouped).await?;
+                }
+                Ok(())
+            });
         }
-        ClientKind::Redis => Box::new(Store::new(connections.block_on(Redis::connect(&endpoint, 1, most))?, opening)),
-        ClientKind::RedisUnpipelined => {
-            Box::new(Store::new(connections.block_on(Redis::connect(&endpoint, most, 1))?, opening))
-        }
-        ClientKind::Etcd => Box::new(Store::new(connections.block_on(Etcd::connect(&endpoint, most))?, opening)),
-        ClientKind::Cassandra => {
-            Box::new(Store::new(connections.block_on(Cassandra::connect(&endpoint, most))?, opening))
-        }
-        ClientKind::Garage => Box::new(Store::new(connections.block_on(Garage::connect(&endpoint, most))?, opening)),
-        ClientKind::Disk => Box::new(Logs::create(endpoint.as_ref(), 1, KEY_BYTES + opening.value_bytes)?),
-        ClientKind::DiskThrice => Box::new(Logs::create(endpoint.as_ref(), 3, KEY_BYTES + opening.value_bytes)?),
-    })
-}
-
-/// A store behind its client.
-struct Store<T> {
-    target: T,
-    keys: Keys,
-    opening: Opening,
-}
-
-impl<T: Target> Store<T> {
-    fn new(target: T, opening: Opening) -> Self {
-        Self { target, keys: Keys::new(opening.keys), opening }
+        slots.join_all().await.into_iter().collect()
     }
 
-    fn workload(&self, run: Run) -> Workload {
-        Workload {
-            keys: self.opening.keys,
-            distribution: Distribution::Uniform,
-            value_bytes: self.opening.value_bytes,
-            reads_percent: if run.operation == Operation::Get { 100 } else { 0 },
-            in_flight: run.in_flight,
-            rate: None,
-            duration: Duration::from_secs_f64(run.seconds),
-            warm_up: Duration::ZERO,
-            seed: self.opening.seed,
-        }
+    async fn run(&self, run: &Run) -> Outcome<Tally> {
+        let (workload, operation) = (self.clone(), run.operation);
+        driver::run(run, async move |slot| workload.step(slot, operation).await).await
     }
-}
-
-impl<T: Target> Subject for Store<T> {
-    fn load(&self) -> Outcome<()> {
-        let workload = self.workload(Run { operation: Operation::Put, in_flight: LOAD_IN_FLIGHT, seconds: 0.0 });
-        load::preload(&self.target, &workload, &self.keys)
-            .map_err(|result| format!("writing the keys failed: {result}").into())
-    }
-
-    fn run(&self, run: Run) -> Outcome<Histogram> {
-        let measured = load::run(&self.target, &self.workload(run), &self.keys);
-        let Measured { reads, writes, wrong, errors, .. } = measured;
-        if !wrong.is_empty() || !errors.is_empty() {
-            return Err(format!("not every operation succeeded; errors: {errors:?}, wrong answers: {wrong:?}").into());
-        }
-        let latencies = reads.or(writes).ok_or("no operation ended within the measured time")?;
-        Ok(latencies.counts.into_iter().collect())
-    }
-}
-
-/// The result of an operation that a client reports as failed. The first error is printed: thousands may follow within a
-/// moment.
-fn failed(error: &dyn Display) -> OperationResult {
-    static FIRST: Once = Once::new();
-    FIRST.call_once(|| eprintln!("{error}"));
-    OperationResult::Failed("see above")
 }
 
 /// The processor time of all threads of this process.

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -191,7 +192,14 @@ class Plan:
         sdk = ["bench/sdk/run", "--quick", "--debug"]
         yield Job("bench/sdk, every row once", sdk, is_long=True, missing=self._no_python or self._no_node)
         # It compiles a workspace of its own first.
-        yield Job("bench/peers, every row once", ["bench/peers/run", "--quick", "--debug"], Lane.CARGO, is_long=True)
+        no_valkey = None if shutil.which("micromamba") else "needs micromamba to install Valkey"
+        peers = ["bench/peers/run", "--quick", "--debug"]
+        yield Job("bench/peers, every row once", peers, Lane.CARGO, is_long=True, missing=no_valkey)
+        ycsb = ["bench/peers/ycsb", "--quick", "--debug", "--systems", "quorate", "valkey", "etcd"]
+        yield Job("bench/peers, every YCSB case once", ycsb, Lane.CARGO, is_long=True, missing=no_valkey)
+        generator = ["cargo", "test", "--locked", "--manifest-path", "bench/peers/Cargo.toml"]
+        generator += ["--target-dir", os.environ.get("CARGO_TARGET_DIR", "target")]
+        yield Job("bench/peers, unit tests", generator, Lane.CARGO, Format.LIBTEST, is_long=True)
         pytest: list[str | Path] = [self._python, "-m", "pytest", "-q", "-p", "no:cacheprovider"]
         pytest += [f"--junitxml={REPORT}", PACKAGES]
         yield Job(PACKAGES, pytest, Lane.CARGO, Format.JUNIT, is_long=True, missing=self._no_python or self._no_node)

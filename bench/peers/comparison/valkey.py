@@ -1,0 +1,51 @@
+"""Valkey: a primary and its replicas, each of which flushes every write to its append-only file."""
+
+import socket
+from pathlib import Path
+
+import install
+import report
+from cases import Store
+from nodes import Nodes, starting
+from servers import HOST, START_TIMEOUT_S, free_ports
+
+SETTINGS = {
+    "appendonly": "yes",
+    "appendfsync": "always",
+    # Spares it snapshots and most log rewrites.
+    "save": "",
+    "auto-aof-rewrite-min-size": "2gb",
+    "repl-diskless-sync-delay": "0",
+    # Replication must survive while the nodes are suspended.
+    "repl-timeout": "3600",
+}
+
+
+class Valkey:
+    warm_up_s = 0.0
+
+    def __init__(self) -> None:
+        self.program = str(install.valkey("valkey-server"))
+
+    def version(self) -> str:
+        return report.printed([self.program, "--version"]).split(" sha")[0]
+
+    def start(self, store: Store, count: int, folder: Path) -> Nodes:
+        ports = free_ports(count)
+        with starting(store, [self.command(port, ports[0], folder) for port in ports], ports, folder) as nodes:
+            nodes.wait_for(lambda: all(map(is_in_sync, ports[1:])))
+            return nodes
+
+    def command(self, port: int, primary: int, folder: Path) -> list[str]:
+        data = folder / str(port)
+        data.mkdir(exist_ok=True)
+        settings = {"bind": HOST, "port": str(port), "dir": str(data), **SETTINGS}
+        command = [self.program, *(word for name, value in settings.items() for word in (f"--{name}", value))]
+        return command if port == primary else [*command, "--replicaof", HOST, str(primary)]
+
+
+def is_in_sync(port: int) -> bool:
+    """Whether a replica has its primary's data on disk."""
+    with socket.create_connection((HOST, port), START_TIMEOUT_S) as connection, connection.makefile("rb") as replies:
+        connection.sendall(b"INFO replication persistence\r\nQUIT\r\n")
+        return {b"master_link_status:up", b"aof_rewrite_in_progress:0"} <= set(replies.read().split())

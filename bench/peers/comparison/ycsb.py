@@ -1,0 +1,234 @@
+"""Runs YCSB workloads on three nodes of Quorate, Valkey, etcd and Cassandra. bench/README.md describes the method.
+
+Results are saved after every measurement. Running a case again replaces only its own results.
+"""
+
+import argparse
+import contextlib
+import itertools
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import clusters
+import programs
+import ycsb_chart
+from arguments import positive
+from cases import Client
+from environment import BuildError
+from nodes import START_TIMEOUT_S
+from servers import LOG_LINES_SHOWN, ServerError
+from workers import Worker, WorkerError, Workload
+from ycsb_results import SYSTEMS, WORKLOADS, Results, per_second
+
+RECORD_BYTES = 1000
+# Enough that a fixed rate stays an open loop through a short stall.
+SLOTS = 512
+# A scan reads 50 records on average, so workload E runs at this fraction of the rate.
+SCAN_RATE_SHARE = 0.1
+LOAD_TIMEOUT_S = 600.0
+
+# All rounds of a phase run before the next phase. Kills come last, because a restart discards a JVM's compiled code.
+PHASES = ([f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS], ["join A"], ["kill A"])
+
+
+class Runner:
+    """Measures one store."""
+
+    def __init__(self, cluster: clusters.Cluster, built: programs.Programs, options: argparse.Namespace) -> None:
+        self.cluster, self.built, self.options = cluster, built, options
+        self.seeds = itertools.count(1)
+        self.fastest: dict[str, str] = {}
+        self.killed: int | None = None
+
+    @contextlib.contextmanager
+    def generator(self, client: str | None = None) -> Iterator[Worker]:
+        workload = Workload(self.options.records, RECORD_BYTES, next(self.seeds))
+        kind, slots = Client("rust", client or self.cluster.clients[0]), max(SLOTS, self.options.in_flight)
+        worker = Worker(kind, self.cluster.nodes.endpoint, workload, slots, self.built, self.cluster.folder / "errors")
+        with worker.process:
+            try:
+                yield worker
+            finally:
+                worker.process.kill()
+
+    def prepare(self, workloads: list[str]) -> list[int]:
+        """Loads the records and warms the store up. Returns the first workload's rates, which should level off."""
+        with self.generator() as worker:
+            for grouped in {name == "E" for name in workloads}:
+                worker.answer({"do": "load", "grouped": grouped}, LOAD_TIMEOUT_S)
+            rates: list[int] = []
+            until = time.monotonic() + (self.options.warm_up if self.cluster.is_jit else 0)
+            while not rates or time.monotonic() < until:
+                cycle = [self.saturate(worker, name, self.options.seconds / 4) for name in workloads]
+                rates.append(round(per_second(cycle[0])))
+        if len(self.cluster.clients) > 1:
+            for name in workloads:
+                _, self.fastest[name] = max((self.trial(client, name), client) for client in self.cluster.clients)
+        return rates
+
+    def trial(self, client: str, workload: str) -> float:
+        with self.generator(client) as worker:
+            return per_second(self.saturate(worker, workload, self.options.seconds / 4))
+
+    def turn(self, cases: list[str], is_last: bool) -> Iterator[tuple[str, dict[str, Any]]]:
+        seconds, first = self.options.seconds, cases[0].split()[1]
+        if self.killed is not None:
+            self.cluster.restart(self.killed)
+            with self.generator() as worker:
+                self.saturate(worker, first, self.options.warm_up / 8 if self.cluster.is_jit else seconds / 2)
+        # The nodes have just resumed, and their timers are overdue.
+        with self.generator() as worker:
+            self.pace(worker, first, seconds / 2)
+        for case in cases:
+            kind, workload = case.split()
+            yield case, self.measure(kind, workload)
+            if kind == "join" and not is_last:
+                self.cluster.leave()
+
+    def measure(self, kind: str, workload: str) -> dict[str, Any]:
+        seconds = self.options.seconds
+        if kind == "throughput":
+            with self.generator(self.fastest.get(workload)) as worker:
+                self.saturate(worker, workload, seconds / 20)
+                return self.saturate(worker, workload, seconds)
+        with self.generator() as worker:
+            if kind == "join":
+                self.cluster.prepare_join()
+            self.pace(worker, workload, seconds / 10)
+            if kind == "latency":
+                return self.pace(worker, workload, seconds)
+            if kind == "join":
+                return self.during(worker, workload, self.cluster.join)
+            victim = self.killed = self.cluster.follower()
+            return self.during(worker, workload, lambda: self.cluster.kill(victim))
+
+    def during(self, worker: Worker, workload: str, event: Callable[[], None]) -> dict[str, Any]:
+        """Runs at the fixed rate from shortly before an event, for twice the usual time or until it is over."""
+        hold = self.cluster.folder / "hold"
+        hold.touch()
+        with ThreadPoolExecutor(1) as pool:
+            tally = pool.submit(self.pace, worker, workload, 2 * self.options.seconds, str(hold))
+            try:
+                time.sleep(self.options.seconds / 4)
+                event()
+            finally:
+                hold.unlink()
+            return tally.result()
+
+    def saturate(self, worker: Worker, workload: str, seconds: float) -> dict[str, Any]:
+        load = {"operation": workload, "in_flight": self.options.in_flight, "seconds": seconds}
+        return load | worker.answer({"do": "tally", **load}, seconds)
+
+    def pace(self, worker: Worker, workload: str, seconds: float, hold: str | None = None) -> dict[str, Any]:
+        rate = self.options.rate * (SCAN_RATE_SHARE if workload == "E" else 1)
+        load = {"operation": workload, "in_flight": SLOTS, "seconds": seconds, "rate": rate}
+        return load | worker.answer({"do": "tally", "hold": hold, **load}, seconds + START_TIMEOUT_S)
+
+
+def compare(options: argparse.Namespace, results: Results, scratch: Path, stack: contextlib.ExitStack) -> bool:
+    """Returns whether every store completed every case."""
+    built = programs.prepare(build=not options.no_build, profile="debug" if options.debug else "dist")
+    results.data["machine"] = programs.machine(scratch)
+    starters: dict[str, Callable[[Path], clusters.Cluster]] = {
+        "quorate": lambda folder: clusters.Quorate(folder, built.quorate),
+        "valkey": clusters.Valkey,
+        "etcd": clusters.Etcd,
+        "cassandra": clusters.Cassandra,
+    }
+    runners: dict[str, Runner] = {}
+    began = time.monotonic()
+
+    def log(text: str) -> None:
+        print(f"{time.monotonic() - began:4.0f} s  {text}", file=sys.stderr)
+
+    @contextlib.contextmanager
+    def dropping_on_failure(system: str) -> Iterator[None]:
+        try:
+            yield
+        except (ServerError, WorkerError, OSError) as error:
+            log(f"{system} failed and is left out from here on: {error}")
+            runners.pop(system, None)
+            for path in sorted((scratch / system).glob("log-*")):
+                log("\n".join([path.name, *path.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]]))
+
+    for system in options.systems:
+        (scratch / system).mkdir()
+        with dropping_on_failure(system):
+            cluster = starters[system](scratch / system)
+            stack.callback(cluster.destroy)
+            runners[system] = Runner(cluster, built, options)
+            with cluster.resumed():
+                rates = runners[system].prepare(sorted({case[-1] for cases in options.phases for case in cases}))
+            about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
+            results.data["systems"][system] = about
+            log(f"{system} is ready; ops/s while warming up: {rates}")
+    rounds = list(itertools.product(options.phases, range(options.rounds)))
+    for cases, number in rounds:
+        order = list(runners)
+        for system in (order[(number + offset) % len(order)] for offset in range(len(order))):
+            with dropping_on_failure(system), runners[system].cluster.resumed():
+                for case, tally in runners[system].turn(cases, is_last=(cases, number) == rounds[-1]):
+                    results.add(case, system, number, tally)
+                    log(f"{case}, {system}, round {number + 1}: {results.cell(case, system)}")
+    return len(runners) == len(options.systems)
+
+
+def parse() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="bench/peers/ycsb", description=__doc__)
+    add = parser.add_argument
+    add("--results", type=Path, metavar="FILE", help="the JSON file to create or update")
+    add("--report", action="store_true", help="only print the tables of --results")
+    add("--chart", type=Path, metavar="FILE", help="also draw the results as SVG")
+    add("--only", action="append", metavar="WORD", help="cases with this in their name: throughput, 'latency A', kill")
+    add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=list(SYSTEMS))
+    add("--rounds", type=positive(int), default=3, help="(default: 3)")
+    add("--seconds", type=positive(float), default=10.0, help="of each measurement (default: 10)")
+    add("--warm-up", type=positive(float), default=180.0, metavar="SECONDS", help="for Cassandra (default: 180)")
+    add("--records", type=positive(int), default=100_000, help="(default: 100000)")
+    add("--in-flight", type=positive(int), default=64, help="for throughput (default: 64)")
+    add("--rate", type=positive(float), default=1000.0, help="operations per second, for latency (default: 1000)")
+    add("--directory", type=Path, default=Path("/var/tmp"), help="for the stores' data (default: /var/tmp)")
+    add("--quick", action="store_true", help="change the defaults to those of a smoke test")
+    add("--no-build", action="store_true", help="use the builds of an earlier run")
+    add("--debug", action="store_true", help="use unoptimized builds")
+    if parser.parse_args().quick:
+        parser.set_defaults(rounds=1, seconds=0.3, warm_up=0.1, records=1100, in_flight=4, rate=100.0)
+    options = parser.parse_args()
+    options.systems = list(dict.fromkeys(options.systems))
+    wanted = [set(words.lower().split()) for words in options.only or [""]]
+    chosen = ([case for case in cases if any(map(set(case.lower().split()).issuperset, wanted))] for cases in PHASES)
+    options.phases = [cases for cases in chosen if cases]
+    if not options.phases:
+        parser.error(f"--only matches none of: {', '.join(itertools.chain(*PHASES))}")
+    if options.report and not (options.results and options.results.exists()):
+        parser.error("--report needs an existing --results file")
+    return options
+
+
+def main() -> int:
+    options = parse()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, lambda number, _frame: sys.exit(128 + number))
+    results, is_complete = Results(options.results), True
+    if not options.report:
+        try:
+            with contextlib.ExitStack() as stack:
+                scratch = tempfile.TemporaryDirectory(prefix="quorate-ycsb-", dir=options.directory.absolute())
+                is_complete = compare(options, results, Path(stack.enter_context(scratch)), stack)
+        except (BuildError, ServerError, OSError) as error:
+            sys.exit(f"bench/peers/ycsb: {error}")
+    print(results.markdown())
+    if options.chart:
+        options.chart.write_text(ycsb_chart.draw(results))
+    is_valid = not results.total("invalid") and not (options.quick and results.total("errors"))
+    return 0 if is_complete and is_valid else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,28 @@
+//! The operations that the workloads need from a store's client.
+
+use bytes::Bytes;
+
+use crate::Outcome;
+
+/// Numbers the concurrent operations: no two that are in flight have the same slot.
+pub(crate) type Slot = usize;
+
+pub(crate) trait Store: 'static {
+    /// Calls `found` with each value of the key.
+    async fn get(&self, slot: Slot, key: Bytes, found: impl FnMut(&[u8])) -> Outcome<()>;
+
+    /// Returns when the value is on disk on a majority of the replicas.
+    async fn put(&self, slot: Slot, key: Bytes, value: Bytes) -> Outcome<()>;
+
+    /// Adds an item to an ordered group, as durably as `put`.
+    async fn insert(&self, slot: Slot, item: Item, value: Bytes) -> Outcome<()>;
+
+    /// Calls `found` with the values of up to `limit` items of a group, in order.
+    async fn scan(&self, slot: Slot, start: Item, limit: u32, found: impl FnMut(&[u8])) -> Outcome<()>;
+}
+
+/// A position in an ordered group. All sort keys have the same length.
+pub(crate) struct Item {
+    pub(crate) group: Bytes,
+    pub(crate) sort_key: Bytes,
+}
