@@ -4,6 +4,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from . import pgo
 from .platforms import GLIBC, MACOS, Platform
 from .project import ROOT, TARGET_DIRECTORY, BuildError, run
 from .tools import tool
@@ -18,7 +19,7 @@ class Binaries:
     node_addon: Path
 
 
-def compile_for(platform: Platform) -> Binaries:
+def compile_for(platform: Platform, *, with_pgo: bool = False) -> Binaries:
     if not Path(run("rustc", "--print", "target-libdir", "--target", platform.triple).strip()).is_dir():
         raise BuildError(f"the Rust target is not installed; run: rustup target add {platform.triple}")
     cargo_home = os.environ.get("CARGO_HOME") or Path.home() / ".cargo"
@@ -46,8 +47,12 @@ def compile_for(platform: Platform) -> Binaries:
         env["RUSTC_WORKSPACE_WRAPPER"] = str(ROOT / "packaging/rustc-static")
     # This overrides the user's RUSTFLAGS, which could tie the packages to the local CPU.
     env["CARGO_ENCODED_RUSTFLAGS"] = "\x1f".join(flags)
-    run(*command, "--locked", "--profile", "dist", *(f"--package={crate}" for crate in CRATES), env=env)
-
+    command += ["--locked", "--profile", "dist", *(f"--package={crate}" for crate in CRATES)]
     output = TARGET_DIRECTORY / platform.triple / "dist"
+    if with_pgo:
+        pgo.build(command, env, output / "quorate")
+    else:
+        run(*command, env=env)
+
     suffix = "so" if platform.is_linux else "dylib"
     return Binaries(output / "quorate", output / f"lib_native.{suffix}", output / f"libquorate_napi.{suffix}")

@@ -42,6 +42,7 @@ def main() -> int:
     parser.add_argument("--target", choices=platforms.TRIPLES, metavar="TRIPLE", help=", ".join(platforms.TRIPLES))
     parser.add_argument("--out", type=Path, help="the output directory (default: dist, or dist/TRIPLE with --target)")
     parser.add_argument("--for-registry", action="store_true", help="let npm fetch platform packages from a registry")
+    parser.add_argument("--pgo", action="store_true", help="use profile-guided optimization, which compiles twice")
     arguments = parser.parse_args()
     if unknown := [kind for kind in arguments.kinds if kind not in KINDS]:
         parser.error(f"unknown kind: {', '.join(unknown)}")
@@ -51,8 +52,10 @@ def main() -> int:
         platform = Platform(arguments.target) if arguments.target else host
         if platform.is_linux != host.is_linux:
             raise BuildError(f"build {platform.triple} on {'Linux' if platform.is_linux else 'macOS'}")
+        if arguments.pgo and not platform.runs_on(host):
+            raise BuildError(f"--pgo runs the server, and this machine cannot run {platform.triple}")
         kinds, skipped = select(arguments.kinds, platform, host)
-        binaries = compile_for(platform)
+        binaries = compile_for(platform, with_pgo=arguments.pgo)
         with tempfile.TemporaryDirectory(prefix="quorate-packages-") as staging:
             release = Release(platform, host, binaries, Path(staging), timestamp(), arguments.for_registry)
             for step in dict.fromkeys(step for kind in kinds for step in KINDS[kind].steps):
