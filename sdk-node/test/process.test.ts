@@ -65,6 +65,20 @@ describe('a process', () => {
     assert.deepEqual({ code, output }, { code: 0, output: '1' });
   });
 
+  it('ends, like its workers, in the middle of reads that it drives itself', async () => {
+    const reads = `Client.connect(settings).then(async (db) => {
+      for (let turn = 0; turn < 500; turn += 1) await db.get('driven', { level: 'one' });
+      db.get('driven');
+      await null;
+      process.exit(7);
+    });`;
+    const worker = `const { Client } = require(${JSON.stringify(require.resolve('quorate'))});
+      const settings = require('node:worker_threads').workerData; ${reads}`;
+    const { code, output } = await run(`const { Worker } = require('node:worker_threads');
+      new Worker(${JSON.stringify(worker)}, { eval: true, workerData: settings }).on('exit', (code) => { console.log(code); ${reads} });`);
+    assert.deepEqual({ code, output }, { code: 7, output: '7' });
+  });
+
   it('waits for a connection that is being made', async () => {
     const { code, output } = await run(`Client.connect('127.0.0.1:1').catch((error) => console.log(error.name));`);
     assert.deepEqual({ code, output }, { code: 0, output: 'ConnectionError' });

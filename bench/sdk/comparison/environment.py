@@ -22,6 +22,7 @@ from cases import WorkerKind
 BENCH = Path(__file__).resolve().parent.parent
 ROOT = BENCH.parent.parent
 WORKERS = BENCH / "workers"
+TOOLS = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve() / "tools"
 
 # A first dist build takes minutes on two cores; what takes longer than this hangs.
 STEP_TIMEOUT_S = 3600.0
@@ -80,6 +81,22 @@ def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Envir
     python_package(modules[0], python)
     node_package(modules[1], node_folder)
     return Environment(existing(built / "quorate"), python, node_folder)
+
+
+def conda(package: str, version: str, program: str) -> Path:
+    """Returns a program from conda-forge, or without micromamba the one on the PATH."""
+    prefix = TOOLS / f"{package}-{version}"
+    if not (prefix / "bin" / program).exists():
+        if not shutil.which("micromamba"):
+            if found := shutil.which(program):
+                return Path(found)
+            raise BuildError(f"{program} is missing: install it, or install micromamba so that it can be downloaded")
+        step(package, ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"{package}={version}"])
+    return prefix / "bin" / program
+
+
+def valkey(program: str) -> Path:
+    return conda("valkey-server", "9.1", program)
 
 
 def target_folder() -> Path:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import os
 import platform
-import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
 
 from environment import Environment
 from rounds import Figures, Outcome
+from servers import redis_program
 
 PERCENTILES = (50.0, 99.0, 99.9)
 HEADER = f"{'':4}{'':36}{'ops/s':>10}{'ours/this':>11}{'in rounds':>13}{'p50 us':>10}{'p99 us':>10}{'p99.9 us':>10}{'client us':>11}{'server us':>11}"
@@ -92,7 +92,7 @@ def machine(environment: Environment, scratch: Path) -> dict[str, Any]:
 
 def machine_with_stores(quorate: Path, scratch: Path) -> dict[str, Any]:
     """The machine, the disk below a folder, and the versions of Quorate and Redis."""
-    redis = shutil.which("redis-server") or "redis-server"
+    redis = redis_program()
     return {
         "processors": os.cpu_count(),
         "processor": processor_name(),

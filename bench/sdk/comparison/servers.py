@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cases import Store
+from environment import BuildError, valkey
 
 HOST = "127.0.0.1"
 START_TIMEOUT_S = 30.0
@@ -27,8 +28,6 @@ STOP_TIMEOUT_S = 15.0
 # accident.
 PORT_ATTEMPTS = 5
 LOG_LINES_SHOWN = 12
-
-REDIS_MISSING = "redis-server is not installed; on Debian: apt-get install redis-server (nothing but the program /usr/bin/redis-server is used)"
 
 ETCD_MISSING = "etcd is not installed; on Debian: apt-get install etcd-server (nothing but the program /usr/bin/etcd is used)"
 
@@ -115,12 +114,19 @@ def spawn(command: list[str], folder: Path, log: Path) -> subprocess.Popen[bytes
         )
 
 
+def redis_program() -> str:
+    """Current Valkey, or Redis where that can't be installed. The report names the version."""
+    try:
+        return str(valkey("valkey-server"))
+    except BuildError as error:
+        if program := shutil.which("redis-server"):
+            return program
+        raise ServerError(str(error)) from error
+
+
 def redis_command(port: int, folder: Path, *, synced: bool) -> list[str]:
-    """Redis with its default settings, except for its address and its folder."""
-    program = shutil.which("redis-server")
-    if program is None:
-        raise ServerError(REDIS_MISSING)
-    command = [program, "--port", str(port), "--bind", HOST, "--dir", str(folder)]
+    """Valkey with its default settings, except for its address and its folder."""
+    command = [redis_program(), "--port", str(port), "--bind", HOST, "--dir", str(folder)]
     return [*command, "--appendonly", "yes", "--appendfsync", "always"] if synced else command
 
 
