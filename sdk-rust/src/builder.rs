@@ -22,6 +22,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout to connect and complete the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a connection stays open without use: reopening it then costs a negligible share of the time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Most operations under way at a time. More wait in the client; they would only wait at the nodes otherwise.
 const IN_FLIGHT: usize = 1024;
 
@@ -59,6 +62,8 @@ impl Default for Builder {
             timeout: TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
             connect_timeout: CONNECT_TIMEOUT,
+            idle_timeout: IDLE_TIMEOUT,
+            nodes_max: None,
             attempts_max: None,
             fail_fast: false,
             in_flight_max: IN_FLIGHT,
@@ -97,8 +102,8 @@ impl Builder {
     /// Takes the settings from a URL: `quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?NAME=VALUE&…]`, or `quorates://`
     /// to require TLS. It replaces an earlier URL.
     ///
-    /// The parameters are `level`, `timeout`, `attempt_timeout`, `connect_timeout`, `zone`, `tls_ca`, `tls_certificate`,
-    /// `tls_key`, `tls_server_name` and `token_file`. The builder's other methods override the URL, whether they are
+    /// The parameters are named like the methods for the level, timeouts, routing and credentials, such as `timeout` and
+    /// `tls_ca`. The builder's other methods override the URL, whether they are
     /// called before or after this one. If the URL is malformed, [`Builder::connect`] and [`Builder::lazy`] fail.
     pub fn url(mut self, url: &str) -> Self {
         self.url = self.parse(url);
@@ -225,6 +230,23 @@ impl Builder {
         self
     }
 
+    /// Closes connections that were unused for this long, and reopens them on demand. One stays open, so that the client
+    /// learns of ring changes. The default is 60 s.
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.explicit.idle_timeout = Some(timeout);
+        self
+    }
+
+    /// Sends operations to at most this many nodes, which forward them to the owners. This saves connections in a large
+    /// cluster, at the cost of a hop.
+    ///
+    /// The nodes are chosen at random, in the client's zone first, and replaced when they fail. Scans, listings and
+    /// watches still connect to the owners.
+    pub fn max_nodes(mut self, nodes: usize) -> Self {
+        self.explicit.max_nodes = Some(nodes.max(1));
+        self
+    }
+
     /// Limits the number of attempts per operation (at least one). By default, retryable failures are retried until the
     /// timeout.
     pub fn attempts(mut self, attempts: u32) -> Self {
@@ -311,6 +333,8 @@ impl Builder {
             timeout: bounded(set.timeout.unwrap_or(config.timeout)),
             attempt_timeout: bounded(set.attempt_timeout.unwrap_or(config.attempt_timeout)),
             connect_timeout: bounded(set.connect_timeout.unwrap_or(config.connect_timeout)),
+            idle_timeout: bounded(set.idle_timeout.unwrap_or(config.idle_timeout)),
+            nodes_max: set.max_nodes,
             refresh_interval: bounded(config.refresh_interval),
             credentials: Credentials { files, token: set.token, tls: OnceLock::new() },
             ..config

@@ -47,6 +47,9 @@ pub(crate) use shared::{Config, Shared};
 /// How often the file of a token is read.
 const TOKEN_LOOK: Duration = Duration::from_secs(1);
 
+/// The shortest interval between two checks for idle connections.
+const IDLE_CHECK_MIN: Duration = Duration::from_millis(50);
+
 /// How long the timer is set for when nothing is due.
 const IDLE: Duration = Duration::from_secs(3600);
 
@@ -78,7 +81,10 @@ impl Driver {
             wall: Some(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()),
         };
         let layouts_seen = shared.layouts();
-        let engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());
+        let mut engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());
+        if let Some(size) = config.nodes_max {
+            engine.use_subset(size, *shared.client);
+        }
         let dispatcher = Arc::new(Mutex::new(Dispatcher::new(engine, layouts_seen)));
         if config.io_threads == 1 {
             shared.leases.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
@@ -103,6 +109,7 @@ impl Driver {
             spawn_local(Rc::clone(&self).connect_on_demand());
             spawn_local(Rc::clone(&self).refresh_periodically());
         }
+        spawn_local(Rc::clone(&self).close_idle_connections());
         if self.shared.config.credentials.may_change() {
             spawn_local(Rc::clone(&self).follow_token());
         }
@@ -258,6 +265,24 @@ impl Driver {
                 shown = token;
                 self.input(|engine, now| engine.renew_connections(now));
             }
+        }
+    }
+
+    async fn close_idle_connections(self: Rc<Self>) {
+        let timeout = self.shared.config.idle_timeout;
+        loop {
+            tokio::time::sleep((timeout / 4).max(IDLE_CHECK_MIN)).await;
+            self.input(|engine, now| {
+                let connections = self.connections.borrow();
+                // The first thread keeps a connection on which to refresh the layout.
+                let kept =
+                    connections.keys().max_by_key(|link| engine.link(**link).used_at).filter(|_| self.thread == 0);
+                for (link, connection) in connections.iter() {
+                    if Some(link) != kept && connection.handle().own_calls_in_flight() == 0 {
+                        engine.close_if_idle(now, *link, timeout.max(IDLE_CHECK_MIN));
+                    }
+                }
+            });
         }
     }
 

@@ -16,6 +16,7 @@ pub(crate) mod link;
 mod locality;
 mod paced;
 mod stamps;
+mod subset;
 mod sweep;
 pub(crate) mod table;
 mod updates;
@@ -47,6 +48,7 @@ use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
 use locality::Locality;
 use stamps::Stamps;
+use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
 use updates::Updates;
 
@@ -153,6 +155,7 @@ pub(crate) struct Engine {
     /// What routing knows of each member.
     health: Vec<Health>,
     table: Table,
+    subset: Option<Subset>,
     stamps: Stamps,
     updates: Updates,
     locality: Locality,
@@ -180,6 +183,7 @@ impl Engine {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
+            subset: None,
             updates: Updates::default(),
             locality: Locality::default(),
             settings,
@@ -344,6 +348,7 @@ impl Engine {
     /// A connection is needed. Returns whether the caller must have one opened.
     pub(crate) fn want_connection(&mut self, now: Instant, link: LinkId) -> bool {
         let target = &mut self.links[link.0];
+        target.used_at = now;
         let needed = target.needs_connection();
         if needed {
             target.connecting(now);
@@ -353,7 +358,7 @@ impl Engine {
 
     /// The node that an operation would be sent to now.
     pub(crate) fn would_go_to(&mut self, route: Route<'_>) -> Option<NodeIndex> {
-        self.settings.choice()(&self.layout, &self.health, route, &mut self.random)
+        self.in_subset(route).or_else(|| self.settings.choice()(&self.layout, &self.health, route, &mut self.random))
     }
 
     /// What is left of the retry budget.
@@ -388,7 +393,7 @@ impl Engine {
         let level = operation.consistency.level.unwrap_or_else(|| level_of(&self.layout, &operation.address.bucket));
         let fallbacks = level == Level::Available;
         let route = Route { id: &id, kind: entry.kind, owners_used, fallbacks, tried: &entry.tried };
-        let named = self.named_owner(entry).or_else(|| self.shortcut(entry));
+        let named = self.in_subset(route).or_else(|| self.named_owner(entry)).or_else(|| self.shortcut(entry));
         let choose = self.settings.choice();
         let chosen = match entry.tried.len() < TRIED_MAX {
             true => named.or_else(|| choose(&self.layout, &self.health, route, &mut self.random)),

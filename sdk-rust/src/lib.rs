@@ -128,4 +128,4 @@ pub use dynamo::{
     segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Object, Version},
 };
-pub use schema::convert::{Counter, HintBacklog, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};
+pub use schema::convert::{Counter, HintBacklog, PeerCount, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};

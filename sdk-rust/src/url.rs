@@ -20,8 +20,8 @@ const TLS_SCHEME: &str = "quorates://";
 const FORM: &str = "the form is quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?NAME=VALUE&NAME=VALUE], with reserved \
                     characters percent-encoded";
 
-const PARAMETERS: &str = "level, timeout, attempt_timeout, connect_timeout, zone, tls_ca, tls_certificate, tls_key, \
-                          tls_server_name and token_file";
+const PARAMETERS: &str = "level, timeout, attempt_timeout, connect_timeout, idle_timeout, zone, max_nodes, \
+                          tls_ca, tls_certificate, tls_key, tls_server_name and token_file";
 
 /// The longest unknown parameter that an error names. Tokens are longer, and contain a dot.
 const NAME_SHOWN_MAX: usize = 24;
@@ -43,6 +43,8 @@ pub struct Url {
     pub attempt_timeout: Option<Duration>,
     pub connect_timeout: Option<Duration>,
     pub zone: Option<String>,
+    pub idle_timeout: Option<Duration>,
+    pub max_nodes: Option<usize>,
     pub tls_ca: Option<PathBuf>,
     pub tls_certificate: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
@@ -82,6 +84,8 @@ impl Url {
             attempt_timeout: self.attempt_timeout.or(other.attempt_timeout),
             connect_timeout: self.connect_timeout.or(other.connect_timeout),
             zone: self.zone.or(other.zone),
+            idle_timeout: self.idle_timeout.or(other.idle_timeout),
+            max_nodes: self.max_nodes.or(other.max_nodes),
             tls_ca: self.tls_ca.or(other.tls_ca),
             tls_certificate: self.tls_certificate.or(other.tls_certificate),
             tls_key: self.tls_key.or(other.tls_key),
@@ -150,6 +154,8 @@ impl Url {
             "attempt_timeout" => set_once(&mut self.attempt_timeout, value.map(duration)),
             "connect_timeout" => set_once(&mut self.connect_timeout, value.map(duration)),
             "zone" => set_once(&mut self.zone, value.map(Ok)),
+            "idle_timeout" => set_once(&mut self.idle_timeout, value.map(duration)),
+            "max_nodes" => set_once(&mut self.max_nodes, value.map(count)),
             "tls_ca" => set_once(&mut self.tls_ca, value.map(path)),
             "tls_certificate" => set_once(&mut self.tls_certificate, value.map(path)),
             "tls_key" => set_once(&mut self.tls_key, value.map(path)),
@@ -218,4 +224,8 @@ fn duration(text: String) -> Result<Duration, &'static str> {
     duration
         .filter(|duration| !duration.is_zero())
         .ok_or("expected a positive duration with a unit, such as 500ms or 2s")
+}
+
+fn count(text: String) -> Result<usize, &'static str> {
+    text.trim().parse().ok().filter(|count| *count > 0).ok_or("expected a positive integer")
 }

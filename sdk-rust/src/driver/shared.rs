@@ -44,7 +44,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     /// 64 random bits: the upper half of every operation id. Drawn at the first call, so that processes which inherit
     /// an unused client through `fork` do not share them.
-    client: LazyLock<u64>,
+    pub(super) client: LazyLock<u64>,
     /// Holds calls until the client has its first layout.
     pub(super) gate: Gate,
     pub(super) leases: Leases,
@@ -88,6 +88,8 @@ pub(crate) struct Config {
     pub(crate) timeout: Duration,
     pub(crate) attempt_timeout: Duration,
     pub(crate) connect_timeout: Duration,
+    pub(crate) idle_timeout: Duration,
+    pub(crate) nodes_max: Option<usize>,
     pub(crate) attempts_max: Option<u32>,
     pub(crate) fail_fast: bool,
     pub(crate) in_flight_max: usize,

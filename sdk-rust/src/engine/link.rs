@@ -28,7 +28,7 @@ pub(crate) struct LinkId(pub(crate) usize);
 /// The state of a link's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// No connection was needed yet.
+    /// No connection was needed yet, or lately.
     Idle,
     /// Being opened. `down`: the link was down before, so routing does not use it yet.
     Connecting { down: bool },
@@ -58,6 +58,8 @@ pub(crate) struct Link {
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
     pub(super) last_sent: Instant,
+    /// When its connection was last needed or opened.
+    pub(crate) used_at: Instant,
     /// For how long the node held back the latest writes, for the sake of other clients, and until when that counts.
     pub(super) paced: Duration,
     pub(super) paced_until: Instant,
@@ -89,6 +91,7 @@ impl Link {
             large_bytes: 0,
             answer_bytes: 0.0,
             last_sent: now,
+            used_at: now,
             paced: Duration::ZERO,
             paced_until: now,
             avoid_until: None,
@@ -157,7 +160,7 @@ impl Link {
     }
 
     pub(super) fn connected(&mut self, now: Instant, calls_max: u32) {
-        self.state = LinkState::Up;
+        (self.state, self.used_at) = (LinkState::Up, now);
         (self.calls, self.large_bytes) = (0, 0);
         self.calls_max = calls_max.max(1);
         (self.avoid_until, self.paced) = (None, Duration::ZERO);

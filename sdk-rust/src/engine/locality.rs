@@ -38,7 +38,7 @@ impl Engine {
         // Older nodes don't forward writes, so each node of this zone must report a distance itself.
         for at in 0..self.of_member.len() {
             let link = self.of_member[at];
-            if distance_ms > 0 && self.health[at].near && self.want_connection(now, link) {
+            if distance_ms > 0 && self.subset.is_none() && self.health[at].near && self.want_connection(now, link) {
                 self.effects.push(Effect::Connect(link));
             }
         }
@@ -47,7 +47,8 @@ impl Engine {
     /// Whether calls on this link may contain writes that another owner must coordinate.
     pub(crate) fn is_unrouted(&self, link: LinkId) -> bool {
         let link = &self.links[link.0];
-        link.distance_ms.is_some() && link.member.is_some_and(|node| self.health[usize::from(node.0)].near)
+        self.subset.is_some()
+            || link.distance_ms.is_some() && link.member.is_some_and(|node| self.health[usize::from(node.0)].near)
     }
 
     pub(super) fn attempt_timeout(&self) -> Duration {

@@ -76,6 +76,15 @@ impl Engine {
         }
     }
 
+    /// Closes a connection that has no operations and was not needed for `timeout`. The node stays usable.
+    pub(crate) fn close_if_idle(&mut self, now: Instant, link: LinkId, timeout: Duration) {
+        let target = &mut self.links[link.0];
+        if target.is_up() && target.calls == 0 && target.gathered.is_empty() && now >= target.used_at + timeout {
+            target.state = LinkState::Idle;
+            self.effects.push(Effect::Disconnect(link));
+        }
+    }
+
     /// Records why connecting failed, for error messages.
     pub(crate) fn note_problem(&mut self, link: LinkId, problem: &str) {
         problem.clone_into(&mut self.links[link.0].problem);
@@ -127,6 +136,7 @@ impl Engine {
             self.of_member.push(id);
         }
         self.layout = layout;
+        self.rank_subset();
         self.table.forget_tried();
         for link in before {
             if self.links[link.0].member.is_none() {
