@@ -116,6 +116,13 @@ impl CallOptions {
         let dynamo::operation::Consistency { level, r, .. } = dynamo::operation::Consistency::ATOMIC;
         Self { level, r, ..self }
     }
+
+    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
+    #[must_use]
+    pub fn each_quorum(self) -> Self {
+        let dynamo::operation::Consistency { level, w, .. } = dynamo::operation::Consistency::EACH_QUORUM;
+        Self { level, w, ..self }
+    }
 }
 
 /// A call to make.

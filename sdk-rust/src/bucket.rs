@@ -90,6 +90,13 @@ impl Bucket {
         self
     }
 
+    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
+    #[must_use]
+    pub fn each_quorum(mut self) -> Self {
+        self.defaults.consistency.set_each_quorum();
+        self
+    }
+
     /// Sets how many replicas reads (`r`) and writes (`w`) wait for. 0 uses the consistency level's count.
     #[must_use]
     pub fn replicas(mut self, r: u8, w: u8) -> Self {

@@ -9,7 +9,7 @@ use crate::{
     Error,
     credentials::{Credentials, TokenSource},
     deadline,
-    driver::{Config, endpoints},
+    driver::{Config, endpoints, regions::Failover},
     url::Url,
 };
 
@@ -64,6 +64,7 @@ impl Default for Builder {
             connect_timeout: CONNECT_TIMEOUT,
             idle_timeout: IDLE_TIMEOUT,
             nodes_max: None,
+            failover: Failover::default(),
             attempts_max: None,
             fail_fast: false,
             in_flight_max: IN_FLIGHT,
@@ -211,6 +212,12 @@ impl Builder {
         self
     }
 
+    /// Like [`Builder::level`], for the `each_quorum` level. See [`Put::each_quorum`](crate::Put::each_quorum).
+    pub fn each_quorum(mut self) -> Self {
+        self.explicit.level = Some(Consistency::EACH_QUORUM);
+        self
+    }
+
     /// Sets the timeout for an operation, including retries. The default is 2 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.explicit.timeout = Some(timeout);
@@ -244,6 +251,34 @@ impl Builder {
     /// watches still connect to the owners.
     pub fn max_nodes(mut self, nodes: usize) -> Self {
         self.explicit.max_nodes = Some(nodes.max(1));
+        self
+    }
+
+    /// Adds a region to use while the client's own is unreachable or being removed, as a comma-separated list of
+    /// `host:port`. Call it once for each region, in order of preference. See also [`Builder::failover_quorum`].
+    pub fn failover(mut self, endpoints: &str) -> Self {
+        if let Err(why) = self.explicit.add_failover(endpoints) {
+            self.error.get_or_insert(Error::invalid(why));
+        }
+        self
+    }
+
+    /// Lets operations at `quorum` or above run in another region, where they may read older values. By default they
+    /// fail with [`Error::Unavailable`] until the client is back in its own region.
+    pub fn failover_quorum(mut self, allowed: bool) -> Self {
+        self.explicit.failover_quorum = Some(allowed);
+        self
+    }
+
+    /// Sets how long a region may be silent before the client leaves it. The default is 5 s.
+    pub fn failover_after(mut self, silence: Duration) -> Self {
+        self.explicit.failover_after = Some(silence);
+        self
+    }
+
+    /// Sets how long its own region must be healthy before the client returns. The default is 60 s.
+    pub fn failback_after(mut self, health: Duration) -> Self {
+        self.explicit.failback_after = Some(health);
         self
     }
 
@@ -295,9 +330,10 @@ impl Builder {
         self
     }
 
-    /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints.
+    /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints in a region.
     pub fn connect_within(&self) -> Duration {
-        endpoints::connect_within(&self.merged().0)
+        let config = self.merged().0;
+        endpoints::connect_within(&config).saturating_mul(1 + config.failover.regions.len() as u32)
     }
 
     /// Checks the settings, without any I/O.
@@ -335,6 +371,12 @@ impl Builder {
             connect_timeout: bounded(set.connect_timeout.unwrap_or(config.connect_timeout)),
             idle_timeout: bounded(set.idle_timeout.unwrap_or(config.idle_timeout)),
             nodes_max: set.max_nodes,
+            failover: Failover {
+                regions: set.failover,
+                allows_quorum: set.failover_quorum.unwrap_or(config.failover.allows_quorum),
+                after: bounded(set.failover_after.unwrap_or(config.failover.after)),
+                back_after: bounded(set.failback_after.unwrap_or(config.failover.back_after)),
+            },
             refresh_interval: bounded(config.refresh_interval),
             credentials: Credentials { files, token: set.token, tls: OnceLock::new() },
             ..config

@@ -159,6 +159,12 @@ impl Client {
         shared.layout()
     }
 
+    /// Returns the name of the region that serves the client now, which changes with a [failover](Builder::failover).
+    /// `None` if the cluster has no regions, or a lazy client is not connected yet.
+    pub fn region(&self) -> Option<Arc<str>> {
+        self.shared().regions.name()
+    }
+
     /// Like [`Client::ring`], but never connects or blocks. For language bindings, to name the nodes in an answer.
     #[doc(hidden)]
     pub fn cached_ring(&self) -> Arc<Layout> {

@@ -22,21 +22,26 @@ pub(crate) fn in_all_buckets(asked: Consistency, client: Consistency, layout: &L
 fn filled(asked: Consistency, client: Consistency) -> Consistency {
     match asked.level {
         Some(_) => asked,
-        // `atomic` is `quorum` with a special `r`.
-        None => Consistency { level: client.level, r: if asked.r == 0 { client.r } else { asked.r }, ..asked },
+        // `atomic` is `quorum` with a special `r`, and `each_quorum` with a special `w`.
+        None => Consistency {
+            level: client.level,
+            r: if asked.r == 0 { client.r } else { asked.r },
+            w: if asked.w == 0 { client.w } else { asked.w },
+            ..asked
+        },
     }
 }
 
 /// Whether a client's default level applies to a bucket that was created with these properties.
 ///
 /// The layout does not say whether `available` was chosen or is the default, so a client may raise it, but not lower it.
-/// `atomic` can't be a bucket's level, and only adds to `quorum`.
+/// `atomic` and `each_quorum` can't be a bucket's level, and only add to `quorum`.
 fn leaves_level_to(properties: &BucketProperties, client: Consistency) -> bool {
     let is_plain = properties.conflict_rule != ConflictRule::Strong && (properties.r, properties.w) == (0, 0);
     is_plain
         && match properties.level {
             Level::Available => client.level != Some(Level::One),
-            Level::Quorum => client.is_atomic(),
+            Level::Quorum => client.is_atomic() || client.is_each_quorum(),
             Level::One | Level::All => false,
         }
 }

@@ -13,6 +13,7 @@ pub(crate) mod jobs;
 mod lease;
 mod queue;
 mod refresh;
+pub(crate) mod regions;
 mod shared;
 
 use std::{
@@ -80,12 +81,11 @@ impl Driver {
             random_node: config.random_node,
             wall: Some(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()),
         };
-        let layouts_seen = shared.layouts();
         let mut engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());
         if let Some(size) = config.nodes_max {
             engine.use_subset(size, *shared.client);
         }
-        let dispatcher = Arc::new(Mutex::new(Dispatcher::new(engine, layouts_seen)));
+        let dispatcher = Arc::new(Mutex::new(Dispatcher::new(engine)));
         if config.io_threads == 1 {
             shared.leases.dispatcher.get_or_init(|| Arc::downgrade(&dispatcher));
         }
@@ -340,7 +340,7 @@ impl Driver {
             };
             if is_current() {
                 self.input(|engine, now| {
-                    engine.receive(now, link, &answer);
+                    engine.receive(&self.shared, now, link, &answer);
                     self.shared.leases.note_reply(now);
                 });
             }

@@ -15,6 +15,7 @@ mod large;
 pub(crate) mod link;
 mod locality;
 mod paced;
+pub(crate) mod region;
 mod stamps;
 mod subset;
 mod sweep;
@@ -47,6 +48,7 @@ use crate::{
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
 use locality::Locality;
+use region::RegionRules;
 use stamps::Stamps;
 use subset::Subset;
 use table::{Entry, OperationTicket, Stage, Table};
@@ -141,6 +143,8 @@ struct Call {
     sent_at: Instant,
     /// Whether an operation in it has timed out. The call is then counted as lost by the breaker, once.
     late: bool,
+    /// Whether its operations may wait for another region.
+    is_remote: bool,
 }
 
 pub(crate) struct Engine {
@@ -148,13 +152,14 @@ pub(crate) struct Engine {
     layout: Arc<Layout>,
     /// Indexed by [`LinkId`]; never shrinks, so an id stays valid.
     links: Vec<Link>,
-    /// The link of each node that was ever a member.
-    by_node: HashMap<NodeId, LinkId>,
+    /// The link of each node that was ever a member, by its ring and id.
+    by_node: HashMap<(u128, NodeId), LinkId>,
     /// The link of each member of the layout.
     of_member: Vec<LinkId>,
     /// What routing knows of each member.
     health: Vec<Health>,
     table: Table,
+    region: RegionRules,
     subset: Option<Subset>,
     stamps: Stamps,
     updates: Updates,
@@ -183,6 +188,7 @@ impl Engine {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
+            region: RegionRules::default(),
             subset: None,
             updates: Updates::default(),
             locality: Locality::default(),
@@ -249,8 +255,9 @@ impl Engine {
             // Writes that were overtaken follow at once, or the next reads would overtake them again.
             let has_waited = self.may_send(link, now, false) && self.sort_if_paced(link, now);
             while self.may_send(link, now, has_waited) {
-                self.send(link, now);
+                self.send(link, now, false);
             }
+            self.send_remote(link, now);
             if self.links[link.0].is_up() && !self.links[link.0].gathered.is_empty() {
                 self.mark_dirty(link);
                 let at = self.links[link.0].last_sent + GATHER_MAX;
@@ -342,7 +349,7 @@ impl Engine {
 
     /// The link of a node that is or was a member.
     pub(crate) fn link_of(&self, node: NodeId) -> Option<LinkId> {
-        self.by_node.get(&node).copied()
+        self.by_node.get(&(self.layout.cluster, node)).copied()
     }
 
     /// A connection is needed. Returns whether the caller must have one opened.
@@ -387,6 +394,11 @@ impl Engine {
         if entry.attempt > 0 && !entry.submission.is_wanted() {
             return self.forget(now, ticket);
         }
+        if let Some(error) = self.region_refusal(entry) {
+            // The next sweep starts the waiting operations: starting them here would recurse for each that is refused.
+            self.note(now);
+            return self.deliver(ticket, Err(error));
+        }
         let operation = &entry.submission.operation;
         let id = operation.address.store_key.id();
         let owners_used = operation.consistency.n;
@@ -425,6 +437,7 @@ impl Engine {
     /// Puts an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
         let due = now + self.attempt_timeout();
+        let is_remote = self.table.get(ticket).is_some_and(|entry| self.is_remote(entry));
         let Some(entry) = self.table.get_mut(ticket) else { return };
         entry.attempt += 1;
         entry.stage = Stage::Gathered { link };
@@ -433,8 +446,8 @@ impl Engine {
         entry.prefer = None;
         let (ticket, bytes) = (ticket.of_attempt(entry.attempt), operation_bytes(&entry.submission.operation));
         let target = &mut self.links[link.0];
-        target.gathered.push_back(ticket);
-        target.gathered_bytes += bytes;
+        target.queue(is_remote).push_back(ticket);
+        target.gathered_bytes += if is_remote { 0 } else { bytes };
         if self.want_connection(now, link) {
             self.effects.push(Effect::Connect(link));
         }
@@ -459,21 +472,21 @@ impl Engine {
             && !link.gathered.is_empty()
             && has_room
             && link.calls < link.calls_max.min(CALLS_MAX)
-            && (link.calls < CALLS_BESIDE || worth_a_call || waited_enough())
+            && (link.calls < CALLS_BESIDE + link.remote_calls || worth_a_call || waited_enough())
     }
 
     /// Sends one call with the operations that wait on a link.
-    fn send(&mut self, link: LinkId, now: Instant) {
+    fn send(&mut self, link: LinkId, now: Instant, is_remote: bool) {
         let call = self.calls_made;
-        let mut tickets = Vec::with_capacity(self.links[link.0].gathered.len().min(CALL_OPERATIONS_MAX));
+        let mut tickets = Vec::with_capacity(self.links[link.0].queue(is_remote).len().min(CALL_OPERATIONS_MAX));
         let (mut bytes, mut large, mut budget, mut trace) = (0, 0, Duration::ZERO, None);
         let (mut unwanted, mut first, paced) = (Vec::new(), None, self.links[link.0].paced);
         let usual_timeout = self.attempt_timeout();
         let rounds = 1.0 + self.backlog.len() as f64 / self.settings.in_flight_max.max(1) as f64;
-        while let Some(ticket) = self.links[link.0].gathered.front().copied() {
+        while let Some(ticket) = self.links[link.0].queue(is_remote).front().copied() {
             let here = |entry: &&mut Entry| entry.attempt == ticket.attempt && entry.stage == Stage::Gathered { link };
             let Some(entry) = self.table.get_mut(ticket).filter(here) else {
-                self.links[link.0].gathered.pop_front();
+                self.links[link.0].queue(is_remote).pop_front();
                 continue;
             };
             let more = operation_bytes(&entry.submission.operation);
@@ -493,8 +506,8 @@ impl Engine {
                 break;
             }
             let target = &mut self.links[link.0];
-            target.gathered.pop_front();
-            target.gathered_bytes = target.gathered_bytes.saturating_sub(more);
+            target.queue(is_remote).pop_front();
+            target.gathered_bytes = target.gathered_bytes.saturating_sub(if is_remote { 0 } else { more });
             if !entry.submission.is_wanted() {
                 unwanted.push(ticket);
                 continue;
@@ -541,8 +554,14 @@ impl Engine {
         let target = &mut self.links[link.0];
         target.calls += 1;
         target.large_bytes += large;
-        target.last_sent = now;
-        self.calls.insert(call, Call { link, tickets, large_bytes: large, sent_at: now, late: false });
+        if is_remote {
+            target.remote_calls += 1;
+            // The node must give up on the other region before the client gives up on the node.
+            budget -= budget / 10;
+        } else {
+            target.last_sent = now;
+        }
+        self.calls.insert(call, Call { link, tickets, large_bytes: large, sent_at: now, late: false, is_remote });
         self.effects.push(Effect::Send { call, link, budget });
     }
 

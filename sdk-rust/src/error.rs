@@ -146,6 +146,13 @@ impl Error {
         Self::Unavailable(Details::new("unavailable", true, message))
     }
 
+    pub(crate) fn failed_over() -> Self {
+        Self::unavailable(
+            "the client has failed over to another region, where operations at quorum or above could miss recent writes. \
+             Retry later, use a lower level, or set failover_quorum",
+        )
+    }
+
     pub(crate) fn too_large(message: impl Into<String>) -> Self {
         Self::TooLarge(Details::new("too_large", false, message))
     }

@@ -72,6 +72,12 @@ impl Group {
         Self(self.0.atomic())
     }
 
+    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
+    #[must_use]
+    pub fn each_quorum(self) -> Self {
+        Self(self.0.each_quorum())
+    }
+
     /// See [`Bucket::replicas`].
     #[must_use]
     pub fn replicas(self, r: u8, w: u8) -> Self {

@@ -91,6 +91,11 @@ impl<T> Batch<T> {
         self.with(|consistency| consistency.w = replicas)
     }
 
+    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
+    pub fn each_quorum(self) -> Self {
+        self.with(Consistency::set_each_quorum)
+    }
+
     /// Uses only the first `replicas` owners of each key.
     pub fn n(self, replicas: u8) -> Self {
         self.with(|consistency| consistency.n = replicas)

@@ -255,6 +255,20 @@ macro_rules! reads {
 
 reads!(Get, Exists);
 
+macro_rules! writes {
+    ($($request:ident),*) => {$(
+        impl $request {
+            /// Waits until a majority of the owners in every region has the write, so that it survives the loss of a
+            /// region. It fails while any region is unreachable. Without regions, this is the same as `quorum`.
+            pub fn each_quorum(self) -> Self {
+                Self(self.0.change(|operation| operation.consistency.set_each_quorum()))
+            }
+        }
+    )*};
+}
+
+writes!(Put, Delete, Update);
+
 impl Get {
     /// Omits the values and returns only their lengths, their clocks and the context.
     pub fn without_values(self) -> Self {

@@ -21,6 +21,7 @@ const FORM: &str = "the form is quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?
                     characters percent-encoded";
 
 const PARAMETERS: &str = "level, timeout, attempt_timeout, connect_timeout, idle_timeout, zone, max_nodes, \
+                          failover, failover_quorum, failover_after, failback_after, \
                           tls_ca, tls_certificate, tls_key, tls_server_name and token_file";
 
 /// The longest unknown parameter that an error names. Tokens are longer, and contain a dot.
@@ -45,6 +46,11 @@ pub struct Url {
     pub zone: Option<String>,
     pub idle_timeout: Option<Duration>,
     pub max_nodes: Option<usize>,
+    /// The endpoints of each other region.
+    pub failover: Vec<Vec<String>>,
+    pub failover_quorum: Option<bool>,
+    pub failover_after: Option<Duration>,
+    pub failback_after: Option<Duration>,
     pub tls_ca: Option<PathBuf>,
     pub tls_certificate: Option<PathBuf>,
     pub tls_key: Option<PathBuf>,
@@ -63,8 +69,9 @@ impl Url {
             Some(rest) => (Self::of_url(rest), "URL"),
             None => (addresses(text).map(|endpoints| Self { endpoints, ..Self::default() }), "endpoints"),
         };
-        let requires_tls = text.split(',').any(|part| without_scheme(part.trim(), TLS_SCHEME).is_some());
-        parsed.map(|url| Self { requires_tls, ..url }).map_err(|why| Error::invalid(format!("{what}: {why}")))
+        parsed
+            .map(|url| Self { requires_tls: url.requires_tls || names_tls(text), ..url })
+            .map_err(|why| Error::invalid(format!("{what}: {why}")))
     }
 
     /// Whether it has a token or names a token file.
@@ -86,6 +93,10 @@ impl Url {
             zone: self.zone.or(other.zone),
             idle_timeout: self.idle_timeout.or(other.idle_timeout),
             max_nodes: self.max_nodes.or(other.max_nodes),
+            failover: if self.failover.is_empty() { other.failover } else { self.failover },
+            failover_quorum: self.failover_quorum.or(other.failover_quorum),
+            failover_after: self.failover_after.or(other.failover_after),
+            failback_after: self.failback_after.or(other.failback_after),
             tls_ca: self.tls_ca.or(other.tls_ca),
             tls_certificate: self.tls_certificate.or(other.tls_certificate),
             tls_key: self.tls_key.or(other.tls_key),
@@ -145,6 +156,14 @@ impl Url {
         Ok(url)
     }
 
+    /// Adds the addresses of one region.
+    pub(crate) fn add_failover(&mut self, list: &str) -> Result<(), String> {
+        let endpoints = addresses(list).map_err(|why| format!("failover: {why}"))?;
+        self.requires_tls |= names_tls(list);
+        self.failover.extend(Some(endpoints).filter(|endpoints| !endpoints.is_empty()));
+        Ok(())
+    }
+
     /// An empty value, as a template leaves it, sets nothing.
     fn set(&mut self, name: &str, value: Option<String>) -> Result<(), String> {
         let path = |text: String| Ok(PathBuf::from(text));
@@ -156,6 +175,10 @@ impl Url {
             "zone" => set_once(&mut self.zone, value.map(Ok)),
             "idle_timeout" => set_once(&mut self.idle_timeout, value.map(duration)),
             "max_nodes" => set_once(&mut self.max_nodes, value.map(count)),
+            "failover" => return value.map_or(Ok(()), |list| self.add_failover(&list)),
+            "failover_quorum" => set_once(&mut self.failover_quorum, value.map(flag)),
+            "failover_after" => set_once(&mut self.failover_after, value.map(duration)),
+            "failback_after" => set_once(&mut self.failback_after, value.map(duration)),
             "tls_ca" => set_once(&mut self.tls_ca, value.map(path)),
             "tls_certificate" => set_once(&mut self.tls_certificate, value.map(path)),
             "tls_key" => set_once(&mut self.tls_key, value.map(path)),
@@ -180,6 +203,10 @@ fn set_once<T>(setting: &mut Option<T>, value: Option<Result<T, &'static str>>) 
         None => Ok(()),
         Some(_) => Err("given more than once"),
     }
+}
+
+fn names_tls(list: &str) -> bool {
+    list.split(',').any(|part| without_scheme(part.trim(), TLS_SCHEME).is_some())
 }
 
 fn without_scheme<'t>(text: &'t str, scheme: &str) -> Option<&'t str> {
@@ -211,8 +238,9 @@ fn level(name: String) -> Result<Consistency, &'static str> {
         "available" => Level::Available,
         "quorum" => Level::Quorum,
         "atomic" => return Ok(Consistency::ATOMIC),
+        "each_quorum" | "each-quorum" => return Ok(Consistency::EACH_QUORUM),
         "all" => Level::All,
-        _ => return Err("expected one, available, quorum, atomic or all"),
+        _ => return Err("expected one, available, quorum, atomic, each_quorum or all"),
     };
     Ok(Consistency { level: Some(level), ..Consistency::default() })
 }
@@ -228,4 +256,12 @@ fn duration(text: String) -> Result<Duration, &'static str> {
 
 fn count(text: String) -> Result<usize, &'static str> {
     text.trim().parse().ok().filter(|count| *count > 0).ok_or("expected a positive integer")
+}
+
+fn flag(text: String) -> Result<bool, &'static str> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Ok(true),
+        "false" | "no" | "off" | "0" => Ok(false),
+        _ => Err("expected true or false"),
+    }
 }

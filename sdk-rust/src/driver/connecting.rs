@@ -24,7 +24,7 @@ use tokio::{
     time::sleep_until,
 };
 
-use super::{Driver, Shared, complete, endpoints::find_cluster, flush};
+use super::{Driver, Shared, complete, flush};
 use crate::{Completer, Error, deadline};
 
 #[derive(Default)]
@@ -273,8 +273,8 @@ impl Driver {
     async fn attempt(self: &Rc<Self>) -> Result<(), Error> {
         let shared = &self.shared;
         shared.config.load()?;
-        let mut finding = pin!(find_cluster(&shared.config, None));
-        let found = loop {
+        let mut finding = pin!(shared.find_first_region());
+        let (position, found) = loop {
             let due = shared.gate.expire().unwrap_or_else(|| deadline::after(Duration::MAX));
             if shared.gate.is_deserted() {
                 return Err(Error::closed());
@@ -285,11 +285,8 @@ impl Driver {
                 () = shared.gate.changed.notified() => {}
             }
         };
-        shared.record_addresses(found.observed_addresses);
-        // Before the first operation: a value larger than any frame would break the connection, and the client could not
-        // tell whether it was stored.
-        shared.saw_value_limit(found.value_bytes_max);
-        shared.adopt(found.layout);
+        shared.enter_region(position, found);
+        self.follow_regions();
         self.input(|engine, now| engine.follow_layouts(&self.shared, now));
         Ok(())
     }

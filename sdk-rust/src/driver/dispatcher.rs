@@ -36,8 +36,8 @@ pub(super) struct Dispatcher {
 }
 
 impl Dispatcher {
-    pub(super) fn new(engine: Engine, layouts_seen: u64) -> Self {
-        Self { engine, channels: BTreeMap::new(), layouts_seen, leased_until: None, deferred: Vec::new() }
+    pub(super) fn new(engine: Engine) -> Self {
+        Self { engine, channels: BTreeMap::new(), layouts_seen: 0, leased_until: None, deferred: Vec::new() }
     }
 
     /// When the I/O thread has to make its next pass.
@@ -49,7 +49,8 @@ impl Dispatcher {
     pub(super) fn follow_layouts(&mut self, shared: &Shared, now: Instant) {
         let layouts = shared.layouts();
         if std::mem::replace(&mut self.layouts_seen, layouts) != layouts {
-            self.engine.set_layout(shared.layout(), now);
+            let (layout, rules) = shared.layout_and_rules();
+            self.engine.set_region(layout, rules, now);
         }
     }
 
@@ -71,12 +72,15 @@ impl Dispatcher {
     }
 
     /// Passes the answer to a call to the engine.
-    pub(super) fn receive(&mut self, now: Instant, link: LinkId, answer: &DirectAnswer) {
+    pub(super) fn receive(&mut self, shared: &Shared, now: Instant, link: LinkId, answer: &DirectAnswer) {
         let finished = self.channels.get_mut(&link).and_then(|channel| channel.calls.finish(answer));
         let Some((call, expected)) = finished else { return };
         match answer.results().and_then(|results| results.get_as::<kv::execute_results::Reader<'_>>()?.get_reply()) {
             Ok(reply) => {
                 let header = ReplyHeader::decode(reply.get_header());
+                if self.engine.link(link).is_member() {
+                    shared.regions.note_reply(self.engine.layout().cluster, &header);
+                }
                 match results(reply, expected) {
                     Ok(replies) => self.engine.answered(now, call, &header, replies),
                     Err(failure) => self.engine.refused(now, call, &header, &failure),

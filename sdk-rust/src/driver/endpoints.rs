@@ -1,5 +1,5 @@
 //! Finds the cluster by the addresses that the application gives. The first layout that a node sends decides which
-//! cluster the client belongs to, for as long as it lives. So the other addresses are checked, too: one may have been
+//! cluster the client belongs to, unless it fails over. So the other addresses are checked, too: one may have been
 //! given to another cluster, and a client that followed whichever answers first would write to one cluster today and to
 //! another tomorrow.
 
@@ -12,6 +12,7 @@ use wire::Budget;
 
 use super::{
     refresh::fetch,
+    regions::Region,
     shared::{Config, REPLY_BYTES_MAX},
 };
 use crate::{
@@ -29,6 +30,7 @@ const PAUSE_FIRST: Duration = Duration::from_millis(50);
 /// The cluster that was found.
 pub(crate) struct DiscoveredCluster {
     pub(crate) layout: Layout,
+    pub(crate) region: Region,
     /// The nodes that answered at addresses which the layout does not have: behind a port map, or moved a moment ago.
     pub(crate) observed_addresses: Vec<(NodeId, String)>,
     /// The longest value that the first node to answer accepts.
@@ -40,6 +42,7 @@ struct EndpointReply {
     endpoint: String,
     node: NodeId,
     layout: Layout,
+    region: Region,
     value_bytes_max: u32,
 }
 
@@ -68,7 +71,12 @@ pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> 
             return one_of_two(config, first, endpoint, &connection).await;
         }
     }
-    Ok(DiscoveredCluster { layout: first.layout, observed_addresses, value_bytes_max: first.value_bytes_max })
+    Ok(DiscoveredCluster {
+        layout: first.layout,
+        region: first.region,
+        observed_addresses,
+        value_bytes_max: first.value_bytes_max,
+    })
 }
 
 async fn is_of_another(config: &Config, layout: &Layout, connection: &Connection) -> bool {
@@ -88,11 +96,12 @@ async fn one_of_two(
     endpoint: &str,
     other: &Connection,
 ) -> Result<DiscoveredCluster, Error> {
-    if let Ok(layout) = layout_of(config, other).await
+    if let Ok((layout, region)) = layout_of(config, other).await
         && config.endpoints.iter().all(|one| has_address(&layout, one))
     {
         return Ok(DiscoveredCluster {
             layout,
+            region,
             observed_addresses: Vec::new(),
             value_bytes_max: other.hello.limits.value_bytes_max,
         });
@@ -189,7 +198,9 @@ async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result
         answer = again;
     }
     match answer {
-        Ok((node, layout, value_bytes_max)) => Ok(EndpointReply { endpoint, node, layout, value_bytes_max }),
+        Ok((node, (layout, region), value_bytes_max)) => {
+            Ok(EndpointReply { endpoint, node, layout, region, value_bytes_max })
+        }
         // The transport's messages begin with the address already.
         Err(error) if error.message().starts_with(&endpoint) || matches!(error, Error::Unauthenticated(_)) => {
             Err(error)
@@ -203,12 +214,16 @@ async fn connect_to<'e>(config: &Config, endpoint: &'e str) -> (&'e str, Result<
     (endpoint, transport::connect(config.caller(), &addresses, None, &budget).await.map(|(connection, ..)| connection))
 }
 
-async fn layout_of(config: &Config, connection: &Connection) -> Result<Layout, Error> {
+async fn layout_of(config: &Config, connection: &Connection) -> Result<(Layout, Region), Error> {
     let fetched = timeout(config.timeout, fetch(&connection.kv, None, config.timeout));
     let layout = fetched.await.map_err(|_| Error::timeout("the node did not send its layout in time"))??;
     let layout = layout.ok_or_else(|| Error::internal("the node sent no layout"))?;
     if layout.cluster != connection.hello.cluster {
         return Err(Error::wrong_cluster("the node sent the layout of a different cluster"));
     }
-    Ok(layout)
+    let region = match connection.hello.header.region_term {
+        0 => Region::default(),
+        _ => Region::fetch(&connection.kv, &layout, config.timeout).await?,
+    };
+    Ok((layout, region))
 }

@@ -225,7 +225,7 @@ impl Shared {
         let found = awaited.find(|(_, channel)| !channel.calls.poll(&mut answers) || !answers.is_empty());
         let Some((&link, _)) = found else { return Some(false) };
         answers.first()?;
-        answers.iter().for_each(|answer| dispatcher.receive(now, link, answer));
+        answers.iter().for_each(|answer| dispatcher.receive(self, now, link, answer));
         dispatcher.dispatch(now);
         let leases = &self.leases;
         leases.note_reply(now);

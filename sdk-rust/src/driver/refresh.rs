@@ -110,7 +110,7 @@ impl Driver {
 
     async fn rediscover_cluster(&self) {
         let followed = self.shared.layout();
-        match find_cluster(&self.shared.config, Some(&followed)).await {
+        match find_cluster(&self.shared.config.of_region(self.shared.regions.position()), Some(&followed)).await {
             Ok(found) => {
                 self.shared.record_addresses(found.observed_addresses);
                 self.follow(found.layout, followed.epoch);

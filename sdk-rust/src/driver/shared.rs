@@ -6,7 +6,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     hash::{BuildHasher, RandomState},
     sync::{
-        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock, RwLockWriteGuard,
+        Arc, LazyLock, Mutex, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -20,7 +20,12 @@ use dynamo::{
 use tokio::sync::oneshot;
 use wire::Budget;
 
-use super::{connecting::Gate, lease::Leases, queue::Queue};
+use super::{
+    connecting::Gate,
+    lease::Leases,
+    queue::Queue,
+    regions::{Failover, Regions},
+};
 use crate::{
     Completer, Error,
     credentials::Credentials,
@@ -48,6 +53,7 @@ pub(crate) struct Shared {
     /// Holds calls until the client has its first layout.
     pub(super) gate: Gate,
     pub(super) leases: Leases,
+    pub(crate) regions: Regions,
     sequence: AtomicU64,
     seen_clock: AtomicU64,
     admitted: AtomicUsize,
@@ -90,6 +96,7 @@ pub(crate) struct Config {
     pub(crate) connect_timeout: Duration,
     pub(crate) idle_timeout: Duration,
     pub(crate) nodes_max: Option<usize>,
+    pub(crate) failover: Failover,
     pub(crate) attempts_max: Option<u32>,
     pub(crate) fail_fast: bool,
     pub(crate) in_flight_max: usize,
@@ -158,6 +165,7 @@ impl Shared {
             client: LazyLock::new(client_id),
             gate: Gate::default(),
             leases: Leases::new(),
+            regions: Regions::default(),
             sequence: AtomicU64::new(1),
             seen_clock: AtomicU64::new(0),
             admitted: AtomicUsize::new(0),
@@ -334,25 +342,27 @@ impl Shared {
 
     /// Publishes a layout, if it is of this cluster and newer than the published one.
     pub(crate) fn publish(&self, layout: Layout) -> bool {
-        let current = self.layout.write().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.layout.write().unwrap_or_else(PoisonError::into_inner);
         let newer = (layout.generation, layout.epoch) > (current.generation, current.epoch);
         if layout.cluster != current.cluster || !newer {
             return false;
         }
-        self.replace_layout(current, layout);
+        *current = Arc::new(layout);
+        drop(current);
+        self.announce_layout();
         true
     }
 
-    /// Publishes the first layout, which decides the client's cluster.
+    /// Replaces the layout with the first of a ring. [`Shared::announce_layout`] must follow.
     pub(super) fn adopt(&self, layout: Layout) {
-        self.replace_layout(self.layout.write().unwrap_or_else(PoisonError::into_inner), layout);
+        *self.layout.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(layout);
     }
 
-    fn replace_layout(&self, mut current: RwLockWriteGuard<'_, Arc<Layout>>, layout: Layout) {
+    /// Tells the I/O threads and subscribers that the layout or its region has changed.
+    pub(super) fn announce_layout(&self) {
+        let layout = self.layout();
         let event = Event::Topology { epoch: layout.epoch, generation: layout.generation };
-        *current = Arc::new(layout);
         self.layouts.fetch_add(1, Ordering::Release);
-        drop(current);
         self.queues.iter().for_each(Queue::wake);
         self.subscribers.notify(&event);
     }

@@ -77,7 +77,7 @@ impl Engine {
         if owes > 0 && !self.pay(now, ticket, owes) {
             return self.wait_for_budget(now, ticket, owes);
         }
-        match prefer.filter(|link| self.links[link.0].is_up()) {
+        match prefer.filter(|link| self.links[link.0].is_up() && self.links[link.0].is_member()) {
             Some(link) => self.gather(now, ticket, link),
             None => self.route(now, ticket),
         }

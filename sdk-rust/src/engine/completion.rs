@@ -40,12 +40,12 @@ impl Engine {
     /// A call was answered, with one reply for each of its operations.
     pub(crate) fn answered(&mut self, now: Instant, call: u64, header: &ReplyHeader, replies: Vec<Reply>) {
         let Some(call) = self.calls.remove(&call) else { return };
-        let latency = now.saturating_duration_since(call.sent_at);
+        let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
         let failures_only = replies.iter().all(|reply| matches!(reply.outcome, Outcome::Failed(_)));
         let link = &mut self.links[call.link.0];
-        link.call_ended(call.large_bytes);
+        link.call_ended(call.large_bytes, call.is_remote);
         link.answer_bytes = average_answer(link.answer_bytes, &replies);
-        self.record_answer(now, call.link, header, (!failures_only).then_some(latency), latency);
+        self.record_answer(now, call.link, header, !failures_only, latency);
         for (ticket, reply) in call.tickets.into_iter().zip(replies) {
             self.settle(now, ticket, reply);
         }
@@ -54,9 +54,9 @@ impl Engine {
     /// A call was answered with one error for all of its operations.
     pub(crate) fn refused(&mut self, now: Instant, call: u64, header: &ReplyHeader, failure: &Failure) {
         let Some(call) = self.calls.remove(&call) else { return };
-        let latency = now.saturating_duration_since(call.sent_at);
-        self.links[call.link.0].call_ended(call.large_bytes);
-        self.record_answer(now, call.link, header, None, latency);
+        let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
+        self.links[call.link.0].call_ended(call.large_bytes, call.is_remote);
+        self.record_answer(now, call.link, header, false, latency);
         for ticket in call.tickets {
             self.attempt_failed(now, ticket, AttemptError::Refused(failure.clone()));
         }
@@ -69,7 +69,7 @@ impl Engine {
 
     fn unanswered(&mut self, now: Instant, call: u64, why: &AttemptError) {
         let Some(call) = self.calls.remove(&call) else { return };
-        self.links[call.link.0].call_ended(call.large_bytes);
+        self.links[call.link.0].call_ended(call.large_bytes, call.is_remote);
         self.mark_dirty(call.link);
         for ticket in call.tickets {
             self.attempt_failed(now, ticket, why.clone());
@@ -219,7 +219,8 @@ impl Engine {
     /// Routes the operations that wait on a link to other nodes.
     pub(super) fn reroute_gathered(&mut self, now: Instant, link: LinkId) {
         self.links[link.0].gathered_bytes = 0;
-        for ticket in std::mem::take(&mut self.links[link.0].gathered) {
+        let queues = [false, true].map(|is_remote| std::mem::take(self.links[link.0].queue(is_remote)));
+        for ticket in queues.into_iter().flatten() {
             self.attempt_failed(now, ticket, AttemptError::NotSent);
         }
     }
@@ -312,7 +313,7 @@ impl Engine {
         if let Some(entry) = self.table.get_mut(ticket) {
             change(entry);
         }
-        match link {
+        match link.filter(|link| self.links[link.0].is_member()) {
             Some(link) => self.gather(now, ticket, link),
             None => self.route(now, ticket),
         }
@@ -334,14 +335,14 @@ impl Engine {
         self.note(until);
     }
 
-    /// Updates a node's health after its answer. `latency` is `None` if all operations of the call failed.
+    /// Updates a node's health after its answer. `latency` is `None` if the call waited for another region.
     fn record_answer(
         &mut self,
         now: Instant,
         link: LinkId,
         header: &ReplyHeader,
+        has_succeeded: bool,
         latency: Option<Duration>,
-        took: Duration,
     ) {
         let target = &mut self.links[link.0];
         target.call_answered(now);
@@ -352,8 +353,8 @@ impl Engine {
         if let Some(health) = self.health_of(link) {
             health.load = header.load;
             // A node that fails quickly is not a fast node; one that fails slowly is a slow one.
-            let slow_failure = latency.is_none() && took.as_secs_f32() * 1e6 > health.latency_micros;
-            if latency.is_some() || slow_failure {
+            if let Some(took) = latency.filter(|took| has_succeeded || took.as_secs_f32() * 1e6 > health.latency_micros)
+            {
                 health.latency_micros = average(health.latency_micros, took);
             }
         }

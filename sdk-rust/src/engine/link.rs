@@ -49,6 +49,9 @@ pub(crate) struct Link {
     pub(super) member: Option<NodeIndex>,
     pub(super) gathered: VecDeque<OperationTicket>,
     pub(super) gathered_bytes: usize,
+    /// Waiting operations that depend on another region, and how many of `calls` have such operations.
+    pub(super) remote: VecDeque<OperationTicket>,
+    pub(super) remote_calls: u32,
     pub(super) calls: u32,
     pub(super) calls_max: u32,
     /// The node's round-trip time to its farthest peer; `None` until it has reported a distant one.
@@ -85,6 +88,8 @@ impl Link {
             member: None,
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            remote: VecDeque::new(),
+            remote_calls: 0,
             calls: 0,
             calls_max: u32::MAX,
             distance_ms: None,
@@ -100,6 +105,14 @@ impl Link {
             breaker: Breaker::new(&Settings::CLIENT),
             created: now,
         }
+    }
+
+    pub(super) fn queue(&mut self, is_remote: bool) -> &mut VecDeque<OperationTicket> {
+        if is_remote { &mut self.remote } else { &mut self.gathered }
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        self.member.is_some()
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -161,7 +174,7 @@ impl Link {
 
     pub(super) fn connected(&mut self, now: Instant, calls_max: u32) {
         (self.state, self.used_at) = (LinkState::Up, now);
-        (self.calls, self.large_bytes) = (0, 0);
+        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
         self.calls_max = calls_max.max(1);
         (self.avoid_until, self.paced) = (None, Duration::ZERO);
         self.breaker.connected(self.tick(now));
@@ -170,13 +183,14 @@ impl Link {
     /// The connection was lost, could not be opened, or was given up. Returns when the node is tried again.
     pub(super) fn disconnected(&mut self, now: Instant, reason: DisconnectReason, random: &mut Random) -> Instant {
         let until = now + self.breaker.reconnect_pause(reason, random.next());
-        (self.calls, self.large_bytes) = (0, 0);
+        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
         self.state = LinkState::Down { until };
         until
     }
 
     /// A call has ended, with or without a reply.
-    pub(super) fn call_ended(&mut self, large_bytes: usize) {
+    pub(super) fn call_ended(&mut self, large_bytes: usize, is_remote: bool) {
+        self.remote_calls = self.remote_calls.saturating_sub(is_remote.into());
         self.calls = self.calls.saturating_sub(1);
         self.large_bytes = self.large_bytes.saturating_sub(large_bytes);
     }

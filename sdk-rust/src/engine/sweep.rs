@@ -52,6 +52,7 @@ impl Engine {
                 }
             }
         }
+        self.start_waiting(now);
         let earliest = self.table.tickets().map(|(_, entry)| entry.due.min(entry.submission.deadline)).min();
         earliest.into_iter().for_each(|at| self.note(at));
     }
@@ -79,7 +80,12 @@ impl Engine {
     /// Closes a connection that has no operations and was not needed for `timeout`. The node stays usable.
     pub(crate) fn close_if_idle(&mut self, now: Instant, link: LinkId, timeout: Duration) {
         let target = &mut self.links[link.0];
-        if target.is_up() && target.calls == 0 && target.gathered.is_empty() && now >= target.used_at + timeout {
+        if target.is_up()
+            && target.calls == 0
+            && target.gathered.is_empty()
+            && target.remote.is_empty()
+            && now >= target.used_at + timeout
+        {
             target.state = LinkState::Idle;
             self.effects.push(Effect::Disconnect(link));
         }
@@ -118,7 +124,7 @@ impl Engine {
         let carried: HashMap<LinkId, Health> = before.iter().copied().zip(health).collect();
         before.iter().for_each(|link| self.links[link.0].member = None);
         for (at, member) in (0..).zip(&layout.members) {
-            let id = *self.by_node.entry(member.id).or_insert_with(|| {
+            let id = *self.by_node.entry((layout.cluster, member.id)).or_insert_with(|| {
                 self.links.push(Link::new(member.id, now));
                 LinkId(self.links.len() - 1)
             });

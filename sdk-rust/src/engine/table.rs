@@ -63,6 +63,8 @@ pub(crate) struct Entry {
     pub(super) refusal: Option<Box<Failure>>,
     /// Whether an attempt may have stored something.
     pub(super) maybe_applied: bool,
+    /// Whether the client changed regions while it was in doubt.
+    pub(super) has_moved: bool,
     /// Whether it must be sent in a call of its own, because its reply did not fit into a batch.
     pub(super) alone: bool,
     /// The nodes that have failed it.
@@ -106,6 +108,7 @@ impl Entry {
             asked: Vec::new(),
             refusal: None,
             maybe_applied: false,
+            has_moved: false,
             alone: false,
             tried: Vec::new(),
             last: None,
@@ -216,7 +219,11 @@ impl Table {
 
     /// In a new layout every node may be tried again, and an index that was freed may be that of another node.
     pub(super) fn forget_tried(&mut self) {
-        self.entries.iter_mut().flatten().for_each(|entry| entry.tried.clear());
+        self.entries_mut().for_each(|entry| entry.tried.clear());
+    }
+
+    pub(super) fn entries_mut(&mut self) -> impl Iterator<Item = &mut Entry> {
+        self.entries.iter_mut().flatten()
     }
 
     /// Empties the table; returns the completers, and whether a write may have been stored.

@@ -199,6 +199,7 @@ impl Bench {
 }
 
 mod paced;
+mod region;
 mod ring;
 mod updates;
 mod waiting;

@@ -2,14 +2,14 @@
 //! shows too little.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, MutexGuard},
     time::{Instant, SystemTime},
 };
 
 use dynamo::{
     ident::OpId,
     layout::{BucketProperties, ConflictRule, Level},
-    operation::{Action, Address, Consistency, Operation, Outcome, Reply},
+    operation::{Action, Address, Consistency, Operation, Outcome, Receipt, Reply},
     token,
     version::CausalContext,
 };
@@ -17,7 +17,7 @@ use dynamo::{
 use super::{
     Session,
     evidence::{Evidence, Holders},
-    seen::{Answer, Asked, SeenKey, ShortId, Verdict},
+    seen::{Answer, Asked, Seen, SeenKey, ShortId, Verdict},
 };
 use crate::{Completer, Error, outlet::Outlet, trace::Trace};
 
@@ -30,6 +30,8 @@ struct Following {
     until: (Instant, Option<Trace>),
     address: Address,
     what: What,
+    /// The ring that the client used when the operation was submitted.
+    ring: u128,
     /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
     before: Option<SeenKey>,
 }
@@ -71,6 +73,7 @@ impl Session {
         }
         let key = ShortId::of(&address);
         let mut seen = self.lock();
+        seen.change_region(layout.cluster, &outlet.shared.regions.linked_rings());
         seen.enter(layout.cluster)?;
         let what = match operation.action {
             Action::Get { without_values } => {
@@ -88,7 +91,7 @@ impl Session {
             }
         };
         drop(seen);
-        Following { session: self.clone(), outlet, completer, until, address, what, before: None }
+        Following { session: self.clone(), outlet, completer, until, address, what, ring: layout.cluster, before: None }
             .submit(operation, token)
     }
 }
@@ -96,10 +99,20 @@ impl Session {
 impl Following {
     fn submit(mut self, operation: Operation, token: u64) -> Result<OpId, Error> {
         if matches!(self.what, What::Read { asked: Asked::Majority | Asked::All, .. }) {
-            self.before = self.session.lock().keys.get(&ShortId::of(&self.address)).cloned();
+            let before = self.seen().0.keys.get(&ShortId::of(&self.address)).cloned();
+            self.before = before;
         }
         let (outlet, until) = (self.outlet.clone(), self.until.clone());
         outlet.submit(operation, until, token, Arc::new(self))
+    }
+
+    /// Locks the session for the client's current region. Also returns whether that has changed since the operation was
+    /// submitted, in which case either region may have answered.
+    fn seen(&self) -> (MutexGuard<'_, Seen>, bool) {
+        let (ring, linked) = (self.outlet.shared.layout().cluster, self.outlet.shared.regions.linked_rings());
+        let mut seen = self.session.lock();
+        seen.change_region(ring, &linked);
+        (seen, ring != self.ring)
     }
 
     /// Whether the answer to a read shows enough, and what to do if not.
@@ -115,17 +128,20 @@ impl Following {
         };
         let now_s = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
         let receipt = &reply.receipt;
+        let (mut seen, has_moved) = self.seen();
         let evidence = Evidence {
-            holders: if asked == Asked::Majority { Holders::Majority } else { Holders::of(receipt) },
+            holders: holders(receipt, asked == Asked::Majority, has_moved),
             is_absent: matches!(reply.outcome, Outcome::NotFound { .. }),
             is_one_record: !receipt.repaired,
         };
         let is_from_every_node = asked == Asked::All && {
             let layout = self.outlet.shared.layout();
-            receipt.epoch == layout.epoch && receipt.answered.len() >= layout.members.len()
+            receipt.epoch == layout.epoch
+                && receipt.answered.len() >= layout.members.len()
+                && self.outlet.shared.regions.linked_rings().iter().all(|ring| *ring == layout.cluster)
         };
         let answer = Answer { context, clocks, now_s, evidence, is_from_every_node };
-        match self.session.lock().read(ShortId::of(&self.address), answer, asked, self.before.as_ref()) {
+        match seen.read(ShortId::of(&self.address), answer, asked, self.before.as_ref().filter(|_| !has_moved)) {
             Verdict::Shown => Next::Answer(Ok(reply)),
             Verdict::Unsettled => Next::Again { asked: Asked::Majority, is_behind },
             Verdict::Behind if asked == Asked::All => Next::Answer(Err(Error::session_behind(""))),
@@ -148,9 +164,10 @@ impl Following {
     fn remember(&self, reply: &Reply, is_safe: bool, is_delete: bool) {
         if let Outcome::Stored { context, clock, siblings } = &reply.outcome {
             let context = context.as_ref().and_then(|context| covered(context).ok());
-            let holders = if is_safe { Holders::Majority } else { Holders::of(&reply.receipt) };
+            let (mut seen, has_moved) = self.seen();
+            let holders = holders(&reply.receipt, is_safe, has_moved);
             let evidence = Evidence { holders, is_absent: is_delete || *siblings == 0, is_one_record: true };
-            self.session.lock().wrote(ShortId::of(&self.address), context, *clock, is_safe, evidence);
+            seen.wrote(ShortId::of(&self.address), context, *clock, is_safe, evidence);
         }
     }
 }
@@ -191,6 +208,14 @@ impl Completer for Following {
     }
 }
 
+fn holders(receipt: &Receipt, is_majority: bool, has_moved: bool) -> Holders {
+    match (has_moved, is_majority) {
+        (true, _) => Holders::Unknown,
+        (false, true) => Holders::Majority,
+        (false, false) => Holders::of(receipt),
+    }
+}
+
 /// What the context of an answer covers.
 fn covered(context: &[u8]) -> Result<CausalContext, Error> {
     if context.is_empty() {
@@ -211,7 +236,9 @@ fn asked(consistency: &Consistency) -> Asked {
 /// Whether a write is on a majority of the owners when it is acknowledged, so that every majority shows it.
 fn is_safe(consistency: &Consistency, bucket: &BucketProperties) -> bool {
     let w = if consistency.level.is_none() && consistency.w == 0 { bucket.w } else { consistency.w };
-    matches!(consistency.level.unwrap_or(bucket.level), Level::Quorum | Level::All) && w == 0 && consistency.n == 0
+    matches!(consistency.level.unwrap_or(bucket.level), Level::Quorum | Level::All)
+        && (w == 0 || consistency.is_each_quorum())
+        && consistency.n == 0
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ impl Seen {
 
     /// A session belongs to the first cluster that it is used with.
     pub(super) fn enter(&mut self, cluster: u128) -> Result<(), Error> {
-        let half = cluster as u64 | 1;
+        let half = half_of(cluster);
         if self.cluster != 0 && self.cluster != half {
             return Err(Error::invalid(
                 "session: the token belongs to another cluster; nothing was sent. Start a new session",
@@ -99,6 +99,15 @@ impl Seen {
         }
         self.cluster = half;
         Ok(())
+    }
+
+    /// Moves the session to `ring` if it was last used in one of the `linked` rings. What it saw there may not have
+    /// arrived here, so a majority that lacks it no longer proves a reap.
+    pub(super) fn change_region(&mut self, ring: u128, linked: &[u128]) {
+        if self.cluster != half_of(ring) && linked.iter().any(|other| half_of(*other) == self.cluster) {
+            self.cluster = half_of(ring);
+            self.keys.values_mut().for_each(|key| key.evidence.holders = Holders::Unknown);
+        }
     }
 
     /// Whether a majority must be asked for a key, because the session no longer knows what it has seen of it.
@@ -214,6 +223,10 @@ impl Seen {
     fn forget(&mut self, key: ShortId) {
         self.size -= self.keys.remove(&key).map_or(0, |seen| seen.size());
     }
+}
+
+fn half_of(ring: u128) -> u64 {
+    ring as u64 | 1
 }
 
 /// The time of a clock in seconds.

@@ -1,0 +1,332 @@
+//! The region that a client uses, and failover to others.
+//!
+//! A region is a ring of its own, so moving there is publishing its layout: the engines route to the new nodes, and
+//! operations keep their ids. Which operations may follow is decided in [`crate::engine::region`].
+
+use std::{
+    iter,
+    rc::Rc,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
+use dynamo::{ident::NodeId, layout::Layout};
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use schema::{convert::ReplyHeader, kv_capnp::kv};
+use tokio::{
+    sync::Notify,
+    task::spawn_local,
+    time::{sleep, timeout},
+};
+
+use super::{
+    Config, Driver, Shared,
+    endpoints::{DiscoveredCluster, find_cluster},
+    jobs::connection_lost,
+};
+use crate::{Error, engine::region::RegionRules, random::Random};
+
+/// Longer than a node's restart or a route's convergence, which are no reason to leave.
+const FAILOVER_AFTER: Duration = Duration::from_secs(5);
+
+/// Keeps clients from following a flapping link.
+const FAILBACK_AFTER: Duration = Duration::from_secs(60);
+
+/// How often a region is checked during either of those periods.
+const CHECKS: u32 = 6;
+
+/// The shortest pause between two checks or searches.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// How many nodes are pinged in each check after one has failed, so that a few dead nodes cause no failover.
+const PINGS_MAX: usize = 5;
+
+/// The settings of failover.
+#[derive(Clone, Debug)]
+pub(crate) struct Failover {
+    /// The endpoints of each other region, in order of preference.
+    pub(crate) regions: Vec<Vec<String>>,
+    pub(crate) allows_quorum: bool,
+    pub(crate) after: Duration,
+    pub(crate) back_after: Duration,
+}
+
+/// What a node says about its region. The default stands for a ring that is linked to no other.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Region {
+    name: Option<Arc<str>>,
+    linked_rings: Vec<u128>,
+    term: u64,
+    is_closed: bool,
+}
+
+/// Where a client is.
+#[derive(Default)]
+pub(crate) struct Regions {
+    state: Mutex<State>,
+    /// The current region's term, for comparison without the lock.
+    term: AtomicU64,
+    has_answered: AtomicBool,
+    term_changed: Notify,
+    closed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// 0 for the client's own region, then those of [`Failover::regions`].
+    position: usize,
+    region: Region,
+    /// The rings that the client has left.
+    former_rings: Vec<u128>,
+    /// A ring that has refused operations because its region is closed.
+    closed_ring: Option<u128>,
+}
+
+impl Default for Failover {
+    fn default() -> Self {
+        Self { regions: Vec::new(), allows_quorum: false, after: FAILOVER_AFTER, back_after: FAILBACK_AFTER }
+    }
+}
+
+impl Region {
+    pub(super) async fn fetch(kv: &kv::Client, have: &Layout, budget: Duration) -> Result<Self, Error> {
+        let mut request = kv.ring_request();
+        let mut wire = request.get().init_request();
+        wire.set_have_epoch(have.epoch);
+        wire.set_have_hash(&have.hash());
+        let fetching = async {
+            let response = request.send().promise.await?;
+            let reply = response.get()?.get_reply()?;
+            let header = ReplyHeader::decode(reply.get_header());
+            Ok(Self {
+                name: Some(reply.get_region()?.to_str()?).filter(|name| !name.is_empty()).map(Arc::from),
+                linked_rings: reply
+                    .get_linked_rings()?
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .copied()
+                    .map(u128::from_be_bytes)
+                    .collect(),
+                term: header.region_term,
+                is_closed: header.is_region_closed,
+            })
+        };
+        let late = |_| Error::timeout("the node did not name its region in time");
+        timeout(budget, fetching).await.map_err(late)?.map_err(connection_lost)
+    }
+}
+
+impl Regions {
+    pub(crate) fn name(&self) -> Option<Arc<str>> {
+        self.lock().region.name.clone()
+    }
+
+    /// The rings whose sessions are valid here. Empty if the client knows of no other region.
+    pub(crate) fn linked_rings(&self) -> Vec<u128> {
+        let state = self.lock();
+        [&state.region.linked_rings[..], &state.former_rings].concat()
+    }
+
+    /// A member of `ring` has answered a call.
+    pub(super) fn note_reply(&self, ring: u128, header: &ReplyHeader) {
+        self.has_answered.store(true, Relaxed);
+        if header.region_term > self.term.load(Relaxed) {
+            self.term_changed.notify_one();
+        }
+        if header.is_region_closed {
+            self.lock().closed_ring = Some(ring);
+            self.closed.notify_one();
+        }
+    }
+
+    pub(super) fn position(&self) -> usize {
+        self.lock().position
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Config {
+    /// The settings with which to find the region at a position.
+    pub(super) fn of_region(&self, position: usize) -> Self {
+        let endpoints = iter::once(&self.endpoints).chain(&self.failover.regions).nth(position);
+        Self { endpoints: endpoints.cloned().unwrap_or_default(), ..self.clone() }
+    }
+}
+
+impl Shared {
+    /// The newest layout, and the rules of its region.
+    pub(crate) fn layout_and_rules(&self) -> (Arc<Layout>, RegionRules) {
+        let state = self.regions.lock();
+        let refuses_quorum = state.position > 0 && !self.config.failover.allows_quorum;
+        (self.layout(), RegionRules { refuses_quorum, is_linked: state.region.linked_rings.len() > 1 })
+    }
+
+    /// Finds the region for the first connection. If the client's own can't be reached or is closed, others are tried.
+    pub(super) async fn find_first_region(&self) -> Result<(usize, DiscoveredCluster), Error> {
+        let own = find_cluster(&self.config, None).await;
+        // Wrong credentials or endpoints must not be hidden.
+        let is_out = own.as_ref().map_or_else(Error::retryable, |found| found.region.is_closed);
+        let other = if is_out { self.find_other_region(0).await } else { None };
+        other.map_or_else(|| own.map(|found| (0, found)), Ok)
+    }
+
+    pub(super) fn enter_region(&self, position: usize, found: DiscoveredCluster) {
+        self.record_addresses(found.observed_addresses);
+        // Before the first operation: a value larger than any frame would break the connection, and the client could not
+        // tell whether it was stored.
+        self.saw_value_limit(found.value_bytes_max);
+        let (mut state, former) = (self.regions.lock(), self.layout().cluster);
+        if self.is_connected() && !state.former_rings.contains(&former) {
+            state.former_rings.push(former);
+        }
+        let (left, name) = (std::mem::replace(&mut state.position, position), found.region.name.clone());
+        self.regions.term.store(found.region.term, Relaxed);
+        state.region = found.region;
+        // Under the lock, so that no engine gets this layout with the rules of another region.
+        self.adopt(found.layout);
+        drop(state);
+        self.announce_layout();
+        match (left, position) {
+            (0, 0) => {}
+            (_, 0) => tracing::info!(region = name.as_deref(), "the client has returned to its own region"),
+            _ => tracing::warn!(region = name.as_deref(), position, "the client has failed over to another region"),
+        }
+    }
+
+    async fn find_other_region(&self, current: usize) -> Option<(usize, DiscoveredCluster)> {
+        for position in (0..=self.config.failover.regions.len()).filter(|position| *position != current) {
+            if let Some(found) = self.find_open_region(position).await {
+                return Some((position, found));
+            }
+        }
+        None
+    }
+
+    async fn find_open_region(&self, position: usize) -> Option<DiscoveredCluster> {
+        let found = find_cluster(&Config { fail_fast: true, ..self.config.of_region(position) }, None).await;
+        let found = found.inspect_err(|error| tracing::debug!(%error, position, "a region can't be reached")).ok()?;
+        // A region that was added lately may be missing from the client's list, but has the client's ring in its own.
+        let is_linked = self.regions.term.load(Relaxed) == 0
+            || self.regions.linked_rings().contains(&found.layout.cluster)
+            || found.region.linked_rings.contains(&self.layout().cluster);
+        if !is_linked {
+            tracing::warn!(position, "the failover addresses belong to another cluster, and are ignored");
+        }
+        (is_linked && !found.region.is_closed).then_some(found)
+    }
+}
+
+impl Driver {
+    /// Starts the tasks that follow the regions, once the client is connected.
+    pub(super) fn follow_regions(self: &Rc<Self>) {
+        spawn_local(Rc::clone(self).follow_term());
+        if !self.shared.config.failover.regions.is_empty() {
+            spawn_local(Rc::clone(self).fail_over());
+        }
+    }
+
+    async fn follow_term(self: Rc<Self>) {
+        let (shared, regions) = (&self.shared, &self.shared.regions);
+        loop {
+            regions.term_changed.notified().await;
+            let layout = shared.layout();
+            let link = self.sample(1).first().and_then(|node| self.engine().find(*node));
+            let kv = link.and_then(|link| Some(self.connections.borrow().get(&link)?.kv.clone()));
+            if let Some(kv) = kv
+                && let Ok(region) = Region::fetch(&kv, &layout, shared.config.timeout).await
+                && shared.layout().cluster == layout.cluster
+                && regions.term.fetch_max(region.term, Relaxed) < region.term
+            {
+                regions.lock().region = region;
+                shared.announce_layout();
+            }
+            sleep(PAUSE_MIN).await;
+        }
+    }
+
+    async fn fail_over(self: Rc<Self>) {
+        loop {
+            let current = self.shared.regions.position();
+            let (position, found) = tokio::select! {
+                other = self.leave_when_silent(current) => other,
+                other = self.leave_when_closed(current) => other,
+                own = self.wait_for_own_region(), if current > 0 => (0, own),
+            };
+            self.shared.enter_region(position, found);
+            self.input(|engine, now| engine.follow_layouts(&self.shared, now));
+        }
+    }
+
+    async fn leave_when_silent(self: &Rc<Self>, current: usize) -> (usize, DiscoveredCluster) {
+        let limit = self.shared.config.failover.after;
+        let (mut heard_at, mut failures) = (Instant::now(), 0);
+        loop {
+            sleep((limit / CHECKS).max(PAUSE_MIN)).await;
+            if self.is_answering(if failures == 0 { 1 } else { PINGS_MAX }).await {
+                (heard_at, failures) = (Instant::now(), 0);
+                continue;
+            }
+            failures += 1;
+            // One failure may only mean that this process was suspended.
+            if failures > 1
+                && heard_at.elapsed() >= limit
+                && let Some(other) = self.shared.find_other_region(current).await
+                && !self.shared.regions.has_answered.load(Relaxed)
+            {
+                return other;
+            }
+        }
+    }
+
+    async fn leave_when_closed(&self, current: usize) -> (usize, DiscoveredCluster) {
+        loop {
+            self.shared.regions.closed.notified().await;
+            let closed_ring = self.shared.regions.lock().closed_ring.take();
+            if closed_ring == Some(self.shared.layout().cluster)
+                && let Some(other) = self.shared.find_other_region(current).await
+            {
+                return other;
+            }
+            sleep(PAUSE_MIN).await;
+        }
+    }
+
+    async fn wait_for_own_region(&self) -> DiscoveredCluster {
+        let (needed, mut healthy_since) = (self.shared.config.failover.back_after, None);
+        loop {
+            sleep((needed / CHECKS).max(PAUSE_MIN)).await;
+            match self.shared.find_open_region(0).await {
+                Some(own) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= needed => return own,
+                Some(_) => {}
+                None => healthy_since = None,
+            }
+        }
+    }
+
+    /// Whether a node has answered an operation since the last check, or answers a ping now.
+    async fn is_answering(self: &Rc<Self>, pings: usize) -> bool {
+        if self.shared.regions.has_answered.swap(false, Relaxed) {
+            return true;
+        }
+        let budget = self.shared.config.connect_timeout.min(self.shared.config.failover.after);
+        let pings = self.sample(pings).into_iter().map(|node| Rc::clone(self).ping(node, budget));
+        pings.collect::<FuturesUnordered<_>>().any(async |ping| ping.is_ok()).await
+    }
+
+    /// Random members. The first is a connected one, if there is any.
+    fn sample(&self, count: usize) -> Vec<NodeId> {
+        let (engine, mut random) = (self.engine(), Random::from_system());
+        let mut links: Vec<_> = engine.members().map(|(_, link, _)| link).collect();
+        links.sort_by_cached_key(|link| (link.is_down(), random.next()));
+        let connected = links.iter().position(|link| link.is_up());
+        connected.into_iter().for_each(|at| links.swap(0, at));
+        links.iter().take(count).map(|link| link.node).collect()
+    }
+}

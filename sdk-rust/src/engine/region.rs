@@ -1,0 +1,90 @@
+//! The engine's rules for regions: which operations may follow a failover, and which wait for another region.
+//!
+//! A call is answered as a whole. So operations that wait for another region get calls of their own, which neither delay
+//! local operations nor count toward the node's latency.
+
+use std::{sync::Arc, time::Instant};
+
+use dynamo::{
+    condition::Condition,
+    layout::{Layout, Level},
+    operation::Operation,
+};
+
+use super::{
+    CALLS_MAX, Engine,
+    large::{has_room, large_bytes},
+    level_of,
+    link::LinkId,
+    table::{Entry, Stage},
+};
+use crate::{Error, retry::Budget, routing::Kind};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RegionRules {
+    /// The client has failed over, and the application has not allowed operations at `quorum` or above to follow.
+    pub(crate) refuses_quorum: bool,
+    /// The ring is one of several regions.
+    pub(crate) is_linked: bool,
+}
+
+impl Engine {
+    /// Like [`Engine::set_layout`], for a layout that may be of another region.
+    pub(crate) fn set_region(&mut self, layout: Arc<Layout>, rules: RegionRules, now: Instant) {
+        self.region = rules;
+        if layout.cluster != self.layout.cluster {
+            // Backoff protected the former region.
+            self.budget = Budget::full(self.settings.in_flight_max, now);
+            for entry in self.table.entries_mut() {
+                (entry.has_moved, entry.prefer, entry.pauses) = (entry.is_doubtful(), None, 0);
+                if entry.stage == Stage::Paused {
+                    entry.due = now;
+                }
+            }
+        }
+        self.set_layout(layout, now);
+    }
+
+    /// Why an operation must not be sent to the current region. Strong keys are decided in one region wherever they are
+    /// sent, so they always may.
+    pub(super) fn region_refusal(&self, entry: &Entry) -> Option<Error> {
+        let operation = &entry.submission.operation;
+        if !(self.region.refuses_quorum || entry.has_moved) || self.is_strong(operation) {
+            return None;
+        }
+        if entry.has_moved && entry.maybe_applied && Condition::is_update(&operation.action) {
+            let message = "the client changed regions while this update was unconfirmed, and sending it again could apply \
+                           it twice; read the key before you retry";
+            return Some(Error::unavailable(message).with_something_applied());
+        }
+        let level = operation.consistency.level.unwrap_or_else(|| level_of(&self.layout, &operation.address.bucket));
+        let is_refused = self.region.refuses_quorum && matches!(level, Level::Quorum | Level::All);
+        is_refused.then(|| Error::failed_over().with_doubt(entry.maybe_applied))
+    }
+
+    /// Whether the node may have to wait for another region.
+    pub(super) fn is_remote(&self, entry: &Entry) -> bool {
+        let operation = &entry.submission.operation;
+        entry.kind == Kind::Write && operation.consistency.is_each_quorum()
+            || self.region.is_linked && self.is_strong(operation)
+    }
+
+    /// Sends the remote operations that wait on a link, in at most half of its calls.
+    pub(super) fn send_remote(&mut self, id: LinkId, now: Instant) {
+        loop {
+            let link = &self.links[id.0];
+            let Some(next) = link.remote.front().map(|ticket| self.table.get(*ticket)) else { return };
+            let fits = next.is_none_or(|entry| has_room(link.large_bytes, large_bytes(entry, link.answer_bytes)));
+            let calls_max = link.calls_max.min(CALLS_MAX);
+            let has_slot = link.calls < calls_max && link.remote_calls < calls_max.div_ceil(2);
+            if !(link.is_up() && !link.is_outdated && fits && has_slot) {
+                return;
+            }
+            self.send(id, now, true);
+        }
+    }
+
+    fn is_strong(&self, operation: &Operation) -> bool {
+        str::from_utf8(&operation.address.bucket).is_ok_and(|name| self.layout.is_strong(name))
+    }
+}
