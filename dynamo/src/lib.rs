@@ -51,6 +51,7 @@ pub mod regions;
 pub mod replica;
 pub mod ring;
 pub mod round;
+pub mod segment;
 pub mod settings;
 pub mod staging;
 pub mod tick;

@@ -61,6 +61,7 @@ use crate::{
 
 pub use crate::{
     buckets::parse_conflict_rule,
+    driver::Lease,
     entry::{DeleteEntry, PutEntry},
     events::Event,
     list::ListOptions,
@@ -114,6 +115,13 @@ impl CallOptions {
     pub fn atomic(self) -> Self {
         let dynamo::operation::Consistency { level, r, .. } = dynamo::operation::Consistency::ATOMIC;
         Self { level, r, ..self }
+    }
+
+    /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
+    #[must_use]
+    pub fn each_quorum(self) -> Self {
+        let dynamo::operation::Consistency { level, w, .. } = dynamo::operation::Consistency::EACH_QUORUM;
+        Self { level, w, ..self }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{
     Error,
     credentials::{Credentials, TokenSource},
     deadline,
-    driver::{Config, endpoints},
+    driver::{Config, endpoints, regions::Failover},
     url::Url,
 };
 
@@ -21,6 +21,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Timeout to connect and complete the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a connection stays open without use: reopening it then costs a negligible share of the time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Most operations under way at a time. More wait in the client; they would only wait at the nodes otherwise.
 const IN_FLIGHT: usize = 1024;
@@ -59,6 +62,9 @@ impl Default for Builder {
             timeout: TIMEOUT,
             attempt_timeout: ATTEMPT_TIMEOUT,
             connect_timeout: CONNECT_TIMEOUT,
+            idle_timeout: IDLE_TIMEOUT,
+            nodes_max: None,
+            failover: Failover::default(),
             attempts_max: None,
             fail_fast: false,
             in_flight_max: IN_FLIGHT,
@@ -97,8 +103,8 @@ impl Builder {
     /// Takes the settings from a URL: `quorate://[TOKEN@]HOST:PORT,HOST:PORT[/BUCKET][?NAME=VALUE&…]`, or `quorates://`
     /// to require TLS. It replaces an earlier URL.
     ///
-    /// The parameters are `level`, `timeout`, `attempt_timeout`, `connect_timeout`, `zone`, `tls_ca`, `tls_certificate`,
-    /// `tls_key`, `tls_server_name` and `token_file`. The builder's other methods override the URL, whether they are
+    /// The parameters are named like the methods for the level, timeouts, routing and credentials, such as `timeout` and
+    /// `tls_ca`. The builder's other methods override the URL, whether they are
     /// called before or after this one. If the URL is malformed, [`Builder::connect`] and [`Builder::lazy`] fail.
     pub fn url(mut self, url: &str) -> Self {
         self.url = self.parse(url);
@@ -175,7 +181,7 @@ impl Builder {
         self
     }
 
-    /// Sets the zone this client runs in. Reads prefer nodes in the same zone.
+    /// Sets the zone this client runs in. Reads prefer nodes in the same zone, and so do writes if the zones are far apart.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.explicit.zone = Some(zone.into());
         self
@@ -206,6 +212,12 @@ impl Builder {
         self
     }
 
+    /// Like [`Builder::level`], for the `each_quorum` level. See [`Put::each_quorum`](crate::Put::each_quorum).
+    pub fn each_quorum(mut self) -> Self {
+        self.explicit.level = Some(Consistency::EACH_QUORUM);
+        self
+    }
+
     /// Sets the timeout for an operation, including retries. The default is 2 s.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.explicit.timeout = Some(timeout);
@@ -222,6 +234,51 @@ impl Builder {
     /// Sets the timeout for connecting to a node. The default is 1 s.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.explicit.connect_timeout = Some(timeout);
+        self
+    }
+
+    /// Closes connections that were unused for this long, and reopens them on demand. One stays open, so that the client
+    /// learns of ring changes. The default is 60 s.
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.explicit.idle_timeout = Some(timeout);
+        self
+    }
+
+    /// Sends operations to at most this many nodes, which forward them to the owners. This saves connections in a large
+    /// cluster, at the cost of a hop.
+    ///
+    /// The nodes are chosen at random, in the client's zone first, and replaced when they fail. Scans, listings and
+    /// watches still connect to the owners.
+    pub fn max_nodes(mut self, nodes: usize) -> Self {
+        self.explicit.max_nodes = Some(nodes.max(1));
+        self
+    }
+
+    /// Adds a region to use while the client's own is unreachable or being removed, as a comma-separated list of
+    /// `host:port`. Call it once for each region, in order of preference. See also [`Builder::failover_quorum`].
+    pub fn failover(mut self, endpoints: &str) -> Self {
+        if let Err(why) = self.explicit.add_failover(endpoints) {
+            self.error.get_or_insert(Error::invalid(why));
+        }
+        self
+    }
+
+    /// Lets operations at `quorum` or above run in another region, where they may read older values. By default they
+    /// fail with [`Error::Unavailable`] until the client is back in its own region.
+    pub fn failover_quorum(mut self, allowed: bool) -> Self {
+        self.explicit.failover_quorum = Some(allowed);
+        self
+    }
+
+    /// Sets how long a region may be silent before the client leaves it. The default is 5 s.
+    pub fn failover_after(mut self, silence: Duration) -> Self {
+        self.explicit.failover_after = Some(silence);
+        self
+    }
+
+    /// Sets how long its own region must be healthy before the client returns. The default is 60 s.
+    pub fn failback_after(mut self, health: Duration) -> Self {
+        self.explicit.failback_after = Some(health);
         self
     }
 
@@ -273,9 +330,10 @@ impl Builder {
         self
     }
 
-    /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints.
+    /// Returns the longest time that [`Builder::connect`] can take, regardless of the number of endpoints in a region.
     pub fn connect_within(&self) -> Duration {
-        endpoints::connect_within(&self.merged().0)
+        let config = self.merged().0;
+        endpoints::connect_within(&config).saturating_mul(1 + config.failover.regions.len() as u32)
     }
 
     /// Checks the settings, without any I/O.
@@ -311,6 +369,14 @@ impl Builder {
             timeout: bounded(set.timeout.unwrap_or(config.timeout)),
             attempt_timeout: bounded(set.attempt_timeout.unwrap_or(config.attempt_timeout)),
             connect_timeout: bounded(set.connect_timeout.unwrap_or(config.connect_timeout)),
+            idle_timeout: bounded(set.idle_timeout.unwrap_or(config.idle_timeout)),
+            nodes_max: set.max_nodes,
+            failover: Failover {
+                regions: set.failover,
+                allows_quorum: set.failover_quorum.unwrap_or(config.failover.allows_quorum),
+                after: bounded(set.failover_after.unwrap_or(config.failover.after)),
+                back_after: bounded(set.failback_after.unwrap_or(config.failover.back_after)),
+            },
             refresh_interval: bounded(config.refresh_interval),
             credentials: Credentials { files, token: set.token, tls: OnceLock::new() },
             ..config

@@ -22,13 +22,13 @@ use crate::{engine::table::OperationTicket, random::Random};
 const LATENCY_WEIGHT: f32 = 0.2;
 
 /// Identifies a link for the life of the client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct LinkId(pub(crate) usize);
 
 /// The state of a link's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// No connection was needed yet.
+    /// No connection was needed yet, or lately.
     Idle,
     /// Being opened. `down`: the link was down before, so routing does not use it yet.
     Connecting { down: bool },
@@ -49,13 +49,20 @@ pub(crate) struct Link {
     pub(super) member: Option<NodeIndex>,
     pub(super) gathered: VecDeque<OperationTicket>,
     pub(super) gathered_bytes: usize,
+    /// Waiting operations that depend on another region, and how many of `calls` have such operations.
+    pub(super) remote: VecDeque<OperationTicket>,
+    pub(super) remote_calls: u32,
     pub(super) calls: u32,
     pub(super) calls_max: u32,
+    /// The node's round-trip time to its farthest peer; `None` until it has reported a distant one.
+    pub(super) distance_ms: Option<u32>,
     /// Bytes of large operations under way.
     pub(super) large_bytes: usize,
     /// The average size of its replies to reads.
     pub(super) answer_bytes: f32,
     pub(super) last_sent: Instant,
+    /// When its connection was last needed or opened.
+    pub(crate) used_at: Instant,
     /// For how long the node held back the latest writes, for the sake of other clients, and until when that counts.
     pub(super) paced: Duration,
     pub(super) paced_until: Instant,
@@ -81,11 +88,15 @@ impl Link {
             member: None,
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            remote: VecDeque::new(),
+            remote_calls: 0,
             calls: 0,
             calls_max: u32::MAX,
+            distance_ms: None,
             large_bytes: 0,
             answer_bytes: 0.0,
             last_sent: now,
+            used_at: now,
             paced: Duration::ZERO,
             paced_until: now,
             avoid_until: None,
@@ -94,6 +105,14 @@ impl Link {
             breaker: Breaker::new(&Settings::CLIENT),
             created: now,
         }
+    }
+
+    pub(super) fn queue(&mut self, is_remote: bool) -> &mut VecDeque<OperationTicket> {
+        if is_remote { &mut self.remote } else { &mut self.gathered }
+    }
+
+    pub(crate) fn is_member(&self) -> bool {
+        self.member.is_some()
     }
 
     pub(crate) fn is_up(&self) -> bool {
@@ -154,8 +173,8 @@ impl Link {
     }
 
     pub(super) fn connected(&mut self, now: Instant, calls_max: u32) {
-        self.state = LinkState::Up;
-        (self.calls, self.large_bytes) = (0, 0);
+        (self.state, self.used_at) = (LinkState::Up, now);
+        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
         self.calls_max = calls_max.max(1);
         (self.avoid_until, self.paced) = (None, Duration::ZERO);
         self.breaker.connected(self.tick(now));
@@ -164,13 +183,14 @@ impl Link {
     /// The connection was lost, could not be opened, or was given up. Returns when the node is tried again.
     pub(super) fn disconnected(&mut self, now: Instant, reason: DisconnectReason, random: &mut Random) -> Instant {
         let until = now + self.breaker.reconnect_pause(reason, random.next());
-        (self.calls, self.large_bytes) = (0, 0);
+        (self.calls, self.remote_calls, self.large_bytes) = (0, 0, 0);
         self.state = LinkState::Down { until };
         until
     }
 
     /// A call has ended, with or without a reply.
-    pub(super) fn call_ended(&mut self, large_bytes: usize) {
+    pub(super) fn call_ended(&mut self, large_bytes: usize, is_remote: bool) {
+        self.remote_calls = self.remote_calls.saturating_sub(is_remote.into());
         self.calls = self.calls.saturating_sub(1);
         self.large_bytes = self.large_bytes.saturating_sub(large_bytes);
     }

@@ -52,6 +52,7 @@ impl Engine {
                 }
             }
         }
+        self.start_waiting(now);
         let earliest = self.table.tickets().map(|(_, entry)| entry.due.min(entry.submission.deadline)).min();
         earliest.into_iter().for_each(|at| self.note(at));
     }
@@ -73,6 +74,20 @@ impl Engine {
                 self.refresh_health(now, LinkId(at));
                 self.close_if_unwanted(now, LinkId(at));
             }
+        }
+    }
+
+    /// Closes a connection that has no operations and was not needed for `timeout`. The node stays usable.
+    pub(crate) fn close_if_idle(&mut self, now: Instant, link: LinkId, timeout: Duration) {
+        let target = &mut self.links[link.0];
+        if target.is_up()
+            && target.calls == 0
+            && target.gathered.is_empty()
+            && target.remote.is_empty()
+            && now >= target.used_at + timeout
+        {
+            target.state = LinkState::Idle;
+            self.effects.push(Effect::Disconnect(link));
         }
     }
 
@@ -109,7 +124,7 @@ impl Engine {
         let carried: HashMap<LinkId, Health> = before.iter().copied().zip(health).collect();
         before.iter().for_each(|link| self.links[link.0].member = None);
         for (at, member) in (0..).zip(&layout.members) {
-            let id = *self.by_node.entry(member.id).or_insert_with(|| {
+            let id = *self.by_node.entry((layout.cluster, member.id)).or_insert_with(|| {
                 self.links.push(Link::new(member.id, now));
                 LinkId(self.links.len() - 1)
             });
@@ -127,6 +142,7 @@ impl Engine {
             self.of_member.push(id);
         }
         self.layout = layout;
+        self.rank_subset();
         self.table.forget_tried();
         for link in before {
             if self.links[link.0].member.is_none() {
