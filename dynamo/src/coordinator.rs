@@ -63,8 +63,8 @@ mod writing_back;
 pub use call::CallId;
 pub use deciding::replies::stale_stamp;
 pub use disks::is_disk_slower;
-pub use regions::{LocalWrite, RegionWork};
 pub use local_get::LocalGet;
+pub use regions::{LocalWrite, RegionWork};
 
 use call::Calls;
 use context::{OperationState, Shared, Transition};

@@ -101,6 +101,7 @@ impl BucketPages {
         let DropRequest { bucket, needs_all, cursor } = request;
         self.check(Role::Read, &bucket)?;
         self.check(Role::Write, &bucket)?;
+        self.driver.node.membership.check_listable(&bucket)?;
         let mut audited = self.turn.lock().await;
         self.driver.node.lifecycle.check_welcome()?;
         if let Some(caller) = self.caller.as_ref().filter(|_| *audited != bucket) {

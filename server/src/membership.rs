@@ -32,6 +32,7 @@ mod peer_addresses;
 pub(crate) mod planning;
 mod proposing;
 pub(crate) mod reachable;
+mod regions;
 pub(crate) mod rejoining;
 mod ring_calls;
 mod ring_snapshot;
@@ -121,6 +122,7 @@ pub(crate) struct Membership {
     acceptor: LocalAcceptor,
     /// The cluster version and settings, and what the members run.
     versions: Versions,
+    pub(crate) regions: regions::KnownRegions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
     /// Whether this process has found that the ring needs no new address for it.
@@ -164,6 +166,7 @@ impl Membership {
             departed,
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
+            regions: regions::KnownRegions::of(&store.settings()?),
             moving_partitions: AtomicU32::new(0),
             is_address_current: AtomicBool::new(false),
             autopilot: watch::Sender::new(Some(Activity::default())),
@@ -207,7 +210,7 @@ impl Membership {
 
     /// The longest record that is accepted from another node.
     pub(crate) fn record_bytes_max(&self) -> usize {
-        self.record_bytes_max.load(Ordering::Relaxed)
+        self.record_bytes_max.load(Ordering::Relaxed) + self.regions.remote_owners() * object_bytes_max(&self.config)
     }
 
     /// The partitions of this node that are not stable.
@@ -293,9 +296,12 @@ pub(crate) async fn unblocked<T: Send + 'static>(
 /// The longest record that is accepted from another node: an object that merges the siblings of every owner, each as large as one node
 /// accepts.
 fn record_bytes_max(config: &Config, known: &RingSnapshot) -> usize {
-    let object_bytes = schema::convert::BATCH_BYTES_MAX.max(config.value_bytes_max as usize);
     let replicas = known.ring.layouts().map(|layout| layout.replicas).max().unwrap_or_default();
-    (usize::from(replicas) + 1) * object_bytes
+    (usize::from(replicas) + 1) * object_bytes_max(config)
+}
+
+fn object_bytes_max(config: &Config) -> usize {
+    schema::convert::BATCH_BYTES_MAX.max(config.value_bytes_max as usize)
 }
 
 /// Whether a node in this state takes part in changes of the ring: one that was force-removed or has left does not.

@@ -8,6 +8,7 @@ use dynamo::{
     planner::{QuorumCoverage, coverage},
     reap::participants,
     rebalance_progress::RebalanceProgress,
+    regions::LinkReport,
 };
 use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
 
@@ -64,6 +65,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics.push(about_autopilot(node));
     metrics.extend(about_maintenance(node, &hints));
     metrics.extend(about_reaping(node, &known));
+    metrics.extend(about_regions(node));
     metrics.extend(COUNTED.iter().map(|(counter, name, help)| {
         let value = counters.iter().find(|(known, ..)| known == counter).map_or(0, |(_, value, _)| *value);
         Metric::counter(name, help, value as f64)
@@ -384,6 +386,38 @@ fn about_backups(node: &NodeParts) -> [Metric; 2] {
             values: Values::Gauge(age_ms.map(|ms| (Vec::new(), ms as f64 / 1e3)).into_iter().collect()),
         },
         Metric::gauge("quorate_restoring", "Whether a backup is being restored", yes(history.restoring.is_some())),
+    ]
+}
+
+fn about_regions(node: &NodeParts) -> [Metric; 8] {
+    let links = node.regions.links.borrow();
+    let series = |value: fn(&LinkReport) -> f64| {
+        links.iter().map(|(name, link)| (vec![("region", name.clone())], value(link))).collect()
+    };
+    let gauge = |name, help, value: fn(&LinkReport) -> f64| Metric { name, help, values: Values::Gauge(series(value)) };
+    let counter =
+        |name, help, value: fn(&LinkReport) -> f64| Metric { name, help, values: Values::Counter(series(value)) };
+    [
+        gauge("quorate_region_up", "Whether this node can reach the region", |link| yes(link.is_up)),
+        gauge("quorate_region_round_trip_seconds", "Recent round-trip time to the region", |link| {
+            link.round_trip_ms as f64 / 1e3
+        }),
+        gauge(
+            "quorate_region_queue_age_seconds",
+            "Age of the oldest write that the region has not confirmed",
+            |link| link.queue_age_ms as f64 / 1e3,
+        ),
+        gauge("quorate_region_queue_bytes", "Bytes queued for the region", |link| link.queued_bytes as f64),
+        gauge("quorate_region_dirty_partitions", "Partitions that must be synced to the region", |link| {
+            link.dirty_partitions as f64
+        }),
+        gauge("quorate_region_sync_age_seconds", "Time since the oldest current pass over the region began", |link| {
+            link.sync_age_ms as f64 / 1e3
+        }),
+        counter("quorate_region_sent_records", "Records streamed to the region", |link| link.sent_records as f64),
+        counter("quorate_region_synced_records", "Records copied to or from the region by sync", |link| {
+            link.synced_records as f64
+        }),
     ]
 }
 

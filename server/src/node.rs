@@ -17,7 +17,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{gossip, maintenance, worker};
+use crate::{gossip, maintenance, region_handle::Message, worker};
 
 pub use error::ServeError;
 pub use running::{RunningNode, run, run_with};
@@ -42,6 +42,8 @@ impl Node {
         loop {
             let in_flight = self.workers.operations_in_flight();
             if in_flight == 0 {
+                // What is still queued after that reaches the other regions by sync.
+                let _ = tokio::time::timeout_at(until.into(), self.workers.regions.ask(Message::Flush)).await;
                 return;
             }
             if Instant::now() >= until {

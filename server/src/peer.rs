@@ -10,6 +10,7 @@ mod link_owner;
 mod links;
 mod outbox;
 mod peer_connections;
+mod region_client;
 mod relay;
 mod ring_client;
 mod timeouts;
@@ -29,6 +30,7 @@ pub(crate) use self::{
     links::{Capabilities, Links, OutgoingCall},
     outbox::Urgency,
     peer_connections::PeerConnections,
+    region_client::RegionClient,
     relay::{Caller, Mailbox, Notice},
     ring_client::RingClient,
 };

@@ -9,9 +9,9 @@ use std::{
 
 use dynamo::{
     operation::{ErrorCode, Failure},
-    reap::{Job, Participant, Policy, Scope, Ticket},
+    reap::{Job, Notes, Participant, Policy, Scope, Ticket},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::{
     name_list::list,
@@ -51,6 +51,15 @@ pub(crate) struct Progress {
     pub(crate) totals: ReapTotals,
     /// Operators' audits, the oldest first.
     pub(crate) runs: VecDeque<(ReapRun, Scope)>,
+    pub(crate) barrier: Option<BarrierRequest>,
+}
+
+/// The primary region's request for an [`Audit::barrier`](dynamo::reap::Audit::barrier).
+#[derive(Debug)]
+pub(crate) struct BarrierRequest {
+    pub(crate) salt: u64,
+    pub(crate) bits: u8,
+    pub(crate) answer: oneshot::Sender<Result<Notes, Failure>>,
 }
 
 impl ReapState {
@@ -65,6 +74,7 @@ impl ReapState {
             overdue_ms: None,
             totals: ReapTotals::default(),
             runs: VecDeque::new(),
+            barrier: None,
         };
         Self {
             participant: RwLock::new(Participant::new(process)),
@@ -121,6 +131,13 @@ impl ReapState {
         runs.push_back((run, scope));
         self.run_requested.notify_one();
         Ok(())
+    }
+
+    pub(crate) fn request_barrier(&self, salt: u64, bits: u8) -> oneshot::Receiver<Result<Notes, Failure>> {
+        let (answer, answered) = oneshot::channel();
+        self.progress().barrier = Some(BarrierRequest { salt, bits, answer });
+        self.run_requested.notify_one();
+        answered
     }
 
     /// Says in a `storage_full` error when space comes back.

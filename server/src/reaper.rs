@@ -10,29 +10,13 @@ mod leftovers;
 mod requests;
 mod tasks;
 
-use std::{io, sync::Arc, thread};
-
-use tokio::runtime;
+use std::sync::Arc;
 
 pub(crate) use self::requests::{answer, answer_operator, status};
-use crate::{lifecycle::NodePhase, maintenance::TellWhenPanicking, worker::NodeParts};
+use crate::{lifecycle::NodePhase, worker::NodeParts};
 
-/// Starts the thread. It ends when the node drains, and the audit with it.
-pub(crate) fn start(node: Arc<NodeParts>) -> io::Result<thread::JoinHandle<()>> {
-    let body = move || {
-        let lifecycle = TellWhenPanicking(Arc::clone(&node.lifecycle));
-        match runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default()) {
-            Ok(runtime) => runtime.block_on(serve(&node)),
-            Err(error) => {
-                tracing::error!(%error, "cannot start the reaper thread; shutting down");
-                lifecycle.0.failed();
-            }
-        }
-    };
-    thread::Builder::new().name("reaper".to_owned()).spawn(body)
-}
-
-async fn serve(node: &Arc<NodeParts>) {
+/// The body of the thread. It ends when the node drains, and the audit with it.
+pub(crate) async fn serve(node: &Arc<NodeParts>) {
     let mut phase = node.lifecycle.phase();
     tokio::select! {
         _ = phase.wait_for(|phase| *phase != NodePhase::Serving) => {}

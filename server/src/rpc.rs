@@ -10,6 +10,7 @@ mod listing;
 mod other_rings;
 mod peer;
 pub(crate) mod peer_report;
+mod regions;
 mod rules;
 mod status;
 
@@ -46,6 +47,8 @@ impl<'d> Arrival<'d> {
             server_micros: u32::try_from(self.at.elapsed().as_micros()).unwrap_or(u32::MAX),
             disk_ms: self.driver.node.store.disk_wait_ms(),
             distance_ms: self.driver.distance_ms(),
+            region_term: self.driver.node.membership.regions.term(),
+            is_region_closed: self.driver.node.membership.regions.is_closed(),
             ..ReplyHeader::default()
         }
     }

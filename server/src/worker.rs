@@ -41,6 +41,7 @@ pub(crate) use self::{
     own_operations::OwnOperations,
     pending_calls::Results,
     replica_requests::{ReplicaRequests, Sender},
+    writes_in_flight::WriteCall,
 };
 
 /// Starts the task that accepts connections at a worker's listener and serves them, for ever. What they may ask is up to the modules above.

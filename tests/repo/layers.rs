@@ -13,6 +13,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("random", 0),
     ("peer_health", 1),
     ("upgrade", 1),
+    ("segment", 1),
     ("layout", 1),
     ("ring", 2),
     ("departures", 2),
@@ -20,6 +21,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("version", 2),
     ("operation", 2),
     ("peer", 3),
+    ("region_role", 3),
     ("rebalance_progress", 4),
     ("planner", 5),
     ("acceptor", 3),
@@ -44,6 +46,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("exchange", 7),
     ("handoff", 7),
     ("rebuild", 7),
+    ("regions", 7),
     ("rebalance", 8),
     ("maintenance", 9),
 ];
@@ -116,8 +119,10 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("upgrade_state", 1),
     ("cluster_settings", 1),
     ("reap_report", 1),
+    ("region_report", 1),
     ("reap_warnings", 1),
     ("reap_state", 2),
+    ("region_handle", 2),
     ("certificates", 2),
     ("log", 2),
     ("traces", 2),
@@ -129,6 +134,7 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("maintenance", 6),
     ("worker", 7),
     ("reaper", 8),
+    ("regions", 8),
     ("buckets", 8),
     ("rpc", 9),
     ("metrics", 10),
@@ -182,6 +188,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
 
 /// The same inside `server/admin`.
 const ADMIN_RANKS: &[(&str, u8)] = &[
+    ("regions", 2),
     ("json_call", 0),
     ("encoding", 0),
     ("error", 0),

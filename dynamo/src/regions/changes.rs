@@ -36,7 +36,7 @@ const LOST_EPOCHS: u64 = 1_024;
 /// More than the time between pings.
 const NOTICE_TICKS: u64 = 3;
 
-/// After so many ticks without a region that decides, a promotion lets the primary resume, and prepares again.
+/// After so many ticks without progress, a promotion lets the primary resume, and prepares again.
 const HANDOVER_TICKS_MAX: u64 = 30;
 
 const ENDPOINTS_MAX: usize = 64;
@@ -197,7 +197,7 @@ impl<H: Host> Replicator<H> {
         let asked: Vec<RegionId> = next.regions.iter().map(|region| region.id).collect();
         for (region, (_, report)) in next.regions.iter_mut().zip(self.survey(&asked).await) {
             let Report { ring, links, .. } = report?;
-            if let Some(link) = links.iter().find(|link| link.is_up && lost.contains(&link.region)) {
+            if let Some(link) = links.iter().find(|link| link.is_reached && lost.contains(&link.region)) {
                 return Err(responds(link.region));
             }
             region.ring = ring;
@@ -222,18 +222,22 @@ impl<H: Host> Replicator<H> {
 
     /// On the primary's leader, advances changes and keeps this ring's entry current, forever.
     pub(super) async fn lead(self: Rc<Self>) {
-        let (mut term, mut since) = (0, self.host.now());
+        let (mut term, mut since, mut permille) = (0, self.host.now(), 0);
         loop {
             self.changed.until(|| self.host.membership().is_some_and(|known| known.me == known.list.primary)).await;
             let Some(known) = self.host.membership() else { continue };
             if core::mem::replace(&mut term, known.list.term) != known.list.term {
-                since = self.host.now();
+                (since, permille) = (self.host.now(), 0);
             }
             let age_ms = self.host.now().since(since);
             // All of these are tried again, and `region status` shows what a change waits for.
             let _ = self.settle(&known).await;
             if self.is_leader() {
-                let _ = self.advance(&known, age_ms).await;
+                if let Ok(Some(now)) = self.advance(&known, age_ms).await
+                    && now > permille
+                {
+                    (since, permille) = (self.host.now(), now);
+                }
                 let _ = self.refresh_ring(known.me, RingInfo::of(self.host.ring().newest())).await;
             }
             if self.term() == term {
@@ -263,12 +267,13 @@ impl<H: Host> Replicator<H> {
         self.decide(&known, next).await
     }
 
-    async fn advance(self: &Rc<Self>, known: &Membership, age_ms: u64) -> Result<(), Failure> {
+    /// Starts the next phase, or returns the progress of this one, which last rose `age_ms` ago.
+    async fn advance(self: &Rc<Self>, known: &Membership, age_ms: u64) -> Result<Option<u32>, Failure> {
         let list = &known.list;
-        let Some(Change { region, phase }) = list.change else { return Ok(()) };
+        let Some(Change { region, phase }) = list.change else { return Ok(None) };
         let with_phase = |phase| list.with_change(Some(Change { region, phase }));
         if phase == Phase::Promoting && age_ms > HANDOVER_TICKS_MAX * self.config.tick_ms {
-            return self.decide(known, with_phase(Phase::Preparing)).await;
+            return self.decide(known, with_phase(Phase::Preparing)).await.map(|()| None);
         }
         let is_asked = |id: &RegionId| (*id == region) != (phase == Phase::Leaving);
         let asked: Vec<RegionId> = list.regions.iter().map(|region| region.id).filter(is_asked).collect();
@@ -277,8 +282,9 @@ impl<H: Host> Replicator<H> {
         for _ in 0..if phase == Phase::Draining { 2 } else { 1 } {
             reports = self.survey(&asked).await;
             let is_skipped = phase == Phase::Joining && bug::is_on(Bug::ActiveBeforePass);
-            if self.progress(list, &reports) != (Progress { permille: 1_000, obstacle: None }) && !is_skipped {
-                return Ok(());
+            let progress = self.progress(list, &reports);
+            if progress != (Progress { permille: 1_000, obstacle: None }) && !is_skipped {
+                return Ok(Some(progress.permille));
             }
         }
         // A partition that moved during the passes may have had writes on a former owner.
@@ -292,7 +298,7 @@ impl<H: Host> Replicator<H> {
             Phase::Preparing => with_phase(Phase::Promoting),
             Phase::Promoting | Phase::Recovering => promoted(list, region, reports.remove(0).1?),
         };
-        self.decide(known, next).await
+        self.decide(known, next).await.map(|()| None)
     }
 
     /// Judges the current phase by the reports of the regions that work on it.

@@ -143,6 +143,19 @@ impl RegionList {
     }
 }
 
+impl Phase {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Joining => "joining",
+            Self::Draining => "draining",
+            Self::Leaving => "leaving",
+            Self::Preparing => "preparing",
+            Self::Promoting => "promoting",
+            Self::Recovering => "recovering",
+        }
+    }
+}
+
 impl RingInfo {
     pub fn of(layout: &Layout) -> Self {
         let active = layout.members.iter().filter(|member| member.state == MemberState::Active);

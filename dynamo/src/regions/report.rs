@@ -36,7 +36,9 @@ pub struct Report {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkReport {
     pub region: RegionId,
+    /// Whether every node reaches it, and whether any does.
     pub is_up: bool,
+    pub is_reached: bool,
     pub error: Option<String>,
     pub round_trip_ms: u64,
     /// What the other region has not confirmed yet.
@@ -61,6 +63,7 @@ structure!(Report { ring, term, nodes, absent, records, has_users, is_drained, s
 structure!(LinkReport {
     region,
     is_up,
+    is_reached,
     error,
     round_trip_ms,
     queued_records,
@@ -89,6 +92,7 @@ impl<H: Host> Replicator<H> {
         LinkReport {
             region: link.region,
             is_up: link.error.borrow().is_none(),
+            is_reached: link.error.borrow().is_none(),
             error: link.error.borrow().clone().or(link.shared_error.borrow().clone()).or(sync.error.clone()),
             round_trip_ms: link.round_trip_ms.get(),
             queued_records: queue.records() as u64,
@@ -175,6 +179,7 @@ impl Report {
         for theirs in other.links {
             let Some(link) = self.links.iter_mut().find(|link| link.region == theirs.region) else { continue };
             link.is_up &= theirs.is_up;
+            link.is_reached |= theirs.is_reached;
             link.error = link.error.take().or(theirs.error);
             link.queued_records += theirs.queued_records;
             link.queued_bytes += theirs.queued_bytes;

@@ -148,8 +148,11 @@ impl<H: Host> Replicator<H> {
             let reply = reply?;
             if let Some(link) = link.as_ref().filter(|_| reply == Reply::NeedsToken || call.request == Request::Ping) {
                 if link.token.get() != token {
-                    Box::pin(self.confirm_membership()).await?;
-                    link.token.set(token);
+                    match Box::pin(self.confirm_membership()).await {
+                        Ok(()) => link.token.set(token),
+                        Err(_) if call.request == Request::Ping => {}
+                        Err(failure) => return Err(failure),
+                    }
                 }
                 call.token = token;
             }

@@ -170,7 +170,7 @@ impl Caller {
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
     /// buckets if what they read counts for limits.
     pub(crate) fn admit(&self, operations: &mut [Result<Operation, Failure>]) -> Result<Vec<Bytes>, Failure> {
-        self.access.membership.check_not_restoring()?;
+        self.access.membership.check_open()?;
         let snapshot = self.current()?;
         if !snapshot.is_open {
             if self.entry(&snapshot).is_none() {
@@ -206,8 +206,9 @@ impl Caller {
 
     /// Whether the caller may read what is stored under a name, or under all.
     pub(crate) fn check_page(&self, bucket: Option<&str>) -> Result<(), Failure> {
-        self.access.membership.check_not_restoring()?;
-        self.check(Role::Read, bucket.map_or("*", bucket_of_str))
+        self.access.membership.check_open()?;
+        self.check(Role::Read, bucket.map_or("*", bucket_of_str))?;
+        bucket.map_or(Ok(()), |bucket| self.access.membership.check_listable(bucket))
     }
 
     /// Counts the bytes of the values that the caller receives, with their stored bucket names if they count for limits.

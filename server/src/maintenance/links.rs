@@ -331,6 +331,11 @@ async fn ask_to_move(
             traffic.object_bytes += asked + bytes(reply.total_size());
         });
         note_reported_positions(&driver, to, capabilities, reply.get_positions());
+        // A new owner must not complete without the list of regions that has fenced the old ones.
+        if driver.node.membership.regions.note_term(to, reply.get_header()?.get_region_term()) {
+            let message = "this node does not have the latest list of regions yet";
+            return Ok(Err(Failure::new(dynamo::operation::ErrorCode::Unavailable, message)));
+        }
         Ok(decode_move_answers(reply.get_answers()?, count, record_bytes_max))
     };
     let answer = |answer: Result<MoveAnswer, Failure>| RoundAnswer::Move(answer.unwrap_or_else(MoveAnswer::Failed));

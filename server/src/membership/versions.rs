@@ -272,6 +272,7 @@ impl Membership {
                 RaiseStep::StoreSettings if settings != *stored => {
                     self.store.put_settings(&settings).map_err(|error| self.unsaved_version(&error))?;
                     stored.clone_from(&settings);
+                    self.regions.publish(&settings);
                     self.versions.is_restoring.store(restoring(&settings).is_some(), Ordering::Release);
                 }
                 RaiseStep::StoreSettings => {}

@@ -3,7 +3,10 @@
 use std::{io, net::SocketAddr, sync::Arc, thread};
 
 use store::Store;
-use tokio::{runtime::Runtime, sync::oneshot};
+use tokio::{
+    runtime::{self, Runtime},
+    sync::oneshot,
+};
 
 use super::{Node, NodeView, ServeError, StartCancellation};
 use crate::{
@@ -11,10 +14,10 @@ use crate::{
     gossip::{self, Gossip},
     maintenance,
     membership::rejoining,
-    reaper,
+    reaper, regions,
     rpc::accepting,
     signals::TerminationSignals,
-    worker::Worker,
+    worker::{NodeParts, Worker},
 };
 
 pub struct RunningNode {
@@ -22,7 +25,8 @@ pub struct RunningNode {
     workers: Vec<Worker>,
     gossip: Option<Gossip>,
     maintenance: Option<maintenance::Thread>,
-    reaper: Option<thread::JoinHandle<()>>,
+    /// The reaper and regions threads.
+    threads: Vec<thread::JoinHandle<()>>,
     address: SocketAddr,
 }
 
@@ -37,7 +41,7 @@ pub fn run_with<B>(
     mut config: Config,
     mut beside: impl FnMut(NodeView) -> Result<B, ServeError>,
 ) -> Result<(), ServeError> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
+    let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
     // Before the node listens: a supervisor that sees it listen may send a signal.
     let mut endings = {
         let _context = runtime.enter();
@@ -159,7 +163,7 @@ impl RunningNode {
             let worker = match Worker::start(Arc::clone(&parts), number, address, accepting::start) {
                 Ok(worker) => worker,
                 Err(error) => {
-                    Self { node, workers, gossip: None, maintenance: None, reaper: None, address }.end()?;
+                    Self { node, workers, gossip: None, maintenance: None, threads: Vec::new(), address }.end()?;
                     return Err(ServeError::Listen(error));
                 }
             };
@@ -174,7 +178,7 @@ impl RunningNode {
         if !parts.config.listen.ip().is_loopback() && (!parts.config.tls.is_on() || parts.config.tls.optional) {
             tracing::warn!("the address is reachable without TLS; use it only on a trusted network");
         }
-        let mut running = Self { node, workers, gossip, maintenance: None, reaper: None, address };
+        let mut running = Self { node, workers, gossip, maintenance: None, threads: Vec::new(), address };
         match running.start_background_threads() {
             Ok(()) => Ok(running),
             Err(error) => {
@@ -186,7 +190,27 @@ impl RunningNode {
 
     fn start_background_threads(&mut self) -> io::Result<()> {
         self.maintenance = Some(maintenance::Thread::start(Arc::clone(&self.node.maintenance))?);
-        self.reaper = Some(reaper::start(Arc::clone(&self.node.workers))?);
+        self.start_thread("reaper", reaper::serve)?;
+        self.start_thread("regions", regions::serve)
+    }
+
+    fn start_thread(
+        &mut self,
+        name: &'static str,
+        serve: impl AsyncFnOnce(&Arc<NodeParts>) + Send + 'static,
+    ) -> io::Result<()> {
+        let node = Arc::clone(&self.node.workers);
+        let body = move || {
+            let lifecycle = maintenance::TellWhenPanicking(Arc::clone(&node.lifecycle));
+            match runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default()) {
+                Ok(runtime) => runtime.block_on(serve(&node)),
+                Err(error) => {
+                    tracing::error!(%error, "cannot start the {name} thread; shutting down");
+                    lifecycle.0.failed();
+                }
+            }
+        };
+        self.threads.push(thread::Builder::new().name(name.to_owned()).spawn(body)?);
         Ok(())
     }
 
@@ -197,8 +221,7 @@ impl RunningNode {
     /// Drains and stops the node.
     pub fn stop(self) -> Result<(), ServeError> {
         self.node.workers.lifecycle.drain();
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(ServeError::System)?;
+        let runtime = runtime::Builder::new_current_thread().enable_time().build().map_err(ServeError::System)?;
         runtime.block_on(self.node.drained());
         self.end()
     }
@@ -215,7 +238,9 @@ impl RunningNode {
         if let Some(maintenance) = self.maintenance {
             is_well &= maintenance.join().is_ok();
         }
-        is_well &= self.reaper.is_none_or(|reaper| reaper.join().is_ok());
+        for thread in self.threads {
+            is_well &= thread.join().is_ok();
+        }
         tracing::info!("stopped");
         match lifecycle.refusal() {
             Some(why) => Err(ServeError::OldCopy(why.to_owned())),

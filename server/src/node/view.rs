@@ -105,6 +105,10 @@ impl NodeView {
         if self.parts.membership.ring_snapshot().me.is_none() {
             return Err("this node is not a member of the ring");
         }
+        // A joining or leaving region stays ready, because the other regions may reach it through a load balancer.
+        if self.parts.membership.regions.is_removed() {
+            return Err("this node's region was removed");
+        }
         if self.parts.membership.has_left() {
             return Err("this node has left the ring");
         }

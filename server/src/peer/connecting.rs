@@ -18,7 +18,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
     admin_capnp::admin,
     convert::{HelloReply, HelloRequest, PeerIntroduction, ReplyHeader, Role},
-    node_capnp::{PROTOCOL_VERSION, node},
+    node_capnp::{PROTOCOL_VERSION, node, regions},
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use wire::{ConnectionHandle, Limits};
@@ -60,6 +60,7 @@ pub(crate) struct PeerConnection {
     /// The capabilities that the peer gave to this node.
     pub(crate) capabilities: Capabilities,
     pub(super) admin: capnp::Result<admin::Client>,
+    pub(super) regions: capnp::Result<regions::Client>,
     /// What the peer calls itself.
     pub(super) software: String,
     /// Whether it runs release 0.2.0 or later.
@@ -215,15 +216,12 @@ async fn open_at(
     address: &str,
     role: Role,
 ) -> Result<PeerConnection, ConnectError> {
-    let Connector { config, membership, budgets, .. } = connector;
+    let membership = &connector.membership;
     let known = membership.ring_snapshot();
     let refused = |error: std::io::Error| ConnectError::Refused(error.to_string());
     let stream = connector.dial(address).await.map_err(refused)?;
     let reached = stream.peer_addr().map_err(refused)?;
-    let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
-    let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
-    let (client, connection): (node::Client, _) = wire::connect(stream, limits, budgets.replies.clone());
-    let connection = Closing(connection);
+    let (client, connection) = start_rpc(connector, stream);
     let mut request = client.hello_request();
     introduction(connector, role, &member.name).encode(request.get().init_request());
     let lost = |error: capnp::Error| ConnectError::Refused(error.to_string());
@@ -265,14 +263,23 @@ async fn open_at(
         node: client,
         capabilities,
         admin: reply.get_admin(),
+        regions: reply.get_regions(),
         software,
         reports_versions,
         round_trip,
     })
 }
 
+pub(super) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
+    let Connector { config, membership, budgets, .. } = connector;
+    let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
+    let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
+    let (client, connection) = wire::connect(stream, limits, budgets.replies.clone());
+    (client, Closing(connection))
+}
+
 /// The introduction of this node to the member that it expects at the address.
-fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
+pub(super) fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
     let Connector { config, membership, .. } = connector;
     let (known, me, directory) = (membership.ring_snapshot(), membership.id, membership.directory);
     let cluster = known.layout().cluster;

@@ -23,6 +23,7 @@ use crate::{
     membership::unblocked,
     reap_report::ReapStatus,
     reap_state::FULL_STRIP_INTERVAL_MS,
+    region_handle::Message,
     worker::{Driver, NodeParts},
 };
 
@@ -81,7 +82,8 @@ async fn run_job(node: &Arc<NodeParts>, ticket: Ticket, job: Job) -> Result<JobR
                 // A worker may have relayed a write to one that had finished draining. It must leave under the old mark too.
                 if node.membership.ring_snapshot().shares_links { drain_workers().await } else { Ok(()) }
             };
-            tokio::try_join!(maintenance, workers).map(|_| JobResult::Drained)
+            tokio::try_join!(maintenance, workers)?;
+            node.regions.ask(Message::Drain).await.map(|()| JobResult::Drained)
         }
         Job::Flush => {
             // A worker checks the fence and submits the write in one turn, so after its next turn both are done.
@@ -89,6 +91,7 @@ async fn run_job(node: &Arc<NodeParts>, ticket: Ticket, job: Job) -> Result<JobR
                 let _ = done.send(());
             })
             .await?;
+            node.regions.ask(Message::Turn).await?;
             unblocked(move || store.wait_for_submitted().map(|()| JobResult::Noted(store.hints().stop_noting()))).await
         }
         Job::Release(mut release) => {
@@ -144,14 +147,17 @@ pub(super) async fn strip_when_needed(node: &Arc<NodeParts>) {
 }
 
 async fn strip(node: &Arc<NodeParts>, grace_ms: u64) -> Result<(), Failure> {
-    let (mut strip, layout) = with_state(node, |state, layout| (Strip::new(state, grace_ms), Arc::clone(layout)));
+    let role = node.membership.regions.role();
+    let (mut strip, layout) =
+        with_state(node, |state, layout| (Strip::new(state, grace_ms).in_region(role), Arc::clone(layout)));
     let tally = tasks::run(node, &layout, &mut strip, || true).await??;
     {
         let totals = &mut node.reaping.progress().totals;
         totals.stripped += tally.removed;
         totals.stripped_bytes += tally.removed_bytes;
     }
-    let Some(horizon) = strip.horizon() else { return Ok(()) };
+    // Another region may have extended the value in a hint.
+    let Some(horizon) = strip.horizon().filter(|_| !role.is_linked) else { return Ok(()) };
     strip_hints(node, horizon).await
 }
 

@@ -22,6 +22,7 @@ use crate::{
     membership::{PeerHealth, unblocked},
     name_list::list,
     reap_report::ReapRun,
+    reap_state::BarrierRequest,
     worker::NodeParts,
 };
 
@@ -66,7 +67,10 @@ async fn start_audits(node: &Arc<NodeParts>, blocked_by: &RefCell<Vec<String>>) 
         }
         let policy = node.reaping.progress().policy;
         let requested = node.reaping.progress().runs.iter().find(|(run, _)| !run.is_done).cloned();
-        if let Some((run, scope)) = requested {
+        let barrier = node.reaping.progress().barrier.take();
+        if let Some(barrier) = barrier {
+            run_barrier(node, barrier).await;
+        } else if let Some((run, scope)) = requested {
             leader.run_for_operator(node, run, scope).await;
         } else if let Some(policy) = policy.filter(|policy| is_leader && last_audit.elapsed() >= leader.pause(policy)) {
             last_audit = Instant::now();
@@ -75,6 +79,14 @@ async fn start_audits(node: &Arc<NodeParts>, blocked_by: &RefCell<Vec<String>>) 
             let _ = timeout(POLL_INTERVAL, node.reaping.run_requested.notified()).await;
         }
     }
+}
+
+async fn run_barrier(node: &Arc<NodeParts>, BarrierRequest { salt, bits, answer }: BarrierRequest) {
+    let (membership, layout) = (&node.membership, node.membership.layout());
+    let plan = AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: false, salt, settle_ms: SETTLE_MS };
+    let mut audit = Audit::new(&layout, membership.departures(), plan).in_region(membership.regions.role()).barrier();
+    let result = tasks::run(node, &layout, &mut audit, || true).await;
+    let _ = answer.send(result.and_then(|ended| ended.map(|_| audit.notes(bits)).map_err(|blocked| *blocked.failure)));
 }
 
 /// Publishes the current policy and the nodes that reaping waits for.
@@ -91,7 +103,10 @@ fn follow(node: &NodeParts, blocked_by: &[String]) {
         .filter(is_down)
         .take(named_max)
         .collect();
-    let waiting_for: BTreeSet<String> = names(known.layout(), &down).into_iter().chain(blocked_by.to_vec()).collect();
+    let mut waiting_for: BTreeSet<String> =
+        names(known.layout(), &down).into_iter().chain(blocked_by.to_vec()).collect();
+    let links = node.regions.links.borrow().clone();
+    waiting_for.extend(links.iter().filter(|(_, link)| !link.is_up).map(|(name, _)| format!("region {name}")));
     let mut progress = node.reaping.progress();
     if progress.policy != policy {
         (progress.policy, progress.audited_at) = (policy, Instant::now());
@@ -157,8 +172,9 @@ impl Leader<'_> {
     ) -> Result<Tally, Blocked> {
         let layout = node.membership.layout();
         let plan = AuditPlan { scope, grace_ms, is_dry_run, salt: jitter(), settle_ms: SETTLE_MS };
-        let mut audit = Audit::new(&layout, node.membership.departures(), plan);
-        let abandoned = |failure| Err(Blocked { nodes: Vec::new(), failure: Box::new(failure), may_lock_out: None });
+        let mut audit =
+            Audit::new(&layout, node.membership.departures(), plan).in_region(node.membership.regions.role());
+        let abandoned = |failure| Err(Blocked::from(failure));
         let result = tasks::run(node, &layout, &mut audit, || true).await.unwrap_or_else(abandoned);
         let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
         match &result {

@@ -27,12 +27,13 @@ const RECORDS_PER_TURN: usize = 32;
 pub(crate) async fn answer(node: &Arc<NodeParts>, request: Request) -> Result<Reply, Failure> {
     node.lifecycle.check_serving()?;
     let reaping = &node.reaping;
+    reaping.participant_mut().set_region_role(node.membership.regions.role());
     match request {
         Request::Clock => Ok(Reply::Clock(wall_ms())),
-        Request::Open { epoch, departures } => {
+        Request::Open { epoch, region_term, departures } => {
             let membership = Arc::clone(&node.membership);
             unblocked(move || membership.join_departures(&departures)).await?;
-            with_state(node, |state, _| reaping.participant_mut().open(epoch, state))
+            with_state(node, |state, _| reaping.participant_mut().open(epoch, region_term, state))
         }
         Request::Start { ticket, step } => with_state(node, |state, _| {
             let mut participant = reaping.participant_mut();
@@ -81,6 +82,11 @@ pub(crate) async fn answer_operator(node: &Arc<NodeParts>, request: ReapRequest)
         ReapRequest::Status => Ok(json!(status(node))),
         ReapRequest::Run { bucket, key, dry_run } => {
             let scope = scope(bucket, key)?;
+            if let Some(known) = node.membership.regions.get().filter(|known| known.me != known.list.primary) {
+                let advice =
+                    format!("Run it in {}, the primary, which reaps for all", known.list.name(known.list.primary));
+                node.membership.regions.check_unlinked(&advice)?;
+            }
             upgrading::require(&node.membership, &node.ring_client(), Feature::Reaping, false).await?;
             let known = node.membership.ring_snapshot();
             if known.me.is_none() || reap::leader(known.layout()) != known.me {

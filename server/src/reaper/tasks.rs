@@ -16,7 +16,7 @@ use store::SweepPage;
 use tokio::time::sleep;
 
 use super::requests::{answer, write_all};
-use crate::{peer::RingClient, worker::NodeParts};
+use crate::{peer::RingClient, region_handle::Message, worker::NodeParts};
 
 /// Most nodes that are asked at the same time.
 const CALLS_MAX: usize = 32;
@@ -38,7 +38,10 @@ pub(super) async fn run<T: Task>(
             Next::End(output) => return Ok(output),
             Next::Wait(ms) => sleep(Duration::from_millis(ms)).await,
             Next::Ask(asks) => {
-                let (began, is_paced) = (Instant::now(), asks.iter().any(is_heavy));
+                let (began, is_paced) = (
+                    Instant::now(),
+                    asks.iter().any(is_heavy) && !asks.iter().any(|ask| matches!(ask, Ask::Regions(_))),
+                );
                 let calls = stream::iter(asks).map(|ask| carry_out(node, &peers, layout, ask));
                 answers = calls.buffered(CALLS_MAX).map(|answer| answer.unwrap_or_else(Answer::Failed)).collect().await;
                 if is_paced {
@@ -71,6 +74,7 @@ async fn carry_out(node: &Arc<NodeParts>, peers: &RingClient, layout: &Layout, a
             let strip = |store_key| WriteOperation::Strip { view, store_key, clock };
             Ok(Answer::Reply(write_all(node, store_keys.into_iter().map(strip).collect()).await))
         }
+        Ask::Regions(ask) => node.regions.ask(|answer| Message::Audit(ask, answer)).await.map(Answer::Reply),
         Ask::Node { to, request } => {
             let reply = match layout.member(to) {
                 Some(member) if member.id == node.membership.id => answer(node, request).await,

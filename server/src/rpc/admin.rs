@@ -5,6 +5,7 @@ mod autopilot;
 mod backups;
 mod json;
 mod reaping;
+mod regions;
 mod ring_changes;
 mod settings;
 
@@ -90,6 +91,9 @@ impl Admin {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
         let act = change_descriptions::bucket(&change.bucket, &change.properties);
+        if node.membership.regions.role().is_linked {
+            return self.set_bucket_in_regions(change, act).await;
+        }
         let strong = (change.properties.conflict_rule == ConflictRule::Strong).then(|| change.bucket.clone());
         let (peers, author) = (self.driver.ring_client(), self.caller.as_ref().map_or("", |caller| caller.user()));
         let decision = bucket_changes::set_bucket(&node.membership, &peers, change, author).await;
@@ -236,6 +240,7 @@ impl Admin {
 
     /// Reaps a record without an audit, if nothing on this node prevents it. The caller has checked the other nodes.
     async fn remove(&self, reap: &Reap) -> Result<bool, Failure> {
+        self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
         let view = self.view(&reap.address);
         let refused = |message: String| Failure {
             retryable: true,
@@ -465,6 +470,16 @@ impl admin::Server for Admin {
     ) -> Result<(), Error> {
         let request = decode_json_request(params.get()?.get_request()?);
         self.answer_json(request, wire.get().init_reply(), async |action| self.answer_autopilot(action).await).await;
+        Ok(())
+    }
+
+    async fn regions(
+        self: Rc<Self>,
+        params: admin::RegionsParams,
+        mut wire: admin::RegionsResults,
+    ) -> Result<(), Error> {
+        let request = decode_json_request(params.get()?.get_request()?);
+        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_regions(action).await).await;
         Ok(())
     }
 

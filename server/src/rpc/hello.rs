@@ -12,7 +12,8 @@ use dynamo::{
     departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
-    upgrade::{ClusterVersion, NodeVersions},
+    regions::Origin::{OtherRing, OwnRing},
+    upgrade::{ClusterVersion, Feature, NodeVersions},
 };
 use schema::{
     convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role},
@@ -20,7 +21,7 @@ use schema::{
 };
 use wire::{ConnectionHandle, Limits, new_client, new_gated_client};
 
-use super::{Arrival, admin::Admin, kv::Kv, other_rings, peer::Peer, rules};
+use super::{Arrival, admin::Admin, kv::Kv, other_rings, peer::Peer, regions::Regions, rules};
 use crate::{
     access::{self, Origin},
     init::messages::Reply,
@@ -47,6 +48,8 @@ pub(crate) enum Caller {
     Client,
     /// Another node; if it is not a member, it may want to join, or has left the ring.
     Peer(NodeId),
+    /// A node of another ring with the same name and secret. Each call says which region that is.
+    Region,
 }
 
 /// The `Node` interface of one connection.
@@ -90,17 +93,19 @@ impl HelloService {
             ));
         }
         self.check_encryption(request.role)?;
+        let audit = |failure: &Failure| {
+            if failure.code == ErrorCode::Unauthenticated {
+                // Without the port, so that the log counts a node's attempts as repetitions of one line.
+                let from = self.origin.address.ip();
+                tracing::warn!(target: "audit", %from, "audit: refused: {}", failure.message);
+            }
+        };
         let caller = match request.role {
             Role::Client if node.is_full_of_clients() => return Err(full()),
             Role::Client => Caller::Client,
+            Role::Region => check_region(node, request).inspect_err(audit).map(|()| Caller::Region)?,
             Role::Peer | Role::PeerBulk => {
-                let peer = self.recognise(request).inspect_err(|failure| {
-                    if failure.code == ErrorCode::Unauthenticated {
-                        // Without the port, so that the log counts a node's attempts as repetitions of one line.
-                        let from = self.origin.address.ip();
-                        tracing::warn!(target: "audit", %from, "audit: refused: {}", failure.message);
-                    }
-                })?;
+                let peer = self.recognise(request).inspect_err(audit)?;
                 let known = self.driver.ring_snapshot();
                 if let Some(index) = known.index_of(peer) {
                     node.membership.note_peer_alive(&known, index);
@@ -134,10 +139,9 @@ impl HelloService {
 
     fn recognise(&self, request: &HelloRequest) -> Result<NodeId, Failure> {
         let node = &self.driver.node;
-        let missing = || Failure::new(ErrorCode::InvalidRequest, "peer: this field is required when a node connects");
-        let peer = request.peer.as_ref().ok_or_else(missing)?;
+        let peer = proven(node, request)?;
         let known = Arc::clone(&self.driver.ring_snapshot());
-        check_peer(node, &known, peer, &request.credentials)?;
+        check_peer(node, &known, peer)?;
         if node.membership.departure_of(peer.node) == Some(Departure::Rejected) {
             return Err(forgotten(known.name_of(peer.node)));
         }
@@ -210,13 +214,19 @@ impl HelloService {
                 let most = (admission.operations_per_connection_max, admission.bytes_per_connection_max);
                 (&node.connector.budgets.clients, self.share(&node.client_limit, most))
             }
-            Caller::Peer(_) => {
+            Caller::Peer(_) | Caller::Region => {
                 driver.counters.peers.one();
                 (&node.connector.budgets.peers, self.share(&node.peer_limit, (usize::MAX, usize::MAX)))
             }
         };
         let Some(connection) = self.connection.borrow().clone() else { return };
         connection.admit(budget.clone());
+        let regions = |origin| new_client(Regions { driver: Rc::clone(driver), share: Rc::clone(&share), origin });
+        match caller {
+            Caller::Region => return wire.set_regions(regions(OtherRing)),
+            Caller::Peer(_) => wire.set_regions(regions(OwnRing)),
+            Caller::Unidentified | Caller::Client => {}
+        }
         let admin = Admin::new(Rc::clone(driver), connection.clone(), client.clone());
         let intake = Intake { driver: Rc::clone(driver), quota: Rc::clone(&share), caller: client.clone() };
         let kv = Kv::new(intake, connection);
@@ -246,6 +256,7 @@ impl Drop for HelloService {
         match self.caller.get() {
             Caller::Unidentified => counters.strangers.subtract(1),
             Caller::Client => counters.clients.subtract(1),
+            Caller::Region => counters.peers.subtract(1),
             Caller::Peer(peer) => {
                 counters.peers.subtract(1);
                 // The peer, the network or this node itself was down. A ping at once tells this node which, and tells a peer that
@@ -389,14 +400,14 @@ fn negotiate(request: &HelloRequest) -> Result<u16, Failure> {
     ))
 }
 
-/// Checks the identity of a peer, and that it belongs to this node's ring.
-fn check_peer(
-    node: &NodeParts,
-    known: &RingSnapshot,
-    peer: &PeerIntroduction,
-    credentials: &[u8],
-) -> Result<(), Failure> {
-    let wrong = |message: &str| Err(Failure::with_message(ErrorCode::WrongCluster, message.to_owned()));
+fn wrong<T>(message: &'static str) -> Result<T, Failure> {
+    Err(Failure::new(ErrorCode::WrongCluster, message))
+}
+
+/// The introduction of a node that has this cluster's name and secret.
+fn proven<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r PeerIntroduction, Failure> {
+    let missing = || Failure::new(ErrorCode::InvalidRequest, "peer: this field is required when a node connects");
+    let (peer, credentials) = (request.peer.as_ref().ok_or_else(missing)?, &*request.credentials);
     if !is_of_name(peer.cluster, &node.config.cluster.name) {
         return wrong("this node belongs to a cluster with a different name; compare cluster.name on both nodes");
     }
@@ -410,6 +421,22 @@ fn check_peer(
         let message = "the proof of membership is invalid; compare cluster.secret on both nodes";
         return Err(Failure::new(ErrorCode::Unauthenticated, message));
     }
+    Ok(peer)
+}
+
+/// Each region must be able to read the records of the other.
+fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<(), Failure> {
+    let (theirs, own) = (versions_of(proven(node, request)?), node.membership.own_versions());
+    node.membership.check_enabled(Feature::Regions)?;
+    if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
+        let message = "one of the two regions does not support the cluster version of the other; upgrade it";
+        return Err(Failure::new(ErrorCode::Unsupported, message));
+    }
+    node.membership.check_not_restoring()
+}
+
+/// Checks that a peer belongs to this node's ring.
+fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> Result<(), Failure> {
     if peer.node == node.membership.id {
         return wrong(
             "the calling node has the identity of this node; give every node its own name and data directory",

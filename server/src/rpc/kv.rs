@@ -210,6 +210,11 @@ impl kv::Server for Kv {
         let known = Arc::clone(&self.intake.driver.ring_snapshot());
         let mut reply = wire.get().init_reply();
         arrival.reply_header(self.admission()).encode(reply.reborrow().init_header());
+        if let Some(known) = self.intake.driver.node.membership.regions.get() {
+            reply.set_region(known.list.name(known.me));
+            let rings: Vec<u8> = known.list.regions.iter().flat_map(|region| region.ring.id.to_be_bytes()).collect();
+            reply.set_linked_rings(&rings);
+        }
         let is_current = request.get_have_epoch() == known.ring.epoch()
             && request.get_have_hash().is_ok_and(|hash| *hash == known.layout_hash);
         let asks_for_all = request.get_pages().is_ok_and(|pages| pages.is_empty());

@@ -135,7 +135,12 @@ fn warnings(
         ),
     }
     warnings.extend(security_warnings(node));
-    warnings.extend(node.membership.check_not_restoring().err().map(|failure| failure.message.into_owned()));
+    warnings.extend(node.membership.check_open().err().map(|failure| failure.message.into_owned()));
+    for (region, _) in node.regions.links.borrow().iter().filter(|(_, link)| !link.is_up) {
+        warnings.push(format!(
+            "region {region} can't be reached, so its data may be missing here: `quorate region status`"
+        ));
+    }
     warnings.extend(unenforced(node, known));
     if node.config.gossip.enabled && !node.gossip.is_running() {
         warnings.push(

@@ -13,6 +13,7 @@ mod local_gets;
 mod parts;
 mod peers;
 mod proposers;
+mod regions;
 mod shared;
 mod slow;
 mod traced;
@@ -27,7 +28,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RequestId},
+    coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
     ident::StoreKey,
     layout::{NodeIndex, View},
     operation::{ErrorCode, Failure, Operation, Outcome, Receipt, Reply},
@@ -127,6 +128,9 @@ struct State {
     coordinator: Coordinator,
     /// Whether the coordinator was told that the cluster has stamped writes.
     has_stamps: bool,
+    /// The term of the role that the coordinator was last given.
+    region_term: u64,
+    region_work: Vec<RegionWork>,
     clients: PendingCalls<Reply, Client>,
     links: Links,
     /// Local reads of this round: their calls, and their operations.
@@ -171,6 +175,8 @@ impl Driver {
         let state = State {
             coordinator: Coordinator::new(config),
             has_stamps: false,
+            region_term: 0,
+            region_work: Vec::new(),
             clients: PendingCalls::new(),
             links: Links::new(&node.connector, number, &known),
             reads: (Vec::new(), Vec::new()),
@@ -424,6 +430,7 @@ impl Driver {
             let state = &mut *self.state.borrow_mut();
             (state.in_flight, state.ended_at) = (0, None);
             let (mut effects, mut following) = (mem::take(&mut state.effects), mem::take(&mut state.following));
+            self.follow_regions(state);
             happen(now, state, &mut effects);
             loop {
                 self.carry_out(now, state, &mut effects);
@@ -437,6 +444,9 @@ impl Driver {
                 mem::swap(&mut effects, &mut following);
             }
             (state.effects, state.following) = (effects, following);
+            if !state.region_work.is_empty() {
+                self.pass_to_regions(&mut state.region_work);
+            }
             self.publish(&state.coordinator);
             let next = state.coordinator.next_deadline();
             if next.is_some_and(|next| state.armed.is_none_or(|armed| next < armed)) {
@@ -479,6 +489,7 @@ impl Driver {
                     let trace = self.trace(state, call);
                     state.links.forward(to, call, *operation, (deadline, trace));
                 }
+                Effect::Regions(work) => state.region_work.push(work),
                 Effect::FetchLayout { epoch } => self.node.membership.fetch_layout(epoch, None),
                 Effect::Reply { request, reply } => self.reply(state, Ticket(request.0), reply),
             }

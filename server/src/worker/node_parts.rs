@@ -25,6 +25,7 @@ use crate::{
     membership::Membership,
     peer::{Connector, PEER_BYTES_MAX, RingClient},
     reap_state::ReapState,
+    region_handle::RegionHandle,
 };
 
 /// Most operations that other nodes may have in flight here, all their coordinators together. Beyond it this node answers `overloaded`, and
@@ -51,6 +52,7 @@ pub(crate) struct NodeParts {
     /// How the workers reach the maintenance thread.
     pub(crate) maintenance: Arc<MaintenanceHandle>,
     pub(crate) reaping: Arc<ReapState>,
+    pub(crate) regions: RegionHandle,
     /// One set for each worker.
     pub(crate) counters: Vec<Arc<Counters>>,
     /// Clients' operations, by worker.
@@ -128,6 +130,7 @@ impl NodeParts {
             access: Arc::clone(access),
             maintenance: Arc::clone(maintenance),
             reaping: Arc::clone(reaping),
+            regions: RegionHandle::new(),
             client_latencies: Arc::clone(client_latencies),
         }
     }

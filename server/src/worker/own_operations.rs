@@ -10,6 +10,7 @@ use std::{
 use dynamo::{
     hlc,
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
+    tick::Tick,
 };
 use tokio::time::sleep;
 
@@ -46,7 +47,8 @@ impl OwnOperations {
         let mut pending: Vec<Tracked> = (0..).zip(operations).map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         while !pending.is_empty() {
-            let replies = self.attempt(&pending).await;
+            let operations = pending.iter().map(|tracked| tracked.operation.clone()).collect();
+            let replies = self.attempt(operations, self.0.driver.deadline(ATTEMPT_TIMEOUT_MS), false).await;
             let mut retried = Vec::new();
             for (mut tracked, reply) in pending.into_iter().zip(replies) {
                 if let Outcome::Failed(failure) = &reply.outcome
@@ -69,16 +71,16 @@ impl OwnOperations {
         Ok(finished)
     }
 
-    async fn attempt(&self, pending: &[Tracked]) -> Vec<Reply> {
-        let deadline = self.0.driver.deadline(ATTEMPT_TIMEOUT_MS);
-        let terms = Terms { hops: 0, deadline, trace: None, is_unrouted: false };
-        let operations = pending.iter().map(|tracked| Ok(tracked.operation.clone())).collect();
-        let mut replies = match self.0.begin(terms, pending.len(), |_| Ok(operations)).map(|begun| begun.results) {
+    /// Executes a batch once, with the ids that it has.
+    pub(crate) async fn attempt(&self, operations: Vec<Operation>, deadline: Tick, is_unrouted: bool) -> Vec<Reply> {
+        let (terms, count) = (Terms { hops: 0, deadline, trace: None, is_unrouted }, operations.len());
+        let operations = operations.into_iter().map(Ok).collect();
+        let mut replies = match self.0.begin(terms, count, |_| Ok(operations)).map(|begun| begun.results) {
             Ok(Results::Now(replies)) => replies,
             Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),
-            Err(failure) => vec![refusal(failure); pending.len()],
+            Err(failure) => vec![refusal(failure); count],
         };
-        replies.resize_with(pending.len(), || {
+        replies.resize_with(count, || {
             let stopped = Failure::new(ErrorCode::ShuttingDown, "the node stopped before the operation completed");
             refusal(Failure { maybe_applied: true, ..stopped })
         });

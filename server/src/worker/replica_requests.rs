@@ -41,6 +41,18 @@ pub(crate) struct Sender {
     pub(crate) mark: Mark,
 }
 
+impl Sender {
+    /// Whether a call may write: its records could otherwise undo a delete whose tombstone was reaped. The writes must be
+    /// submitted before this thread does anything else.
+    pub(crate) fn may_write(&self, node: &NodeParts, layout: &Layout) -> bool {
+        let known = self.index.and_then(|index| layout.member(index)).filter(|member| member.id == self.id);
+        let member = known.or_else(|| layout.member(layout.index_of(self.id)?));
+        let departure = || node.membership.departure_of(self.id);
+        reap::admits_sender(member.map(|member| member.state), departure, (self.epoch, layout.epoch))
+            && node.reaping.participant().admits(self.id, self.mark, self.epoch)
+    }
+}
+
 impl ReplicaRequests {
     pub(super) fn new(node: Arc<NodeParts>, number: usize) -> Self {
         let repairs = RefCell::new((0..node.store.identity().shards).map(|_| Vec::new()).collect());
@@ -71,7 +83,7 @@ impl ReplicaRequests {
                 Ok(operation) => ready.push((ticket, operation)),
             }
         }
-        ahead.extend(merges.begin(waiting, ready, merges.admits(&sender, driver.ring_snapshot().layout())));
+        ahead.extend(merges.begin(waiting, ready, sender.may_write(&merges.node, driver.ring_snapshot().layout())));
         if !ahead.is_empty() {
             tokio::task::spawn_local(Self::begin_after_catch_up(Rc::clone(driver), sender, ahead));
         }
@@ -94,23 +106,13 @@ impl ReplicaRequests {
         // another reason is answered with this node's view.
         let (mut behind, level): (Vec<_>, Vec<_>) =
             ahead.into_iter().partition(|(_, operation)| catch_up::is_newer_view(&operation.view, &ring));
-        behind.extend(merges.begin(&mut waiting, level, merges.admits(&sender, ring.newest())));
+        behind.extend(merges.begin(&mut waiting, level, sender.may_write(&merges.node, ring.newest())));
         for (ticket, operation) in behind {
             let message = "this node has an older ring than the request and could not catch up; nothing was done. Try again \
                  later";
             tracing::debug!(view = ?operation.view, "{message}");
             waiting.put(ticket, ReplicaReply::Failed(Failure::new(ErrorCode::StaleView, message)));
         }
-    }
-
-    /// Whether a call may write: its records could otherwise undo a delete whose tombstone was reaped. The writes must be
-    /// submitted before this thread does anything else.
-    fn admits(&self, sender: &Sender, layout: &Layout) -> bool {
-        let known = sender.index.and_then(|index| layout.member(index)).filter(|member| member.id == sender.id);
-        let member = known.or_else(|| layout.member(layout.index_of(sender.id)?));
-        let departure = || self.node.membership.departure_of(sender.id);
-        reap::admits_sender(member.map(|member| member.state), departure, (sender.epoch, layout.epoch))
-            && self.node.reaping.participant().admits(sender.id, sender.mark, sender.epoch)
     }
 
     /// Starts operations. Reads whose views are newer than this node's are returned.

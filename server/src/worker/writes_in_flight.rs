@@ -20,7 +20,7 @@ struct Calls {
 
 /// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
-pub(super) struct WriteCall {
+pub(crate) struct WriteCall {
     calls: Arc<WritesInFlight>,
     number: u64,
 }
@@ -34,7 +34,7 @@ impl WritesInFlight {
         Some(self.begin_in(buckets.all(|bucket| bucket == first).then(|| first.clone())))
     }
 
-    fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
+    pub(crate) fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
         let mut calls = self.lock();
         calls.begun += 1;
         let number = calls.begun;

@@ -35,7 +35,7 @@ const CALLS_MAX: usize = 32;
 impl Admin {
     pub(super) async fn export(&self, request: ExportRequest) -> Result<ExportPage, Failure> {
         let (node, first) = (&self.driver.node, request.after.successor());
-        node.membership.check_not_restoring()?;
+        node.membership.check_open()?;
         check_owner_of(&self.driver, request.epoch, &first)?;
         self.note((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
         let (store, bits) = (Arc::clone(&node.store), node.membership.layout().partition_bits);
@@ -118,6 +118,7 @@ impl Admin {
                 }
             }
             BackupAction::BeginRestore { id } => {
+                node.membership.regions.check_unlinked("Restore into a new cluster, then add regions to that")?;
                 if let Some(other) = self.setting(SETTING_IMPORTING).await?.filter(|other| *other != id) {
                     return Err(invalid(&format!("backup {other:?} is being restored")));
                 }

@@ -29,6 +29,7 @@ pub(super) fn clock_now() -> u64 {
 impl Admin {
     /// Checks whether records can be reaped, and reaps them if the request says so.
     pub(super) async fn look_or_remove(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
+        self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
         let (clock, mut running, mut results) = (clock_now(), BTreeMap::new(), Vec::with_capacity(many.keys.len()));
         for some in many.keys.chunks(KEYS_PER_TURN) {
             let views: Vec<View> = some.iter().map(|reap| self.view(&reap.address)).collect();

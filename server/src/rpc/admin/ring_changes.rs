@@ -142,6 +142,7 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
 fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failure> {
     let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     match change {
+        Change::Bucket { .. } => node.membership.regions.check_unlinked("Use `quorate bucket set`"),
         Change::PartitionBits(bits) if *bits < layout.partition_bits => refused(format!(
             "there are 2^{} partitions; they can be split, but not merged to 2^{bits}; nothing was staged",
             layout.partition_bits

@@ -17,6 +17,7 @@ const STAMP_STAGED: &str = "staged";
 const STAMP_DEPARTURES: &str = "departures";
 const STAMP_ACCESS: &str = "access";
 const STAMP_ACCESS_PENDING: &str = "access-pending";
+const STAMP_REGION_VOTES: &str = "region-votes";
 const STAMP_SETTINGS: &str = "settings";
 
 impl Store {
@@ -117,6 +118,16 @@ impl Store {
     /// Stores them durably.
     pub fn put_access(&self, table: &[u8]) -> Result<(), OpenError> {
         self.directory.put_stamp(STAMP_ACCESS, table)
+    }
+
+    /// The node's votes on the list of regions; empty if there are none.
+    pub fn region_votes(&self) -> Result<Vec<u8>, OpenError> {
+        self.directory.stamp_if_any(STAMP_REGION_VOTES).map(Option::unwrap_or_default)
+    }
+
+    /// Stores them durably.
+    pub fn put_region_votes(&self, votes: &[u8]) -> Result<(), OpenError> {
+        self.directory.put_stamp(STAMP_REGION_VOTES, votes)
     }
 
     /// Whether the node has yet to learn the cluster's users; `None` if that was never stored.

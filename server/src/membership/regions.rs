@@ -1,0 +1,131 @@
+//! This node's copy of the list of regions ([`dynamo::regions`]). It is stored in the cluster settings, and published here
+//! for the threads that can't wait for their lock.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
+};
+
+use dynamo::{
+    layout::NodeIndex,
+    operation::{ErrorCode, Failure},
+    region_role::RegionRole,
+    regions,
+    settings::Settings,
+};
+use tokio::sync::watch;
+
+use super::Membership;
+
+#[derive(Default)]
+pub(crate) struct KnownRegions {
+    pub(crate) known: watch::Sender<Option<Arc<regions::Membership>>>,
+    term: AtomicU64,
+    is_closed: AtomicBool,
+    remote_owners: AtomicUsize,
+    /// The highest term that a member has reported.
+    reported_term: AtomicU64,
+    /// The last member that reported a later term than this node's.
+    pub(crate) ahead: watch::Sender<Option<NodeIndex>>,
+}
+
+impl KnownRegions {
+    pub(super) fn of(settings: &Settings) -> Self {
+        let regions = Self::default();
+        regions.publish(settings);
+        regions
+    }
+
+    /// The settings must be durable.
+    pub(super) fn publish(&self, settings: &Settings) {
+        let Some(new) = regions::Membership::of(settings).filter(|new| self.get().as_deref() != Some(new)) else {
+            return;
+        };
+        let list = &new.list;
+        if list.term != self.term() {
+            let change = list.change.map(|change| format!("{} is {}", list.name(change.region), change.phase.word()));
+            tracing::info!(
+                term = list.term,
+                region = list.name(new.me),
+                primary = list.name(list.primary),
+                change,
+                "regions"
+            );
+        }
+        // Under the lock: whoever sees the new list must also find that replies carry its term, and vice versa.
+        self.known.send_modify(|known| {
+            self.is_closed.store(!new.role().is_open, SeqCst);
+            self.remote_owners.store(new.remote_owners(), SeqCst);
+            self.term.store(new.list.term, SeqCst);
+            *known = Some(Arc::new(new));
+        });
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<regions::Membership>> {
+        self.known.borrow().clone()
+    }
+
+    pub(crate) fn role(&self) -> RegionRole {
+        self.known.borrow().as_ref().map_or(RegionRole::STANDALONE, |known| known.role())
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(SeqCst)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(SeqCst)
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.get().is_some_and(|known| known.list.region(known.me).is_none())
+    }
+
+    pub(super) fn remote_owners(&self) -> usize {
+        self.remote_owners.load(SeqCst)
+    }
+
+    pub(crate) fn reported_term(&self) -> u64 {
+        self.reported_term.load(SeqCst)
+    }
+
+    /// Takes the term in a member's reply. Returns whether it is later than this node's; then the list is fetched.
+    pub(crate) fn note_term(&self, node: NodeIndex, term: u64) -> bool {
+        let is_later = term > self.term();
+        if is_later {
+            self.reported_term.fetch_max(term, SeqCst);
+            self.ahead.send_replace(Some(node));
+        }
+        is_later
+    }
+
+    /// Refuses what is only safe in a ring without other regions.
+    pub(crate) fn check_unlinked(&self, advice: &str) -> Result<(), Failure> {
+        let message = || format!("this cluster is one of several regions; nothing was done. {advice}");
+        if self.role().is_linked { Err(Failure::with_message(ErrorCode::InvalidRequest, message())) } else { Ok(()) }
+    }
+}
+
+impl Membership {
+    /// Blocks until it is durable.
+    pub(crate) fn save_regions(&self, known: &regions::Membership) -> Result<(), Failure> {
+        self.edit_settings(None, |settings| known.store(settings)).map(drop)
+    }
+
+    /// Refuses clients while this ring's data is incomplete, or no longer replicated.
+    pub(crate) fn check_open(&self) -> Result<(), Failure> {
+        if self.regions.is_closed() { self.regions.role().check_open() } else { self.check_not_restoring() }
+    }
+
+    /// Refuses to list or watch a strong bucket in a secondary region, whose copies may be stale or undecided.
+    pub(crate) fn check_listable(&self, bucket: &str) -> Result<(), Failure> {
+        let secondary = self.regions.get().filter(|known| {
+            known.me != known.list.primary || known.list.phase(known.me) == Some(regions::Phase::Recovering)
+        });
+        let Some(known) = secondary.filter(|_| self.layout().is_strong(bucket)) else { return Ok(()) };
+        let primary = known.list.name(known.list.primary);
+        let message =
+            format!("a strong bucket can be scanned, listed and watched only in the primary region, {primary}");
+        Err(Failure::with_message(ErrorCode::Unsupported, message))
+    }
+}

@@ -1,0 +1,192 @@
+//! The connections of the regions thread: one to a gateway in each other region, and one to each member that it has called
+//! recently.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use dynamo::{
+    ident::NodeId,
+    layout::Member,
+    operation::{ErrorCode, Failure},
+    regions::{Call, Codec, Region, RegionId, Response, Target},
+};
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use schema::{
+    convert::{HelloReply, Role},
+    node_capnp::regions,
+};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, timeout, timeout_at},
+};
+
+use super::{
+    Connector,
+    connecting::{Closing, introduction, open_to, start_rpc},
+};
+use crate::clock::jitter;
+
+/// Enough for TCP, TLS and `hello` around the world.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long an attempt at one address runs before the next one starts beside it.
+const HEAD_START: Duration = Duration::from_millis(500);
+
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) struct RegionClient {
+    connector: Arc<Connector>,
+    slots: RefCell<BTreeMap<Callee, Rc<Slot>>>,
+    /// The address of each region's last gateway. It is tried last.
+    gateways: RefCell<BTreeMap<RegionId, String>>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Callee {
+    Node(NodeId),
+    Region(RegionId),
+}
+
+/// Concurrent calls share one attempt to connect, and its error.
+#[derive(Default)]
+struct Slot {
+    connection: OnceCell<Result<Connection, Failure>>,
+    used: Cell<Option<Instant>>,
+}
+
+type Connection = (regions::Client, Closing);
+
+impl RegionClient {
+    pub(crate) fn new(connector: Arc<Connector>) -> Self {
+        Self { connector, slots: RefCell::default(), gateways: RefCell::default() }
+    }
+
+    pub(crate) async fn call(&self, to: Target<'_>, call: &Call, limit: Duration) -> Result<Response, Failure> {
+        match to {
+            Target::Region(region) => self.send(Callee::Region(region.id), self.open_region(region), call, limit).await,
+            Target::Node(index) => {
+                let layout = self.connector.membership.layout();
+                let member = layout.member(index).ok_or_else(|| unavailable("the node is not in the ring"))?;
+                self.send(Callee::Node(member.id), self.open_member(member), call, limit).await.map_err(|failure| {
+                    Failure { message: format!("node {}: {}", member.name, failure.message).into(), ..failure }
+                })
+            }
+        }
+    }
+
+    /// Calls in flight keep their connection.
+    pub(crate) fn change_gateway(&self, region: RegionId) {
+        self.slots.borrow_mut().remove(&Callee::Region(region));
+    }
+
+    pub(crate) fn close_idle(&self) {
+        self.slots.borrow_mut().retain(|_, slot| slot.used.get().is_some_and(|used| used.elapsed() < IDLE_TIMEOUT));
+    }
+
+    async fn send(
+        &self,
+        callee: Callee,
+        open: impl Future<Output = Result<Connection, Failure>>,
+        call: &Call,
+        limit: Duration,
+    ) -> Result<Response, Failure> {
+        let (slot, deadline) = (self.slot(callee), Instant::now() + limit);
+        let exchange = async {
+            let connecting = timeout(CONNECT_TIMEOUT.min(limit), slot.connection.get_or_init(|| Box::pin(open)));
+            let connected = connecting.await.map_err(|_| unavailable("connecting timed out"))?;
+            let mut request = connected.as_ref().map_err(Failure::clone)?.0.call_request();
+            request.get().set_request(&call.encode());
+            let reply = timeout_at(deadline, request.send().promise).await.map_err(|_| unanswered("no response"))?;
+            let bytes = reply.and_then(|reply| reply.get()?.get_response().map(Bytes::copy_from_slice));
+            Response::decode(&bytes.map_err(unanswered)?).ok_or_else(|| unanswered("the response is malformed"))
+        };
+        exchange.await.inspect_err(|_| self.slots.borrow_mut().retain(|_, other| !Rc::ptr_eq(other, &slot)))
+    }
+
+    fn slot(&self, callee: Callee) -> Rc<Slot> {
+        // Rings that are not regions yet share an id.
+        if callee == Callee::Region(RegionId::default()) {
+            return Rc::default();
+        }
+        let mut slots = self.slots.borrow_mut();
+        let slot = slots.entry(callee).or_default();
+        if matches!(slot.connection.get(), Some(Ok((_, Closing(handle)))) if handle.reason().is_some()) {
+            *slot = Rc::default();
+        }
+        slot.used.set(Some(Instant::now()));
+        Rc::clone(slot)
+    }
+
+    async fn open_member(&self, member: &Member) -> Result<Connection, Failure> {
+        let peer = open_to(&self.connector, member, Role::PeerBulk).await.map_err(|it| unavailable(it.explain().1))?;
+        Ok((peer.regions.map_err(|_| unavailable("its release does not support regions"))?, peer.connection))
+    }
+
+    async fn open_region(&self, region: &Region) -> Result<Connection, Failure> {
+        let mut addresses = candidates(region, jitter() as usize);
+        addresses.sort_by_key(|address| self.gateways.borrow().get(&region.id) == Some(address));
+        let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
+        let mut failure = unavailable("the region has no endpoints");
+        loop {
+            attempts.extend(addresses.next().map(async |address| (address, self.open_gateway(region, address).await)));
+            match timeout(HEAD_START, attempts.next()).await {
+                Ok(Some((address, Ok(connection)))) => {
+                    self.gateways.borrow_mut().insert(region.id, address.clone());
+                    return Ok(connection);
+                }
+                // A node's refusal explains more than a failed connection.
+                Ok(Some((address, Err(error)))) if failure.code == ErrorCode::Unavailable => {
+                    failure = Failure { message: format!("{address}: {}", error.message).into(), ..error };
+                }
+                Ok(None) => return Err(failure),
+                Ok(Some(_)) | Err(_) => {}
+            }
+        }
+    }
+
+    async fn open_gateway(&self, region: &Region, address: &str) -> Result<Connection, Failure> {
+        let (node, connection) = start_rpc(&self.connector, self.connector.dial(address).await.map_err(unavailable)?);
+        let mut request = node.hello_request();
+        introduction(&self.connector, Role::Region, "").encode(request.get().init_request());
+        let response = request.send().promise.await.map_err(unavailable)?;
+        let reply = response.get().and_then(|response| response.get_reply()).map_err(unavailable)?;
+        let hello = HelloReply::decode(reply).map_err(|failure| match failure.code {
+            ErrorCode::InvalidRequest => {
+                Failure::new(ErrorCode::Unsupported, "the node's release does not support regions; upgrade it")
+            }
+            _ => failure,
+        })?;
+        if region.id != RegionId::default() && hello.cluster != region.ring.id {
+            return Err(Failure::new(ErrorCode::WrongCluster, "the node belongs to a different ring"));
+        }
+        Ok((reply.get_regions().map_err(unavailable)?, connection))
+    }
+}
+
+/// Endpoints and member addresses by turns, because either kind may be unreachable from here. `offset` spreads the load.
+fn candidates(region: &Region, offset: usize) -> Vec<&String> {
+    let (lists, mut addresses) = ([&region.endpoints, &region.ring.addresses], Vec::new());
+    for at in 0..lists[0].len().max(lists[1].len()) {
+        for list in lists.into_iter().filter(|list| at < list.len()) {
+            let address = &list[(offset % list.len() + at) % list.len()];
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+    }
+    addresses
+}
+
+fn unavailable(why: impl ToString) -> Failure {
+    Failure::with_message(ErrorCode::Unavailable, why.to_string())
+}
+
+fn unanswered(why: impl ToString) -> Failure {
+    unavailable(why).after_another()
+}

@@ -1,0 +1,109 @@
+//! How the other threads of a node reach its regions thread. Messages are handled in order, which a drain relies on.
+
+use std::sync::{
+    Mutex, PoisonError,
+    atomic::{AtomicUsize, Ordering},
+};
+
+use bytes::Bytes;
+use dynamo::{
+    coordinator::LocalWrite,
+    ident::StoreKey,
+    operation::{ErrorCode, Failure, Operation, Reply},
+    reap::{self, RegionAsk},
+    regions::{Call, LinkReport, Origin, Response},
+    tick::Tick,
+};
+use schema::convert::SetBucket;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::region_report::{RegionAction, RegionsReport};
+
+/// Most bytes of streamed records that wait for the thread. Other messages are bounded by admission control.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+
+type Answer<T> = oneshot::Sender<Result<T, Failure>>;
+
+pub(crate) enum Message {
+    /// Without the records that did not fit.
+    Stream(Vec<(StoreKey, Option<Bytes>)>),
+    Replicate(Vec<LocalWrite>, Tick, Answer<Vec<Reply>>),
+    Forward(Vec<Operation>, Tick, Answer<Vec<Reply>>),
+    Call(Origin, Box<Call>, Answer<Response>),
+    Operator(RegionAction, Answer<RegionsReport>),
+    SetBucket(SetBucket, Answer<bool>),
+    Audit(RegionAsk, Answer<reap::Reply>),
+    Drain(Answer<()>),
+    /// Answered at once. Writes that the thread has admitted have been submitted by then.
+    Turn(Answer<()>),
+    /// Answered when the queues are empty.
+    Flush(Answer<()>),
+}
+
+pub(crate) struct RegionHandle {
+    sender: mpsc::UnboundedSender<Message>,
+    receiver: Mutex<Option<mpsc::UnboundedReceiver<Message>>>,
+    waiting_bytes: AtomicUsize,
+    /// This node's links with the names of their regions, updated every tick.
+    pub(crate) links: watch::Sender<Vec<(String, LinkReport)>>,
+}
+
+impl RegionHandle {
+    pub(crate) fn new() -> Self {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Self { sender, receiver: Some(receiver).into(), waiting_bytes: 0.into(), links: watch::Sender::default() }
+    }
+
+    pub(crate) fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {
+        self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+
+    pub(crate) fn stream(&self, mut records: Vec<(StoreKey, Option<Bytes>)>) {
+        if self.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
+            records.iter_mut().for_each(|(_, record)| *record = None);
+        }
+        self.waiting_bytes.fetch_add(bytes_of(&records), Ordering::Relaxed);
+        // After the thread has ended, the next start syncs everything.
+        let _ = self.sender.send(Message::Stream(records));
+    }
+
+    pub(crate) fn note_received(&self, records: &[(StoreKey, Option<Bytes>)]) {
+        self.waiting_bytes.fetch_sub(bytes_of(records), Ordering::Relaxed);
+    }
+
+    /// Sends a message now, and returns its future answer.
+    pub(crate) fn ask<T, M: FnOnce(Answer<T>) -> Message>(
+        &self,
+        message: M,
+    ) -> impl Future<Output = Result<T, Failure>> + use<T, M> {
+        let (answer, answered) = oneshot::channel();
+        let _ = self.sender.send(message(answer));
+        let stopped = |_| Failure::new(ErrorCode::ShuttingDown, "the node is shutting down").after_another();
+        async move { answered.await.map_err(stopped)? }
+    }
+}
+
+fn bytes_of(records: &[(StoreKey, Option<Bytes>)]) -> usize {
+    records.iter().filter_map(|(_, record)| record.as_ref()).map(Bytes::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Bytes, Message, RegionHandle, StoreKey, WAITING_BYTES_MAX};
+
+    #[test]
+    fn a_stalled_thread_gets_keys_without_records_until_it_catches_up() {
+        let (handle, key) = (RegionHandle::new(), StoreKey([1; 32]));
+        let mut receiver = handle.take_receiver().unwrap();
+        let send = |bytes| handle.stream(vec![(key, Some(Bytes::from(vec![0; bytes])))]);
+        let mut receive = || {
+            let Ok(Message::Stream(records)) = receiver.try_recv() else { panic!("no records") };
+            handle.note_received(&records);
+            records[0].1.is_some()
+        };
+        [WAITING_BYTES_MAX - 1, 1, 1].into_iter().for_each(send);
+        assert_eq!([receive(), receive(), receive()], [true, true, false]);
+        send(1);
+        assert!(receive());
+    }
+}

@@ -1,0 +1,30 @@
+//! The `Admin` requests that concern all regions.
+
+use dynamo::operation::Failure;
+use schema::convert::{CommitResult, SetBucket};
+use serde_json::json;
+
+use super::Admin;
+use crate::{
+    region_handle::Message,
+    region_report::{RegionAction, RegionsReport},
+};
+
+impl Admin {
+    pub(super) async fn answer_regions(&self, action: RegionAction) -> Result<RegionsReport, Failure> {
+        self.note((action != RegionAction::Status).then(|| format!("regions {}", json!(action))));
+        self.driver.node.regions.ask(|answer| Message::Operator(action, answer)).await
+    }
+
+    /// `act` describes the change.
+    pub(super) async fn set_bucket_in_regions(&self, change: SetBucket, act: String) -> Result<CommitResult, Failure> {
+        let node = &self.driver.node;
+        let changed = node.regions.ask(|answer| Message::SetBucket(change, answer)).await;
+        self.note(match &changed {
+            Ok(is_changed) => is_changed.then(|| format!("setBucket: {act}")),
+            Err(failure) => failure.maybe_applied.then(|| format!("setBucket (may have been applied): {act}")),
+        });
+        let (known, changes) = (node.membership.ring_snapshot(), Vec::from_iter(changed?.then_some(act)));
+        Ok(CommitResult { epoch: known.ring.epoch(), hash: known.layout_hash, is_conflict: false, changes })
+    }
+}

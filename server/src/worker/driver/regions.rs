@@ -1,0 +1,71 @@
+//! Keeps a worker's coordinator informed of the regions, and passes its [`RegionWork`] to the regions thread.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use dynamo::{
+    coordinator::RegionWork,
+    operation::{Failure, Reply},
+    tick::Tick,
+};
+use tokio::task::spawn_local;
+
+use super::{Driver, State, Ticket, refusal};
+use crate::region_handle::Message;
+
+/// Requests with the same deadline travel together.
+type Batches<T> = BTreeMap<Tick, Vec<(Ticket, T)>>;
+
+impl Driver {
+    /// Runs after the events of a step have happened and before the coordinator hears of them, so a local commit counts
+    /// under no earlier term than the one in which it ended.
+    pub(super) fn follow_regions(&self, state: &mut State) {
+        let regions = &self.node.membership.regions;
+        state.coordinator.note_region_term(regions.reported_term());
+        if regions.term() != state.region_term {
+            let role = regions.role();
+            state.region_term = role.term;
+            state.coordinator.set_region_role(role);
+        }
+    }
+
+    pub(super) fn pass_to_regions(self: &Rc<Self>, work: &mut Vec<RegionWork>) {
+        let (mut records, mut writes, mut operations) = (Vec::new(), Batches::new(), Batches::new());
+        for work in work.drain(..) {
+            match work {
+                RegionWork::Stream { store_key, record } => records.push((store_key, Some(record))),
+                RegionWork::Replicate { request, write, deadline } => {
+                    writes.entry(deadline).or_default().push((Ticket(request.0), *write));
+                }
+                RegionWork::Forward { request, operation, deadline } => {
+                    operations.entry(deadline).or_default().push((Ticket(request.0), *operation));
+                }
+            }
+        }
+        let regions = &self.node.regions;
+        if !records.is_empty() {
+            regions.stream(records);
+        }
+        for (deadline, batch) in writes {
+            let (tickets, writes) = batch.into_iter().unzip();
+            self.reply_later(tickets, regions.ask(move |answer| Message::Replicate(writes, deadline, answer)));
+        }
+        for (deadline, batch) in operations {
+            let (tickets, operations) = batch.into_iter().unzip();
+            self.reply_later(tickets, regions.ask(move |answer| Message::Forward(operations, deadline, answer)));
+        }
+    }
+
+    fn reply_later(
+        self: &Rc<Self>,
+        tickets: Vec<Ticket>,
+        replies: impl Future<Output = Result<Vec<Reply>, Failure>> + 'static,
+    ) {
+        let driver = Rc::clone(self);
+        spawn_local(async move {
+            let replies = replies.await.unwrap_or_else(|failure| vec![refusal(failure); tickets.len()]);
+            driver.advance(|_, state, _| {
+                tickets.into_iter().zip(replies).for_each(|(ticket, reply)| driver.reply(state, ticket, reply));
+            });
+        });
+    }
+}
