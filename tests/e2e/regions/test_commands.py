@@ -9,7 +9,6 @@ from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
-
 from cluster import ROOT, WAIT_SECONDS, Cluster, binary, free_port
 
 Regions = tuple[Cluster, Cluster, Cluster]

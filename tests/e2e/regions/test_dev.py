@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-
 from cluster import WAIT_SECONDS, binary
 
 
