@@ -283,7 +283,7 @@ export class Scenario {
     const name = String(step.client ?? 'a');
     const known = this.#clients.get(name);
     if (known !== undefined) return known;
-    const options: Record<string, Json> = { endpoints: this.world.endpoints };
+    const options: Record<string, Json> = { endpoints: this.world.regions.get(name) ?? this.world.endpoints };
     const { url, lazy, ...settings } = (step.settings as Fields | undefined) ?? this.scenario.connect ?? {};
     if (url !== undefined) options.endpoints = String(url).replaceAll('{endpoints}', this.world.endpoints);
     for (const [field, value] of Object.entries(settings)) {

@@ -15,7 +15,7 @@ import { REPOSITORY, World } from './world.js';
 
 interface Entry extends Play {
   readonly name: string;
-  readonly world: 'nodes' | 'own nodes' | 'stage';
+  readonly world: 'nodes' | 'own nodes' | 'regions' | 'stage';
   readonly fails_with?: string;
 }
 
@@ -43,7 +43,7 @@ after(async () => {
 describe('the Node client does what the scenarios say', () => {
   for (const [at, scenario] of FILE.scenarios.entries()) {
     it(`${scenario.world}: ${scenario.name}`, { timeout: TIMEOUT_MS }, async () => {
-      const world = await { nodes: () => (nodes ??= World.testkit(NODES)), 'own nodes': () => World.testkit(NODES), stage: () => World.stage(NODES) }[scenario.world]();
+      const world = await { nodes: () => (nodes ??= World.testkit(NODES)), 'own nodes': () => World.testkit(NODES), regions: () => World.testkit(1, '--regions=eu,us'), stage: () => World.stage(NODES) }[scenario.world]();
       try {
         await new Scenario(scenario, `node-${at}`, world).play();
       } finally {

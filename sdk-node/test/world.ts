@@ -32,6 +32,7 @@ export function scaled(full: number, least: number): number {
 /** Real nodes (`quorate testkit`), or fake ones that follow a script (`quorate-stage`). */
 export class World {
   endpoints = '';
+  readonly regions = new Map<string, string>();
   readonly #process: ChildProcessByStdio<Writable, Readable, null>;
   readonly #answers: AsyncIterator<string>;
   #asked = 0;
@@ -42,10 +43,10 @@ export class World {
     this.#answers = createInterface({ input: this.#process.stdout })[Symbol.asyncIterator]();
   }
 
-  static testkit(nodes: number): Promise<World> {
+  static testkit(nodes: number, ...options: string[]): Promise<World> {
     // For the scenarios of strong buckets.
     const strong = 'buckets={strong={conflict_rule="strong"}}';
-    return World.#start(binary(), ['testkit', '--nodes', String(nodes), '--set', strong, '--set', 'busy_poll=false']);
+    return World.#start(binary(), ['testkit', '--nodes', String(nodes), '--set', strong, '--set', 'busy_poll=false', ...options]);
   }
 
   static stage(nodes: number): Promise<World> {
@@ -54,7 +55,8 @@ export class World {
 
   static async #start(command: string, parameters: string[]): Promise<World> {
     const world = new World(command, parameters);
-    const { endpoints } = await world.#read();
+    const { endpoints, regions = [] } = await world.#read();
+    for (const region of regions as Fields[]) world.regions.set(String(region.name), String(region.endpoints));
     world.endpoints = Array.isArray(endpoints) ? endpoints.join(',') : String(endpoints);
     return world;
   }

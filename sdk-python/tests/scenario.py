@@ -290,7 +290,7 @@ class Scenario:
             for unknown in settings.keys() - SETTINGS - SETTINGS_IN_MS:
                 raise Slip(f"no setting is called {unknown}")
             options = {key.removesuffix("_ms"): value / 1000 if key in SETTINGS_IN_MS else value for key, value in settings.items()}
-            endpoints = options.pop("endpoints", self._world.endpoints)
+            endpoints = options.pop("endpoints", self._world.regions.get(name, self._world.endpoints))
             if "url" in options:
                 endpoints = options.pop("url").replace("{endpoints}", endpoints)
             connect = quorate.connect if self._blocking else quorate.connect_async

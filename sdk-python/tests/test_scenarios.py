@@ -63,6 +63,7 @@ def test_the_python_clients_do_what_the_scenarios_say(at: int, surface_name: str
     worlds: dict[str, Callable[[], World]] = {
         "nodes": nodes,
         "own nodes": lambda: World.testkit(NODES),
+        "regions": lambda: World.testkit(1, "--regions=eu,us"),
         "stage": lambda: World.stage(NODES),
     }
     world = worlds[scenario["world"]]()

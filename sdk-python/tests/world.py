@@ -20,14 +20,16 @@ class World:
     def __init__(self, *command: str) -> None:
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self._numbers = itertools.count(1)
-        endpoints = self._read()["endpoints"]
+        ready = self._read()
+        self.regions = {region["name"]: ",".join(region["endpoints"]) for region in ready.get("regions", ())}
+        endpoints = ready["endpoints"]
         self.endpoints: str = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
 
     @classmethod
-    def testkit(cls, nodes: int) -> World:
+    def testkit(cls, nodes: int, *options: str) -> World:
         # For the scenarios of strong buckets.
         strong = 'buckets={strong={conflict_rule="strong"}}'
-        return cls(str(binary()), "testkit", "--nodes", str(nodes), "--set", strong, "--set", "busy_poll=false")
+        return cls(str(binary()), "testkit", "--nodes", str(nodes), "--set", strong, "--set", "busy_poll=false", *options)
 
     @classmethod
     def stage(cls, nodes: int) -> World:

@@ -40,6 +40,7 @@ fn the_rust_client_does_what_the_scenarios_say() {
         let played = match scenario["world"].as_str() {
             Some("nodes") => play(scenario, &bucket, shared.get_or_insert_with(|| shared_world(World::testkit(NODES)))),
             Some("own nodes") => play(scenario, &bucket, &shared_world(World::testkit(NODES))),
+            Some("regions") => play(scenario, &bucket, &shared_world(World::testkit_with(1, &["--regions=eu,us"]))),
             Some("stage") => play(scenario, &bucket, &shared_world(World::stage(NODES))),
             unknown => Err(format!("no world is called {unknown:?}")),
         };

@@ -153,7 +153,7 @@ impl<'a> Scenario<'a> {
             return Ok(Ok(client.clone()));
         }
         let settings = step.get("settings").unwrap_or(&self.settings);
-        let endpoints = self.world.lock().unwrap().endpoints.clone();
+        let endpoints = self.world.lock().unwrap().endpoints_for(name);
         let client = calls::connect(settings, &endpoints).await?;
         if let Ok(client) = &client {
             self.clients.lock().unwrap().insert(name.to_owned(), client.clone());

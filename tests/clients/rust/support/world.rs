@@ -20,15 +20,20 @@ pub(crate) struct World {
     asked: u64,
     /// The addresses of its nodes, separated by commas.
     pub(crate) endpoints: String,
+    regions: Vec<Value>,
 }
 
 impl World {
     /// Real nodes.
     pub(crate) fn testkit(nodes: u64) -> Self {
+        Self::testkit_with(nodes, &[])
+    }
+
+    pub(crate) fn testkit_with(nodes: u64, options: &[&str]) -> Self {
         let mut command = Command::new(binary());
         // For the scenarios of strong buckets.
         let strong = "buckets={strong={conflict_rule=\"strong\"}}";
-        command.args(["testkit", "--nodes", &nodes.to_string(), "--set", strong]);
+        command.args(["testkit", "--nodes", &nodes.to_string(), "--set", strong]).args(options);
         Self::start(command)
     }
 
@@ -37,6 +42,12 @@ impl World {
         let mut command = Command::new(stage());
         command.arg(nodes.to_string());
         Self::start(command)
+    }
+
+    /// A client that is named after a region connects to that region.
+    pub(crate) fn endpoints_for(&self, client: &str) -> String {
+        let region = self.regions.iter().find(|region| region["name"] == client);
+        region.and_then(|region| region["endpoints"][0].as_str()).unwrap_or(&self.endpoints).to_owned()
     }
 
     pub(crate) fn ask(&mut self, command: &Value) -> Value {
@@ -58,7 +69,8 @@ impl World {
             Value::Array(several) => several.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(","),
             one => one.as_str().unwrap_or_else(|| panic!("{ready} names no endpoints")).to_owned(),
         };
-        Self { commands: process.stdin.take(), process, answers, asked: 0, endpoints }
+        let regions = ready["regions"].as_array().cloned().unwrap_or_default();
+        Self { commands: process.stdin.take(), process, answers, asked: 0, endpoints, regions }
     }
 }
 
