@@ -381,6 +381,8 @@ bugs! {
     FrameLimitOfOneRing,
     /// A node that was removed from its ring, and so missed an audit, still sends its queue to other regions.
     RemovedNodeStreams,
+    /// After a region is promoted back, a read trusts the votes from its earlier time as primary.
+    ReadTrustsOldTerm,
 }
 
 /// Whether this failpoint is switched on.

@@ -308,10 +308,12 @@ impl Deciding {
                 self.fail_with(ErrorCode::StaleView)
             }
             PeerCallResult::Answered(ReplicaReply::Stored) => self.phase == Phase::Accepting,
-            PeerCallResult::Answered(ReplicaReply::Absent) => self.phase == Phase::Reading && self.see(Object::new()),
+            PeerCallResult::Answered(ReplicaReply::Absent) => {
+                self.phase == Phase::Reading && self.see(Object::new(), shared)
+            }
             PeerCallResult::Answered(ReplicaReply::Record(bytes)) => {
                 match record::read(&state.operation.address, &bytes) {
-                    Ok((object, _)) => self.see(object),
+                    Ok((object, _)) => self.see(object, shared),
                     Err(error) => self.fail_with(error.failure().code),
                 }
             }
@@ -335,10 +337,13 @@ impl Deciding {
     }
 
     /// Takes in the record of an owner. Returns whether that is what was asked for.
-    fn see(&mut self, object: Object) -> bool {
+    fn see(&mut self, object: Object, shared: &Shared) -> bool {
         let object = object.into_register();
         let Some(register) = &object.register else { return false };
         let (ballot, promised, is_accepted) = (object.ballot(), register.promised, register.is_accepted);
+        // A vote from before the last promotion may have come too late for it, so another region may have ignored it.
+        let is_accepted =
+            is_accepted && (ballot.reaches(shared.role.ballot_base) || bug::is_on(Bug::ReadTrustsOldTerm));
         let is_first = self.granted.is_empty();
         let is_granted = match self.phase {
             Phase::Reading => true,

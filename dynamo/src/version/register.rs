@@ -57,6 +57,11 @@ impl Ballot {
     /// The highest base of a primary region. With the highest epoch, it nearly fills a counter.
     pub(crate) const BASE_MAX: u64 = (1 << (63 - Self::OF_VIEW)) - 1_024;
 
+    /// Whether it is a proposer's, under this base or a later one.
+    pub(crate) fn reaches(self, base: u64) -> bool {
+        base == 0 || self >= Self { counter: Self::FIRST, proposer: 0 }.above_base(base)
+    }
+
     /// The same ballot so many epochs later.
     pub(crate) fn above_base(self, base: u64) -> Self {
         Self { counter: self.counter + (base.min(Self::BASE_MAX) << Self::OF_VIEW), ..self }

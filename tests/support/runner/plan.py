@@ -29,6 +29,7 @@ PYTEST_FOLDERS = (
     "tests/compat",
     "tests/e2e",
     "tests/kubernetes",
+    "tests/models",
     "tests/repo/lint",
     "tests/support/runner",
 )
@@ -152,7 +153,7 @@ class Plan:
                 command: list[str | Path] = [self._python, "-m", "pytest", *options, file]
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
-                is_long = file.match(UPSTREAM_SUITES) or name.startswith("tests/kubernetes/")
+                is_long = file.match(UPSTREAM_SUITES) or name.startswith(("tests/kubernetes/", "tests/models/"))
                 yield Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
 
     def _node_files(self) -> Iterator[Job]:

@@ -42,6 +42,7 @@ ALL = {
     "prometheus": "prometheus",
     "redis-server": "redis-server",
     "runc": "runc",
+    "spin": "spin",
     "systemd-analyze": "systemd",
 }
 

@@ -54,7 +54,11 @@ impl Admin {
         }
         let records = chunk.records.into_iter().take_while(|(key, _)| *key <= last);
         let floor_clock = node.store.partition_status(bits, partition).map_or(0, |status| status.floor_clock);
-        Ok(ExportPage { records: records.map(|(key, record)| request.entry(key, record)).collect(), last, floor_clock })
+        let mut records: Vec<_> = records.map(|(key, record)| request.entry(key, record)).collect();
+        // After a promotion, only a strong read can tell whether votes still count.
+        let role = node.membership.regions.role();
+        records.iter_mut().for_each(|record| record.is_accepted &= role.decides && role.ballot_base == 0);
+        Ok(ExportPage { records, last, floor_clock: floor_clock.max(role.floor_clock) })
     }
 
     pub(super) async fn import(&self, epoch: u64, records: Vec<Bytes>) -> Result<(), Failure> {

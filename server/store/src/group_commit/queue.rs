@@ -429,7 +429,7 @@ impl<O: Payload> Queue<O> {
 impl Payload for WriteOperation {
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Merge { record, .. } | Self::Vote { record, .. } => record.len(),
+            Self::Merge { record, .. } | Self::Import { record, .. } | Self::Vote { record, .. } => record.len(),
             Self::Rebuild { record, .. } => record.as_ref().map_or(0, Bytes::len),
             Self::Reap { .. } | Self::Strip { .. } | Self::Move(_) => 0,
             Self::Mint { address, write, .. } => minted_bytes(address, write),
