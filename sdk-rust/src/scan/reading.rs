@@ -33,7 +33,7 @@ impl Reading {
         values: bool,
         consistency: Consistency,
     ) -> Result<Self, Error> {
-        let layout = bucket.handle().shared.layout();
+        let (layout, rules) = bucket.handle().shared.layout_and_rules();
         let is_default = matches!(consistency, Consistency { level: None | Some(Level::Quorum), r: 0, n: 0, .. });
         if !is_default && only.as_ref().is_some_and(|name| layout.is_strong(name)) {
             return Err(Error::invalid(
@@ -41,7 +41,11 @@ impl Reading {
                  level, r or n; omit them",
             ));
         }
-        Ok(Self { bucket, only, values, consistency, layout })
+        let reading = Self { bucket, only, values, consistency, layout };
+        if rules.refuses_quorum && matches!(reading.level(), Level::Quorum | Level::All) {
+            return Err(Error::failed_over());
+        }
+        Ok(reading)
     }
 
     /// How many owners' lists are needed.

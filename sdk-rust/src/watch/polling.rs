@@ -153,8 +153,14 @@ impl Watching {
     /// Watches until an error. `is_resync` if it replaces a watch that has ended with a gap.
     async fn run(mut self, sender: &Sender, is_resync: bool) -> Error {
         let (began, mut has_begun) = (Instant::now(), false);
+        let ring = self.driver.newest_layout().cluster;
         loop {
-            self.merger.set_layout(&self.driver.newest_layout());
+            let layout = self.driver.newest_layout();
+            // After a failover, the positions in the former region's logs mean nothing.
+            if layout.cluster != ring {
+                return Error::compacted();
+            }
+            self.merger.set_layout(&layout);
             // A dead token fails the start, not the first change.
             if !has_begun && !self.merger.is_incomplete() && self.merger.try_begin() {
                 has_begun = true;
