@@ -130,6 +130,10 @@ export interface ConnectOptions {
   waiting: number
   /** The number of I/O threads. */
   ioThreads: number
+  /** Closes connections that were unused for this long, except one. */
+  idleTimeoutMs: number
+  /** Sends operations to at most this many nodes, which forward them to the owners. */
+  maxNodes: number
   /** The zone this client runs in. */
   zone: string
   /** The name by which the nodes log this client. */

@@ -35,6 +35,10 @@ pub struct ConnectOptions {
     pub waiting: u32,
     /// The number of I/O threads.
     pub io_threads: u32,
+    /// Closes connections that were unused for this long, except one.
+    pub idle_timeout_ms: f64,
+    /// Sends operations to at most this many nodes, which forward them to the owners.
+    pub max_nodes: u32,
     /// The zone this client runs in.
     pub zone: String,
     /// The name by which the nodes log this client.
@@ -75,6 +79,8 @@ impl ConnectOptions {
         builder = count(self.in_flight).into_iter().fold(builder, |builder, count| builder.in_flight(count as usize));
         builder = count(self.waiting).into_iter().fold(builder, |builder, count| builder.waiting(count as usize));
         builder = count(self.io_threads).into_iter().fold(builder, |builder, count| builder.io_threads(count as usize));
+        builder = milliseconds(self.idle_timeout_ms).into_iter().fold(builder, Builder::idle_timeout);
+        builder = count(self.max_nodes).into_iter().fold(builder, |builder, count| builder.max_nodes(count as usize));
         builder = text(self.zone).into_iter().fold(builder, Builder::zone);
         builder = text(self.tls_ca).into_iter().fold(builder, Builder::tls_ca);
         builder = text(self.tls_certificate).into_iter().fold(builder, Builder::tls_certificate);

@@ -312,6 +312,8 @@ function nativeOptions(options: ClientOptions): ConnectOptions {
     inFlight: count('inFlight', options.inFlight),
     waiting: count('waiting', options.waiting),
     ioThreads: count('ioThreads', options.ioThreads),
+    idleTimeoutMs: milliseconds('idleTimeoutMs', options.idleTimeoutMs),
+    maxNodes: count('maxNodes', options.maxNodes),
     zone: text('zone', options.zone),
     name: text('name', options.name),
     tlsCa: text('tlsCa', options.tlsCa),

@@ -272,6 +272,10 @@ export interface ClientOptions {
   readonly waiting?: number | undefined;
   /** The number of I/O threads. The default is 1. */
   readonly ioThreads?: number | undefined;
+  /** Closes connections that were unused for this long, except one. The default is 60 s. */
+  readonly idleTimeoutMs?: number | undefined;
+  /** Sends operations to at most this many nodes, which forward them to the owners. */
+  readonly maxNodes?: number | undefined;
   /** The zone this client runs in. Reads prefer nodes in the same zone. */
   readonly zone?: string | undefined;
   /** The name that identifies this client in the nodes' logs. */

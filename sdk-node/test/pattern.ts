@@ -153,7 +153,8 @@ export function ring({ epoch, partitions, replicas, nodes }: Ring): Fields {
 
 /** Statistics. */
 export function stats({ succeeded, failed, retries, refreshes, epoch, nodes }: Stats): Fields {
-  return { is: 'stats', succeeded, failed, retries, refreshes, epoch: Number(epoch), nodes: nodes.map((node) => node.name) };
+  const connected = nodes.filter((node) => node.connected).length;
+  return { is: 'stats', connected, succeeded, failed, retries, refreshes, epoch: Number(epoch), nodes: nodes.map((node) => node.name) };
 }
 
 /** Response times. */

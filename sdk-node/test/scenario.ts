@@ -85,6 +85,8 @@ const SETTINGS: Record<string, keyof ClientOptions> = {
   in_flight: 'inFlight',
   waiting: 'waiting',
   zone: 'zone',
+  idle_timeout_ms: 'idleTimeoutMs',
+  max_nodes: 'maxNodes',
 };
 
 const CODECS: Record<string, Codec<Json>> = { text: codecs.text, json: codecs.json<Json>() };

@@ -87,6 +87,8 @@ fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Build
         "in_flight" => size()?.into_iter().fold(builder, Builder::in_flight),
         "waiting" => size()?.into_iter().fold(builder, Builder::waiting),
         "io_threads" => size()?.into_iter().fold(builder, Builder::io_threads),
+        "idle_timeout" => time()?.into_iter().fold(builder, Builder::idle_timeout),
+        "max_nodes" => size()?.into_iter().fold(builder, Builder::max_nodes),
         "zone" => text()?.into_iter().fold(builder, Builder::zone),
         "name" => text()?.into_iter().fold(builder, Builder::name),
         "tls_ca" => path()?.into_iter().fold(builder, Builder::tls_ca),

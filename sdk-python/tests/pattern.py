@@ -214,6 +214,7 @@ def shown(result: Any) -> dict[str, Any]:
         case quorate.Stats():
             names = [node.name for node in result.nodes]
             counts = {"succeeded": result.succeeded, "failed": result.failed, "epoch": result.epoch}
+            counts["connected"] = sum(node.connected for node in result.nodes)
             return {"is": "stats", **counts, "retries": result.retries, "refreshes": result.refreshes, "nodes": names}
         case _:
             raise TypeError(f"no scenario speaks of {result!r}")

@@ -23,7 +23,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
     rc::Rc,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
     task::{Poll, Waker},
     time::{Duration, Instant},
 };
@@ -341,7 +341,7 @@ impl Driver {
             if is_current() {
                 self.input(|engine, now| {
                     engine.receive(&self.shared, now, link, &answer);
-                    self.shared.leases.note_reply(now);
+                    self.shared.leases.note_reply(now, answers.is_empty());
                 });
             }
         };
@@ -361,7 +361,11 @@ impl Driver {
 fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(Effect)) -> Option<usize> {
     let (mut latest_clock, mut stored) = (0, 0);
     let mut unflushed: Option<Arc<dyn Completer>> = None;
-    for effect in effects.drain(..) {
+    let count = effects.len();
+    for (number, effect) in (1..).zip(effects.drain(..)) {
+        if number == 1 || number == count {
+            shared.leases.is_delivering.store(number < count, Ordering::Relaxed);
+        }
         let Effect::Complete { completer, token, result } = effect else {
             flush(unflushed.take());
             perform(effect);

@@ -51,6 +51,10 @@ class ConnectOptions(TypedDict, total=False):
     """The number of I/O threads. The default is 1."""
     zone: str | None
     """Reads prefer nodes in this zone."""
+    idle_timeout: Duration | None
+    """Closes connections that were unused for this long, except one. The default is 60 s."""
+    max_nodes: int | None
+    """Sends operations to at most this many nodes, which forward them to the owners."""
     name: str | None
     """Identifies this client in the nodes' logs."""
     tls_ca: str | PathLike[str] | None
@@ -85,6 +89,8 @@ def connect(
     waiting: int = 65_536,
     io_threads: int = 1,
     zone: str | None = None,
+    idle_timeout: Duration | None = None,
+    max_nodes: int | None = None,
     name: str | None = None,
     tls_ca: str | PathLike[str] | None = None,
     tls_certificate: str | PathLike[str] | None = None,
@@ -145,6 +151,8 @@ def connect_async(
     waiting: int = 65_536,
     io_threads: int = 1,
     zone: str | None = None,
+    idle_timeout: Duration | None = None,
+    max_nodes: int | None = None,
     name: str | None = None,
     tls_ca: str | PathLike[str] | None = None,
     tls_certificate: str | PathLike[str] | None = None,

@@ -66,6 +66,9 @@ pub(super) struct Leases {
     from_micros: AtomicU64,
     until_micros: AtomicU64,
     penalty: AtomicU32,
+    /// Results are waiting behind the one that is being delivered. The caller that it wakes may take the I/O thread's CPU,
+    /// and with a lease it would keep that for a whole time slice.
+    pub(super) is_delivering: AtomicBool,
     /// The last holder has left operations in flight, and woken one of their futures to go on.
     is_offered: AtomicBool,
     /// So many deferred operations are sent at once. The node then works on half of a burst while the caller prepares
@@ -183,7 +186,9 @@ impl Shared {
             return None;
         }
         let now = Instant::now();
-        if !(leases.from_micros.load(Relaxed)..leases.until_micros.load(Relaxed)).contains(&leases.micros(now)) {
+        if leases.is_delivering.load(Relaxed)
+            || !(leases.from_micros.load(Relaxed)..leases.until_micros.load(Relaxed)).contains(&leases.micros(now))
+        {
             return None;
         }
         let is_first = self.with_dispatcher(|dispatcher| {
@@ -228,7 +233,7 @@ impl Shared {
         answers.iter().for_each(|answer| dispatcher.receive(self, now, link, answer));
         dispatcher.dispatch(now);
         let leases = &self.leases;
-        leases.note_reply(now);
+        leases.note_reply(now, true);
         leases.penalty.store(leases.penalty.load(Relaxed).saturating_sub(1), Relaxed);
         leases.burst.store(self.admitted().div_ceil(2).max(KNOBS[1]), Relaxed);
         Some(true)
@@ -251,15 +256,15 @@ impl Leases {
             from_micros: AtomicU64::new(0),
             until_micros: AtomicU64::new(0),
             penalty: AtomicU32::new(0),
+            is_delivering: AtomicBool::new(false),
             is_offered: AtomicBool::new(false),
             burst: AtomicUsize::new(OPERATIONS_MAX),
         }
     }
 
-    pub(super) fn note_reply(&self, now: Instant) {
-        if *PAYS {
-            self.until_micros.store(self.micros(now + PAUSE_MAX), Relaxed);
-        }
+    /// Allows leases for a moment, unless the I/O thread has more replies to handle.
+    pub(super) fn note_reply(&self, now: Instant, is_last: bool) {
+        self.until_micros.store(if *PAYS && is_last { self.micros(now + PAUSE_MAX) } else { 0 }, Relaxed);
     }
 
     fn penalize(&self, now: Instant) {

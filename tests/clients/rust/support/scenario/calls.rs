@@ -56,6 +56,8 @@ pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<
             "timeout_ms" => builder.timeout(time),
             "attempt_timeout_ms" => builder.attempt_timeout(time),
             "connect_timeout_ms" => builder.connect_timeout(time),
+            "idle_timeout_ms" => builder.idle_timeout(time),
+            "max_nodes" => builder.max_nodes(number as usize),
             "attempts" => builder.attempts(number as u32),
             "fail_fast" => builder.fail_fast(value.as_bool().unwrap_or_default()),
             "in_flight" => builder.in_flight(number as usize),

@@ -162,6 +162,7 @@ pub(crate) fn stats(stats: &Stats) -> Value {
         "retries": stats.retries,
         "refreshes": stats.refreshes,
         "epoch": stats.epoch,
+        "connected": stats.nodes.iter().filter(|node| node.connected).count(),
         "nodes": stats.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>(),
     })
 }
