@@ -53,6 +53,8 @@ export declare class Native {
   scanPage(slot: number, generation: number, withdrawable: boolean, scan: NativeScan): void
   /** The layout that the client follows. */
   ring(): Ring
+  /** The name of the region that serves the client. */
+  region(): string | null
   /** The names of the nodes, by node index. */
   nodeNames(): Array<string>
 }
@@ -134,6 +136,14 @@ export interface ConnectOptions {
   idleTimeoutMs: number
   /** Sends operations to at most this many nodes, which forward them to the owners. */
   maxNodes: number
+  /** The addresses of other regions to use while this one is unreachable, one entry per region. */
+  failover: Array<string>
+  /** Lets operations at `quorum` or above run in another region, where they may read older values. */
+  failoverQuorum?: boolean
+  /** How long a region may be silent before the client leaves it. */
+  failoverAfterMs: number
+  /** How long its own region must be healthy before the client returns. */
+  failbackAfterMs: number
   /** The zone this client runs in. */
   zone: string
   /** The name by which the nodes log this client. */

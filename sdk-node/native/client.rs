@@ -351,6 +351,12 @@ impl Native {
         Ok(Ring::from(&*self.connected()?.client.cached_ring()))
     }
 
+    /// The name of the region that serves the client.
+    #[napi(catch_unwind)]
+    pub fn region(&mut self) -> napi::Result<Option<String>> {
+        Ok(self.connected()?.client.region().as_deref().map(str::to_owned))
+    }
+
     /// The names of the nodes, by node index.
     #[napi(catch_unwind)]
     pub fn node_names(&mut self) -> napi::Result<Vec<String>> {

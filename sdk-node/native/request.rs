@@ -23,8 +23,9 @@ const LENGTH_BYTES: u32 = 4;
 /// The levels in the order in which requests number them, from 1.
 pub(crate) const LEVELS: [Level; 4] = [Level::One, Level::Available, Level::Quorum, Level::All];
 
-/// The number of the level `atomic`, which [`Level`] does not have.
+/// The numbers of the levels `atomic` and `each_quorum`, which [`Level`] does not have.
 pub(crate) const ATOMIC: u8 = 5;
+pub(crate) const EACH_QUORUM: u8 = 6;
 
 /// The flag of a lock that is renewed automatically.
 const LOCK_AUTO_RENEW: u8 = 1;
@@ -121,16 +122,17 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
     let withdrawable = rest.try_get_u8()? != 0;
     let ask = rest.try_get_u8()?;
     let level = rest.try_get_u8()?;
-    let is_atomic = level == ATOMIC;
+    let (is_atomic, is_each_quorum) = (level == ATOMIC, level == EACH_QUORUM);
     let level = level
         .checked_sub(1)
-        .filter(|_| !is_atomic)
+        .filter(|_| !is_atomic && !is_each_quorum)
         .map(|at| LEVELS.get(usize::from(at)).copied().ok_or(Malformed))
         .transpose()?;
     let (r, w, n) = (rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?);
     let [flags, belongs] = rest.try_get_u16_le()?.to_le_bytes();
     let options = CallOptions { level, r, w, n, timeout: milliseconds(rest.try_get_f64_le()?) };
     let options = if is_atomic { options.atomic() } else { options };
+    let options = if is_each_quorum { options.each_quorum() } else { options };
     let target = Target {
         bucket: text(rest)?,
         trace: (belongs & TO_TRACE != 0).then(|| text(rest)).transpose()?,

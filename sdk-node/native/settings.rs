@@ -5,7 +5,7 @@ use std::{collections::HashMap, time::Duration};
 use napi_derive::napi;
 use quorate::{Builder, Client};
 
-use crate::request::{ATOMIC, LEVELS};
+use crate::request::{ATOMIC, EACH_QUORUM, LEVELS};
 
 /// The default name by which the nodes log this client.
 const NAME: &str = concat!("quorate-node/", env!("CARGO_PKG_VERSION"));
@@ -39,6 +39,14 @@ pub struct ConnectOptions {
     pub idle_timeout_ms: f64,
     /// Sends operations to at most this many nodes, which forward them to the owners.
     pub max_nodes: u32,
+    /// The addresses of other regions to use while this one is unreachable, one entry per region.
+    pub failover: Vec<String>,
+    /// Lets operations at `quorum` or above run in another region, where they may read older values.
+    pub failover_quorum: Option<bool>,
+    /// How long a region may be silent before the client leaves it.
+    pub failover_after_ms: f64,
+    /// How long its own region must be healthy before the client returns.
+    pub failback_after_ms: f64,
     /// The zone this client runs in.
     pub zone: String,
     /// The name by which the nodes log this client.
@@ -71,6 +79,8 @@ impl ConnectOptions {
         builder = named.into_iter().fold(builder, Builder::level);
         if self.level == u32::from(ATOMIC) {
             builder = builder.atomic();
+        } else if self.level == u32::from(EACH_QUORUM) {
+            builder = builder.each_quorum();
         }
         builder = milliseconds(self.timeout_ms).into_iter().fold(builder, Builder::timeout);
         builder = milliseconds(self.attempt_timeout_ms).into_iter().fold(builder, Builder::attempt_timeout);
@@ -81,6 +91,10 @@ impl ConnectOptions {
         builder = count(self.io_threads).into_iter().fold(builder, |builder, count| builder.io_threads(count as usize));
         builder = milliseconds(self.idle_timeout_ms).into_iter().fold(builder, Builder::idle_timeout);
         builder = count(self.max_nodes).into_iter().fold(builder, |builder, count| builder.max_nodes(count as usize));
+        builder = self.failover.iter().fold(builder, |builder, region| builder.failover(region));
+        builder = self.failover_quorum.into_iter().fold(builder, Builder::failover_quorum);
+        builder = milliseconds(self.failover_after_ms).into_iter().fold(builder, Builder::failover_after);
+        builder = milliseconds(self.failback_after_ms).into_iter().fold(builder, Builder::failback_after);
         builder = text(self.zone).into_iter().fold(builder, Builder::zone);
         builder = text(self.tls_ca).into_iter().fold(builder, Builder::tls_ca);
         builder = text(self.tls_certificate).into_iter().fold(builder, Builder::tls_certificate);

@@ -113,7 +113,7 @@ export class Bridge {
 
   /** The names of the nodes by node index in the current layout. A reply keeps them, because an index can be that of another node later. */
   get nodeNames(): NodeNames {
-    return (this.#names ??= namesIn(this.native.nodeNames()));
+    return (this.#names ??= namesIn(this.native.nodeNames(), this.native.region()));
   }
 
   /** Starts a call with an encoded request. `write` must not run code of the application, which could make calls itself. */
@@ -354,8 +354,8 @@ export class Bridge {
   }
 }
 
-function namesIn(ring: readonly string[]): NodeNames {
-  return (position) => ring[position] ?? `node ${position}`;
+function namesIn(ring: readonly string[], region: string | null): NodeNames {
+  return Object.assign((position: number) => ring[position] ?? `node ${position}`, { region });
 }
 
 function wait(bridge: Bridge): void {

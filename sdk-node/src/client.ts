@@ -314,6 +314,10 @@ function nativeOptions(options: ClientOptions): ConnectOptions {
     ioThreads: count('ioThreads', options.ioThreads),
     idleTimeoutMs: milliseconds('idleTimeoutMs', options.idleTimeoutMs),
     maxNodes: count('maxNodes', options.maxNodes),
+    failover: regions(options.failover ?? []),
+    ...(options.failoverQuorum === undefined ? {} : { failoverQuorum: flag('failoverQuorum', options.failoverQuorum) }),
+    failoverAfterMs: milliseconds('failoverAfterMs', options.failoverAfterMs),
+    failbackAfterMs: milliseconds('failbackAfterMs', options.failbackAfterMs),
     zone: text('zone', options.zone),
     name: text('name', options.name),
     tlsCa: text('tlsCa', options.tlsCa),
@@ -334,6 +338,14 @@ function addresses(endpoints: string | Iterable<string>): string {
     throw wrongType('endpoints', "an address like '127.0.0.1:7601', or several", endpoints);
   }
   return [...endpoints].map((endpoint) => text('endpoint', endpoint)).join(',');
+}
+
+/** The addresses of each region. A string is one region. */
+function regions(failover: string | Iterable<string | Iterable<string>>): string[] {
+  if (typeof failover[Symbol.iterator] !== 'function') {
+    throw wrongType('failover', 'a list with the addresses of each region', failover);
+  }
+  return typeof failover === 'string' ? [failover] : [...failover].map(addresses);
 }
 
 /** A count; 0 for the Rust client's default. */

@@ -21,8 +21,8 @@ const SIBLING_REST_BYTES = 4 + 8 + 16 + 8;
 /** Bits of a clock that are a counter within a millisecond. */
 const CLOCK_COUNTER_BITS = 16n;
 
-/** Returns the name of a node by its node index. */
-export type NodeNames = (position: number) => string;
+/** Returns the name of a node by its node index, and has the name of their region. */
+export type NodeNames = ((position: number) => string) & { readonly region: string | null };
 
 /** Lists the nodes that contributed to a response and, for a write, how many made it durable. */
 export interface Receipt {
@@ -40,6 +40,8 @@ export interface Receipt {
   readonly repaired: boolean;
   /** The number of owners of the key. */
   readonly replicas: number;
+  /** The region that served the client when the response arrived. Absent if the cluster has no regions. */
+  readonly region?: string;
 }
 
 /** One of the concurrent versions of a key. */
@@ -299,7 +301,7 @@ function readReceipt(reply: Reply, names: NodeNames): Receipt {
   const epoch = reply.u64();
   const [need, durable, standIns, repaired, replicas] = [reply.u8(), reply.u8(), reply.u8(), reply.u8() !== 0, reply.u8()];
   const answered = reply.list(reply.u16(), () => names(reply.u16()));
-  return { answered, epoch, need, durable, standIns, repaired, replicas };
+  return { answered, epoch, need, durable, standIns, repaired, replicas, ...(names.region === null ? {} : { region: names.region }) };
 }
 
 /** The output of `console.log` for an object whose properties are read from bytes. */

@@ -29,7 +29,7 @@ export interface Codec<T> {
 export type ConflictRule = 'siblings' | 'last-writer-wins' | 'strong';
 
 /** The consistency level: how many replicas must answer. */
-export type Level = 'one' | 'available' | 'quorum' | 'all' | 'atomic';
+export type Level = 'one' | 'available' | 'quorum' | 'all' | 'atomic' | 'each_quorum';
 
 /** Merges concurrent values, ordered oldest first, into one. Must be deterministic. */
 export type Resolver<T = Buffer> = (values: readonly T[]) => Input<T>;
@@ -276,6 +276,14 @@ export interface ClientOptions {
   readonly idleTimeoutMs?: number | undefined;
   /** Sends operations to at most this many nodes, which forward them to the owners. */
   readonly maxNodes?: number | undefined;
+  /** The addresses of other regions to use while this one is unreachable, one entry per region. */
+  readonly failover?: string | Iterable<string | Iterable<string>> | undefined;
+  /** Lets operations at `quorum` or above run in another region, where they may read older values. */
+  readonly failoverQuorum?: boolean | undefined;
+  /** How long a region may be silent before the client leaves it. The default is 5 s. */
+  readonly failoverAfterMs?: number | undefined;
+  /** How long its own region must be healthy before the client returns. The default is 60 s. */
+  readonly failbackAfterMs?: number | undefined;
   /** The zone this client runs in. Reads prefer nodes in the same zone. */
   readonly zone?: string | undefined;
   /** The name that identifies this client in the nodes' logs. */
@@ -302,7 +310,7 @@ export interface ClientOptions {
 }
 
 /** The levels in the order in which requests number them, from 1. */
-const LEVELS: readonly Level[] = ['one', 'available', 'quorum', 'all', 'atomic'];
+const LEVELS: readonly Level[] = ['one', 'available', 'quorum', 'all', 'atomic', 'each_quorum'];
 
 /** The most replicas that can be asked for: what fits into a byte. */
 const REPLICAS_MAX = 255;

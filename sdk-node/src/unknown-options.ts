@@ -148,7 +148,7 @@ export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule sig
 ]);
 export const CLIENT_OPTIONS = new OptionNames(
   'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast inFlight waiting ioThreads zone name ' +
-    'idleTimeoutMs maxNodes ' +
+    'idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs ' +
     'tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal',
   [
     LEVELS,

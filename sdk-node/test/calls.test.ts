@@ -190,7 +190,7 @@ it('a wrong type rejects with a TypeError that names what was expected', async (
     [() => db.put('key', wrong({ json: true })), /^value: expected a string or a Uint8Array, not/],
     [() => db.put('key', wrong(null)), /^value: expected a string or a Uint8Array, not null$/],
     [() => db.get('key', wrong('quorum')), /^options: expected an object, not 'quorum'$/],
-    [() => db.get('key', { level: wrong('most') }), /^level: expected one of 'one', 'available', 'quorum', 'all', 'atomic', not 'most'$/],
+    [() => db.get('key', { level: wrong('most') }), /^level: expected one of 'one', 'available', 'quorum', 'all', 'atomic', 'each_quorum', not 'most'$/],
     [() => db.get('key', { r: 1.5 }), /^r: expected an integer from 1 to 255, not 1.5$/],
     [() => db.get('key', { n: 256 }), /^n: expected an integer from 1 to 255, not 256$/],
     [() => db.put('key', 'a', { w: -1 }), /^w: expected an integer/],

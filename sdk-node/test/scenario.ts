@@ -85,6 +85,7 @@ const SETTINGS: Record<string, keyof ClientOptions> = {
   in_flight: 'inFlight',
   waiting: 'waiting',
   zone: 'zone',
+  failover_quorum: 'failoverQuorum',
   idle_timeout_ms: 'idleTimeoutMs',
   max_nodes: 'maxNodes',
 };

@@ -1,7 +1,5 @@
 //! Converts answers of the Rust client into Python objects.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use pyo3::{
     Bound, IntoPyObject, Py, PyAny, PyResult, Python,
@@ -9,7 +7,7 @@ use pyo3::{
     types::{PyAnyMethods, PyBool, PyBytes, PyDict, PyDictMethods, PyList, PyNone},
 };
 use quorate::{
-    Error, Layout, Lookup, Page,
+    Error, Lookup, Page,
     bridge::{Answer, Pinged},
 };
 
@@ -18,7 +16,7 @@ use crate::{
     error,
     found::{Absent, Found, Stored},
     scanned::Scanned,
-    values,
+    values::{self, Names},
 };
 
 /// What the caller expects, where the answer alone does not say. Reads carry their keys for `DecodeError`.
@@ -40,7 +38,7 @@ pub(crate) enum Shape {
 /// What the conversion of an answer needs.
 pub(crate) struct Conversion<'a, 'py> {
     pub(crate) py: Python<'py>,
-    pub(crate) layout: &'a Arc<Layout>,
+    pub(crate) names: &'a Names,
     pub(crate) bucket: &'a ClientBucket,
 }
 
@@ -51,7 +49,7 @@ impl<'py> Conversion<'_, 'py> {
         let py = self.py;
         match (answer, shape) {
             (Answer::Read(Lookup::Absent(absent)), Shape::Lookup(_)) => {
-                Ok(Bound::new(py, Absent::new(&absent, self.layout))?.into_any())
+                Ok(Bound::new(py, Absent::new(&absent, self.names))?.into_any())
             }
             (Answer::Read(lookup), Shape::Found(key) | Shape::Lookup(key)) => self.found((lookup, key)),
             (Answer::Exists(exists), _) => Ok(PyBool::new(py, exists).to_owned().into_any()),
@@ -75,7 +73,7 @@ impl<'py> Conversion<'_, 'py> {
                 PAGE.import(py, "quorate.values", "Page")?.call1((self.scanned(page.items)?, page.next))
             }
             (Answer::Page(page), _) => self.scanned(page),
-            (Answer::Explanation(explanation), _) => values::explanation(py, &explanation, self.layout),
+            (Answer::Explanation(explanation), _) => values::explanation(py, &explanation, &self.names.layout),
             (Answer::Stats(stats), _) => values::stats(py, &stats),
             (Answer::Pings(pings), _) => self.pings(pings),
             (Answer::Read(_) | Answer::Reads(_) | Answer::Connected(_) | Answer::Event(_), _) => {
@@ -87,16 +85,16 @@ impl<'py> Conversion<'_, 'py> {
     fn found(&self, (lookup, key): (Lookup, Bytes)) -> PyResult<Bound<'py, PyAny>> {
         let py = self.py;
         let Lookup::Found(found) = lookup else { return Ok(PyNone::get(py).to_owned().into_any()) };
-        let found = Found::new(py, &found, self.layout, self.bucket.format(), self.bucket.origin(key));
+        let found = Found::new(py, &found, self.names, self.bucket.format(), self.bucket.origin(key));
         Ok(Bound::new(py, found)?.into_any())
     }
 
     fn stored(&self, stored: quorate::Stored) -> PyResult<Bound<'py, PyAny>> {
-        Ok(Bound::new(self.py, Stored::new(&stored, self.layout))?.into_any())
+        Ok(Bound::new(self.py, Stored::new(&stored, self.names))?.into_any())
     }
 
     fn scanned(&self, page: Vec<quorate::Scanned>) -> PyResult<Bound<'py, PyAny>> {
-        let page = page.into_iter().map(|scanned| Scanned::new(self.py, scanned, self.layout, self.bucket.format()));
+        let page = page.into_iter().map(|scanned| Scanned::new(self.py, scanned, self.names, self.bucket.format()));
         Ok(PyList::new(self.py, page.collect::<PyResult<Vec<_>>>()?)?.into_any())
     }
 

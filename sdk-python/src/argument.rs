@@ -58,12 +58,16 @@ pub(crate) fn options(
         n: replicas(n, "n")?,
         timeout: duration(timeout, "timeout")?,
     };
-    Ok(if level.is_some_and(|asked| asked.is_atomic()) { options.atomic() } else { options })
+    Ok(match level {
+        Some(Consistency::ATOMIC) => options.atomic(),
+        Some(Consistency::EACH_QUORUM) => options.each_quorum(),
+        _ => options,
+    })
 }
 
 /// A level by its name.
 pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
-    const NAMES: &str = "'one', 'available', 'quorum', 'atomic' or 'all'";
+    const NAMES: &str = "'one', 'available', 'quorum', 'atomic', 'each_quorum' or 'all'";
     let Ok(name) = level.cast::<PyString>() else {
         return Err(PyTypeError::new_err(format!("level: expected {NAMES}")));
     };
@@ -72,6 +76,7 @@ pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
         "available" => Level::Available,
         "quorum" => Level::Quorum,
         "atomic" => return Ok(Consistency::ATOMIC),
+        "each_quorum" => return Ok(Consistency::EACH_QUORUM),
         "all" => Level::All,
         other => return Err(error::invalid(level.py(), &format!("level: expected {NAMES}, not '{other}'"))),
     };
@@ -80,12 +85,20 @@ pub(crate) fn level_by_name(level: &Bound<'_, PyAny>) -> PyResult<Consistency> {
 
 /// A bucket with this level as its default.
 pub(crate) fn at_level(bucket: Bucket, level: Consistency) -> Bucket {
-    if level.is_atomic() { bucket.atomic() } else { level.level.into_iter().fold(bucket, Bucket::level) }
+    match level {
+        Consistency::ATOMIC => bucket.atomic(),
+        Consistency::EACH_QUORUM => bucket.each_quorum(),
+        _ => level.level.into_iter().fold(bucket, Bucket::level),
+    }
 }
 
 /// A client with this level as its default.
 pub(crate) fn client_at_level(builder: Builder, level: Consistency) -> Builder {
-    if level.is_atomic() { builder.atomic() } else { level.level.into_iter().fold(builder, Builder::level) }
+    match level {
+        Consistency::ATOMIC => builder.atomic(),
+        Consistency::EACH_QUORUM => builder.each_quorum(),
+        _ => level.level.into_iter().fold(builder, Builder::level),
+    }
 }
 
 /// A text.

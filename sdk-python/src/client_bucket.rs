@@ -16,6 +16,7 @@ use crate::{
     fork::PerProcess,
     format::{Format, Origin},
     log,
+    values::Names,
 };
 
 pub(crate) struct ClientBucket {
@@ -135,7 +136,8 @@ impl ClientBucket {
         shape: Shape,
     ) -> PyResult<Bound<'py, PyAny>> {
         let answer = result.map_err(|cause| error::raised(py, &cause))?;
-        Conversion { py, layout: &self.ring()?, bucket: self }.object(answer, shape)
+        let names = Names { layout: self.ring()?, region: self.own()?.client.region() };
+        Conversion { py, names: &names, bucket: self }.object(answer, shape)
     }
 
     fn own(&self) -> PyResult<&Own> {

@@ -70,6 +70,7 @@ fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Build
     let time = || argument::duration(value, name);
     let size = || value.map(|value| argument::size(value, name)).transpose();
     let text = || value.map(|value| argument::text(value, name)).transpose();
+    let flag = || value.map(|value| value.extract::<bool>().map_err(|_| wrong("bool"))).transpose();
     let path = || value.map(|value| value.extract::<PathBuf>().map_err(|_| wrong("a path"))).transpose();
     Ok(match name {
         "endpoints" => builder,
@@ -80,15 +81,18 @@ fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Build
         "attempts" => {
             size()?.map(|count| u32::try_from(count).unwrap_or(u32::MAX)).into_iter().fold(builder, Builder::attempts)
         }
-        "fail_fast" => {
-            let flag = value.map(|value| value.extract::<bool>().map_err(|_| wrong("bool"))).transpose()?;
-            flag.into_iter().fold(builder, Builder::fail_fast)
-        }
+        "fail_fast" => flag()?.into_iter().fold(builder, Builder::fail_fast),
         "in_flight" => size()?.into_iter().fold(builder, Builder::in_flight),
         "waiting" => size()?.into_iter().fold(builder, Builder::waiting),
         "io_threads" => size()?.into_iter().fold(builder, Builder::io_threads),
         "idle_timeout" => time()?.into_iter().fold(builder, Builder::idle_timeout),
         "max_nodes" => size()?.into_iter().fold(builder, Builder::max_nodes),
+        "failover" => {
+            value.map_or(Ok(Vec::new()), regions)?.iter().fold(builder, |builder, region| builder.failover(region))
+        }
+        "failover_quorum" => flag()?.into_iter().fold(builder, Builder::failover_quorum),
+        "failover_after" => time()?.into_iter().fold(builder, Builder::failover_after),
+        "failback_after" => time()?.into_iter().fold(builder, Builder::failback_after),
         "zone" => text()?.into_iter().fold(builder, Builder::zone),
         "name" => text()?.into_iter().fold(builder, Builder::name),
         "tls_ca" => path()?.into_iter().fold(builder, Builder::tls_ca),
@@ -100,4 +104,11 @@ fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Build
         "traces_endpoint" => text()?.into_iter().fold(builder, Builder::traces_endpoint),
         _ => return Err(PyTypeError::new_err(format!("connect() got an unexpected keyword argument '{name}'"))),
     })
+}
+
+/// The addresses of each region. A string is one region.
+fn regions(value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
+    let each = |_| value.try_iter()?.map(|region| argument::endpoints(&region?)).collect::<PyResult<_>>();
+    let wrong = |_| PyTypeError::new_err("failover: expected a list with the 'host:port' addresses of each region");
+    value.extract::<String>().map(|region| vec![region]).or_else(each).map_err(wrong)
 }

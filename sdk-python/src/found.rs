@@ -3,7 +3,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::SystemTime,
 };
 
@@ -12,13 +12,13 @@ use pyo3::{
     sync::PyOnceLock,
     types::{PyAnyMethods, PyBytes, PyList, PyTuple},
 };
-use quorate::{Bytes, Layout, Receipt, Sibling};
+use quorate::{Bytes, Receipt, Sibling};
 
 use crate::{
     context::Context,
     error,
     format::{self, Format, Origin},
-    values,
+    values::{self, Names},
 };
 
 /// The values of a key.
@@ -65,7 +65,7 @@ pub(crate) struct Stored {
 pub(crate) struct Proof {
     receipt: Receipt,
     /// For the names of the nodes.
-    layout: Arc<Layout>,
+    names: Names,
 }
 
 /// One version; its value is a Python object already.
@@ -77,13 +77,7 @@ struct Version {
 
 impl Found {
     /// Copies the values out of the reply, which may be large and is not kept.
-    pub(crate) fn new(
-        py: Python<'_>,
-        found: &quorate::Found,
-        layout: &Arc<Layout>,
-        format: &Format,
-        origin: Origin,
-    ) -> Self {
+    pub(crate) fn new(py: Python<'_>, found: &quorate::Found, names: &Names, format: &Format, origin: Origin) -> Self {
         let version = |sibling: &Sibling| Version {
             object: PyBytes::new(py, &sibling.value).unbind(),
             sibling: Sibling { value: Bytes::new(), ..*sibling },
@@ -105,7 +99,7 @@ impl Found {
             others,
             expires_at: found.expires_at(),
             context: detached(found.context()),
-            proof: Proof::new(found.receipt(), layout),
+            proof: Proof::new(found.receipt(), names),
             resolver: Mutex::new(resolver),
             codec: format.codec.as_ref().map(|codec| codec.clone_ref(py)),
             origin,
@@ -241,8 +235,8 @@ impl PartialEq for Found {
 }
 
 impl Absent {
-    pub(crate) fn new(absent: &quorate::Absent, layout: &Arc<Layout>) -> Self {
-        Self { context: detached(&absent.context), proof: Proof::new(&absent.receipt, layout) }
+    pub(crate) fn new(absent: &quorate::Absent, names: &Names) -> Self {
+        Self { context: detached(&absent.context), proof: Proof::new(&absent.receipt, names) }
     }
 }
 
@@ -274,12 +268,12 @@ impl Absent {
 }
 
 impl Stored {
-    pub(crate) fn new(stored: &quorate::Stored, layout: &Arc<Layout>) -> Self {
+    pub(crate) fn new(stored: &quorate::Stored, names: &Names) -> Self {
         Self {
             context: stored.context.as_ref().map(detached),
             siblings: stored.siblings,
             clock: stored.clock,
-            proof: Proof::new(&stored.receipt, layout),
+            proof: Proof::new(&stored.receipt, names),
         }
     }
 }
@@ -309,12 +303,12 @@ impl Stored {
 }
 
 impl Proof {
-    fn new(receipt: &Receipt, layout: &Arc<Layout>) -> Self {
-        Self { receipt: receipt.clone(), layout: Arc::clone(layout) }
+    fn new(receipt: &Receipt, names: &Names) -> Self {
+        Self { receipt: receipt.clone(), names: names.clone() }
     }
 
     fn receipt<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        values::receipt(py, &self.receipt, &self.layout)
+        values::receipt(py, &self.receipt, &self.names)
     }
 }
 

@@ -7,13 +7,14 @@ use pyo3::{
     Bound, Py, PyAny, PyResult, Python, pyclass, pymethods,
     types::{PyAnyMethods, PyBytes},
 };
-use quorate::{Layout, bridge};
+use quorate::bridge;
 
 use crate::{
     error,
     fork::ProcessBound,
     format::{Format, Origin},
     found::{Found, hash_of},
+    values::Names,
 };
 
 /// A key returned by a scan, or an item of a group.
@@ -74,18 +75,13 @@ impl Update {
 }
 
 impl Scanned {
-    pub(crate) fn new(
-        py: Python<'_>,
-        mut listed: quorate::Scanned,
-        layout: &Arc<Layout>,
-        format: &Format,
-    ) -> PyResult<Self> {
+    pub(crate) fn new(py: Python<'_>, mut listed: quorate::Scanned, names: &Names, format: &Format) -> PyResult<Self> {
         // A copy, so that the reply it came in is not kept.
         listed.key = Bytes::copy_from_slice(&listed.key);
         let found = listed.found.take().map(|found| {
             let (name, part) = (listed.name(), |part| listed.key.slice_ref(part));
             let origin = Origin { bucket: name.bucket.into(), group: name.group.map(part), key: part(name.key) };
-            Py::new(py, Found::new(py, &found, layout, format, origin))
+            Py::new(py, Found::new(py, &found, names, format, origin))
         });
         Ok(Self { found: found.transpose()?, listed })
     }

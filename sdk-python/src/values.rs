@@ -1,5 +1,7 @@
 //! The classes of the module `quorate.values`, built when they are accessed: receipts, siblings, the ring, statistics.
 
+use std::sync::Arc;
+
 use pyo3::{
     Bound, IntoPyObject, Py, PyAny, PyErr, PyResult, Python,
     sync::PyOnceLock,
@@ -10,11 +12,23 @@ use quorate::{Explanation, Layout, MemberState, NodeIndex, NodeStats, Receipt, S
 /// Hexadecimal digits of a hash or an identifier: 128 bits.
 const HEXADECIMAL_DIGITS: usize = 32;
 
-pub(crate) fn receipt<'py>(py: Python<'py>, receipt: &Receipt, layout: &Layout) -> PyResult<Bound<'py, PyAny>> {
+/// Names the nodes and the region of a receipt.
+#[derive(Clone)]
+pub(crate) struct Names {
+    pub(crate) layout: Arc<Layout>,
+    pub(crate) region: Option<Arc<str>>,
+}
+
+pub(crate) fn receipt<'py>(py: Python<'py>, receipt: &Receipt, names: &Names) -> PyResult<Bound<'py, PyAny>> {
     static CLASS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let answered = PyTuple::new(py, receipt.answered.iter().map(|node| node_name(layout, *node)))?;
+    let answered = PyTuple::new(py, receipt.answered.iter().map(|node| node_name(&names.layout, *node)))?;
     let Receipt { epoch, need, durable, stand_ins, repaired, replicas, .. } = *receipt;
-    value(py, &CLASS, "Receipt", (answered, epoch, need, durable, stand_ins, repaired, replicas))
+    value(
+        py,
+        &CLASS,
+        "Receipt",
+        (answered, epoch, need, durable, stand_ins, repaired, replicas, names.region.as_deref()),
+    )
 }
 
 pub(crate) fn sibling<'py>(

@@ -99,7 +99,7 @@ WRONG_TYPES: list[tuple[str, tuple[Any, ...], dict[str, Any], type[Exception], s
     ("get", (None,), {}, TypeError, "key: expected str or a bytes-like object, not NoneType"),
     ("put", ("k", 5), {}, TypeError, "value: expected str or a bytes-like object, not int"),
     ("put", ("k", {}), {}, TypeError, "value: .* not dict"),
-    ("get", ("k",), {"level": "most"}, ValueError, "expected 'one', 'available', 'quorum', 'atomic' or 'all', not 'most'"),
+    ("get", ("k",), {"level": "most"}, ValueError, "expected 'one', 'available', 'quorum', 'atomic', 'each_quorum' or 'all', not 'most'"),
     ("get", ("k",), {"level": 1}, TypeError, "level"),
     ("get", ("k",), {"r": "two"}, TypeError, "r: expected an integer"),
     ("get", ("k",), {"n": 2.5}, TypeError, "n: expected an integer"),

@@ -55,6 +55,14 @@ class ConnectOptions(TypedDict, total=False):
     """Closes connections that were unused for this long, except one. The default is 60 s."""
     max_nodes: int | None
     """Sends operations to at most this many nodes, which forward them to the owners."""
+    failover: str | Iterable[str | Iterable[str]] | None
+    """The addresses of other regions to use while this one is unreachable, one entry per region."""
+    failover_quorum: bool | None
+    """Lets operations at `quorum` or above run in another region, where they may read older values."""
+    failover_after: Duration | None
+    """How long a region may be silent before the client leaves it. The default is 5 s."""
+    failback_after: Duration | None
+    """How long its own region must be healthy before the client returns. The default is 60 s."""
     name: str | None
     """Identifies this client in the nodes' logs."""
     tls_ca: str | PathLike[str] | None
@@ -91,6 +99,10 @@ def connect(
     zone: str | None = None,
     idle_timeout: Duration | None = None,
     max_nodes: int | None = None,
+    failover: str | Iterable[str | Iterable[str]] | None = None,
+    failover_quorum: bool | None = None,
+    failover_after: Duration | None = None,
+    failback_after: Duration | None = None,
     name: str | None = None,
     tls_ca: str | PathLike[str] | None = None,
     tls_certificate: str | PathLike[str] | None = None,
@@ -153,6 +165,10 @@ def connect_async(
     zone: str | None = None,
     idle_timeout: Duration | None = None,
     max_nodes: int | None = None,
+    failover: str | Iterable[str | Iterable[str]] | None = None,
+    failover_quorum: bool | None = None,
+    failover_after: Duration | None = None,
+    failback_after: Duration | None = None,
     name: str | None = None,
     tls_ca: str | PathLike[str] | None = None,
     tls_certificate: str | PathLike[str] | None = None,

@@ -35,7 +35,7 @@ Duration: TypeAlias = float | timedelta
 ConflictRule: TypeAlias = Literal["siblings"] | Literal["last-writer-wins"] | Literal["strong"]
 """What a bucket does with concurrent writes."""
 
-Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["all"]
+Level: TypeAlias = Literal["one"] | Literal["available"] | Literal["quorum"] | Literal["atomic"] | Literal["each_quorum"] | Literal["all"]
 """The consistency level of a call, which determines how many replicas must respond."""
 
 Merge: TypeAlias = Callable[[list[bytes]], Data]

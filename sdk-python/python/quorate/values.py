@@ -36,6 +36,8 @@ class Receipt:
     """For a read, whether it triggered read repair."""
     replicas: int
     """The number of owners of the key."""
+    region: str | None = None
+    """The region that served the client when the response arrived, or `None` if the cluster has no regions."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -139,6 +139,9 @@ pub enum LevelName {
     Quorum,
     /// Like quorum, but a read first stores its result on a majority, so no later read returns an older value.
     Atomic,
+    /// Like quorum, but a write waits for a majority in every region. Fails if any region is unreachable.
+    #[value(name = "each_quorum", alias = "each-quorum")]
+    EachQuorum,
     /// Every owner. Fails if any owner is down.
     All,
 }
@@ -150,6 +153,7 @@ impl LevelName {
             Self::Available => Level::Available,
             Self::Quorum => Level::Quorum,
             Self::Atomic => return Consistency::ATOMIC,
+            Self::EachQuorum => return Consistency::EACH_QUORUM,
             Self::All => Level::All,
         };
         Consistency { level: Some(level), ..Consistency::default() }
@@ -159,9 +163,9 @@ impl LevelName {
 /// Parses the level of a bucket.
 pub fn bucket_level() -> impl TypedValueParser<Value = Level> {
     EnumValueParser::<LevelName>::new().try_map(|name| match name.consistency() {
-        Consistency { level: Some(level), r: 0, .. } => Ok(level),
+        Consistency { level: Some(level), r: 0, w: 0, .. } => Ok(level),
         _ => Err(
-            "this level can't be a bucket's default because older clients do not support it; request it on each read",
+            "this level can't be a bucket's default because older clients do not support it; request it on each read or write",
         ),
     })
 }
@@ -169,7 +173,7 @@ pub fn bucket_level() -> impl TypedValueParser<Value = Level> {
 impl Replicas {
     pub fn consistency(&self) -> Consistency {
         let level = self.level.map_or_else(Consistency::default, LevelName::consistency);
-        Consistency { r: self.r.unwrap_or(level.r), w: self.w.unwrap_or(0), n: self.n.unwrap_or(0), ..level }
+        Consistency { r: self.r.unwrap_or(level.r), w: self.w.unwrap_or(level.w), n: self.n.unwrap_or(0), ..level }
     }
 }
 

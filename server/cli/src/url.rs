@@ -1,7 +1,7 @@
 //! URLs on the command line. A URL's settings rank below flags, and above environment variables and defaults.
 //!
 //! Its bucket replaces only the bucket `default`. A command that covers all buckets without `--bucket`, such as a dump,
-//! still does.
+//! still does. Only `kv` commands fail over: the others must not act on another region by surprise.
 
 use std::ffi::OsStr;
 
@@ -49,7 +49,12 @@ pub fn parse_arguments() -> Cli {
     let mut matches = command().get_matches();
     let url = url_in(&matches);
     if url != with_endpoints(Url::default(), url.endpoints.clone()) {
-        matches = map_args(command(), &|arg| yielding_to(&url, arg)).get_matches();
+        let may_fail_over = matches.subcommand_name() == Some("kv");
+        let change = |arg: Arg| match arg.get_id() == ENDPOINTS && !may_fail_over && !url.failover.is_empty() {
+            true => arg.value_parser(UrlParser.map(without_failover)),
+            false => yielding_to(&url, arg),
+        };
+        matches = map_args(command(), &change).get_matches();
     }
     Cli::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| error.format(&mut Cli::command()).exit())
 }
@@ -65,6 +70,11 @@ pub fn joined<'u>(urls: impl IntoIterator<Item = &'u Url>) -> Url {
 /// The same settings for other nodes.
 pub fn with_endpoints(mut url: Url, endpoints: Vec<String>) -> Url {
     url.endpoints = endpoints;
+    url
+}
+
+fn without_failover(mut url: Url) -> Url {
+    url.failover.clear();
     url
 }
 

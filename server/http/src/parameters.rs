@@ -102,6 +102,9 @@ impl Parameters {
         let time = |text: &str| format::parse_duration(text).map(Some);
         match name {
             "level" if text.trim().eq_ignore_ascii_case("atomic") => self.consistency.set_atomic(),
+            "level" if text.trim().replace('-', "_").eq_ignore_ascii_case("each_quorum") => {
+                self.consistency.set_each_quorum()
+            }
             "level" => self.consistency.level = Some(level(text)?),
             "r" => self.consistency.r = replicas(text)?,
             "w" => self.consistency.w = replicas(text)?,
@@ -149,7 +152,7 @@ pub(super) fn level(text: &str) -> Result<Level, String> {
         "available" => Ok(Level::Available),
         "quorum" => Ok(Level::Quorum),
         "all" => Ok(Level::All),
-        _ => Err("expected one, available, quorum, atomic or all".to_owned()),
+        _ => Err("expected one, available, quorum, atomic, each_quorum or all".to_owned()),
     }
 }
 

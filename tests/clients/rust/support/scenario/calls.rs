@@ -18,12 +18,24 @@ macro_rules! atomic {
     (w, $request:ident) => {};
 }
 
+/// Makes a write wait for every region; for reads the level means `quorum`.
+macro_rules! each_quorum {
+    (r, $request:ident) => {
+        $request.level(quorate::Level::Quorum)
+    };
+    (w, $request:ident) => {
+        $request.each_quorum()
+    };
+}
+
 /// Gives a request the options of its step; `$replicas` is `r` for reads and `w` for writes.
 macro_rules! with_options {
     ($request:expr, $step:expr, $replicas:ident) => {{
         let (mut request, step): (_, &Value) = ($request, $step);
         if step["level"] == "atomic" {
             atomic!($replicas, request);
+        } else if step["level"] == "each_quorum" {
+            request = each_quorum!($replicas, request);
         } else if let Some(level) = level(step)? {
             request = request.level(level);
         }
@@ -58,6 +70,7 @@ pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<
             "connect_timeout_ms" => builder.connect_timeout(time),
             "idle_timeout_ms" => builder.idle_timeout(time),
             "max_nodes" => builder.max_nodes(number as usize),
+            "failover_quorum" => builder.failover_quorum(value == true),
             "attempts" => builder.attempts(number as u32),
             "fail_fast" => builder.fail_fast(value.as_bool().unwrap_or_default()),
             "in_flight" => builder.in_flight(number as usize),
