@@ -4,6 +4,7 @@ use std::{
     collections::{HashMap, VecDeque},
     sync::Arc,
     thread,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -32,6 +33,9 @@ use crate::{
 
 /// The token of events. No call has it, because slots are numbered from 0.
 const EVENTS: u64 = u32::MAX as u64;
+
+/// How long one turn of the event loop polls the sockets: about what a node on the same machine takes.
+const POLL_MAX: Duration = Duration::from_micros(50);
 
 /// The calls on a lock, in the order in which `../src/lock.ts` numbers them.
 const LOCK_CALLS: [LockCall; 4] = [LockCall::Acquire, LockCall::Renew, LockCall::Release, LockCall::WaitLost];
@@ -228,7 +232,11 @@ impl Native {
             // An I/O thread may need this CPU.
             thread::yield_now();
         }
-        self.lease.take_if(|lease| !lease.poll());
+        let began = Instant::now();
+        while self.lease.is_some() && self.fresh.is_empty() && began.elapsed() < POLL_MAX {
+            self.lease.take_if(|lease| !lease.poll());
+            self.outbox.drain(&mut self.fresh);
+        }
         self.lease.is_some()
     }
 

@@ -16,8 +16,8 @@ import { native } from './native.js';
 import { Kind, NOTHING_APART, Reply } from './reply.js';
 import type { Frame } from './reply.js';
 import { checkedSignal } from './options.js';
-import { Ask, RequestWriter } from './request.js';
-import type { Settings } from './request.js';
+import { RequestWriter } from './request.js';
+import type { Ask, Settings } from './request.js';
 
 /** Converts the reply of a call into its result. */
 export type Read<T> = (reply: Reply, kind: Kind, bridge: Bridge) => T;
@@ -47,9 +47,6 @@ const LOOK_MS = 0.2;
 
 /** With more calls than this, replies arrive in batches, and one wake serves many. */
 const LOOKED_FOR_MAX = 4;
-
-/** The fewest reads that are submitted ahead of the rest of a burst. For fewer, a second call costs more than it gains. */
-const BURST_MIN = Number(process.env['QX_BURST'] ?? 8);
 
 /** Longer waits count as this, so that the average recovers within a few calls. */
 const WAIT_MAX_MS = 1;
@@ -101,9 +98,6 @@ export class Bridge {
   #askedAt = 0;
   #usualWait = WAIT_MAX_MS;
   #looking = false;
-  #unsubmitted = 0;
-  /** So many reads are submitted at once, so that the nodes work on half of a burst while the application makes the other half. */
-  #burst = Infinity;
 
   constructor(options: ConnectOptions) {
     // The addon keeps a reference to its callback, which must not refer to the bridge: an unused client would never be garbage-collected.
@@ -128,7 +122,7 @@ export class Bridge {
     return this.call(read, signal, (slot, generation, withdrawable) => {
       this.request.begin(ask, settings, flags);
       write?.(this.request);
-      this.#submit(slot, generation, withdrawable, ask === Ask.Get);
+      this.#submit(slot, generation, withdrawable);
     });
   }
 
@@ -162,7 +156,6 @@ export class Bridge {
 
   /** Handles every reply that has arrived. */
   drain(): void {
-    this.#burst = this.#pending < 2 * BURST_MIN ? Infinity : Math.ceil(this.#pending / 2);
     for (let more = true; more; ) {
       const [frame, from] = [this.#slab, this.#slabAt];
       const written = this.native.drain(frame.bytes, from);
@@ -176,12 +169,11 @@ export class Bridge {
     }
   }
 
-  #submit(slot: number, generation: number, withdrawable: boolean, isRead: boolean): void {
+  #submit(slot: number, generation: number, withdrawable: boolean): void {
     const { request } = this;
     const first = request.length === 0;
     request.complete(slot, generation, withdrawable);
-    this.#unsubmitted += isRead ? 1 : 0;
-    if (request.isFull || this.#unsubmitted >= this.#burst) {
+    if (request.isFull) {
       this.#flush();
     } else if (first) {
       void Promise.resolve().then(this.#flush);
@@ -195,7 +187,6 @@ export class Bridge {
       return;
     }
     let hasLease = false;
-    this.#unsubmitted = 0;
     try {
       hasLease = this.native.submit(request.buffer, request.length);
     } catch (error) {
@@ -242,7 +233,8 @@ export class Bridge {
       this.drain();
       const seen = this.#slabAt !== before;
       const pending = this.#pending;
-      goesOn = pending > 0 && (hasLease || (!seen && pending <= LOOKED_FOR_MAX && performance.now() - this.#askedAt <= LOOK_MS));
+      // After the last reply, one more turn: the next call usually comes before it.
+      goesOn = pending === 0 ? seen : hasLease || (!seen && pending <= LOOKED_FOR_MAX && performance.now() - this.#askedAt <= LOOK_MS);
     } finally {
       // Also after an error: the addon does not wake a client that polls.
       if (goesOn) {
@@ -250,6 +242,7 @@ export class Bridge {
       } else {
         this.#looking = false;
         this.native.rest();
+        this.#restIfIdle();
       }
     }
   };
@@ -317,7 +310,11 @@ export class Bridge {
     call.resolve = settled;
     call.reject = settled;
     this.#free.push(call);
-    if (this.#free.length === this.#calls.length) {
+    this.#restIfIdle();
+  }
+
+  #restIfIdle(): void {
+    if (this.#pending === 0 && !this.#looking) {
       rest(this);
     }
   }

@@ -64,7 +64,7 @@ pub(crate) fn call<'py>(
     let py = caller.py();
     let (event_loop, mailbox) = running(py)?;
     let token = mailbox.calls().next_token();
-    let is_alone = mailbox.calls().is_idle();
+    let is_alone = mailbox.calls().is_sequential();
     let mut lease = if is_alone { caller.get().place().native()?.lease_for(&request) } else { None };
     // The call comes first, so that there is no future if it fails; its answer can't be missed, because this thread
     // drains answers later.

@@ -3,7 +3,10 @@
 
 use std::{
     cell::RefCell,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -17,6 +20,9 @@ use crate::{answer::Shape, client_bucket::ClientBucket, error, fork, gevent};
 
 /// Interval of the checks for signals: shorter than what a person notices, longer than any call that has to be fast.
 const SIGNALS_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The address of the waiter of the latest call. Threads that take turns gain nothing from a lease.
+static LAST_WAITER: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// The thread's waiter between calls, and the fork generation that it belongs to.
@@ -35,7 +41,9 @@ pub(crate) fn call<'py>(
         (place.ask(py, request, options, call.token, &call.outbox)?, call.wait())
     } else {
         let waiter = waiter();
-        let lease = place.native()?.lease_for(&request);
+        let address = Arc::as_ptr(&waiter).addr();
+        let is_alone = LAST_WAITER.swap(address, Ordering::Relaxed) == address;
+        let lease = if is_alone { place.native()?.lease_for(&request) } else { None };
         let asked = (place.ask(py, request, options, 0, &waiter)?, wait(py, &waiter, lease));
         keep(waiter);
         asked

@@ -33,6 +33,8 @@ pub(super) struct Calls {
     tokens: HashMap<u64, u64, Quick>,
     /// Kept for its capacity.
     buffer: Vec<Ended>,
+    /// Whether another call was open when the latest was made.
+    was_concurrent: bool,
     pub(super) habit: Habit,
 }
 
@@ -52,7 +54,8 @@ impl Calls {
     pub(super) fn insert(&mut self, token: u64, open: Open) {
         self.tokens.insert(address(&open.future), token);
         self.by_token.insert(token, open);
-        if self.by_token.len() == 1 {
+        self.was_concurrent = self.by_token.len() > 1;
+        if !self.was_concurrent {
             self.habit.asked();
         }
     }
@@ -62,9 +65,9 @@ impl Calls {
         self.by_token.len() == 1 && self.habit.looking_pays()
     }
 
-    /// Whether no call is open and the loop is not polling.
-    pub(super) fn is_idle(&self) -> bool {
-        self.by_token.is_empty() && !self.habit.looking
+    /// Whether the next call is likely to be the only one, and the loop is not polling.
+    pub(super) fn is_sequential(&self) -> bool {
+        self.by_token.is_empty() && !self.was_concurrent && !self.habit.looking
     }
 
     /// Answers have arrived.

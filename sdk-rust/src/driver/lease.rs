@@ -7,7 +7,7 @@
 use std::{
     sync::{
         Arc, Mutex, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
     thread,
@@ -29,9 +29,6 @@ const PAUSE_MAX: Duration = Duration::from_micros(400);
 /// With more operations, one handoff serves many, and the I/O thread should work in parallel.
 const OPERATIONS_MAX: usize = 128;
 
-/// The fewest operations that are sent ahead of the rest of a burst. For fewer, a second call costs more than it gains.
-const BURST_MIN: usize = 8;
-
 /// After a lease has failed, the next is refused for this long, doubled for each point of penalty.
 const BACKOFF: Duration = Duration::from_micros(25);
 
@@ -40,11 +37,6 @@ const PENALTY: u32 = 3;
 
 /// Makes the longest backoff 100 ms: polling in vain then takes a quarter of a percent of the time.
 const PENALTY_MAX: u32 = 12;
-
-static KNOBS: std::sync::LazyLock<[usize; 2]> = std::sync::LazyLock::new(|| {
-    [("QX_OPS", OPERATIONS_MAX), ("QX_BURST", BURST_MIN)]
-        .map(|(n, d)| std::env::var(n).map_or(d, |v| v.parse().unwrap()))
-}); // KNOB
 
 /// The right to drive a client's connections from the current thread.
 ///
@@ -71,9 +63,6 @@ pub(super) struct Leases {
     pub(super) is_delivering: AtomicBool,
     /// The last holder has left operations in flight, and woken one of their futures to go on.
     is_offered: AtomicBool,
-    /// So many deferred operations are sent at once. The node then works on half of a burst while the caller prepares
-    /// the other half.
-    burst: AtomicUsize,
 }
 
 impl Lease {
@@ -124,7 +113,7 @@ impl Lease {
         // While the I/O thread has the lock, there is nothing to do but try again.
         match stepped.unwrap_or(Some((false, false))) {
             Some((_, true)) => queue.release(),
-            Some((true, _)) if self.thread == this_thread() && shared.admitted() <= KNOBS[0] => {
+            Some((true, _)) if self.thread == this_thread() && shared.admitted() <= OPERATIONS_MAX => {
                 self.active_at = Some(Instant::now());
             }
             Some((false, _)) if now < active_at + WAIT_MAX => {
@@ -173,16 +162,9 @@ impl Shared {
         self.leases.is_offered.load(Relaxed).then(|| self.lease())?
     }
 
-    /// The holder of the lease has submitted an operation, and `count` are waiting now.
-    pub(super) fn on_deferred(&self, count: usize, now: Instant) {
-        if count >= self.leases.burst.load(Relaxed) {
-            self.with_dispatcher(|dispatcher| self.send_deferred(dispatcher, now));
-        }
-    }
-
     fn grant_lease(self: &Arc<Self>) -> Option<Lease> {
         let (queue, leases, thread) = (&self.queues[0], &self.leases, this_thread());
-        if thread == 0 || self.admitted() >= KNOBS[0] || !queue.looks_empty() || self.is_closed() {
+        if thread == 0 || self.admitted() >= OPERATIONS_MAX || !queue.looks_empty() || self.is_closed() {
             return None;
         }
         let now = Instant::now();
@@ -235,7 +217,6 @@ impl Shared {
         let leases = &self.leases;
         leases.note_reply(now, true);
         leases.penalty.store(leases.penalty.load(Relaxed).saturating_sub(1), Relaxed);
-        leases.burst.store(self.admitted().div_ceil(2).max(KNOBS[1]), Relaxed);
         Some(true)
     }
 
@@ -258,7 +239,6 @@ impl Leases {
             penalty: AtomicU32::new(0),
             is_delivering: AtomicBool::new(false),
             is_offered: AtomicBool::new(false),
-            burst: AtomicUsize::new(OPERATIONS_MAX),
         }
     }
 

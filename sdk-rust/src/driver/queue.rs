@@ -56,16 +56,16 @@ pub(crate) struct Contents {
 }
 
 impl Queue {
-    /// Returns how many submissions are deferred, or `None` if the queue is closed: then nothing will carry it out.
-    pub(crate) fn push(&self, submission: Submission) -> Option<usize> {
+    /// Returns false if the queue is closed: then nothing will carry out the submission.
+    pub(crate) fn push(&self, submission: Submission) -> bool {
         if self.is_held() {
             let mut own = self.lock();
             if !own.closed && self.is_held() && self.is_held_by(this_thread()) {
                 own.submissions.push(submission);
-                return Some(own.submissions.len());
+                return true;
             }
         }
-        self.add(|contents| contents.submissions.push(submission)).then_some(0)
+        self.add(|contents| contents.submissions.push(submission))
     }
 
     pub(crate) fn cancel(&self, sequence: u64) {

@@ -218,10 +218,8 @@ impl Shared {
         }
         let trace = self.with_part(trace, &operation, 1);
         let queue = &self.queues[self.thread_of_key(&operation.address.store_key)];
-        let started = Instant::now();
-        let submission = Submission { operation, sequence, started, deadline, trace, token, completer };
-        if let Some(deferred) = queue.push(submission) {
-            self.on_deferred(deferred, started);
+        let submission = Submission { operation, sequence, started: Instant::now(), deadline, trace, token, completer };
+        if queue.push(submission) {
             return Ok(id);
         }
         self.release(1);
