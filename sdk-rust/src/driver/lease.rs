@@ -7,7 +7,7 @@
 use std::{
     sync::{
         Arc, Mutex, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll},
     thread,
@@ -29,9 +29,6 @@ const PAUSE_MAX: Duration = Duration::from_micros(400);
 /// With more operations, one handoff serves many, and the I/O thread should work in parallel.
 const OPERATIONS_MAX: usize = 128;
 
-/// The fewest operations that are sent ahead of the rest of a burst. For fewer, a second call costs more than it gains.
-const BURST_MIN: usize = 8;
-
 /// After a lease has failed, the next is refused for this long, doubled for each point of penalty.
 const BACKOFF: Duration = Duration::from_micros(25);
 
@@ -40,11 +37,6 @@ const PENALTY: u32 = 3;
 
 /// Makes the longest backoff 100 ms: polling in vain then takes a quarter of a percent of the time.
 const PENALTY_MAX: u32 = 12;
-
-static KNOBS: std::sync::LazyLock<[usize; 2]> = std::sync::LazyLock::new(|| {
-    [("QX_OPS", OPERATIONS_MAX), ("QX_BURST", BURST_MIN)]
-        .map(|(n, d)| std::env::var(n).map_or(d, |v| v.parse().unwrap()))
-}); // KNOB
 
 /// The right to drive a client's connections from the current thread.
 ///
@@ -66,11 +58,11 @@ pub(super) struct Leases {
     from_micros: AtomicU64,
     until_micros: AtomicU64,
     penalty: AtomicU32,
+    /// Results are waiting behind the one that is being delivered. The caller that it wakes may take the I/O thread's CPU,
+    /// and with a lease it would keep that for a whole time slice.
+    pub(super) is_delivering: AtomicBool,
     /// The last holder has left operations in flight, and woken one of their futures to go on.
     is_offered: AtomicBool,
-    /// So many deferred operations are sent at once. The node then works on half of a burst while the caller prepares
-    /// the other half.
-    burst: AtomicUsize,
 }
 
 impl Lease {
@@ -121,7 +113,7 @@ impl Lease {
         // While the I/O thread has the lock, there is nothing to do but try again.
         match stepped.unwrap_or(Some((false, false))) {
             Some((_, true)) => queue.release(),
-            Some((true, _)) if self.thread == this_thread() && shared.admitted() <= KNOBS[0] => {
+            Some((true, _)) if self.thread == this_thread() && shared.admitted() <= OPERATIONS_MAX => {
                 self.active_at = Some(Instant::now());
             }
             Some((false, _)) if now < active_at + WAIT_MAX => {
@@ -170,20 +162,15 @@ impl Shared {
         self.leases.is_offered.load(Relaxed).then(|| self.lease())?
     }
 
-    /// The holder of the lease has submitted an operation, and `count` are waiting now.
-    pub(super) fn on_deferred(&self, count: usize, now: Instant) {
-        if count >= self.leases.burst.load(Relaxed) {
-            self.with_dispatcher(|dispatcher| self.send_deferred(dispatcher, now));
-        }
-    }
-
     fn grant_lease(self: &Arc<Self>) -> Option<Lease> {
         let (queue, leases, thread) = (&self.queues[0], &self.leases, this_thread());
-        if thread == 0 || self.admitted() >= KNOBS[0] || !queue.looks_empty() || self.is_closed() {
+        if thread == 0 || self.admitted() >= OPERATIONS_MAX || !queue.looks_empty() || self.is_closed() {
             return None;
         }
         let now = Instant::now();
-        if !(leases.from_micros.load(Relaxed)..leases.until_micros.load(Relaxed)).contains(&leases.micros(now)) {
+        if leases.is_delivering.load(Relaxed)
+            || !(leases.from_micros.load(Relaxed)..leases.until_micros.load(Relaxed)).contains(&leases.micros(now))
+        {
             return None;
         }
         let is_first = self.with_dispatcher(|dispatcher| {
@@ -228,9 +215,8 @@ impl Shared {
         answers.iter().for_each(|answer| dispatcher.receive(self, now, link, answer));
         dispatcher.dispatch(now);
         let leases = &self.leases;
-        leases.note_reply(now);
+        leases.note_reply(now, true);
         leases.penalty.store(leases.penalty.load(Relaxed).saturating_sub(1), Relaxed);
-        leases.burst.store(self.admitted().div_ceil(2).max(KNOBS[1]), Relaxed);
         Some(true)
     }
 
@@ -251,15 +237,14 @@ impl Leases {
             from_micros: AtomicU64::new(0),
             until_micros: AtomicU64::new(0),
             penalty: AtomicU32::new(0),
+            is_delivering: AtomicBool::new(false),
             is_offered: AtomicBool::new(false),
-            burst: AtomicUsize::new(OPERATIONS_MAX),
         }
     }
 
-    pub(super) fn note_reply(&self, now: Instant) {
-        if *PAYS {
-            self.until_micros.store(self.micros(now + PAUSE_MAX), Relaxed);
-        }
+    /// Allows leases for a moment, unless the I/O thread has more replies to handle.
+    pub(super) fn note_reply(&self, now: Instant, is_last: bool) {
+        self.until_micros.store(if *PAYS && is_last { self.micros(now + PAUSE_MAX) } else { 0 }, Relaxed);
     }
 
     fn penalize(&self, now: Instant) {
