@@ -145,6 +145,11 @@ impl<H: Host> Replicator<H> {
         let report = Report::of(self.ask_ring(&region, Request::Survey).await?)?;
         let same = list.regions.iter().position(|known| known.ring.id == report.ring.id);
         if let Some(at) = same.filter(|at| list.regions[*at].name.eq_ignore_ascii_case(name) && list.version > 1) {
+            if report.term == 0 && list.phase(list.regions[at].id) != Some(Phase::Joining) {
+                return Err(invalid(format!(
+                    "{name} has lost its data; remove it with --allow-data-loss, then add it"
+                )));
+            }
             let mut next = match list.phase(list.regions[at].id) {
                 Some(Phase::Draining | Phase::Leaving) => list.with_change(None),
                 _ => RegionList { version: list.version + 1, ..list.clone() },

@@ -12,7 +12,7 @@ use alloc::{
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
-    Codec, Host, Link, Phase, Replicator, Reply, Request, RingInfo,
+    Codec, Host, Link, LinkReport, Membership, Phase, Replicator, Reply, Request, RingInfo,
     tasks::{join, join_all},
     unavailable, unexpected,
 };
@@ -23,6 +23,9 @@ use crate::{
 
 /// Buckets that are changed concurrently, so that they can share an epoch.
 const BUCKETS_IN_FLIGHT: usize = 64;
+
+/// Half of the time that a command waits.
+const QUEUES_WAIT_MS: u64 = 5_000;
 
 impl<H: Host> Replicator<H> {
     /// Changes a bucket in all regions. Returns whether it had other properties, once the primary and this ring have them.
@@ -66,8 +69,30 @@ impl<H: Host> Replicator<H> {
                     return Err(Failure { maybe_applied: request != Request::Ping, ..unavailable(message) });
                 }
             }
+            if current.conflict_rule != ConflictRule::Strong {
+                self.await_queues(&known).await?;
+            }
         }
         self.host.set_bucket(&name, before, after).await.map(Reply::Changed)
+    }
+
+    /// Waits for the writes that the other regions have yet to send here, which strong reads must not miss.
+    async fn await_queues(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
+        let (began, mut waiting): (_, Vec<_>) = (self.host.now(), known.others().map(|region| region.id).collect());
+        while let Some(region) = waiting.first() {
+            let waited_ms = self.host.now().since(began);
+            if waited_ms > QUEUES_WAIT_MS {
+                let name = known.list.name(*region);
+                let message = format!("the bucket is not strong yet, because region {name} is lagging. Try again");
+                return Err(unavailable(message).after_another());
+            }
+            self.host.sleep(waited_ms / 4 + 1).await;
+            let is_flushed = |link: &LinkReport| link.dirty_partitions == 0 && link.queue_age_ms <= waited_ms;
+            let mut reports = self.survey(&waiting).await;
+            reports.retain(|(_, report)| !report.as_ref().is_ok_and(|it| it.link(known.me).is_some_and(is_flushed)));
+            waiting = reports.into_iter().map(|(region, _)| region).collect();
+        }
+        Ok(())
     }
 
     pub(super) async fn overwrite_bucket(&self, name: String, properties: BucketProperties) -> Result<Reply, Failure> {

@@ -38,6 +38,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an attempt at one address runs before the next one starts beside it.
 const HEAD_START: Duration = Duration::from_millis(500);
 
+/// A call to a region may take this many times its limit while other responses arrive: on a slow link, it waits behind
+/// megabytes of records.
+const BUSY_LINK_FACTOR: u32 = 8;
+
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct RegionClient {
@@ -96,13 +100,23 @@ impl RegionClient {
         call: &Call,
         limit: Duration,
     ) -> Result<Response, Failure> {
-        let (slot, deadline) = (self.slot(callee), Instant::now() + limit);
+        let (slot, began) = (self.slot(callee), Instant::now());
         let exchange = async {
             let connecting = timeout(CONNECT_TIMEOUT.min(limit), slot.connection.get_or_init(|| Box::pin(open)));
             let connected = connecting.await.map_err(|_| unavailable("connecting timed out"))?;
-            let mut request = connected.as_ref().map_err(Failure::clone)?.0.call_request();
+            let (client, Closing(connection)) = connected.as_ref().map_err(Failure::clone)?;
+            let mut request = client.call_request();
             request.get().set_request(&call.encode());
-            let reply = timeout_at(deadline, request.send().promise).await.map_err(|_| unanswered("no response"))?;
+            let latest = began + limit * if matches!(callee, Callee::Region(_)) { BUSY_LINK_FACTOR } else { 1 };
+            let deadline = || latest.min(began.max(connection.last_received_at().into()) + limit);
+            let mut sent = request.send().promise;
+            let reply = loop {
+                match timeout_at(deadline(), &mut sent).await {
+                    Ok(reply) => break reply,
+                    Err(_) if Instant::now() >= deadline() => return Err(unanswered("no response")),
+                    Err(_) => {}
+                }
+            };
             let bytes = reply.and_then(|reply| reply.get()?.get_response().map(Bytes::copy_from_slice));
             Response::decode(&bytes.map_err(unanswered)?).ok_or_else(|| unanswered("the response is malformed"))
         };
