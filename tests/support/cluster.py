@@ -15,8 +15,9 @@ import ssl
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from itertools import cycle
 from pathlib import Path
 from typing import Self
 from urllib.request import HTTPSHandler, ProxyHandler, build_opener
@@ -50,7 +51,7 @@ class Cluster:
     """Nodes n1, n2, ... that serve and are connected inside a `with` block. None may end unless the test ends it.
 
     `settings` has keys of the configuration file, and overrides `SETTINGS`. `weights` is by node name. With `tls`, the
-    CA is `ca.crt` in `folder`. `program` is the command of an earlier release.
+    CA is `ca.crt` in `folder`. `program` is the command of an earlier release. Nodes are assigned to `zones` in turn.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class Cluster:
         settings: Mapping[str, object] | None = None,
         *,
         weights: Mapping[str, int] | None = None,
+        zones: Sequence[str] = (),
         tls: bool = False,
         program: Path | None = None,
     ) -> None:
@@ -69,6 +71,8 @@ class Cluster:
             {"name": node.name, "address": node.address, "weight": (weights or {}).get(node.name, 100)}
             for node in self.nodes
         ]
+        for member, zone in zip(members, cycle(zones)):
+            member["zone"] = zone
         if tls:
             self._certs("create-ca")
         for node in self.nodes:
@@ -168,7 +172,13 @@ class Node:
             # It has no HTTP; the test has to ask the command.
             return
         up = re.compile(r"^quorate_peer_up\{.*\} 1\b", re.MULTILINE)
-        self._wait_for("/metrics", "lacks peers", lambda metrics: len(up.findall(metrics)) >= count)
+        # Large rings have only the totals, and earlier releases only the series.
+        totals = re.compile(r'^quorate_peers\{state="(?:up|suspect)"\} (\d+)', re.MULTILINE)
+
+        def has_peers(metrics: str) -> bool:
+            return max(len(up.findall(metrics)), sum(map(int, totals.findall(metrics)))) >= count
+
+        self._wait_for("/metrics", "lacks peers", has_peers)
 
     def _wait_for(self, path: str, problem: str, is_expected: Callable[[str], bool]) -> None:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

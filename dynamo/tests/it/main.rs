@@ -4,6 +4,7 @@ mod agreement;
 mod answers;
 mod delta;
 mod hints;
+mod large_rings;
 mod layout;
 mod moves;
 mod planner;

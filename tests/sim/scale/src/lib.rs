@@ -1,11 +1,13 @@
 //! How the ring scales, measured with its own parts: the planner and the encoding and deltas of layouts ([`maps`]), the
 //! gossip of thousands of nodes in simulated time ([`gossip`]), and the balance of load compared with the strategies of
-//! the paper ([`balance`]). There are no processes and no data: the cost of a running cluster is measured in `bench`.
+//! the paper ([`balance`]); also connections and commands ([`rings`]). There are no processes and no data:
+//! the cost of a running cluster is measured in `bench`.
 
 pub mod balance;
 pub mod chart;
 pub mod gossip;
 pub mod maps;
+pub mod rings;
 
 /// Nodes out of a hundred in each zone.
 const ZONES: [usize; 5] = [40, 25, 15, 12, 8];

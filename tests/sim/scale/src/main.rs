@@ -12,7 +12,7 @@ use std::{fs, io, path::Path};
 use scale::{
     balance,
     chart::{Line, Scale, chart},
-    gossip, maps,
+    gossip, maps, rings,
 };
 
 const PLANNED: [usize; 7] = [10, 30, 100, 300, 1_000, 3_000, 10_000];
@@ -27,6 +27,8 @@ fn main() -> io::Result<()> {
     let sizes: Vec<usize> = arguments.filter_map(|argument| argument.parse().ok()).collect();
     balance_figures(&save)?;
     map_figures(&save)?;
+    println!("\nConnections and commands, three equal zones\n{}", rings::HEAD);
+    GOSSIPING.iter().for_each(|&nodes| println!("{}", rings::measure(nodes).line()));
     gossip_figures(if sizes.is_empty() { &GOSSIPING } else { &sizes }, &save)
 }
 

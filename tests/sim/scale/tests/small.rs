@@ -1,7 +1,16 @@
 //! The figures of tests/sim/scale/README.md for smaller clusters: the limits for 10,000 nodes must hold for a few hundred,
 //! and the command that prints them must keep working.
 
-use scale::{balance, chart, gossip, maps};
+use scale::{balance, chart, gossip, maps, rings};
+
+#[test]
+fn pings_do_not_grow_with_workers_or_nodes_and_news_reaches_everybody() {
+    for nodes in [17, 100, 300] {
+        let row = rings::measure(nodes);
+        assert!(row.idle_connections < 1.5 * nodes as f64 && row.pings_per_second < 10.0, "{}", row.line());
+        assert!(row.news_hops <= nodes.ilog2() + 1, "{}", row.line());
+    }
+}
 
 #[test]
 fn the_planner_balances_and_moves_little_and_maps_stay_small() {
