@@ -28,7 +28,7 @@ OPENED = (
 )
 
 JAVA_OPTIONS = (
-    *("-Xms2g", "-Xmx2g", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
+    *("-Xms1g", "-Xmx1g", "-XX:+UseTransparentHugePages", "-XX:+UseG1GC", "-XX:+PerfDisableSharedMem", "-Djava.net.preferIPv4Stack=true"),
     # Ends at once on SIGTERM, without saving data that is about to be removed.
     "-Xrs",
     *(f"--add-opens={package}=ALL-UNNAMED" for package in OPENED),

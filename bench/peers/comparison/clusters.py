@@ -183,7 +183,7 @@ class Cassandra(Cluster):
         super().__init__(store.start(cast(Store, "cassandra-3"), 3, folder), folder, store.version())
 
     def prepare_join(self) -> None:
-        """Boots the JVM, which in a real cluster would not take CPU from the other nodes."""
+        """Boots the JVM until it listens. In a real cluster, that would not take CPU from the other nodes."""
         super().prepare_join()
         settings = json.loads((self.folder / f"{self.ports[0]}.yaml").read_text())
         settings.update(native_transport_port=self.new_port, storage_port=self.new_peer_port)

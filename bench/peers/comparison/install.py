@@ -1,28 +1,10 @@
-"""Installs the other stores below the Cargo target directory, on first use."""
+"""Installs etcd, Cassandra and Garage below the Cargo target directory, on first use."""
 
 import os
 import shutil
 from pathlib import Path
 
-from environment import ROOT, BuildError, mark, step, up_to_date
-
-TOOLS = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve() / "tools"
-
-
-def conda(package: str, version: str, program: str) -> Path:
-    """Returns a program from conda-forge, or without micromamba the one on the PATH."""
-    prefix = TOOLS / f"{package}-{version}"
-    if not (prefix / "bin" / program).exists():
-        if not shutil.which("micromamba"):
-            if found := shutil.which(program):
-                return Path(found)
-            raise BuildError(f"{program} is missing: install it, or install micromamba so that it can be downloaded")
-        step(package, ["micromamba", "create", "-qy", "-p", str(prefix), "-c", "conda-forge", f"{package}={version}"])
-    return prefix / "bin" / program
-
-
-def valkey(program: str) -> Path:
-    return conda("valkey-server", "9.1", program)
+from environment import ROOT, TOOLS, BuildError, conda, mark, step, up_to_date
 
 
 def garage() -> Path:

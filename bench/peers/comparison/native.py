@@ -6,7 +6,7 @@ import resource
 import subprocess
 from pathlib import Path
 
-import install
+import environment
 from cases import Row
 from histogram import BUCKET_BITS
 from servers import ServerError
@@ -50,7 +50,7 @@ def valkey_load(endpoints: str, workload: Workload) -> None:
 def valkey_command(endpoints: str, workload: Workload) -> list[str]:
     host, port = endpoints.split(",")[0].split(":")
     size = ["-r", str(workload.keys), "-d", str(workload.value_bytes)]
-    return [str(install.valkey("valkey-benchmark")), "-h", host, "-p", port, *size, "--csv"]
+    return [str(environment.valkey("valkey-benchmark")), "-h", host, "-p", port, *size, "--csv"]
 
 
 def measured(operations: int, per_second: float, p50_us: float, cpu_ns: int) -> Measured:

@@ -3,7 +3,7 @@
 import socket
 from pathlib import Path
 
-import install
+import environment
 import report
 from cases import Store
 from nodes import Nodes, starting
@@ -25,7 +25,7 @@ class Valkey:
     warm_up_s = 0.0
 
     def __init__(self) -> None:
-        self.program = str(install.valkey("valkey-server"))
+        self.program = str(environment.valkey("valkey-server"))
 
     def version(self) -> str:
         return report.printed([self.program, "--version"]).split(" sha")[0]

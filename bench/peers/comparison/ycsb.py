@@ -102,14 +102,14 @@ class Runner:
                 self.cluster.prepare_join()
             self.pace(worker, workload, seconds / 10)
             if kind == "latency":
-                return self.pace(worker, workload, seconds)
+                return self.pace(worker, workload, 2 * seconds)
             if kind == "join":
                 return self.during(worker, workload, self.cluster.join)
             victim = self.killed = self.cluster.follower()
             return self.during(worker, workload, lambda: self.cluster.kill(victim))
 
     def during(self, worker: Worker, workload: str, event: Callable[[], None]) -> dict[str, Any]:
-        """Runs at the fixed rate from shortly before an event, for twice the usual time or until it is over."""
+        """Runs at the fixed rate from shortly before an event, and at least until it is over."""
         hold = self.cluster.folder / "hold"
         hold.touch()
         with ThreadPoolExecutor(1) as pool:
@@ -168,7 +168,8 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
             about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
             results.data["systems"][system] = about
             log(f"{system} is ready; ops/s while warming up: {rates}")
-    rounds = list(itertools.product(options.phases, range(options.rounds)))
+    joins = options.join_rounds or options.rounds
+    rounds = [(cases, n) for cases in options.phases for n in range(joins if "join A" in cases else options.rounds)]
     for cases, number in rounds:
         order = list(runners)
         for system in (order[(number + offset) % len(order)] for offset in range(len(order))):
@@ -188,11 +189,12 @@ def parse() -> argparse.Namespace:
     add("--only", action="append", metavar="WORD", help="cases with this in their name: throughput, 'latency A', kill")
     add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=list(SYSTEMS))
     add("--rounds", type=positive(int), default=3, help="(default: 3)")
-    add("--seconds", type=positive(float), default=10.0, help="of each measurement (default: 10)")
+    add("--join-rounds", type=positive(int), help="for the join, which takes longest (default: --rounds)")
+    add("--seconds", type=positive(float), default=10.0, help="per measurement, doubled for latency (default: 10)")
     add("--warm-up", type=positive(float), default=180.0, metavar="SECONDS", help="for Cassandra (default: 180)")
     add("--records", type=positive(int), default=100_000, help="(default: 100000)")
     add("--in-flight", type=positive(int), default=64, help="for throughput (default: 64)")
-    add("--rate", type=positive(float), default=1000.0, help="operations per second, for latency (default: 1000)")
+    add("--rate", type=positive(float), default=500.0, help="operations per second, for latency (default: 500)")
     add("--directory", type=Path, default=Path("/var/tmp"), help="for the stores' data (default: /var/tmp)")
     add("--quick", action="store_true", help="change the defaults to those of a smoke test")
     add("--no-build", action="store_true", help="use the builds of an earlier run")

@@ -1,7 +1,7 @@
 //! The load generator for Quorate and the stores it is compared with. It reads commands as JSON lines and answers each
 //! with a line. Starting the stores and comparing them is left to `bench/peers/comparison`.
 //!
-//! One thread issues the operations and runs the client's connections, so no store pays for a handoff between threads.
+//! One thread issues the operations and runs the other stores' connections, so they pay for no handoff between threads.
 
 mod cassandra;
 mod cql;
