@@ -192,7 +192,7 @@ impl ClusterConnection {
 
     /// A receipt with the names of its nodes.
     pub fn describe(&self, receipt: &Receipt) -> ReceiptText {
-        ReceiptText::new(receipt, &self.layout())
+        ReceiptText { region: self.client.region(), ..ReceiptText::new(receipt, &self.layout()) }
     }
 
     /// What a write must replace so that its value becomes the only one of the key: exactly the versions that a read
@@ -347,6 +347,7 @@ pub fn parse_context(text: &str) -> Result<Context, AdminError> {
 pub struct ReceiptText {
     nodes: Vec<String>,
     receipt: Receipt,
+    region: Option<Arc<str>>,
 }
 
 impl ReceiptText {
@@ -356,11 +357,12 @@ impl ReceiptText {
             // A node index is valid only within its epoch.
             Some(_) | None => format!("#{}", index.0),
         };
-        Self { nodes: receipt.answered.iter().map(|index| name(*index)).collect(), receipt: receipt.clone() }
+        let nodes = receipt.answered.iter().map(|index| name(*index)).collect();
+        Self { nodes, receipt: receipt.clone(), region: None }
     }
 
     pub fn json(&self) -> Value {
-        json!({
+        let mut json = json!({
             "answered": self.nodes,
             "need": self.receipt.need,
             "durable": self.receipt.durable,
@@ -368,7 +370,11 @@ impl ReceiptText {
             "stand_ins": self.receipt.stand_ins,
             "repaired": self.receipt.repaired,
             "epoch": self.receipt.epoch,
-        })
+        });
+        if let Some(region) = &self.region {
+            json["region"] = json!(&**region);
+        }
+        json
     }
 }
 
@@ -387,6 +393,9 @@ impl fmt::Display for ReceiptText {
             write!(formatter, "on disk at {durable} of {replicas} owners ({nodes})")?;
         } else {
             write!(formatter, "answered by {} of {replicas} owners ({nodes})", self.nodes.len())?;
+        }
+        if let Some(region) = &self.region {
+            write!(formatter, " in region {region}")?;
         }
         if repaired {
             formatter.write_str(", others are being repaired")?;
