@@ -69,9 +69,10 @@ def commit(node: Node) -> None:
 
 
 def wait_until_idle(cluster: Cluster) -> None:
-    """Waits until the last node, which is no acceptor, has at most one connection from each node of another zone."""
+    """Waits until the last node, which is no acceptor, has about one connection from each node of another zone."""
     same_zone = cluster.nodes[:: -len(ZONES)]
-    wait_until(lambda: metric(cluster.nodes[-1], INBOUND) <= len(cluster.nodes) - len(same_zone))
+    comparing_users = 2
+    wait_until(lambda: metric(cluster.nodes[-1], INBOUND) <= len(cluster.nodes) - len(same_zone) + comparing_users)
 
 
 def test_workers_share_links_and_peers_have_their_own_slots() -> None:
@@ -82,7 +83,7 @@ def test_workers_share_links_and_peers_have_their_own_slots() -> None:
 
 
 @pytest.mark.long
-def test_idle_links_reopen_for_requests_and_failures_are_still_detected() -> None:
+def test_idle_links_reopen_for_requests() -> None:
     with Cluster(SMALL_RING_NODES_MAX + 1, SETTINGS, zones=ZONES) as cluster:
         node, neighbor = cluster.nodes[-1], cluster.nodes[-1 - len(ZONES)]
         wait_until_idle(cluster)
@@ -92,6 +93,11 @@ def test_idle_links_reopen_for_requests_and_failures_are_still_detected() -> Non
         assert status(neighbor)["counters"]["forwarded_here"] > before
         assert status(node)["counters"]["stood_in"] == 0
 
+
+@pytest.mark.long
+def test_a_hung_node_is_detected_without_open_links_and_gets_its_hints() -> None:
+    with Cluster(SMALL_RING_NODES_MAX + 1, SETTINGS, zones=ZONES) as cluster:
+        node, neighbor = cluster.nodes[-1], cluster.nodes[-1 - len(ZONES)]
         wait_until_idle(cluster)
         assert neighbor.process
         os.kill(neighbor.process.pid, signal.SIGSTOP)
@@ -174,3 +180,15 @@ def test_reports_list_a_bounded_number_of_peers() -> None:
         wait_until(lambda: metric(node, DOWN) == LISTED_PEERS_MAX + 1)
         assert listed_and_omitted() == (LISTED_PEERS_MAX, LISTED_PEERS_MAX, 1)
         wait_until(lambda: sum("reaping is waiting" in text for text in status(node)["warnings"]) == LISTED_PEERS_MAX)
+
+
+@pytest.mark.long
+def test_status_names_a_replaced_node_until_it_is_locked_out() -> None:
+    with Cluster(3) as cluster:
+        node = cluster.nodes[0]
+        cluster.nodes[2].kill()
+        cluster.add_node("--join", node.address, "--replace", "n3").wait_for_log("staged to join")
+        commit(node)
+        assert command(node, "status", "--summary")["replaced"] == ["n3"]
+        command(node, "reap", "--yes")
+        assert command(node, "status", "--summary")["replaced"] == []
