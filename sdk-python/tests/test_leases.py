@@ -6,8 +6,9 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import quorate
 from conftest import Run
+
+import quorate
 
 READS = 200
 

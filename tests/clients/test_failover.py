@@ -8,9 +8,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import pytest
+from cluster import WAIT_SECONDS, Cluster, binary
 
 import quorate
-from cluster import WAIT_SECONDS, Cluster, binary
 
 
 @contextmanager
