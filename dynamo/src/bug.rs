@@ -383,6 +383,10 @@ bugs! {
     RemovedNodeStreams,
     /// After a region is promoted back, a read trusts the votes from its earlier time as primary.
     ReadTrustsOldTerm,
+    /// A region keeps only its latest barrier, so two audits that poll it evict each other's results forever.
+    BarrierResultEvicted,
+    /// A gateway that lacks an older layout fetches the newest one instead.
+    GatewayFetchesNewestLayout,
 }
 
 /// Whether this failpoint is switched on.

@@ -77,7 +77,8 @@ pub struct Replicator<H> {
     views: RefCell<(u64, BTreeMap<u32, View>)>,
     /// The partitions that this node owns under the layout of this epoch.
     owned: RefCell<(u64, Vec<u32>)>,
-    barrier: RefCell<Option<reaping::Barrier>>,
+    /// Oldest first. Only the last one can be running.
+    barriers: RefCell<Vec<reaping::Barrier>>,
 }
 
 /// This node's state for another region.
@@ -120,7 +121,7 @@ impl<H: Host> Replicator<H> {
             in_flight: InFlight::default(),
             views: RefCell::default(),
             owned: RefCell::default(),
-            barrier: RefCell::default(),
+            barriers: RefCell::default(),
         });
         this.on_list_changed();
         // The previous process may have lost its queues.

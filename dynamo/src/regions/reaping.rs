@@ -26,7 +26,10 @@ const BARRIER_POLL_MS: u64 = 50;
 /// How long a drain lets the queues empty before it leaves their records to sync.
 const QUEUE_WAIT_MS: u64 = 1_000;
 
-/// The latest barrier that this node was asked to lead.
+/// Barriers whose results are kept. Abandoned audits may still poll theirs, and must not evict that of the current one.
+const BARRIERS_MAX: usize = 8;
+
+/// A barrier that this node was asked to lead.
 pub(super) struct Barrier {
     id: u64,
     /// `None` while it runs.
@@ -142,18 +145,23 @@ impl<H: Host> Replicator<H> {
             self.host.sleep(BATCH_INTERVAL_MS).await;
             return self.ask_node(leader, Request::Barrier { id, salt, bits }).await;
         }
-        match &*self.barrier.borrow() {
-            Some(barrier) if barrier.id == id => return barrier.result.clone().map(Reply::Barrier),
-            Some(Barrier { result: Ok(None), .. }) => return Ok(Reply::Barrier(None)),
-            Some(_) | None => {}
+        let mut barriers = self.barriers.borrow_mut();
+        // While another barrier runs, the caller keeps polling.
+        if let Some(barrier) = barriers.iter().find(|barrier| barrier.id == id || barrier.result == Ok(None)) {
+            return barrier.result.clone().map(Reply::Barrier);
         }
         let known = self.membership()?;
-        self.barrier.replace(Some(Barrier { id, result: Ok(None) }));
+        if barriers.len() == if bug::is_on(Bug::BarrierResultEvicted) { 1 } else { BARRIERS_MAX } {
+            barriers.remove(0);
+        }
+        barriers.push(Barrier { id, result: Ok(None) });
         let this = Rc::clone(self);
         self.spawn(async move {
             let result = this.host.barrier(salt, bits).await.map(Some);
             let result = this.check_audited(known.acceptors()).and(result);
-            this.barrier.replace(Some(Barrier { id, result }));
+            if let Some(running) = this.barriers.borrow_mut().last_mut() {
+                running.result = result;
+            }
         });
         Ok(Reply::Barrier(None))
     }

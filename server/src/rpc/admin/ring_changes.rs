@@ -164,7 +164,6 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
         | Change::Reweight { .. }
         | Change::Zone { .. }
         | Change::Addresses { .. }
-        | Change::Bucket { .. }
         | Change::Replicas(_)
         | Change::PartitionBits(_)
         | Change::Undo(Subject::Node(_) | Subject::Bucket(_) | Subject::Replicas | Subject::PartitionBits) => Ok(()),

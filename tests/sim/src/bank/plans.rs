@@ -119,6 +119,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         plan.faults.set(if is_leaving { Fault::Replace } else { Fault::Crash }, 2_000);
         return plan;
     }
+    if matches!(bug, Bug::WitnessHasAnyRecord | Bug::WitnessCountsTwice | Bug::WitnessSkipsCatchUp) {
+        let mut plan = Plan { zones: 3, ..Plan::new(seed) };
+        plan.limits.distance_ms = 10;
+        return plan;
+    }
     if STRONG.contains(&bug) {
         return Plan::strong(seed, false);
     }

@@ -8,6 +8,9 @@ const RING: RingShape = RingShape { founders: 3, replicas: 3, partition_bits: 1,
 
 const SINGLE_NODE: RingShape = RingShape { founders: 1, replicas: 1, is_healthy: true, ..RING };
 
+/// Votes that are committed only after a promotion has passed over their keys.
+const FLAPPING: &[(Fault, u32)] = &[(Fault::Promote, 150), (Fault::SlowDisk, 200)];
+
 /// Adapts the base plan to a group of failpoints.
 type Stage = fn(&mut Plan, &mut Regions);
 
@@ -24,9 +27,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::ActiveBeforePass | Bug::EachQuorumSkipsJoining => (joining, &[]),
         Bug::SecondaryDecides => (strong, &[(Fault::RegionCut, 3_000)]),
         Bug::PromoteBeforeFence => (strong, &[(Fault::Promote, 1_000), (Fault::ReplicatorCut, 4_000)]),
-        Bug::PromoteKeepsBallotBase => {
-            (strong, &[(Fault::Promote, 1_000), (Fault::Isolate, 2_000), (Fault::Replace, 3_000)])
+        Bug::PromoteKeepsBallotBase => (flapping_with_skew, FLAPPING),
+        Bug::ReadTrustsOldTerm => (flapping, FLAPPING),
+        Bug::BarrierResultEvicted => {
+            (distant_reaping, &[(Fault::SlowGateway, 100), (Fault::Promote, 2_000), (Fault::SlowLink, 8_000)])
         }
+        Bug::GatewayFetchesNewestLayout => (syncing, &[(Fault::Replace, 1_000), (Fault::Join, 1_000)]),
         Bug::ReapIgnoresQueue => (reaping, &[(Fault::UplinkCut, 3_000)]),
         Bug::RemovedNodeStreams => {
             (reaping, &[(Fault::UplinkCut, 2_000), (Fault::Replace, 3_000), (Fault::SetBucket, 1_500)])
@@ -34,7 +40,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::BatchHasNoMark => (reaping, &[(Fault::LateCall, 20)]),
         Bug::ImportNotNoted => (reaping, &[(Fault::SlowGateway, 200), (Fault::Replace, 3_000)]),
         Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
-        Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 1_000)]),
+        Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 3_000)]),
         _ => return None,
     };
     let mut faults = Faults::NONE;
@@ -51,7 +57,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         each_quorum: 0,
         touches: 0,
         deletes: 0,
-        value_bytes: 0,
+        value_bytes: 64,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })
@@ -85,12 +91,29 @@ fn strong(_: &mut Plan, regions: &mut Regions) {
     regions.kinds = &[KeyKind::Strong];
 }
 
+fn flapping(plan: &mut Plan, regions: &mut Regions) {
+    strong(plan, regions);
+    (plan.keys, plan.think_ms, regions.latency_ms) = (3, 300, 1);
+    regions.rings = vec![RingShape { is_healthy: false, ..SINGLE_NODE }; 2];
+}
+
+/// Ballots grow with the wall clock.
+fn flapping_with_skew(plan: &mut Plan, regions: &mut Regions) {
+    flapping(plan, regions);
+    regions.rings[0].skew_ms = 2_000;
+}
+
+fn distant_reaping(plan: &mut Plan, regions: &mut Regions) {
+    reaping(plan, regions);
+    (plan.think_ms, regions.latency_ms) = (800, 160);
+}
+
 fn reaping(plan: &mut Plan, regions: &mut Regions) {
     (plan.reaping.operator_every_ms, regions.deletes) = (Some(700), 600);
 }
 
-/// Each value nearly fills the object that one owner may write.
+/// Each value fills the object that one owner may write.
 fn large_values(plan: &mut Plan, regions: &mut Regions) {
     (plan.keys, plan.operations, plan.think_ms) = (1, 12, 1_500);
-    (regions.rings, regions.linked, regions.value_bytes) = (vec![SINGLE_NODE; 3], 3, 3 << 20);
+    (regions.rings, regions.latency_ms, regions.value_bytes) = (vec![SINGLE_NODE; 2], 100, 4 << 20);
 }

@@ -99,7 +99,8 @@ impl Regions {
             each_quorum: *random.pick(&[0, 100, 400]),
             touches: *random.pick(&[0, 200]),
             deletes: *random.pick(&[50, 300]),
-            value_bytes: 0,
+            // Shorter values are not stripped.
+            value_bytes: 64,
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::plan::Fault;
 pub(super) type Party = usize;
 
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "the queue boxes every event")]
 pub(super) enum Event {
     /// A message arrives.
     Arrive(Message),

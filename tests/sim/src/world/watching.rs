@@ -16,6 +16,7 @@ use dynamo::{
     operation::{Action, Outcome, Reply},
     record,
     replica::ReplicaReply,
+    segment::Segment,
     version::{Content, Object},
     watch::{
         self, Merger, Page, Probe, StoredChange,
@@ -26,6 +27,7 @@ use dynamo::{
 use super::{World, ring::number};
 use crate::{invariant::Invariant, oracle::Request, random::Random};
 
+/// Watchers of all keys. One more watches a segment.
 const WATCHERS: usize = 2;
 
 /// How often watchers take a step.
@@ -43,6 +45,8 @@ type Version = (StoreKey, u64);
 #[derive(Debug)]
 pub(super) struct Watches {
     random: Random,
+    /// For the watcher of a segment, so that it does not change what a seed does to the others.
+    segment_random: Random,
     log_bytes: usize,
     /// By node. That of a node that has stopped is the one it has saved.
     logs: BTreeMap<usize, WriteLog<LoggedWrite>>,
@@ -60,6 +64,7 @@ pub(super) struct Watches {
 #[derive(Debug)]
 struct Watcher {
     merger: Merger,
+    segment: Segment,
     has_begun: bool,
     /// When the first watch began of those that continue each other.
     began_us: Option<u64>,
@@ -78,16 +83,27 @@ struct Watcher {
 impl Watches {
     pub(super) fn new(seed: u64, layout: &Arc<Layout>) -> Self {
         let mut random = Random::new(seed ^ 0x7761_7463);
+        let mut segment_random = Random::new(seed ^ 0x7365_676d);
+        let total = *segment_random.pick(&[3, 8, 16]);
+        let segment = Segment::new(segment_random.index(total) as u32, total as u32).expect("the index is lower");
+        let segments = [Segment::WHOLE; WATCHERS].into_iter().chain([segment]);
         Self {
             log_bytes: *random.pick(&[8 << 10, 1 << 20, 1 << 20]),
             random,
+            segment_random,
             logs: BTreeMap::new(),
             started: BTreeSet::new(),
-            watchers: (0..WATCHERS).map(|_| Watcher::new(layout)).collect(),
+            watchers: segments.map(|segment| Watcher::new(layout, segment)).collect(),
             due_us: 0,
             first_logged_us: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             hidden: BTreeSet::new(),
+        }
+    }
+
+    fn swap_random_for(&mut self, watcher: &Watcher) {
+        if !watcher.segment.is_whole() {
+            mem::swap(&mut self.random, &mut self.segment_random);
         }
     }
 
@@ -120,9 +136,10 @@ impl Watches {
 }
 
 impl Watcher {
-    fn new(layout: &Arc<Layout>) -> Self {
+    fn new(layout: &Arc<Layout>, segment: Segment) -> Self {
         Self {
-            merger: Merger::new(Arc::clone(layout), None),
+            merger: Merger::of_segment(Arc::clone(layout), segment),
+            segment,
             has_begun: false,
             began_us: None,
             away_until_us: 0,
@@ -180,6 +197,7 @@ impl World {
     fn step_watchers_at(&mut self, now_us: u64, has_faults: bool) {
         let mut watchers = mem::take(&mut self.watches.watchers);
         for watcher in &mut watchers {
+            self.watches.swap_random_for(watcher);
             if has_faults {
                 self.disturb(watcher, now_us);
             } else {
@@ -189,6 +207,7 @@ impl World {
             if watcher.away_until_us <= now_us {
                 self.step_watcher(watcher, now_us);
             }
+            self.watches.swap_random_for(watcher);
         }
         self.watches.watchers = watchers;
     }
@@ -230,6 +249,9 @@ impl World {
             let is_leaving = self.newest().members.iter().any(|one| one.id == id && one.state == MemberState::Leaving);
             if is_leaving || !is_held || watcher.merger.needs(id) {
                 watcher.asked_us.insert(node, now_us);
+                if !watcher.segment.is_whole() && self.is_rebalanced_for_watch(node, watcher.segment) {
+                    watcher.merger.rebalanced(id, self.nodes[node].ring.epoch());
+                }
                 watcher.merger.answered(id, request.turn, self.page(node, request));
             }
         }
@@ -247,8 +269,19 @@ impl World {
         }
         if watcher.merger.is_incomplete() {
             self.trace.line(self.now_us, || "a watch reports a gap and begins again".to_owned());
-            *watcher = Watcher::new(self.newest());
+            *watcher = Watcher::new(self.newest(), watcher.segment);
         }
+    }
+
+    fn is_rebalanced_for_watch(&self, node: usize, segment: Segment) -> bool {
+        let (state, me) = (&self.nodes[node], self.position(node, node));
+        let layout = state.ring.newest();
+        let is_owned = |partition: &u32| layout.owners(*partition).any(|owner| Some(owner) == me);
+        segment.partitions(layout.partition_bits).filter(is_owned).all(|partition| {
+            let (span, view) = (layout.spans.of(partition), layout.view(partition));
+            span.is_stable()
+                || state.disk.row_of(&view.first_key(), view.bits).is_some_and(|row| row.view.lo >= span.since)
+        })
     }
 
     /// The reply of a node that runs.
@@ -326,7 +359,8 @@ impl World {
             let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
             let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
             let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else { continue };
-            let mut owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
+            let owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
+            let mut owed = owed.filter(|(store_key, _)| watcher.segment.contains(&store_key.id()));
             let missed = owed.find(|version| !watcher.delivered.contains(*version) && !hidden.contains(*version));
             if let Some((store_key, clock)) = missed {
                 let key = self.oracle.number(store_key);

@@ -122,6 +122,26 @@ fn the_autopilot_commits_nothing_without_a_fault_or_request() {
     }
 }
 
+/// The number of seeds with several regions. `QUORATE_REGION_SEEDS` sets another one.
+const REGION_SEEDS: u64 = 32;
+
+#[test]
+fn no_seed_with_several_regions_breaks_an_invariant() {
+    let count = std::env::var("QUORATE_REGION_SEEDS").ok().and_then(|text| text.parse().ok());
+    let count = count.unwrap_or(scaled(REGION_SEEDS)).max(REGION_SEEDS);
+    let campaign = campaign::run(0..count, &Options { has_regions: true, ..options() });
+    let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
+    assert!(broken.is_empty(), "replay with `quorate-sim --regions --seed SEED --trace`:\n{}", broken.join("\n"));
+    let seen = campaign.sometimes();
+    let counts = [seen.region_promotions, seen.region_losses, seen.region_each_quorum, seen.region_reaped];
+    assert!(!counts.contains(&0), "{seen:?}");
+}
+
+#[test]
+fn a_seed_with_several_regions_can_be_replayed() {
+    assert_eq!(sound(Plan::with_regions(1)).hash, sound(Plan::with_regions(1)).hash);
+}
+
 #[test]
 fn the_same_seed_is_the_same_run_to_the_last_event() {
     let mut hashes = BTreeSet::new();

@@ -95,10 +95,11 @@ impl Executor {
     }
 
     pub(super) async fn sleep(&self, duration_us: u64) {
-        let (timer, mut is_armed) = ((self.now_us() + duration_us.max(1), self.next_serial()), false);
+        let (timer, mut armed_for) = ((self.now_us() + duration_us.max(1), self.next_serial()), None);
         let _disarm = OnDrop(|| drop(self.timers.borrow_mut().remove(&timer)));
         poll_fn(|context| {
-            if !std::mem::replace(&mut is_armed, true) {
+            // A future may move to another task.
+            if armed_for.replace(context.waker().data()) != Some(context.waker().data()) {
                 self.timers.borrow_mut().insert(timer, context.waker().clone());
             }
             if self.now_us() < timer.0 { Poll::Pending } else { Poll::Ready(()) }

@@ -4,11 +4,11 @@ use std::{fmt::Debug, rc::Rc};
 
 use dynamo::{
     operation::{ErrorCode, Failure},
-    regions::{Call, Codec, Origin, Query, Request, Response},
+    regions::{Call, Codec, Host, Origin, Query, Reply, Request, Response},
 };
 
 use super::{Globe, Place, Promise};
-use crate::plan::Fault;
+use crate::{invariant::Invariant, plan::Fault};
 
 /// The longest episode of a fault, and the longest delay of a single call. The latter exceeds an import's timeout.
 const EPISODE_MS_MAX: u64 = 10_000;
@@ -92,9 +92,8 @@ impl Globe {
             }
             // A connection ends with the process at its other end.
             if globe.travel(from, to).await && globe.replicator(to).is_some_and(|it| Rc::ptr_eq(&it, &callee)) {
-                let is_import = matches!(&call.request, Request::Records { queries, .. }
-                    if matches!(queries.first(), Some(Query::Import(..))));
-                let starved_ms = if is_import { globe.hold_ms(Fault::SlowGateway, (from, to), &caller) } else { 0 };
+                let starved_ms =
+                    if is_import(&call) { globe.hold_ms(Fault::SlowGateway, (from, to), &caller) } else { 0 };
                 let response = globe.serve(from, to, call, starved_ms).await;
                 if globe.travel(to, from).await {
                     return caller.set(response.map(|response| globe.transmit(response)));
@@ -114,6 +113,8 @@ impl Globe {
         let origin = if from.ring == to.ring { Origin::OwnRing } else { Origin::OtherRing };
         self.log(|| format!("{to} serves {from} with list {:x}: {}", call.version, outline(&call.request)));
         self.run_on(to, async move |replicator| {
+            let newer = replicator.host().membership().filter(|known| known.list.version > call.version);
+            let must_refuse = is_import(&call) && newer.is_some_and(|known| known.list.region(call.from).is_none());
             let (globe, mut serving) = (&replicator.host().globe, Box::pin(replicator.receive(origin, call)));
             if starved_ms > 0 {
                 if let Some(response) = globe.executor.timeout(0, &mut serving).await {
@@ -122,6 +123,9 @@ impl Globe {
                 globe.sleep(starved_ms).await;
             }
             let response = serving.await;
+            if must_refuse && matches!(response.reply, Ok(Reply::Answers { .. })) {
+                globe.oracle().broken(Invariant::I3, format!("{to} imports from {from}, whose region no audit covers"));
+            }
             globe.log(|| format!("{to} answers {from}: {}", outline(&response.reply)));
             response
         })
@@ -167,6 +171,10 @@ impl Globe {
 
 pub(super) fn unavailable(message: &'static str) -> Failure {
     Failure::new(ErrorCode::Unavailable, message)
+}
+
+fn is_import(call: &Call) -> bool {
+    matches!(&call.request, Request::Records { queries, .. } if matches!(queries.first(), Some(Query::Import(..))))
 }
 
 fn outline(message: &impl Debug) -> String {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Level},
-    regions::{Command, Host, Phase},
+    regions::{Command, Phase},
 };
 
 use super::{Globe, Place, Promise};
