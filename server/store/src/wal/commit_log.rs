@@ -96,9 +96,14 @@ const SHARED_PAUSE_MAX: Duration = Duration::from_millis(10);
 /// More than replaying a full journal can take.
 const REPLAY_BYTES: u64 = 4 << 30;
 
-/// When a checkpoint begins at the latest after a write, so that a start has little to replay, and how long to wait
+/// When a checkpoint normally begins after a write, so that a start has little to replay, and how long to wait
 /// after one that found no space.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An overlay with this many entries waits longer, so that in a large store more of them share a page. A still longer
+/// wait would slow down shutdown and recovery too much.
+const BULK_ENTRIES: u64 = 65_536;
+const BULK_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How often a writer that is ahead of a checkpoint polls its progress.
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -459,10 +464,9 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
                 },
             }
         }
-        let is_old = self.active.since.is_some_and(|since| since.elapsed() >= CHECKPOINT_INTERVAL);
         // Under heavy load there would be no moment between two checkpoints for a pause.
         let is_waiting = self.is_waiting() || self.tables.pause().is_some();
-        if !is_waiting && (is_old || self.overlay_max.share(self.active) >= 1.0) {
+        if !is_waiting && self.overlay_max.is_due(self.active, Instant::now()) {
             self.begin_checkpoint();
         }
         if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
@@ -574,6 +578,12 @@ impl OverlayMax {
         /// What a short entry takes with its index and allocations.
         const ENTRY_BYTES: u64 = 256;
         Self { entries: self.entries.min(memory_bytes / ENTRY_BYTES), bytes: self.bytes.min(memory_bytes), ..self }
+    }
+
+    /// Whether an overlay is old or full enough for a checkpoint.
+    fn is_due(self, held: OverlaySize, now: Instant) -> bool {
+        let interval = if held.entries < BULK_ENTRIES { CHECKPOINT_INTERVAL } else { BULK_CHECKPOINT_INTERVAL };
+        held.since.is_some_and(|since| now >= since + interval) || self.share(held) >= 1.0
     }
 
     /// How full an overlay is; a checkpoint is due at 1.

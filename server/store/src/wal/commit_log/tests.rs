@@ -17,7 +17,8 @@ use journal::{Journal, Position};
 use proptest::prelude::{Just, ProptestConfig, Strategy, any, prop_oneof, proptest};
 
 use super::{
-    CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_IDLE, SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store,
+    BULK_ENTRIES, CommitLog, FOLDER, IDLE_JOURNAL_BYTES, JOURNAL_BYTES_MAX, JOURNAL_IDLE, OverlayMax, OverlaySize,
+    SEGMENT_BYTES, STAMP_JOURNAL, create, open, settings, store,
 };
 use crate::{
     error::OpenError,
@@ -322,4 +323,18 @@ fn an_idle_journal_gives_back_the_segments_of_heavy_writes() {
     drop(log);
     drop(open(&*tables, IDENTITY).unwrap());
     assert_eq!(stored(&tables).len(), 22);
+}
+
+#[test]
+fn bulk_writes_postpone_a_checkpoint_only_within_the_limits_of_time_memory_and_journal() {
+    let (began, memory_bytes) = (Instant::now(), 128 << 20);
+    let limits = OverlayMax::of(u64::MAX, u64::MAX).within(memory_bytes);
+    let is_due = |held, ms| limits.is_due(held, began + Duration::from_millis(ms));
+    let bulk = OverlaySize { entries: BULK_ENTRIES, bytes: 100 << 20, journal_bytes: 100 << 20, since: Some(began) };
+    let few = OverlaySize { entries: BULK_ENTRIES - 1, ..bulk };
+    assert!(!is_due(few, 4_999) && is_due(few, 5_000));
+    assert!(!is_due(bulk, 14_999) && is_due(bulk, 15_000));
+    assert!(is_due(OverlaySize { bytes: memory_bytes, ..bulk }, 0));
+    assert!(is_due(OverlaySize { entries: limits.entries, ..bulk }, 0));
+    assert!(is_due(OverlaySize { journal_bytes: JOURNAL_BYTES_MAX, ..bulk }, 0));
 }
