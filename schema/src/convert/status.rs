@@ -25,6 +25,11 @@ const CURSOR_BYTES_MAX: usize = 256;
 /// Most entries that are accepted in a status' lists.
 const STATUS_ENTRIES_MAX: usize = 65_536;
 
+/// Prefixes of the counters that describe omitted peers. New fields in [`Status`] would break programs that construct it.
+const OMITTED: &str = "omitted:";
+const OMITTED_PEERS: &str = "omitted:peers:";
+const OMITTED_DOWN_PARTNER: &str = "omitted:down_partner:";
+
 /// A request for the keys that one node stores of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Scan {
@@ -94,11 +99,8 @@ pub struct Status {
     /// The other nodes, as seen from this one. A node with more than 32 lists those that it has hints for, and up to 32
     /// others that have a problem.
     pub peers: Vec<PeerStatus>,
-    /// How many further peers are in each state.
-    pub omitted_peers: Vec<PeerCount>,
-    /// The omitted peers that are down and share a partition with this node.
-    pub omitted_down_partners: Vec<NodeIndex>,
-    /// Counters since the node started.
+    /// Counters since the node started. Entries whose names begin with `omitted:` describe the peers that are not listed;
+    /// [`Status::node_counters`] skips them.
     pub counters: Vec<Counter>,
 }
 
@@ -131,6 +133,49 @@ pub struct Counter {
     pub name: String,
     pub value: u64,
     pub help: String,
+}
+
+impl Status {
+    /// Adds the summary of the peers that are not listed.
+    #[must_use]
+    pub fn with_omitted(
+        mut self,
+        peers: impl IntoIterator<Item = PeerCount>,
+        down_partners: impl IntoIterator<Item = NodeIndex>,
+    ) -> Self {
+        self.counters.extend(peers.into_iter().map(|PeerCount { state, gossip, count }| Counter {
+            name: format!("{OMITTED_PEERS}{state}:{gossip}"),
+            value: count.into(),
+            help: "Unlisted peers in this state".into(),
+        }));
+        self.counters.extend(down_partners.into_iter().map(|node| Counter {
+            name: format!("{OMITTED_DOWN_PARTNER}{}", node.0),
+            value: 1,
+            help: "An unlisted peer that is down and shares a partition with this node".into(),
+        }));
+        self
+    }
+
+    /// How many peers beyond [`Status::peers`] are in each state.
+    pub fn omitted_peers(&self) -> impl Iterator<Item = PeerCount> {
+        self.counters.iter().filter_map(|counter| {
+            let (state, gossip) = counter.name.strip_prefix(OMITTED_PEERS)?.split_once(':')?;
+            Some(PeerCount { state: state.into(), gossip: gossip.into(), count: counter.value.try_into().ok()? })
+        })
+    }
+
+    /// The omitted peers that are down and share a partition with this node.
+    pub fn omitted_down_partners(&self) -> impl Iterator<Item = NodeIndex> {
+        self.counters
+            .iter()
+            .filter_map(|counter| counter.name.strip_prefix(OMITTED_DOWN_PARTNER)?.parse().ok())
+            .map(NodeIndex)
+    }
+
+    /// The counters, without those that describe omitted peers.
+    pub fn node_counters(&self) -> impl Iterator<Item = &Counter> {
+        self.counters.iter().filter(|counter| !counter.name.starts_with(OMITTED))
+    }
 }
 
 pub fn encode_scan(mut wire: wire::scan_request::Builder<'_>, scan: &Scan) {
@@ -235,19 +280,19 @@ pub fn encode_status(mut wire: wire::status_reply::Builder<'_>, status: &Status)
         entry.set_hints(peer.hints);
         entry.set_hint_bytes(peer.hint_bytes);
     }
-    let mut omitted = wire.reborrow().init_omitted_peers(list_length(status.omitted_peers.len()));
-    for (at, peers) in (0..).zip(&status.omitted_peers) {
+    let mut omitted = wire.reborrow().init_omitted_peers(list_length(status.omitted_peers().count()));
+    for (at, peers) in (0..).zip(status.omitted_peers()) {
         let mut entry = omitted.reborrow().get(at);
         entry.set_state(&peers.state);
         entry.set_gossip(&peers.gossip);
         entry.set_count(peers.count);
     }
-    let mut down = wire.reborrow().init_omitted_down_partners(list_length(status.omitted_down_partners.len()));
-    for (at, node) in (0..).zip(&status.omitted_down_partners) {
+    let mut down = wire.reborrow().init_omitted_down_partners(list_length(status.omitted_down_partners().count()));
+    for (at, node) in (0..).zip(status.omitted_down_partners()) {
         down.set(at, node.0);
     }
-    let mut counters = wire.init_counters(list_length(status.counters.len()));
-    for (at, counter) in (0..).zip(&status.counters) {
+    let mut counters = wire.init_counters(list_length(status.node_counters().count()));
+    for (at, counter) in (0..).zip(status.node_counters()) {
         let mut entry = counters.reborrow().get(at);
         entry.set_name(&counter.name);
         entry.set_value(counter.value);
@@ -262,7 +307,12 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
     let counters = wire.get_counters().map_err(|error| malformed("counters", error))?;
     let omitted = wire.get_omitted_peers().map_err(|error| malformed("omittedPeers", error))?;
     let down = wire.get_omitted_down_partners().map_err(|error| malformed("omittedDownPartners", error))?;
-    Ok(Status {
+    let omitted = omitted.iter().take(STATUS_ENTRIES_MAX).map(|peers| PeerCount {
+        state: lenient_text(peers.get_state()),
+        gossip: lenient_text(peers.get_gossip()),
+        count: peers.get_count(),
+    });
+    let status = Status {
         header: ReplyHeader::decode(wire.get_header()),
         node: wire.get_node(),
         name: lenient_text(wire.get_name()),
@@ -289,16 +339,6 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
                 hint_bytes: peer.get_hint_bytes(),
             })
             .collect(),
-        omitted_peers: omitted
-            .iter()
-            .take(STATUS_ENTRIES_MAX)
-            .map(|peers| PeerCount {
-                state: lenient_text(peers.get_state()),
-                gossip: lenient_text(peers.get_gossip()),
-                count: peers.get_count(),
-            })
-            .collect(),
-        omitted_down_partners: down.iter().take(STATUS_ENTRIES_MAX).map(NodeIndex).collect(),
         counters: counters
             .iter()
             .take(STATUS_ENTRIES_MAX)
@@ -308,5 +348,25 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
                 help: lenient_text(counter.get_help()),
             })
             .collect(),
-    })
+    };
+    Ok(status.with_omitted(omitted, down.iter().take(STATUS_ENTRIES_MAX).map(NodeIndex)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Counter, NodeIndex, PeerCount, Status, decode_status, encode_status, wire};
+
+    #[test]
+    fn omitted_peers_survive_a_round_trip_and_are_not_sent_as_counters() {
+        let peers = PeerCount { state: "down".into(), gossip: String::new(), count: 40 };
+        let counters = vec![Counter { name: "gets".into(), value: 1, help: String::new() }];
+        let status = Status { counters, ..Status::default() }.with_omitted([peers.clone()], [NodeIndex(7)]);
+        assert_eq!(status.omitted_peers().collect::<Vec<_>>(), [peers]);
+        assert_eq!(status.omitted_down_partners().collect::<Vec<_>>(), [NodeIndex(7)]);
+        let mut message = capnp::message::Builder::new_default();
+        encode_status(message.init_root(), &status);
+        let reply: wire::status_reply::Reader<'_> = message.get_root_as_reader().unwrap();
+        assert_eq!(reply.get_counters().unwrap().len(), 1);
+        assert_eq!(decode_status(reply).unwrap().counters, status.counters);
+    }
 }

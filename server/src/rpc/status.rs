@@ -51,10 +51,9 @@ pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
         connections: u32::try_from(node.connections()).unwrap_or(u32::MAX),
         warnings: warnings(node, &known, &store, &hints, &peers),
         peers: peers.listed.iter().map(PeerView::status).collect(),
-        omitted_peers: peers.omitted_counts(),
-        omitted_down_partners: peers.omitted_down().filter(|peer| known.is_partner(*peer)).collect(),
         counters,
     }
+    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)))
 }
 
 /// What `status` calls the state of a node.

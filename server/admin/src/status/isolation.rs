@@ -34,7 +34,7 @@ impl Isolation {
             .clone()
             .map(|(index, answer)| {
                 let down = answer.peers.iter().filter(|peer| peer.state == "down");
-                (index, down.map(|peer| peer.node).chain(answer.omitted_down_partners.iter().copied()).collect())
+                (index, down.map(|peer| peer.node).chain(answer.omitted_down_partners()).collect())
             })
             .collect();
         let mut missed: BTreeMap<NodeIndex, usize> = BTreeMap::new();
@@ -45,7 +45,7 @@ impl Isolation {
         let is_apart = |node: &&NodeStatus| missed.get(&node.index) == Some(&most);
         let names = nodes.iter().filter(is_apart).map(|node| node.name.clone()).collect();
         // A node that omits unreachable peers still names all among its partners, so it counts for the partitions it owns.
-        let complete = answering.filter(|(_, answer)| answer.omitted_peers.iter().all(|peers| peers.state != "down"));
+        let complete = answering.filter(|(_, answer)| answer.omitted_peers().all(|peers| peers.state != "down"));
         let complete: BTreeSet<_> = complete.map(|(index, _)| &unreached[&index]).collect();
         let is_served = |partition| {
             let of_owners = layout.owners(partition).filter_map(|owner| unreached.get(&owner));

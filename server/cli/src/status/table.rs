@@ -55,16 +55,16 @@ pub(super) fn hints(layout: &Layout, nodes: &[NodeStatus]) -> Rows {
 }
 
 /// The state, the state in gossip and the number of a node's listed and omitted peers.
-fn peers(node: &NodeStatus) -> impl Iterator<Item = (&str, &str, u32)> {
+fn peers(node: &NodeStatus) -> impl Iterator<Item = (String, String, u32)> {
     node.answer.iter().flat_map(|answer| {
-        let listed = answer.peers.iter().map(|peer| (&*peer.state, &*peer.gossip, 1));
-        listed.chain(answer.omitted_peers.iter().map(|peers| (&*peers.state, &*peers.gossip, peers.count)))
+        let listed = answer.peers.iter().map(|peer| (peer.state.clone(), peer.gossip.clone(), 1));
+        listed.chain(answer.omitted_peers().map(|peers| (peers.state, peers.gossip, peers.count)))
     })
 }
 
 /// "2 up", "1 up, 1 down": how many peers are in each state, the `good` one first.
-fn tally<'a>(peers: impl Iterator<Item = (&'a str, u32)>, good: &str) -> String {
-    let mut states: Vec<(&str, u32)> = Vec::new();
+fn tally(peers: impl Iterator<Item = (String, u32)>, good: &str) -> String {
+    let mut states: Vec<(String, u32)> = Vec::new();
     for (state, more) in peers.filter(|(state, _)| !state.is_empty()) {
         match states.iter_mut().find(|(known, _)| *known == state) {
             Some((_, count)) => *count += more,
@@ -78,7 +78,7 @@ fn tally<'a>(peers: impl Iterator<Item = (&'a str, u32)>, good: &str) -> String 
 pub(super) fn counters(nodes: &[NodeStatus]) -> Rows {
     let mut rows = Rows::new("NODE | COUNTER | >VALUE | MEANING");
     for node in nodes {
-        for counter in node.answer.iter().flat_map(|answer| &answer.counters) {
+        for counter in node.answer.iter().flat_map(|answer| answer.node_counters()) {
             rows.push([node.name.clone(), counter.name.clone(), output::grouped(counter.value), counter.help.clone()]);
         }
     }
