@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    iter,
     path::PathBuf,
     rc::Rc,
     time::{Duration, Instant},
@@ -9,13 +10,7 @@ use std::{
 
 use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags};
 use serde::{Deserialize, Serialize};
-use tokio::{
-    io::AsyncReadExt,
-    net::unix::pipe,
-    sync::Semaphore,
-    task::JoinSet,
-    time::timeout_at,
-};
+use tokio::{io::AsyncReadExt, net::unix::pipe, sync::Semaphore, task::JoinSet, time::timeout_at};
 
 use crate::{Outcome, TIMEOUT, histogram::Histogram, store::Slot, workload::Operation};
 
@@ -35,7 +30,7 @@ pub(crate) struct Tally {
     /// Operations that succeeded.
     pub(crate) operations: u64,
     pub(crate) elapsed_ns: u128,
-    /// The latencies of all operations that ended, including failed ones.
+    /// The latencies of all operations. Those that never ended count until the end of the run.
     pub(crate) buckets: Histogram,
     /// Operations that failed or never ended.
     pub(crate) errors: u64,
@@ -49,7 +44,9 @@ pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + '
     let began = Instant::now();
     let until = began + Duration::from_secs_f64(run.seconds);
     let schedule = run.rate.map(|rate| Schedule::new(began, rate));
-    let shared = Rc::new((step, schedule, RefCell::new(Tally::default()), Cell::new(0)));
+    // The start time of each slot's current operation.
+    let started = vec![Cell::new(None::<Instant>); run.in_flight];
+    let shared = Rc::new((step, schedule, RefCell::new(Tally::default()), started));
     let mut slots = JoinSet::new();
     for slot in 0..run.in_flight {
         let shared = shared.clone();
@@ -60,8 +57,9 @@ pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + '
                 Some(schedule) => schedule.next().await,
                 None => (now < until).then_some(now),
             } {
-                started.set(started.get() + 1);
+                started[slot].set(Some(start));
                 let result = step(slot).await;
+                started[slot].set(None);
                 now = Instant::now();
                 tally.borrow_mut().count(now - start, result);
             }
@@ -74,13 +72,20 @@ pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + '
     // Operations that miss this deadline are counted below.
     let _ = timeout_at((until.max(Instant::now()) + TIMEOUT).into(), slots.join_all()).await;
     let mut tally = tally.take();
-    let due = schedule.as_ref().map_or(started.get(), |schedule| schedule.due.get());
-    tally.errors += due - tally.buckets.count();
+    tally.count_unfinished(started, schedule.as_ref(), Instant::now());
     tally.elapsed_ns = began.elapsed().as_nanos();
     Ok(tally)
 }
 
 impl Tally {
+    /// Counts the operations that are still running, or are due and never started, as failures at `end`.
+    fn count_unfinished(&mut self, started: &[Cell<Option<Instant>>], schedule: Option<&Schedule>, end: Instant) {
+        let waiting = iter::from_fn(|| schedule?.take_due());
+        for start in started.iter().filter_map(Cell::get).chain(waiting) {
+            self.count(end - start, Err("the operation did not finish".into()));
+        }
+    }
+
     fn count(&mut self, latency: Duration, result: Outcome<bool>) {
         self.buckets.add(latency, 1);
         match result {
@@ -133,6 +138,10 @@ impl Schedule {
         if let Ok(permit) = self.permits.acquire().await {
             permit.forget();
         }
+        self.take_due()
+    }
+
+    fn take_due(&self) -> Option<Instant> {
         (self.taken < self.due).then(|| {
             self.taken.set(self.taken.get() + 1);
             self.began + self.interval.mul_f64(self.taken.get() as f64)
@@ -146,7 +155,17 @@ mod tests {
 
     use tokio::{task::LocalSet, time::sleep};
 
-    use super::{Operation, Run, run};
+    use super::{Instant, Operation, Run, Schedule, Tally, run};
+
+    #[test]
+    fn operations_that_never_finish_or_start_have_latencies() {
+        let (schedule, mut tally) = (Schedule::new(Instant::now(), 1.0), Tally::default());
+        schedule.due.set(3);
+        let started = [Cell::new(schedule.take_due()), Cell::new(None)];
+        tally.count_unfinished(&started, Some(&schedule), schedule.began + Duration::from_secs(10));
+        assert_eq!(tally.errors, 3);
+        assert_eq!([7, 8, 9, 10].map(|seconds| tally.buckets.count_from(Duration::from_secs(seconds))), [3, 2, 1, 0]);
+    }
 
     #[tokio::test]
     async fn a_stall_counts_for_every_operation_that_it_delays() {
