@@ -383,8 +383,7 @@ impl Plan {
         }
         let shared = &self.reading.bucket.handle().shared;
         shared.on_thread(0, |_| tokio::time::sleep(RING_PAUSE)).await?;
-        self.reading.layout = shared.layout();
-        Ok(())
+        self.reading.follow_layout()
     }
 }
 

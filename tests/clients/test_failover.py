@@ -1,41 +1,34 @@
-"""Failover between two rings that share a name and a secret, but no data: as if replication lagged for ever."""
+"""Failover between linked regions, and never to another cluster."""
 
-import signal
 import subprocess
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, suppress
 
 import pytest
-from cluster import WAIT_SECONDS, Cluster, binary
+from cluster import WAIT_SECONDS, binary
+from regions import Regions
 
 import quorate
-
-
-@contextmanager
-def frozen(ring: Cluster) -> Iterator[None]:
-    process = ring.nodes[0].process
-    assert process
-    process.send_signal(signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        process.send_signal(signal.SIGCONT)
+from quorate.testing import LocalCluster
 
 
 def test_a_client_leaves_a_silent_region_and_returns_without_breaking_a_promise() -> None:
-    with Cluster(1) as home, Cluster(1) as other, ThreadPoolExecutor() as pool:
-        url = f"quorate://{home.endpoints}?timeout=2m&connect_timeout=10s"
-        db = quorate.connect(url, failover=[other.endpoints], failover_after=1, failback_after=0.5)
-        daring = quorate.connect(f"{url}&failover={other.endpoints}&failover_after=1s&failover_quorum=true")
+    with LocalCluster(1, regions=2, executable=binary()) as cluster, ThreadPoolExecutor() as pool:
+        cluster.cut_off("us")
+        other = cluster.region_endpoints("us")
+        url = f"quorate://{cluster.endpoints}?timeout=2m&connect_timeout=10s"
+        db = quorate.connect(url, failover=[other], failover_after=1, failback_after=0.5)
+        daring = quorate.connect(f"{url}&failover={other}&failover_after=1s&failover_quorum=true")
         session = daring.bucket("default", session=quorate.Session())
         session.put("where", "home", level="quorum")
         watch = db.watch(prefix="watched")
         watch.start()
         token = watch.token
 
-        with frozen(home):
+        with ExitStack() as outage:
+            cluster.pause(*cluster.region_nodes("eu"))
+            outage.callback(cluster.resume, *cluster.region_nodes("eu"))
             increment = pool.submit(db.counter("visits").increment)
             db.put("during", "the outage")
             assert db.get("during") is not None
@@ -67,7 +60,8 @@ def test_a_client_leaves_a_silent_region_and_returns_without_breaking_a_promise(
 
 
 def test_only_commands_on_keys_fail_over() -> None:
-    with Cluster(1) as other:
+    with Regions() as regions:
+        other = regions.linked(eu=1, us=1)[1].cluster
         url = f"quorate://127.0.0.1:1?failover={other.endpoints}&failover_quorum=on&timeout=1m&connect_timeout=10s"
 
         def run(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -76,3 +70,35 @@ def test_only_commands_on_keys_fail_over() -> None:
 
         assert run("kv", "put", "key", "value", "--level", "each_quorum").returncode == 0
         assert "no node could be reached" in run("ring", "show").stderr
+
+
+@pytest.mark.long
+def test_only_linked_rings_are_used_even_by_a_client_that_connected_before_the_link() -> None:
+    with Regions() as regions:
+        eu, us, unrelated = map(regions.start, ("eu", "us", "ap"))
+        failover = [unrelated.cluster.endpoints, us.cluster.endpoints]
+        early = eu.connect(failover=failover, failover_after=1, level="available")
+        eu.add(us)
+        us.db.put("where", "us")
+        eu.kill()
+        assert early.get("where") is not None
+        assert eu.connect(failover=failover, level="available").get("where") is not None
+
+
+@pytest.mark.long
+def test_lists_scans_and_watches_leave_a_closed_region_but_not_at_quorum() -> None:
+    with Regions() as regions:
+        eu, us = regions.linked(eu=1, us=1)
+        lister, scanner, watcher = (us.connect(failover=[eu.cluster.endpoints]) for _ in range(3))
+        watch = watcher.watch()
+        watch.start()
+        eu.run("region remove us --yes")
+        # The bucket is empty, so no read of a key can cause the move or the refusal.
+        with pytest.raises(quorate.UnavailableError, match="failover_quorum"):
+            lister.bucket("default").group("ann").list()
+        with pytest.raises(quorate.UnavailableError, match="failover_quorum"):
+            list(scanner.scan())
+        assert list(scanner.scan(level="one")) == []
+        with pytest.raises(quorate.QuorateError) as ended:
+            next(watch)
+        assert ended.value.code == "compacted"

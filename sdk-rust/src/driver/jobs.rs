@@ -83,7 +83,7 @@ pub(crate) struct ScanPageError {
 pub(crate) enum ScanPageErrorReason {
     /// The node is still receiving the partition.
     StillReceiving,
-    /// The node's ring is not the one that this client knows.
+    /// The node's ring is not the one that this client knows, or the client is about to leave it.
     StaleLayout,
     /// Any other reason.
     Other,
@@ -175,7 +175,7 @@ impl Driver {
         self.page_of(node, list.await)
     }
 
-    /// Follows the layout that a node's reply shows, and classifies its error.
+    /// Follows the layout and the region's state that a node's reply shows, and classifies its error.
     fn page_of<T>(
         self: &Rc<Self>,
         node: NodeId,
@@ -183,12 +183,17 @@ impl Driver {
     ) -> Result<T, ScanPageError> {
         let link = self.engine().find(node);
         if let (Some(link), Ok((header, _))) = (link, &reply) {
+            let ring = self.engine().layout().cluster;
+            self.shared.regions.note_reply(ring, header);
             self.refresh_from(link, header.epoch);
         }
-        match reply.map(|(_, page)| page) {
-            Ok(Ok(page)) => Ok(page),
-            Ok(Err(failure)) => {
-                Err(ScanPageError { reason: ScanPageErrorReason::of(&failure), error: Error::from_failure(failure) })
+        match reply {
+            Ok((_, Ok(page))) => Ok(page),
+            Ok((header, Err(failure))) => {
+                let will_leave = header.is_region_closed && !self.shared.config.failover.regions.is_empty();
+                let reason =
+                    if will_leave { ScanPageErrorReason::StaleLayout } else { ScanPageErrorReason::of(&failure) };
+                Err(ScanPageError { reason, error: Error::from_failure(failure) })
             }
             Err(error) if link.is_none() => Err(ScanPageError { reason: ScanPageErrorReason::StaleLayout, error }),
             Err(error) => Err(ScanPageError { reason: ScanPageErrorReason::Other, error }),
@@ -215,14 +220,9 @@ impl Driver {
                 _ => connection_lost(error),
             })?;
             let reply = response.get().and_then(|results| results.get_reply()).map_err(connection_lost)?;
-            convert::decode_changes_page(reply, VALUE_BYTES_MAX).map_err(Error::from_failure)
+            Ok((ReplyHeader::decode(reply.get_header()), convert::decode_changes_page(reply, VALUE_BYTES_MAX)))
         });
-        let page = page.await?;
-        let link = self.engine().find(node);
-        if let Some(link) = link {
-            self.refresh_from(link, page.header.epoch);
-        }
-        Ok(page)
+        self.page_of(node, page.await).map_err(|failure| failure.error)
     }
 
     /// Whether a node has not failed recently.

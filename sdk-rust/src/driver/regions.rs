@@ -212,14 +212,21 @@ impl Shared {
     async fn find_open_region(&self, position: usize) -> Option<DiscoveredCluster> {
         let found = find_cluster(&Config { fail_fast: true, ..self.config.of_region(position) }, None).await;
         let found = found.inspect_err(|error| tracing::debug!(%error, position, "a region can't be reached")).ok()?;
-        // A region that was added lately may be missing from the client's list, but has the client's ring in its own.
-        let is_linked = self.regions.term.load(Relaxed) == 0
-            || self.regions.linked_rings().contains(&found.layout.cluster)
-            || found.region.linked_rings.contains(&self.layout().cluster);
+        let is_linked = position == 0 || self.is_linked_to(&found);
         if !is_linked {
             tracing::warn!(position, "the failover addresses belong to another cluster, and are ignored");
         }
         (is_linked && !found.region.is_closed).then_some(found)
+    }
+
+    fn is_linked_to(&self, found: &DiscoveredCluster) -> bool {
+        if !self.is_connected() {
+            // The client has no ring to compare with yet.
+            return !found.region.linked_rings.is_empty();
+        }
+        // A region that was added lately may be missing from the client's list, but has the client's ring in its own.
+        self.regions.linked_rings().contains(&found.layout.cluster)
+            || found.region.linked_rings.contains(&self.layout().cluster)
     }
 }
 

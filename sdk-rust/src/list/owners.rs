@@ -43,7 +43,7 @@ pub(super) async fn merge(
     let mut attempts_left = if config.fail_fast { 1 } else { config.attempts_max.unwrap_or(u32::MAX) };
     let mut pause = PAUSE_FIRST;
     loop {
-        reading.layout = driver.newest_layout();
+        reading.follow_layout()?;
         let failures = match round(driver, reading, query, deadline).await {
             Ok(merged) => return Ok(merged),
             Err(failures) => failures,

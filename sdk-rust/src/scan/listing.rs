@@ -14,6 +14,7 @@ use dynamo::{
     ident::{NodeId, StoreKey, user_key},
     layout::View,
     operation::Address,
+    segment::Segment,
 };
 use futures_util::{FutureExt, future::BoxFuture};
 use schema::convert::{SCAN_LIMIT_MAX, ScanPage};
@@ -95,9 +96,10 @@ impl PartitionListing {
     /// The same listing after the last key that was returned, with the plan's current layout.
     pub(super) fn again(&self, plan: &Plan) -> Self {
         let first = View { prefix: self.number, bits: self.bits, lo: 0, hi: 0 }.first_key();
-        match self.after {
+        let layout = &plan.reading.layout;
+        match self.after.or_else(|| key_before(self.number, self.bits, layout.partition_bits)) {
             Some(key) => Self::after(plan, key),
-            None => Self::new(plan, plan.reading.layout.partition(&first.id())),
+            None => Self::new(plan, layout.partition(&first.id())),
         }
     }
 
@@ -285,7 +287,29 @@ impl OwnerList {
     }
 }
 
+/// The last key before a partition, if that begins inside a partition of a ring with `new_bits`. Another region's ring
+/// may have fewer partitions.
+fn key_before(partition: u32, bits: u8, new_bits: u8) -> Option<StoreKey> {
+    let begins_inside = partition.trailing_zeros() < u32::from(bits.saturating_sub(new_bits));
+    Segment::new(partition, 1 << bits).ok()?.key_before().filter(|_| begins_inside)
+}
+
 fn poll_once(request: &mut BoxFuture<'static, Reply>) -> Option<Reply> {
     // Tokio's cooperative scheduling would hide replies once a task has taken many.
     unconstrained(request).now_or_never()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{StoreKey, key_before};
+
+    #[test]
+    fn a_ring_with_fewer_partitions_resumes_after_the_finished_ones() {
+        let mut last = [0xff; 32];
+        last[0] = 5;
+        assert_eq!(key_before(6, 8, 6), Some(StoreKey(last)));
+        for (partition, new_bits) in [(0, 6), (4, 6), (6, 7), (5, 8), (5, 9)] {
+            assert_eq!(key_before(partition, 8, new_bits), None);
+        }
+    }
 }

@@ -33,7 +33,7 @@ impl Reading {
         values: bool,
         consistency: Consistency,
     ) -> Result<Self, Error> {
-        let (layout, rules) = bucket.handle().shared.layout_and_rules();
+        let layout = bucket.handle().shared.layout();
         let is_default = matches!(consistency, Consistency { level: None | Some(Level::Quorum), r: 0, n: 0, .. });
         if !is_default && only.as_ref().is_some_and(|name| layout.is_strong(name)) {
             return Err(Error::invalid(
@@ -41,11 +41,19 @@ impl Reading {
                  level, r or n; omit them",
             ));
         }
-        let reading = Self { bucket, only, values, consistency, layout };
-        if rules.refuses_quorum && matches!(reading.level(), Level::Quorum | Level::All) {
+        let mut reading = Self { bucket, only, values, consistency, layout };
+        reading.follow_layout()?;
+        Ok(reading)
+    }
+
+    /// Takes the client's newest layout. Fails after a failover that this level must not follow.
+    pub(crate) fn follow_layout(&mut self) -> Result<(), Error> {
+        let (layout, rules) = self.bucket.handle().shared.layout_and_rules();
+        self.layout = layout;
+        if rules.refuses_quorum && matches!(self.level(), Level::Quorum | Level::All) {
             return Err(Error::failed_over());
         }
-        Ok(reading)
+        Ok(())
     }
 
     /// How many owners' lists are needed.

@@ -5,6 +5,7 @@
 //! | `act` | `node`, `first` (acts), `then` (an act) | the next calls are answered by the acts of `first`, all later ones by `then` (`serve` by default) |
 //! | `publish` | `layout`, or `epoch` and `rotate` | every node serves this layout, or its present one with the owners rotated by so many nodes |
 //! | `scans_fail` | `node`, `fail` | whether it refuses to list keys |
+//! | `link` | `node` | it reports that its ring is one of two regions |
 //! | `kill`, `restart` | `node` | its port refuses and its connections break; it listens again |
 //! | `seen` | | returns the calls received, in order, the number of their operation ids, and the number of writes applied |
 //! | `forget` | | clears the calls received so far and their counts |
@@ -32,6 +33,12 @@ pub(crate) fn carry_out(cluster: &Cluster, command: &Value) -> Result<Value, Str
             let fail = fields.get("fail").and_then(Value::as_bool).ok_or("fail is true or false")?;
             for node in nodes(cluster, fields)? {
                 *node.control.scan_fails.lock().unwrap() = fail;
+            }
+        }
+        "link" => {
+            only(fields, &["node"])?;
+            for node in nodes(cluster, fields)? {
+                *node.control.is_linked.lock().unwrap() = true;
             }
         }
         "kill" => {

@@ -65,6 +65,8 @@ pub struct Control {
     /// How often the keys of a partition were requested.
     pub scan_calls: Mutex<usize>,
     pub scan_fails: Mutex<bool>,
+    /// Whether it reports that its ring is one of two regions.
+    pub is_linked: Mutex<bool>,
     /// Whether it never answers pings and requests for the keys of a partition.
     pub silent: Mutex<bool>,
     pub map: Arc<Map>,

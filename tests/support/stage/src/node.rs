@@ -44,6 +44,7 @@ impl Node {
             ring_calls: Mutex::default(),
             scan_calls: Mutex::default(),
             scan_fails: Mutex::default(),
+            is_linked: Mutex::default(),
             silent: Mutex::default(),
             map,
         });
@@ -144,7 +145,8 @@ impl Service {
 
     fn header(&self) -> ReplyHeader {
         let epoch = self.control.layout.lock().unwrap().epoch;
-        ReplyHeader { epoch, coordinator: Some(self.index), server_micros: 1, ..ReplyHeader::default() }
+        let region_term = u64::from(*self.control.is_linked.lock().unwrap());
+        ReplyHeader { epoch, coordinator: Some(self.index), server_micros: 1, region_term, ..ReplyHeader::default() }
     }
 
     fn carry_out(&self, operations: &[Operation]) -> Vec<Reply> {
@@ -238,6 +240,10 @@ impl kv::Server for Service {
         let request = params.get()?.get_request()?;
         let mut reply = results.get().init_reply();
         self.header().encode(reply.reborrow().init_header());
+        if *self.control.is_linked.lock().unwrap() {
+            reply.set_region("us");
+            reply.set_linked_rings([layout.cluster, !layout.cluster].map(u128::to_be_bytes).as_flattened());
+        }
         if request.get_have_epoch() == layout.epoch && request.get_have_hash()? == layout.hash() {
             reply.set_unchanged(());
         } else {
