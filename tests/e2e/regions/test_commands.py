@@ -65,7 +65,7 @@ def test_a_region_is_added_promoted_and_removed() -> None:
         for _ in range(2):
             assert run(eu, "region promote US") == "the primary is us\n"
         assert "removed eu" in run(eu, "region remove eu --yes")
-        assert "was removed" in run(eu, "region status")
+        assert "was removed" in run(eu, "region status", 6)
         assert "us is the only region" in run(us, "region status")
 
 
