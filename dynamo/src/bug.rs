@@ -385,8 +385,10 @@ bugs! {
     ReadTrustsOldTerm,
     /// A region keeps only its latest barrier, so two audits that poll it evict each other's results forever.
     BarrierResultEvicted,
-    /// A gateway that lacks an older layout fetches the newest one instead.
-    GatewayFetchesNewestLayout,
+    /// A node that has left its ring stays a gateway, although the owners refuse its writes.
+    DepartedGatewayServes,
+    /// A strong operation waits for a new term although its deadline comes first.
+    ForwardOutlivesDeadline,
 }
 
 /// Whether this failpoint is switched on.

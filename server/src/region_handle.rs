@@ -44,6 +44,8 @@ pub(crate) struct RegionHandle {
     sender: mpsc::UnboundedSender<Message>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Message>>>,
     waiting_bytes: AtomicUsize,
+    /// Open connections from other regions.
+    pub(crate) connections: AtomicUsize,
     /// This node's links with the names of their regions, updated every tick.
     pub(crate) links: watch::Sender<Vec<(String, LinkReport)>>,
 }
@@ -51,7 +53,13 @@ pub(crate) struct RegionHandle {
 impl RegionHandle {
     pub(crate) fn new() -> Self {
         let (sender, receiver) = mpsc::unbounded_channel();
-        Self { sender, receiver: Some(receiver).into(), waiting_bytes: 0.into(), links: watch::Sender::default() }
+        Self {
+            sender,
+            receiver: Some(receiver).into(),
+            waiting_bytes: 0.into(),
+            connections: 0.into(),
+            links: watch::Sender::default(),
+        }
     }
 
     pub(crate) fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {

@@ -65,7 +65,10 @@ impl ResolvedConsistency {
             return Self::strong(asked);
         }
         if asked.is_each_quorum() {
-            return Self::resolve(&Consistency { level: Some(Level::Quorum), w: 0, n: 0, ..*asked }, bucket, replicas);
+            if asked.n != 0 {
+                return Err(Failure::new(ErrorCode::InvalidRequest, "each_quorum cannot set n; nothing was done"));
+            }
+            return Self::resolve(&Consistency { level: Some(Level::Quorum), w: 0, ..*asked }, bucket, replicas);
         }
         let is_atomic = asked.is_atomic();
         let level = if is_atomic { Level::Quorum } else { asked.level.unwrap_or(bucket.level) };
@@ -176,6 +179,8 @@ mod tests {
         assert_eq!(resolve(None, [0, 4, 0], 3), Err(ErrorCode::InvalidRequest));
         assert_eq!(resolve(None, [0, 0, 4], 3), Err(ErrorCode::InvalidRequest));
         assert_eq!(resolve(None, [3, 0, 2], 3), Err(ErrorCode::InvalidRequest));
+        assert_eq!(resolve(None, [0, 255, 0], 3), Ok((3, 2, 2)));
+        assert_eq!(resolve(None, [0, 255, 1], 3), Err(ErrorCode::InvalidRequest));
     }
 
     #[test]

@@ -160,7 +160,10 @@ impl<H: Host> Replicator<H> {
         check_idle(list)?;
         let owners: usize = list.regions.iter().map(|known| usize::from(known.ring.replicas)).sum();
         let problem = match same {
-            Some(at) => format!("the cluster at these endpoints is region {}", list.regions[at].name),
+            Some(at) => format!(
+                "the cluster at these endpoints is region {}, or has the same cluster.members",
+                list.regions[at].name
+            ),
             None if list.named(name).is_ok() => format!("another cluster is named {name} already"),
             None if report.term > 0 => "that cluster is or was a region; start its nodes on empty directories".into(),
             None if report.records > 0 => "a new region must be empty, but that cluster has data".into(),

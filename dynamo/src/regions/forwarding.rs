@@ -74,6 +74,10 @@ impl<H: Host> Replicator<H> {
             budget_ms -= link.round_trip_ms.get().min(budget_ms / 2);
         } else {
             // This node's coordinator has passed it on because the list is changing.
+            if !bug::is_on(Bug::ForwardOutlivesDeadline) {
+                let left_ms = budget_ms.checked_sub(RETRY_MS);
+                budget_ms = left_ms.ok_or_else(|| unavailable("the regions are changing; nothing was done"))?;
+            }
             self.host.sleep(RETRY_MS).await;
         }
         let request = Request::Execute { operations: operations.to_vec(), budget_ms };

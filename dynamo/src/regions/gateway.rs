@@ -19,7 +19,7 @@ use crate::{
     operation::Failure,
     peer::TreeSum,
     quorum::{CONFIGURATIONS_MAX, majority},
-    ring::{LookupError, Ring},
+    ring::Ring,
 };
 
 /// As many attempts as a coordinator makes.
@@ -165,12 +165,7 @@ impl<H: Host> Replicator<H> {
         }
         let partition = layout.partition(&id);
         let view = views.get(&partition).copied().unwrap_or_else(|| layout.view(partition));
-        let Some(configurations) = ring.configurations(&id, &view) else {
-            return Err(self.behind(match ring.active(&id, &view).find_map(Result::err) {
-                Some(LookupError::MissingLayout { epoch }) if !bug::is_on(Bug::GatewayFetchesNewestLayout) => epoch,
-                _ => view.hi,
-            }));
-        };
+        let Some(configurations) = ring.configurations(&id, &view) else { return Err(self.behind(view.hi)) };
         let quorums = configurations.into_iter().map(|mut configuration| {
             let all = configuration.owners.len();
             configuration.owners.retain(|node| !ring.is_force_removed(*node));

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    layout::NodeIndex,
+    layout::{MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
 };
 
@@ -53,6 +53,9 @@ impl<H: Host> Replicator<H> {
         let known = self.host.membership();
         if origin == Origin::OtherRing {
             match &known {
+                _ if !self.is_member() && !bug::is_on(Bug::DepartedGatewayServes) => {
+                    return refuse("the node at this address is not a member of its ring");
+                }
                 _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
                 _ if matches!(call.request, Request::Replica { .. } | Request::Vote { .. }) || call.version == 0 => {
                     return refuse("only members of the ring may send this request");
@@ -78,6 +81,12 @@ impl<H: Host> Replicator<H> {
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
         let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
         Ok(is_stale.then_some(Reply::NeedsToken))
+    }
+
+    /// Only a member can be a gateway, because the owners refuse the writes of other nodes.
+    fn is_member(&self) -> bool {
+        let state = self.host.me().and_then(|me| Some(self.host.ring().newest().member(me)?.state));
+        matches!(state, Some(MemberState::Active | MemberState::Leaving))
     }
 
     pub(super) fn adopt(self: &Rc<Self>, membership: &Membership) -> Result<(), Failure> {

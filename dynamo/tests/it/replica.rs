@@ -41,6 +41,7 @@ fn stamped(address: &Address, clock: u64) -> Bytes {
 fn under(view: View, operation: WriteOperation) -> WriteOperation {
     match operation {
         WriteOperation::Merge { store_key, record, .. } => WriteOperation::Merge { view, store_key, record },
+        WriteOperation::Import { store_key, record, .. } => WriteOperation::Import { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },
         WriteOperation::Mint { address, write, .. } => WriteOperation::Mint { view, address, write },
         WriteOperation::Rebuild { store_key, record, .. } => WriteOperation::Rebuild { view, store_key, record, ballot_base: 0 },

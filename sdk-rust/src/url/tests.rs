@@ -29,7 +29,7 @@ fn a_url_has_a_token_hosts_a_bucket_and_parameters() {
         zone: Some("eu+1 a".into()),
         tls_ca: Some("/etc/a@b/ca&.crt".into()),
         token: Some(TokenSource::Text("a/b@".into())),
-        ..Url::default()..Url::default()
+        ..Url::default()
     };
     assert_eq!(url, expected);
 }

@@ -81,7 +81,7 @@ impl KnownRegions {
         self.get().is_some_and(|known| known.list.region(known.me).is_none())
     }
 
-    pub(super) fn remote_owners(&self) -> usize {
+    pub(crate) fn remote_owners(&self) -> usize {
         self.remote_owners.load(SeqCst)
     }
 

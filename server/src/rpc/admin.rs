@@ -128,6 +128,10 @@ impl Admin {
     async fn change_users(&self, request: UsersRequest) -> Result<Users, Failure> {
         self.check_change(&request)?;
         let node = &self.driver.node;
+        // A change in a closed region might never reach the others.
+        if !matches!(request, UsersRequest::List) {
+            node.membership.regions.role().check_open()?;
+        }
         // What only takes away is never refused, so that a leaked token can always be removed.
         let adds = match &request {
             UsersRequest::List => false,
@@ -145,6 +149,7 @@ impl Admin {
     async fn change_token_only(&self, change: TokenOnly) -> Result<Users, Failure> {
         self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
         let node = &self.driver.node;
+        node.membership.regions.role().check_open()?;
         upgrading::require(&node.membership, &node.ring_client(), Feature::TokenOnlyUsers, false).await?;
         let method = if change.is_token_only { "token" } else { "any" };
         let (access, act) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));

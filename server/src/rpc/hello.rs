@@ -3,7 +3,7 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -223,7 +223,10 @@ impl HelloService {
         connection.admit(budget.clone());
         let regions = |origin| new_client(Regions { driver: Rc::clone(driver), share: Rc::clone(&share), origin });
         match caller {
-            Caller::Region => return wire.set_regions(regions(OtherRing)),
+            Caller::Region => {
+                node.regions.connections.fetch_add(1, Ordering::Relaxed);
+                return wire.set_regions(regions(OtherRing));
+            }
             Caller::Peer(_) => wire.set_regions(regions(OwnRing)),
             Caller::Unidentified | Caller::Client => {}
         }
@@ -256,7 +259,10 @@ impl Drop for HelloService {
         match self.caller.get() {
             Caller::Unidentified => counters.strangers.subtract(1),
             Caller::Client => counters.clients.subtract(1),
-            Caller::Region => counters.peers.subtract(1),
+            Caller::Region => {
+                counters.peers.subtract(1);
+                self.driver.node.regions.connections.fetch_sub(1, Ordering::Relaxed);
+            }
             Caller::Peer(peer) => {
                 counters.peers.subtract(1);
                 // The peer, the network or this node itself was down. A ping at once tells this node which, and tells a peer that
@@ -431,6 +437,11 @@ fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<(), Failure>
     if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
         let message = "one of the two regions does not support the cluster version of the other; upgrade it";
         return Err(Failure::new(ErrorCode::Unsupported, message));
+    }
+    // A large region must not crowd out this ring's clients and peers.
+    if node.regions.connections.load(Ordering::Relaxed) >= node.config.admission.connections_max.div_ceil(4) {
+        let message = "other regions use a quarter of this node's admission.connections_max; add endpoints";
+        return Err(Failure::new(ErrorCode::Overloaded, message));
     }
     node.membership.check_not_restoring()
 }

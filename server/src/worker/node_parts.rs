@@ -182,6 +182,6 @@ impl NodeParts {
         let known = self.membership.ring_snapshot();
         let others = if known.is_large() { 0 } else { known.others().count() };
         let reserved = (others * (self.counters.len() + 1)).min(most / 2);
-        clients >= (most - reserved) as u64
+        clients + self.regions.connections.load(Ordering::Relaxed) as u64 >= (most - reserved) as u64
     }
 }

@@ -9,6 +9,7 @@ use dynamo::{
     ident::NodeId,
     layout::{ConflictRule, Layout},
     operation::{ErrorCode, Failure},
+    regions::OWNERS_MAX,
     staging::{Change, Subject, changes_to_revert},
     upgrade::Feature,
 };
@@ -143,6 +144,9 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
     let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     match change {
         Change::Bucket { .. } => node.membership.regions.check_unlinked("Use `quorate bucket set`"),
+        Change::Replicas(n) if node.membership.regions.remote_owners() > OWNERS_MAX.saturating_sub((*n).into()) => {
+            refused(format!("all regions together may have at most {OWNERS_MAX} replicas of a key; nothing was staged"))
+        }
         Change::PartitionBits(bits) if *bits < layout.partition_bits => refused(format!(
             "there are 2^{} partitions; they can be split, but not merged to 2^{bits}; nothing was staged",
             layout.partition_bits
@@ -219,12 +223,12 @@ fn unreadable(problem: &dyn std::fmt::Display) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use super::unplanned;
-    use crate::membership::staging_failure;
+    use super::{ErrorCode, Failure, unplanned};
 
     #[test]
     fn an_error_after_the_changes_were_staged_says_that_they_are() {
-        let failure = unplanned("the changes are staged", staging_failure("n2", &"damaged"));
+        let cause = Failure::new(ErrorCode::Internal, "the staged changes of n2 can't be read: damaged");
+        let failure = unplanned("the changes are staged", cause);
         assert!(failure.maybe_applied);
         assert_eq!(
             failure.message,

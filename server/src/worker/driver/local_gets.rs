@@ -16,7 +16,7 @@ impl Driver {
         client: &mut Client,
     ) -> Option<Vec<Reply>> {
         let (coordinator, now) = (&mut self.state.borrow_mut().coordinator, self.node.clock.tick_of(client.began));
-        if client.span.is_some() || terms.deadline <= now {
+        if client.span.is_some() || terms.deadline <= now || self.node.membership.regions.is_closed() {
             return None;
         }
         let (mut gets, mut reads) = (Vec::new(), Vec::new());
