@@ -36,7 +36,7 @@ def test_a_client_leaves_a_silent_region_and_returns_without_breaking_a_promise(
         token = watch.token
 
         with frozen(home):
-            increment = pool.submit(db.counter("visits").increment)
+            increment = pool.submit(db.counter("visits").add, 1)
             db.put("during", "the outage")
             assert db.get("during") is not None
             assert db.get("where") is None
