@@ -74,7 +74,7 @@ def test_every_kind_of_write_is_applied_once_and_survives_the_loss_of_a_zone() -
         def write(key: str) -> None:
             assert [db.bucket("strong").increment(key) for db in (eu, us, eu)] == [1, 2, 3]
             with pytest.raises(quorate.QuorateError) as refused:
-                us.bucket("strong").put(key, "taken", if_absent=True)
+                us.bucket("strong").put(key, "taken", context=quorate.Context.ABSENT)
             assert refused.value.code == "conflict"
             request = Request(f"{cluster.nodes[0].url}/v1/buckets/default/keys/{key}", b"http", method="PUT")
             build_opener(ProxyHandler({})).open(request, timeout=WAIT_SECONDS).close()

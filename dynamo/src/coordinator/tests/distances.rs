@@ -8,7 +8,8 @@ use crate::{
 
 /// Node `me` of five, where nodes 0 and 1 are 220 ms away. The owners are nodes 0, 1 and 2.
 fn distant(me: u16) -> TestCoordinator {
-    let mut desk = TestCoordinator::with(5, 3, |config| config.me = Some(NodeIndex(me)));
+    let ring = ring_of(sloppy::ring());
+    let mut desk = TestCoordinator::with(5, 3, |config| (config.me, config.ring) = (Some(NodeIndex(me)), ring));
     for (node, round_trip_ms) in (0..).map(NodeIndex).zip([220, 220, 0, 0, 0]) {
         desk.step(Input::Distance { node, round_trip_ms });
     }
