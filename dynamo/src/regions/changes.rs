@@ -174,6 +174,9 @@ impl<H: Host> Replicator<H> {
             None => {
                 check_present(name, &report)?;
                 (region.id, region.ring) = (RegionId(list.version + 1), report.ring);
+                for (bucket, properties) in &self.host.ring().newest().buckets {
+                    region.check_bucket(bucket, properties)?;
+                }
                 let mut next = list.with_change(Some(Change { region: region.id, phase: Phase::Joining }));
                 next.regions.push(region);
                 return Ok(next);

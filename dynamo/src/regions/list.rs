@@ -6,7 +6,7 @@ use super::{Codec, codec::structure, invalid};
 use crate::{
     bug::{self, Bug},
     ident::NodeId,
-    layout::{Layout, MemberState},
+    layout::{BucketProperties, Layout, MemberState},
     operation::Failure,
     region_role::RegionRole,
     settings::Settings,
@@ -153,6 +153,19 @@ impl Phase {
             Self::Promoting => "promoting",
             Self::Recovering => "recovering",
         }
+    }
+}
+
+impl Region {
+    /// Fails if its ring can't have a bucket with these properties.
+    pub(super) fn check_bucket(&self, bucket: &str, properties: &BucketProperties) -> Result<(), Failure> {
+        let (name, replicas) = (&self.name, self.ring.replicas);
+        if properties.r.max(properties.w) > replicas {
+            return Err(invalid(format!(
+                "bucket {bucket} needs more replicas than region {name} has (N = {replicas})"
+            )));
+        }
+        Ok(())
     }
 }
 

@@ -113,7 +113,8 @@ impl<H: Host> Replicator<H> {
             flags.push(answer == Answer::Flag(true));
             match (query, answer) {
                 (Query::Confirm(key, _), Answer::Flag(false)) => differing.push(*key),
-                (_, Answer::Flag(_)) | (Query::Remove(..), _) => {}
+                (_, Answer::Flag(_)) => {}
+                (Query::Remove(key, ..), _) => differing.push(*key),
                 (_, other) => {
                     let (known, why) = (self.membership()?, other.into_failure().message);
                     return Err(unavailable(format!("region {}: {why}", known.list.name(link.region))));

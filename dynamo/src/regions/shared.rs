@@ -55,6 +55,7 @@ impl<H: Host> Replicator<H> {
         if !known.role().decides {
             return Err(unavailable("a region is being promoted; nothing was done. Try again"));
         }
+        known.list.regions.iter().try_for_each(|region| region.check_bucket(&name, &after))?;
         // A region that did not know would accept writes that no majority has decided.
         if after.conflict_rule == ConflictRule::Strong {
             let current = self.host.ring().newest().bucket(&name);

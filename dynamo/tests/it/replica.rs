@@ -44,7 +44,9 @@ fn under(view: View, operation: WriteOperation) -> WriteOperation {
         WriteOperation::Import { store_key, record, .. } => WriteOperation::Import { view, store_key, record },
         WriteOperation::Vote { store_key, record, .. } => WriteOperation::Vote { view, store_key, record },
         WriteOperation::Mint { address, write, .. } => WriteOperation::Mint { view, address, write },
-        WriteOperation::Rebuild { store_key, record, .. } => WriteOperation::Rebuild { view, store_key, record, ballot_base: 0 },
+        WriteOperation::Rebuild { store_key, record, .. } => {
+            WriteOperation::Rebuild { view, store_key, record, ballot_base: 0 }
+        }
         WriteOperation::Strip { store_key, clock, .. } => WriteOperation::Strip { view, store_key, clock },
         WriteOperation::Reap { store_key, digest, clock, .. } => {
             WriteOperation::Reap { view, store_key, digest, clock }

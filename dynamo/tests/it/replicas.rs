@@ -333,7 +333,8 @@ impl World {
             object.merge(&self.nodes[other].object(&address));
         }
         let record = (!object.is_empty()).then(|| Bytes::from(record::encode(&address, &object)));
-        let rebuild = WriteOperation::Rebuild { view: view(&address), store_key: address.store_key, record, ballot_base: 0 };
+        let rebuild =
+            WriteOperation::Rebuild { view: view(&address), store_key: address.store_key, record, ballot_base: 0 };
         assert_eq!(self.nodes[node].apply(rebuild), ReplicaReply::Stored);
         assert_eq!(self.nodes[node].row(&address).inexact, 1);
         self.nodes[node].recount(&address);

@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use dynamo::{
     layout::View,
+    peer::TreePath,
     reap::{Answer, Ask, Filter, Horizon, Next, Purpose, Scope, Task},
 };
 use tokio::time::sleep;
@@ -49,6 +50,11 @@ pub(super) async fn sync_leftovers(node: &Arc<NodeParts>) {
         let partitions = tasks::run(node, &layout, &mut search, || true).await.unwrap_or_default();
         if !partitions.is_empty() {
             node.maintenance.sync_partitions(&partitions);
+            // Only the primary region lists dead records, and it may lack these.
+            if !node.membership.regions.role().is_primary {
+                let ranges = partitions.iter().map(|at| TreePath::of_partition(*at, layout.partition_bits));
+                node.regions.stream(ranges.map(|range| (range.first_key(), None)).collect());
+            }
             node.reaping.progress().overdue_ms = Some(overdue_ms);
         }
     }

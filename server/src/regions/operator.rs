@@ -28,7 +28,11 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
     let node = &replicator.host().node;
     node.membership.check_not_restoring()?;
     upgrading::require(&node.membership, &node.ring_client(), Feature::Regions, false).await?;
-    replicator.command(command).await?;
+    replicator.command(command).await.map_err(|failure| match failure.code {
+        // It concerns the other region's endpoints, not the caller's connection.
+        ErrorCode::WrongCluster => Failure { code: ErrorCode::InvalidRequest, ..failure },
+        _ => failure,
+    })?;
     Ok(status(replicator).await)
 }
 
