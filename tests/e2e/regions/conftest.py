@@ -1,0 +1,12 @@
+from collections.abc import Iterator
+
+import pytest
+from regions import Regions
+
+pytest.register_assert_rewrite("workloads")
+
+
+@pytest.fixture
+def world() -> Iterator[Regions]:
+    with Regions() as regions:
+        yield regions

@@ -1,0 +1,91 @@
+"""Failover and sessions between real regions, and the clients of earlier releases."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from cluster import ROOT, WAIT_SECONDS, binary
+from regions import Regions, wait_for, wait_for_replication
+from workloads import STRONG, Load
+
+import quorate
+
+pytestmark = pytest.mark.long
+
+
+def test_a_client_fails_over_and_back(world: Regions) -> None:
+    eu, us = world.linked(STRONG, eu=1, us=1)
+    db = us.connect(f"failover={eu.cluster.endpoints}&failover_after=1s&failback_after=1s", level="available")
+    db.put("cart", "milk", level="each_quorum")
+    context = db.get("cart").context
+    with db.bucket("strong").lock("lock", ttl=600) as lock:
+        us.kill()
+        assert db.put("cart", "tea", context=context).receipt.region == "eu"
+        lock.renew()
+    with pytest.raises(quorate.UnavailableError, match="failover_quorum"):
+        db.get("cart", level="quorum", timeout=2)
+    us.revive()
+    wait_for(lambda: db.get("cart"), lambda found: (found.receipt.region, found.values) == ("us", (b"tea",)))
+
+
+def test_a_session_is_behind_in_another_region_until_its_writes_arrive(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.db.put("cart", "old", level="each_quorum")
+    us.kill()
+    session = quorate.Session()
+    eu.db.bucket("default", session=session).put("cart", "new")
+    eu.kill()
+    us.revive()
+    resumed = us.db.bucket("default", session=quorate.Session(session.token))
+    with pytest.raises(quorate.UnavailableError) as failure:
+        resumed.get("cart", timeout=3)
+    assert failure.value.code == "session_behind"
+    eu.revive()
+    wait_for_replication(eu)
+    assert resumed.get_value("cart") == b"new"
+
+
+def test_a_session_reads_its_writes_while_its_region_is_removed(world: Regions) -> None:
+    eu, us = world.apart().linked(eu=1, us=1)
+    db = us.connect(f"failover={eu.cluster.endpoints}", level="available")
+    bucket, served_by = db.bucket("default", session=quorate.Session()), []
+    bucket.put("count", "0")
+
+    def count() -> None:
+        [found] = bucket.get_many(["count"])
+        if isinstance(found, quorate.QuorateError):
+            # The client may arrive before its last write does.
+            assert (found.code, served_by[-1]) == ("session_behind", "us")
+            return
+        assert int(found.value) == len(served_by)
+        served_by.append(bucket.put("count", str(len(served_by) + 1), context=found.context).receipt.region)
+
+    with Load(count) as load:
+        load.advance()
+        eu.run("region remove us --yes")
+        load.advance()
+    assert (served_by[0], served_by[-1]) == ("us", "eu")
+
+
+def test_released_clients_work_in_a_secondary_and_through_promotions(world: Regions) -> None:
+    releases = Path(binary()).resolve().parents[1] / "releases"
+    subprocess.run([ROOT / "tests/compat/build-releases", releases], check=True)
+    eu, us = world.linked(eu=3, us=1)
+    us.db.bucket("carts").put("under the lock", "0")
+    for release in ("42c0db0", "c68df649"):
+        put = [releases / release / "quorate", "kv", "put", release, "v", "--endpoints", us.cluster.endpoints]
+        subprocess.run([*put, "--timeout", "30s"], check=True)
+    wait_for(lambda: eu.db.exists("42c0db0") and eu.db.exists("c68df649"))
+
+    # The first release can't connect once there is a strong bucket.
+    us.run("bucket create strong --conflict-rule strong")
+    command = [sys.executable, ROOT / "tests/compat/workload.py", "old", us.cluster.endpoints, ""]
+    variables = os.environ | {"PYTHONPATH": str(releases / "c68df649/python")}
+    with subprocess.Popen(command, env=variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as application:
+        for successor in ("us", "eu"):
+            assert application.stdout.readline()
+            eu.run(f"region promote {successor}")
+        application.communicate(timeout=WAIT_SECONDS)
+    assert application.returncode == 0

@@ -1,0 +1,99 @@
+"""Reaping, stripping and backups with regions."""
+
+import time
+from pathlib import Path
+
+import pytest
+from regions import EXIT_INCOMPLETE, EXIT_REFUSED, Regions, wait_for, wait_for_replication
+from workloads import STRONG, fill, missing
+
+pytestmark = pytest.mark.long
+
+
+def test_reaping_waits_for_every_node_of_every_region(world: Regions) -> None:
+    eu, us = world.linked(STRONG, eu=1, us=3)
+    values = fill(us, 50, level="each_quorum")
+    us.db.bucket("strong").put("key", "v")
+    us.kill()
+    eu.db.delete_many(list(values))
+    eu.db.bucket("strong").delete("key")
+    eu.run("settings set reap.after 2s --force")
+    for node in us.nodes:
+        wait_for(lambda: eu.metric("reap_waiting"))
+        assert "region us" in eu.run("reap --yes --timeout 2s", code=EXIT_INCOMPLETE)
+        assert eu.metric("store_records") == 51
+        node.start()
+        node.wait_for_log("serving")
+    wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
+    assert "primary" in us.run("reap --yes", code=EXIT_REFUSED)
+
+
+def test_reaping_follows_the_primary(world: Regions) -> None:
+    regions = eu, us, ap = world.apart().linked(STRONG, eu=1, us=1, ap=1)
+    eu.run("settings set reap.after 2s --force")
+    tokens = []
+    for successor in (us, ap):
+        eu.run(f"region promote {successor.name}")
+        fill(eu, 20, ttl=1, level="each_quorum")
+        with eu.db.bucket("strong").lock("lock", ttl=600) as lock:
+            tokens.append(lock.token)
+        wait_for(lambda: not any(region.metric("store_records") for region in regions))
+    assert tokens[0] < tokens[1]
+
+
+@pytest.mark.parametrize("touches_in_primary", [False, True])
+def test_a_value_that_an_absent_region_has_touched_survives(world: Regions, *, touches_in_primary: bool) -> None:
+    eu, us = world.apart().linked(eu=1, us=1)
+    eu.run("settings set reap.after 1s --force")
+    wait_for(lambda: "1s" in us.run("settings"))
+    toucher, other = (eu, us) if touches_in_primary else (us, eu)
+    [key] = values = fill(toucher, 1, 1000, ttl=10, level="each_quorum")
+    with us.cut_off():
+        assert toucher.db.touch(key, 3600)
+        wait_for(lambda: not other.db.exists(key))
+        # Long enough for a lone ring to strip it.
+        time.sleep(10)
+        assert other.metric("reap_stripped_records_total") == 0
+    wait_for_replication(eu)
+    assert missing(eu, values) == missing(us, values) == 0
+
+
+def test_all_regions_strip_while_one_node_is_down(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=3)
+    us.nodes[2].kill()
+    eu.run("settings set reap.after 1s --force")
+    fill(eu, 20, 1000, ttl=1, level="each_quorum")
+    wait_for(lambda: all(region.metric("reap_stripped_records_total") for region in (eu, us)))
+    assert eu.metric("store_records") == 20
+
+
+def test_a_backup_of_a_secondary_restores_an_independent_cluster(world: Regions, tmp_path: Path) -> None:
+    eu, us = world.linked(STRONG, eu=1, us=1)
+    # Raises the ballots above those of a new ring.
+    eu.run("region promote us")
+    values, strong = fill(us, 100, bucket="carts"), fill(us, 10, bucket="strong")
+    wait_for_replication(eu)
+    eu.run("backup create", tmp_path)
+
+    restored = world.start("ap")
+    restored.run("backup restore", tmp_path)
+    assert restored.status()["regions"] == []
+    assert restored.dump() == us.dump()
+    restored.add(sa := world.start("sa"))
+    for key, value in strong.items():
+        sa.db.bucket("strong").compare_and_set(key, value, "new")
+    assert missing(restored, dict.fromkeys(strong, b"new"), "strong") == missing(us, strong, "strong") == 0
+
+    for bucket, expected in (("carts", values), ("strong", strong)):
+        us.db.empty_bucket(bucket)
+        wait_for_replication(eu)
+        eu.run(f"backup restore --bucket {bucket}", tmp_path)
+        wait_for_replication(eu)
+        assert missing(us, expected, bucket) == 0
+
+
+def test_a_full_restore_into_a_region_is_refused(world: Regions, tmp_path: Path) -> None:
+    eu, _ = world.linked(eu=1, us=1)
+    fill(source := world.start("ap"), 1)
+    source.run("backup create", tmp_path)
+    assert "region" in eu.run("backup restore", tmp_path, code=EXIT_REFUSED)
