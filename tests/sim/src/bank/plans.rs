@@ -124,6 +124,11 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         plan.limits.distance_ms = 10;
         return plan;
     }
+    if bug == Bug::CountUnmatchedDigest {
+        let mut plan = Plan::new(seed);
+        plan.limits.repair_burst = 0;
+        return plan;
+    }
     if STRONG.contains(&bug) {
         return Plan::strong(seed, false);
     }

@@ -28,15 +28,14 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::SecondaryDecides => (strong, &[(Fault::RegionCut, 3_000)]),
         Bug::PromoteBeforeFence => (strong, &[(Fault::Promote, 1_000), (Fault::ReplicatorCut, 4_000)]),
         Bug::PromoteKeepsBallotBase => (flapping_with_skew, FLAPPING),
-        Bug::ReadTrustsOldTerm => (flapping, FLAPPING),
-        Bug::BarrierResultEvicted => {
-            (distant_reaping, &[(Fault::SlowGateway, 100), (Fault::Promote, 2_000), (Fault::SlowLink, 8_000)])
-        }
-        Bug::GatewayFetchesNewestLayout => (syncing, &[(Fault::Replace, 1_000), (Fault::Join, 1_000)]),
+        Bug::ReadTrustsOldTerm => (scripted, &[]),
+        Bug::ForwardOutlivesDeadline => (hurried, FLAPPING),
+        Bug::BarrierResultEvicted => (distant_reaping, &[]),
         Bug::ReapIgnoresQueue => (reaping, &[(Fault::UplinkCut, 3_000)]),
         Bug::RemovedNodeStreams => {
-            (reaping, &[(Fault::UplinkCut, 2_000), (Fault::Replace, 3_000), (Fault::SetBucket, 1_500)])
+            (reaping, &[(Fault::UplinkCut, 4_000), (Fault::Replace, 600_000), (Fault::SetBucket, 1_000)])
         }
+        Bug::DepartedGatewayServes => (reaping, &[(Fault::Replace, 3_000)]),
         Bug::BatchHasNoMark => (reaping, &[(Fault::LateCall, 20)]),
         Bug::ImportNotNoted => (reaping, &[(Fault::SlowGateway, 200), (Fault::Replace, 3_000)]),
         Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
@@ -58,6 +57,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         touches: 0,
         deletes: 0,
         value_bytes: 64,
+        is_scripted: false,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })
@@ -93,7 +93,9 @@ fn strong(_: &mut Plan, regions: &mut Regions) {
 
 fn flapping(plan: &mut Plan, regions: &mut Regions) {
     strong(plan, regions);
-    (plan.keys, plan.think_ms, regions.latency_ms) = (3, 300, 1);
+    (plan.keys, plan.think_ms, regions.latency_ms) = (3, 150, 1);
+    // Neither a retry nor a background sync may deliver such a vote at once.
+    (plan.timeout_ms, regions.config.recheck_ms) = (400, 3_000);
     regions.rings = vec![RingShape { is_healthy: false, ..SINGLE_NODE }; 2];
 }
 
@@ -103,9 +105,19 @@ fn flapping_with_skew(plan: &mut Plan, regions: &mut Regions) {
     regions.rings[0].skew_ms = 2_000;
 }
 
+fn scripted(plan: &mut Plan, regions: &mut Regions) {
+    flapping(plan, regions);
+    regions.is_scripted = true;
+}
+
+fn hurried(plan: &mut Plan, regions: &mut Regions) {
+    flapping(plan, regions);
+    plan.timeout_ms = 50;
+}
+
 fn distant_reaping(plan: &mut Plan, regions: &mut Regions) {
+    tiny(plan, regions);
     reaping(plan, regions);
-    (plan.think_ms, regions.latency_ms) = (800, 160);
 }
 
 fn reaping(plan: &mut Plan, regions: &mut Regions) {

@@ -142,7 +142,7 @@ impl RegionOracle {
         self.list().map_or(ring == 0, is_open)
     }
 
-    fn list(&self) -> Option<&RegionList> {
+    pub fn list(&self) -> Option<&RegionList> {
         self.lists.values().next_back()
     }
 

@@ -41,6 +41,8 @@ pub struct Regions {
     pub deletes: u32,
     /// Plain values are padded to this length.
     pub value_bytes: usize,
+    /// Whether a fixed schedule of writes and promotions replaces the clients.
+    pub is_scripted: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +103,7 @@ impl Regions {
             deletes: *random.pick(&[50, 300]),
             // Shorter values are not stripped.
             value_bytes: 64,
+            is_scripted: false,
         }
     }
 }

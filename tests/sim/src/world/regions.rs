@@ -32,6 +32,7 @@ mod hooks;
 mod host;
 mod links;
 mod operators;
+mod script;
 
 use executor::Executor;
 pub(super) use executor::Promise;
@@ -89,7 +90,10 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
     let end = globe.spawn(async |globe| {
         globe.start_operators();
         globe.spawn(Globe::watch_passes);
-        globe.run_clients().await;
+        match globe.regions.is_scripted {
+            true => globe.vote_after_promotions().await,
+            false => globe.run_clients().await,
+        }
         globe.converge().await;
     });
     while !end.is_set() && globe.oracle().violation.is_none() {

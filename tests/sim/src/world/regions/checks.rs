@@ -6,13 +6,13 @@ use bytes::Bytes;
 use dynamo::{
     layout::BucketProperties,
     operation::{Consistency, Outcome},
-    reap::Scope,
+    reap::{RegionAsk, Scope},
     record,
     regions::{Host, RegionList},
     replica::OBJECT_BYTES_MAX,
 };
 
-use super::{Globe, Place, clients::GET};
+use super::{Globe, Place, Promise, clients::GET};
 use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
@@ -102,6 +102,7 @@ impl Globe {
         }
         if self.plan.reaps() {
             self.eventually(async || self.reap()).await;
+            self.overlap_barriers().await;
         }
     }
 
@@ -187,6 +188,17 @@ impl Globe {
             }
         }
         Ok(())
+    }
+
+    /// An abandoned audit may still poll its barrier when the next one begins. Both must end.
+    async fn overlap_barriers(&self) {
+        let office = self.any_member(self.oracle().primary());
+        let start = |salt| self.run_on(office, async move |it| it.answer_audit(RegionAsk::Barrier { salt }).await);
+        let first = start(1);
+        self.sleep(self.regions.latency_ms).await;
+        if self.executor.timeout(u64::from(CHECKS_MAX) * 1_000_000, Promise::all([first, start(2)])).await.is_none() {
+            self.oracle().broken(Invariant::I12, "two overlapping barriers never end".to_owned());
+        }
     }
 
     /// The records of a key's owners in all regions.

@@ -141,20 +141,14 @@ impl Client {
         let globe = &self.globe;
         self.stamp = hlc::clock_of(WALL_MS + globe.now_us() / 1_000).max(self.stamp + 1);
         let (op_id, epoch) = (OpId::stamped(self.id, self.stamp), globe.oracle().numbers(key).next_epoch());
-        let increment = Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false });
-        let (intent, action) = match globe.below(10) {
-            _ if globe.chance(globe.regions.deletes / 2) => {
-                (Intent::Delete, Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 })
-            }
-            0..3 => {
-                let action = put((epoch * EPOCH).to_string().into(), Basis::Local, op_id, 0);
-                (Intent::Put { epoch, if_absent: false, expires: false }, action)
-            }
-            3..6 => (Intent::Increment(None), put("0".into(), Basis::Context(increment.context()), op_id, 0)),
-            _ => (Intent::Read, GET),
+        let intent = match globe.below(10) {
+            _ if globe.chance(globe.regions.deletes / 2) => Intent::Delete,
+            0..3 => Intent::Put { epoch, if_absent: false, expires: false },
+            3..6 => Intent::Increment(None),
+            _ => Intent::Read,
         };
         let (call, began_us) = (globe.oracle().numbers(key).begin(intent), globe.now_us());
-        let (_, outcome) = self.with_retry(key, Consistency::default(), |_| action.clone()).await;
+        let (_, outcome) = self.with_retry(key, Consistency::default(), |_| strong_action(intent, op_id)).await;
         if let Outcome::Failed(failure) = &outcome {
             self.stamp = self.stamp.max(failure.stale_stamp.as_ref().map_or(0, |stale| stale.least.max(stale.now)));
         }
@@ -211,6 +205,16 @@ impl Client {
         }
         let level = self.globe.pick(&[Level::One, Level::Available, Level::Quorum, Level::Quorum]);
         Consistency { level: Some(level), ..Consistency::default() }
+    }
+}
+
+pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
+    let increment = Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false });
+    match intent {
+        Intent::Read => GET,
+        Intent::Put { epoch, .. } => put((epoch * EPOCH).to_string().into(), Basis::Local, op_id, 0),
+        Intent::Delete => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
+        Intent::Increment(_) => put("0".into(), Basis::Context(increment.context()), op_id, 0),
     }
 }
 

@@ -183,7 +183,10 @@ impl Host for SimHost {
     }
 
     fn fetch_layout(&self, epoch: u64) {
-        self.world().schedule_fetch(self.place.node, epoch);
+        // The server also fetches older layouts, one by one, as far back as a partition is moving.
+        let ring = self.ring();
+        let oldest = ring.layouts().next().map_or(1, |layout| layout.epoch);
+        self.world().schedule_fetch(self.place.node, if oldest > ring.oldest_wanted() { oldest - 1 } else { epoch });
     }
 
     fn state(&self) -> LocalState {

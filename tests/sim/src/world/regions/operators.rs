@@ -1,6 +1,6 @@
 //! Operators, who send commands to any node at any time, and the loss of whole regions.
 
-use std::rc::Rc;
+use std::{rc::Rc, sync::Arc};
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Level},
@@ -11,10 +11,14 @@ use super::{Globe, Place, Promise};
 use crate::{
     oracle::regions::{name_of, ring_of},
     plan::Fault,
+    world::ring::identity,
 };
 
 /// The time between two attempts at a command that has to succeed.
 const RETRY_MS: u64 = 400;
+
+/// The longest time until a node without a link is replaced.
+const REPLACE_MS_MAX: u64 = 3_000;
 
 /// Buckets without keys. Operators change the level of one, and make the other strong.
 const BUCKET_TUNED: &str = "tuned";
@@ -44,6 +48,8 @@ impl Globe {
             let missing = (0..self.regions.linked).find(|ring| self.oracle().rings[*ring].added_us.is_none());
             if listed.iter().any(|ring| self.oracle().rings[*ring].is_doomed) {
                 Promise::all([self.force_remove(), self.force_remove()]).await;
+            } else if let Some(ring) = self.refused_join() {
+                self.send(self.office(), command(Fault::RemoveRegion, ring)).await;
             } else if listed.iter().any(is_strong) && !listed.iter().all(is_strong) {
                 self.set_bucket(BUCKET_UPGRADED).await;
             } else if let Some(ring) = missing.filter(|_| is_idle) {
@@ -52,6 +58,13 @@ impl Globe {
             self.revive();
             self.sleep(RETRY_MS).await;
         }
+    }
+
+    /// A ring that is added again before it has heard of its first, cancelled join refuses the second one.
+    fn refused_join(&self) -> Option<usize> {
+        let oracle = self.oracle();
+        let (ring, id) = (oracle.change()?.0, oracle.list()?.change?.region);
+        self.ring(ring).region.stored.iter().flat_map(|it| &it.membership).any(|known| known.me != id).then_some(ring)
     }
 
     fn strike(self: &Rc<Self>, fault: Fault) {
@@ -73,11 +86,27 @@ impl Globe {
                 let user = 1 << self.below(64);
                 self.run_on(self.office(), async move |it| it.host().stored().users |= user);
             }
+            Fault::UplinkCut if self.ring(ring).plan.faults.rate(Fault::Replace) > 0 => {
+                let place = self.any_member(ring);
+                self.disturb_link(fault, place);
+                self.spawn(|globe| globe.replace_node(place));
+            }
             _ => self.disturb_link(fault, self.any_member(ring)),
         }
         let mut figures = self.figures.borrow_mut();
         figures.faults += 1;
         *figures.struck.entry(fault).or_default() += 1;
+    }
+
+    /// Replaces a node while records wait in its queues.
+    async fn replace_node(self: Rc<Self>, Place { ring, node }: Place) {
+        self.sleep(self.below(REPLACE_MS_MAX)).await;
+        let mut world = self.ring(ring);
+        let layout = Arc::clone(world.newest());
+        if let Some(member) = layout.members.iter().find(|member| member.id == identity(node) && self.is_stormy.get()) {
+            let changes = world.replacement(&layout, member);
+            world.propose(node, &changes);
+        }
     }
 
     async fn cancel_change(self: Rc<Self>) {
@@ -163,7 +192,7 @@ impl Globe {
         })
     }
 
-    fn send(&self, office: Place, mut command: Command) -> Promise<Option<()>> {
+    pub(super) fn send(&self, office: Place, mut command: Command) -> Promise<Option<()>> {
         if let Command::Add { own_name, .. } = &mut command {
             *own_name = (office.ring == 0).then(|| name_of(0));
         }
