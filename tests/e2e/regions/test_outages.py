@@ -110,13 +110,12 @@ def test_a_backlog_crosses_a_slow_link_without_retries(world: Regions, *, by_syn
         subprocess.run(
             ["tc", "-batch", "-"], input=b"qdisc add dev wan root tbf rate 2mbit burst 64k latency 1s", check=True
         )
-    us.kill()
-    values = fill(eu, 100, 50_000)
-    if by_sync:
-        eu.kill()
-        eu.revive()
-    us.revive()
+    # A receiver that restarted would also pull what is still queued, so only the link fails.
+    with us.cut_off():
+        values = fill(eu, 100, 50_000)
+        if by_sync:
+            eu.kill()
+            eu.revive()
     wait_for_replication(eu)
     assert missing(us, values) == 0
-    # After a restart on both sides, one pushes while the other pulls.
-    assert us.received_bytes() / 5e6 < (2.5 if by_sync else 1.5)
+    assert us.received_bytes() / 5e6 < 1.5
