@@ -235,6 +235,10 @@ export class Bridge {
       const pending = this.#pending;
       // After the last reply, one more turn: the next call usually comes before it.
       goesOn = pending === 0 ? seen : hasLease || (!seen && pending <= LOOKED_FOR_MAX && performance.now() - this.#askedAt <= LOOK_MS);
+    } catch (error) {
+      // No wake-up comes for the answers that `poll` has already collected.
+      setImmediate(() => this.drain());
+      throw error;
     } finally {
       // Also after an error: the addon does not wake a client that polls.
       if (goesOn) {
