@@ -139,6 +139,11 @@ impl<H: Host> Replicator<H> {
                     writes[at].reply.outcome = Outcome::Failed(Failure { maybe_applied: true, ..unavailable(message) });
                 }
             }
+            // Without links nothing has failed, but no other region has the writes either.
+            if this.host.membership().is_some_and(|known| known.list.region(known.me).is_none()) {
+                let failure = unavailable("this region was removed during the write").after_another();
+                writes.iter_mut().for_each(|write| write.reply.outcome = Outcome::Failed(failure.clone()));
+            }
             drop(guard);
             writes.into_iter().map(|write| write.reply).collect()
         }
