@@ -7,7 +7,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 from cluster import WAIT_SECONDS, binary
-from regions import Regions
+from region_clusters import Regions
 
 import quorate
 from quorate.testing import LocalCluster

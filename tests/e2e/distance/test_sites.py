@@ -4,7 +4,7 @@ import socket
 import time
 
 import pytest
-from distance import Sites
+from distant_sites import Sites
 
 
 def test_packets_between_sites_are_delayed_and_lost_during_a_cut() -> None:

@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 from cluster import WAIT_SECONDS
-from distance import SiteCluster, Sites
+from distant_sites import SiteCluster, Sites
 
 import quorate
 

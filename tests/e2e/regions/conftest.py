@@ -1,7 +1,7 @@
 from collections.abc import Iterator
 
 import pytest
-from regions import Regions
+from region_clusters import Regions
 
 pytest.register_assert_rewrite("workloads")
 

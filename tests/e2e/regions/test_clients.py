@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster import ROOT, WAIT_SECONDS, binary
-from regions import Regions, wait_for, wait_for_replication
+from region_clusters import Regions, wait_for, wait_for_replication
 from workloads import STRONG, Load
 
 import quorate

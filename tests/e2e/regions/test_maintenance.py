@@ -4,7 +4,7 @@ import time
 from pathlib import Path
 
 import pytest
-from regions import EXIT_INCOMPLETE, EXIT_REFUSED, Regions, wait_for, wait_for_replication
+from region_clusters import EXIT_INCOMPLETE, EXIT_REFUSED, Regions, wait_for, wait_for_replication
 from workloads import STRONG, fill, missing
 
 pytestmark = pytest.mark.long

@@ -4,7 +4,7 @@ import json
 import shutil
 
 import pytest
-from regions import EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for, wait_for_replication
+from region_clusters import EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for, wait_for_replication
 from workloads import STRONG, Load, Shop, check_shops, fill, missing
 
 import quorate

@@ -6,7 +6,7 @@ import subprocess
 import time
 
 import pytest
-from regions import Regions, wait_for, wait_for_replication
+from region_clusters import Regions, wait_for, wait_for_replication
 from workloads import STRONG, Load, Shop, check_shops, fill, missing, watching
 
 import quorate

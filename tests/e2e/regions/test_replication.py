@@ -4,7 +4,7 @@ import random
 from itertools import permutations
 
 import pytest
-from regions import Regions, wait_for, wait_for_replication
+from region_clusters import Regions, wait_for, wait_for_replication
 from workloads import fill, missing, watching
 
 import quorate

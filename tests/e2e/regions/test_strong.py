@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from regions import Region, Regions, wait_for, wait_for_replication
+from region_clusters import Region, Regions, wait_for, wait_for_replication
 from workloads import STRONG, History, Load, fill, missing
 
 import quorate

@@ -17,7 +17,7 @@ from uuid import uuid4
 
 import pytest
 from cluster import ROOT
-from regions import Region, wait_for, wait_for_replication
+from region_clusters import Region, wait_for, wait_for_replication
 
 import quorate
 

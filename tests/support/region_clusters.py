@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 from urllib.request import ProxyHandler, build_opener
 
 from cluster import WAIT_SECONDS, Cluster, Node, binary
-from distance import DEVICE, SiteCluster, Sites
+from distant_sites import DEVICE, SiteCluster, Sites
 
 import quorate
 
