@@ -142,3 +142,25 @@ fn a_settling_read_makes_owners_refuse_the_proposals_that_are_still_on_their_way
     assert!(matches!(voting.decide(&[0, 1, 2]), Outcome::Found { .. }));
     assert!(!voting.acceptors[1].vote(&late));
 }
+
+#[test]
+fn a_refusal_that_hides_an_earlier_proposal_is_noticed() {
+    assert_noticed(Bug::ProposerHidesDoubt, || {
+        let (mut voting, stamp) = (Voting::new(), crate::hlc::clock_of(WALL_MS));
+        let put = |voting: &mut Voting, op_id| {
+            let action =
+                Action::Put { value: "v".into(), hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms: 0 };
+            voting.desk.ask(Level::Quorum, action);
+            voting.decide(&[0, 1, 2])
+        };
+        voting.desk.coordinator.enable_stamps();
+        assert!(matches!(put(&mut voting, OpId::stamped(1, stamp)), Outcome::Stored { .. }));
+        // Another proposer takes the lead, and its writes raise the watermark above the next stamp.
+        let mut later = voting.acceptors[0].clone();
+        later.context.add(Ballot { counter: later.ballot().counter + 9, proposer: 7 }.dot());
+        later.register.as_mut().unwrap().applied = [OpId::NONE, OpId { client: 0, sequence: stamp + 9 }].into();
+        voting.acceptors.fill(later);
+        let Outcome::Failed(failure) = put(&mut voting, OpId::stamped(2, stamp + 5)) else { panic!("it succeeded") };
+        assert!(failure.stale_stamp.is_some() && failure.maybe_applied, "{failure:?}");
+    });
+}

@@ -33,6 +33,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
     (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
+    (Bug::ProposerHidesDoubt, "the write must be chosen and then forgotten between two rounds of its proposer"),
     (Bug::ClockBelowStamp, "the stamp must be ahead of the delete that follows it"),
     (Bug::RegisterConflictWithoutAgreement, COPIED_IN_BETWEEN),
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
@@ -102,7 +103,6 @@ const RETRIES: &[Bug] = &[
     Bug::StampAtWatermarkApplied,
     Bug::FloorIsNoWatermark,
     Bug::FloorNotHandedOver,
-    Bug::ProposerHidesDoubt,
     Bug::RestampInDoubt,
     Bug::RetryGetsPresentSum,
 ];

@@ -87,7 +87,6 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::StampAtWatermarkApplied, 2),
     (Bug::FloorIsNoWatermark, 2),
     (Bug::FloorNotHandedOver, 98),
-    (Bug::ProposerHidesDoubt, 155),
     (Bug::RestampInDoubt, 0),
     (Bug::RetryGetsPresentSum, 0),
     (Bug::GapEndsAtDisconnect, 5),
