@@ -109,7 +109,7 @@ impl Lookout {
             return Ok(());
         }
         if !has_lease {
-            // The I/O thread may be scheduled on this processor.
+            // The I/O thread may be scheduled on this CPU.
             thread::yield_now();
         }
         look_again(&running(py)?.0, this)

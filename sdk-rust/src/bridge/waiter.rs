@@ -104,7 +104,7 @@ impl Waiter {
 
     fn spin(&self, began: Instant) {
         while !self.full.load(Ordering::Acquire) && WAITING.load(Ordering::Relaxed) == 1 && began.elapsed() < SPIN {
-            // The I/O thread may be scheduled on this processor.
+            // The I/O thread may be scheduled on this CPU.
             thread::yield_now();
         }
     }

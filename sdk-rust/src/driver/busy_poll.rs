@@ -143,7 +143,7 @@ impl Driver {
                 && driver.shared.admitted() <= WATCHED_MAX
                 && began.elapsed() < WATCH_MAX
             {
-                // The node may run on this machine and be scheduled on this processor.
+                // The node may run on this machine and be scheduled on this CPU.
                 thread::yield_now();
                 yield_now().await;
             }
@@ -161,7 +161,7 @@ impl Driver {
         let queue = &self.shared.queues[self.thread];
         queue.stay_awake();
         while queue.looks_empty() && !queue.is_held() && now.elapsed() < LINGER_MAX {
-            // The caller may be scheduled on this processor.
+            // The caller may be scheduled on this CPU.
             thread::yield_now();
         }
         if !queue.looks_empty() {
