@@ -5,8 +5,8 @@ use alloc::{boxed::Box, format, rc::Rc, string::ToString};
 use core::pin::Pin;
 
 use super::{
-    Call, Host, Link, Membership, Phase, Query, Region, RegionId, Replicator, Reply, Request, Response, Target,
-    unavailable,
+    Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Request,
+    Response, Target, unavailable,
 };
 use crate::{
     bug::{self, Bug},
@@ -52,7 +52,7 @@ impl<H: Host> Replicator<H> {
         let refuse = |message| Err(Failure::new(ErrorCode::WrongCluster, message));
         let known = self.host.membership();
         if origin == Origin::OtherRing {
-            match &known {
+            match known.as_deref().filter(|known| !self.may_rejoin(known, call)) {
                 _ if !self.is_member() && !bug::is_on(Bug::DepartedGatewayServes) => {
                     return refuse("the node at this address is not a member of its ring");
                 }
@@ -81,6 +81,13 @@ impl<H: Host> Replicator<H> {
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
         let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
         Ok(is_stale.then_some(Reply::NeedsToken))
+    }
+
+    /// Whether this node may take the later id that a call gives it. A cancelled join can reach a ring after the primary
+    /// has found it unlinked and added it again. A node with records must not rejoin: they may have been reaped since.
+    fn may_rejoin(&self, Membership { me, list }: &Membership, call: &Call) -> bool {
+        let is_later = call.lineage == list.lineage && call.to.0 > list.version;
+        is_later && !list.is_open(*me) && matches!(self.host.state(), LocalState { records: 0, hints: 0, .. })
     }
 
     /// Only a member can be a gateway, because the owners refuse the writes of other nodes.
@@ -177,11 +184,18 @@ impl<H: Host> Replicator<H> {
     fn learn(self: &Rc<Self>, source: Target<'_>, newer: Membership) -> Result<(), Failure> {
         match (source, self.host.membership()) {
             (Target::Node(_), _) => self.adopt(&newer),
+            // Stored under the old id, this version would keep the ring from taking its new one.
+            (Target::Region(_), Some(known)) if self.was_added_again(&known, &newer.list) => Ok(()),
             (Target::Region(_), Some(known)) if !is_removed(&known, newer.me) => {
                 self.adopt(&Membership { me: known.me, ..newer })
             }
             (Target::Region(_), _) => Ok(()),
         }
+    }
+
+    fn was_added_again(&self, Membership { me, list }: &Membership, newer: &RegionList) -> bool {
+        let ring = self.host.ring().newest().cluster;
+        !list.is_open(*me) && newer.regions.iter().any(|region| region.ring.id == ring && region.id != *me)
     }
 
     /// Pings a region, forever. While it does not respond, nothing else is sent to it in the background.

@@ -63,6 +63,33 @@ def test_status_explains_a_join_that_waits_for_a_strong_bucket(world: Regions) -
     assert us.db.bucket("strong").increment("tickets") == 1
 
 
+@pytest.mark.parametrize("records", [0, 20])
+def test_a_ring_that_only_knows_a_cancelled_join_takes_the_next_one_if_it_is_empty(
+    world: Regions, records: int
+) -> None:
+    # The strong bucket holds up each join. Restoring the directory has the effect of a delayed message of the first.
+    eu, us = world.start("eu"), world.start("us", 1, STRONG)
+    fill(eu, records)
+    eu.add(us, "--no-wait")
+    wait_for(lambda: us.status()["change"] and us.metric("store_records") == records)
+    us.kill()
+    data = us.nodes[0].data
+    first_join = data.rename(data.with_name("first-join"))
+    eu.run("region remove us --yes")
+    us.revive()
+    eu.add(us, "--no-wait")
+    us.kill()
+    shutil.rmtree(data)
+    first_join.rename(data)
+    us.revive()
+    eu.run("bucket set strong --conflict-rule strong --yes", code=EXIT_UNAVAILABLE if records else 0)
+    if records:
+        assert "different region" in eu.status()["change"]["waiting_for"]
+    else:
+        wait_for(lambda: us.status()["change"] is None)
+        assert missing(us, fill(eu, 1, level="each_quorum")) == 0
+
+
 def test_a_ring_with_another_ca_or_without_tls_is_refused(world: Regions) -> None:
     eu = world.start_with_tls("eu")
     assert "certificate" in eu.add(world.start_with_tls("us"), code=EXIT_UNAVAILABLE)
