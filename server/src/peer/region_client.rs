@@ -12,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     ident::NodeId,
-    layout::Member,
+    layout::{Member, MemberState},
     operation::{ErrorCode, Failure},
     regions::{Call, Codec, Region, RegionId, Response, Target},
 };
@@ -143,10 +143,10 @@ impl RegionClient {
     }
 
     async fn open_region(&self, region: &Region) -> Result<Connection, Failure> {
-        let mut addresses = candidates(region, jitter() as usize);
+        let mut addresses = candidates(region, &self.connector.membership.layout().members, jitter() as usize);
         addresses.sort_by_key(|address| self.gateways.borrow().get(&region.id) == Some(address));
         let (mut addresses, mut attempts) = (addresses.into_iter(), FuturesUnordered::new());
-        let mut failure = unavailable("the region has no endpoints");
+        let mut failure = unavailable("its nodes have the same addresses as the nodes here, so it needs endpoints");
         loop {
             attempts.extend(addresses.next().map(async |address| (address, self.open_gateway(region, address).await)));
             match timeout(HEAD_START, attempts.next()).await {
@@ -179,12 +179,33 @@ impl RegionClient {
         if region.id != RegionId::default() && hello.cluster != region.ring.id {
             return Err(Failure::new(ErrorCode::WrongCluster, "the node belongs to a different ring"));
         }
+        self.check_value_limit(region, &hello)?;
         Ok((reply.get_regions().map_err(unavailable)?, connection))
+    }
+
+    /// A ring with a lower limit may be unable to receive the other's records. Linked regions only get a warning,
+    /// because their limits differ while a new one is rolled out.
+    fn check_value_limit(&self, region: &Region, hello: &HelloReply) -> Result<(), Failure> {
+        let (there, here) = (hello.limits.value_bytes_max, self.connector.config.value_bytes_max);
+        if there == here {
+            return Ok(());
+        }
+        let known = self.connector.membership.regions.get();
+        if known.is_some_and(|known| known.list.regions.iter().any(|listed| listed.ring.id == hello.cluster)) {
+            tracing::warn!(region = region.name, there, here, "value_bytes_max differs between regions");
+            return Ok(());
+        }
+        let message = format!(
+            "value_bytes_max is {there} there and {here} here, but must be the same in all regions; nothing was changed"
+        );
+        Err(Failure::with_message(ErrorCode::InvalidRequest, message))
     }
 }
 
 /// Endpoints and member addresses by turns, because either kind may be unreachable from here. `offset` spreads the load.
-fn candidates(region: &Region, offset: usize) -> Vec<&String> {
+///
+/// Separate networks, such as two Kubernetes clusters, may use the same addresses. Those lead to this ring's `own` members.
+fn candidates<'r>(region: &'r Region, own: &[Member], offset: usize) -> Vec<&'r String> {
     let (lists, mut addresses) = ([&region.endpoints, &region.ring.addresses], Vec::new());
     for at in 0..lists[0].len().max(lists[1].len()) {
         for list in lists.into_iter().filter(|list| at < list.len()) {
@@ -194,6 +215,10 @@ fn candidates(region: &Region, offset: usize) -> Vec<&String> {
             }
         }
     }
+    let is_own = |address: &String| {
+        own.iter().any(|member| member.state == MemberState::Active && member.addresses.contains(address))
+    };
+    addresses.retain(|address| region.endpoints.contains(address) || !is_own(address));
     addresses
 }
 
@@ -203,4 +228,21 @@ fn unavailable(why: impl ToString) -> Failure {
 
 fn unanswered(why: impl ToString) -> Failure {
     unavailable(why).after_another()
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::regions::RingInfo;
+
+    use super::{NodeId, Region, candidates};
+    use crate::{config::Config, membership::founding::first_layout};
+
+    #[test]
+    fn an_address_that_both_rings_use_is_not_tried() {
+        let own = first_layout(&Config::default(), NodeId(1)).unwrap();
+        let mut region = Region { endpoints: vec!["public:1".into()], ring: RingInfo::of(&own), ..Region::default() };
+        region.ring.addresses.push("private:1".into());
+        assert_eq!(candidates(&region, &[], 0).len(), 3);
+        assert_eq!(candidates(&region, &own.members, 0), ["public:1", "private:1"]);
+    }
 }
