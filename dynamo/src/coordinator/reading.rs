@@ -22,7 +22,7 @@ use crate::{
     hlc,
     ident::OpId,
     layout::ConflictRule,
-    operation::{Address, Failure, Outcome, Sibling},
+    operation::{Address, Failure, Outcome, Reply, Sibling},
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
     replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
@@ -284,7 +284,13 @@ impl Reading {
             return Transition::WriteBack(Box::new(ReadResult { outcome, receipt, record, holders }));
         }
         let is_repaired = receipt.repaired;
-        state.reply(outcome, receipt, shared);
+        if state.writes_at_each_quorum() {
+            // The touch has changed nothing here, but another region may still have an earlier expiry.
+            let record = self.merged.as_mut().map(|merged| merged.encoded(&state.operation.address).0);
+            state.acknowledge(Reply { outcome, receipt }, record.as_ref(), shared);
+        } else {
+            state.reply(outcome, receipt, shared);
+        }
         if !is_repaired && self.read.is_over() {
             return Transition::End;
         }

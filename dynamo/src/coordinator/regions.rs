@@ -72,9 +72,14 @@ impl OperationState {
         shared.effects.push(Effect::Regions(RegionWork::Forward { request, operation, deadline }));
     }
 
+    /// Reads ignore that level, but a touch does not.
+    pub(super) fn writes_at_each_quorum(&self) -> bool {
+        self.writes() && self.operation.consistency.is_each_quorum()
+    }
+
     /// Acknowledges a write, at once or when the other regions have its record.
     pub(super) fn acknowledge(&mut self, mut reply: Reply, record: Option<&Bytes>, shared: &mut Shared) {
-        let is_each_quorum = self.operation.consistency.is_each_quorum();
+        let is_each_quorum = self.writes_at_each_quorum();
         let waits = is_each_quorum || bug::is_on(Bug::LocalWriteAwaitsStream) || bug::is_on(Bug::FullQueueBlocks);
         if is_each_quorum && let Err(failure) = self.check_term(shared) {
             reply.outcome = Outcome::Failed(failure.after_another());

@@ -10,7 +10,7 @@ use super::{
     failure::{FailureReason, QuorumFailure, reason},
 };
 use crate::{
-    operation::{ErrorCode, Failure, Outcome, Receipt},
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
@@ -30,6 +30,8 @@ pub(super) struct ReadResult {
 pub(super) struct WritingBack {
     /// The reply, until it is sent.
     reply: Option<(Outcome, Receipt)>,
+    /// The record of a touch at `each_quorum`, which the other regions must confirm before the reply.
+    for_regions: Option<Bytes>,
     quorums: Quorums,
     holders: ReplicaSet,
     failed: ReplicaSet,
@@ -45,6 +47,7 @@ impl WritingBack {
         let lacking = quorums.replicas().without(holders).without(failed);
         let writing_back = Self {
             reply: Some((outcome, receipt)),
+            for_regions: state.writes_at_each_quorum().then(|| record.clone()),
             quorums,
             holders,
             failed,
@@ -54,7 +57,7 @@ impl WritingBack {
         if quorums.verdict(holders, failed) == Verdict::Lost {
             return Err(writing_back.failure(state).lost());
         }
-        if state.writes() {
+        if state.writes() && writing_back.for_regions.is_none() {
             shared.stream(state, &record);
         }
         let (view, store_key) = (state.route.view, state.operation.address.store_key);
@@ -123,7 +126,10 @@ impl WritingBack {
             }
             Verdict::Reached => {
                 if let Some((outcome, receipt)) = self.reply.take() {
-                    state.reply(outcome, receipt, shared);
+                    match self.for_regions.take() {
+                        Some(record) => state.acknowledge(Reply { outcome, receipt }, Some(&record), shared),
+                        None => state.reply(outcome, receipt, shared),
+                    }
                 }
                 let may_wait = !self.pending.is_empty() && shared.may_await_late_replies();
                 if may_wait { Transition::AwaitLateReplies } else { Transition::End }

@@ -89,6 +89,22 @@ def test_a_write_at_each_quorum_that_changes_nothing_locally_still_waits(world: 
 
 
 @pytest.mark.long
+def test_a_touch_at_each_quorum_waits_even_if_it_changes_nothing_locally(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    everywhere = eu.db.bucket("default", level="each_quorum")
+    everywhere.put("key", "v", ttl=600)
+    first = eu.db.get("key").expires_at
+    assert everywhere.touch("key", 6000)
+    assert us.db.get("key").expires_at == eu.db.get("key").expires_at > first
+    assert not everywhere.touch("absent", 6000)
+    us.kill()
+    for ttl in (60, 60_000):
+        with pytest.raises(quorate.QuorateError):
+            everywhere.touch("key", ttl, timeout=2)
+    assert everywhere.get_value("key") == b"v"
+
+
+@pytest.mark.long
 def test_expiry_and_touch_travel_by_stream_and_by_sync(world: Regions) -> None:
     eu, us = world.linked(eu=1, us=1)
     for here, there in permutations((eu, us)):
@@ -185,8 +201,11 @@ def test_siblings_of_the_largest_values_replicate(world: Regions) -> None:
 
 @pytest.mark.long
 def test_a_value_above_the_limit_of_another_region_does_not_hold_up_others(world: Regions) -> None:
-    eu, us = world.start("eu", 1, {"value_bytes_max": 16 << 20}), world.start("us")
-    eu.add(us)
+    eu, us = world.linked(eu=1, us=1)
+    eu.kill()
+    eu.nodes[0].settings["value_bytes_max"] = 16 << 20
+    eu.revive()
+    eu.nodes[0].wait_for_log("value_bytes_max differs between regions")
     large, small = fill(eu, 1, 16 << 20), fill(eu, 20)
     wait_for(lambda: missing(us, small) == 0)
     us.kill()
