@@ -47,7 +47,7 @@ use crate::{
 };
 use large::{has_room, large_bytes, time_to_carry};
 use link::{Link, LinkId};
-use locality::Locality;
+use locality::{Locality, may_forward};
 use region::RegionRules;
 use stamps::Stamps;
 use subset::Subset;
@@ -405,7 +405,8 @@ impl Engine {
         let level = operation.consistency.level.unwrap_or_else(|| level_of(&self.layout, &operation.address.bucket));
         let fallbacks = level == Level::Available;
         let route = Route { id: &id, kind: entry.kind, owners_used, fallbacks, tried: &entry.tried };
-        let named = self.in_subset(route).or_else(|| self.named_owner(entry)).or_else(|| self.shortcut(entry));
+        let in_subset = self.in_subset(route).filter(|_| may_forward(entry, entry.sent + 1));
+        let named = in_subset.or_else(|| self.named_owner(entry)).or_else(|| self.shortcut(entry));
         let choose = self.settings.choice();
         let chosen = match entry.tried.len() < TRIED_MAX {
             true => named.or_else(|| choose(&self.layout, &self.health, route, &mut self.random)),

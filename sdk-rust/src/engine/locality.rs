@@ -17,6 +17,14 @@ const SHARED_READ_BYTES_MAX: f32 = 16_384.0;
 /// Round trips between zones that an attempt may take beyond its timeout: a write may read first.
 const EXTRA_ROUND_TRIPS: u32 = 2;
 
+/// After this many attempts, an unconfirmed write is no longer forwarded: its usual coordinator may be frozen, and each
+/// forwarding node would wait for it again.
+const FORWARDED_ATTEMPTS_MAX: u32 = 2;
+
+/// How many nodes of its zone a client connects to in advance. In a larger zone, the others report their distance when
+/// they are first used.
+const EARLY_CONNECTIONS_MAX: usize = 32;
+
 #[derive(Debug, Default)]
 pub(super) struct Locality {
     /// The node that was chosen for the latest read.
@@ -33,22 +41,34 @@ impl Engine {
             return;
         }
         *known = Some(distance_ms);
-        let reported = self.of_member.iter().filter_map(|link| self.links[link.0].distance_ms);
-        self.locality.distance = Duration::from_millis(reported.max().unwrap_or(0).into());
+        let is_first = self.locality.distance.is_zero() && distance_ms > 0;
+        self.update_distance();
+        if !is_first || self.subset.is_some() {
+            return;
+        }
         // Older nodes don't forward writes, so each node of this zone must report a distance itself.
-        for at in 0..self.of_member.len() {
-            let link = self.of_member[at];
-            if distance_ms > 0 && self.subset.is_none() && self.health[at].near && self.want_connection(now, link) {
+        let near = self.of_member.iter().zip(&self.health).filter(|(_, health)| health.near);
+        let near: Vec<LinkId> = near.map(|(link, _)| *link).take(EARLY_CONNECTIONS_MAX).collect();
+        for link in near {
+            if self.want_connection(now, link) {
                 self.effects.push(Effect::Connect(link));
             }
         }
     }
 
-    /// Whether calls on this link may contain writes that another owner must coordinate.
-    pub(crate) fn is_unrouted(&self, link: LinkId) -> bool {
-        let link = &self.links[link.0];
-        self.subset.is_some()
-            || link.distance_ms.is_some() && link.member.is_some_and(|node| self.health[usize::from(node.0)].near)
+    /// Whether the node must forward the writes of this call to their usual coordinators.
+    pub(crate) fn is_unrouted(&self, call: u64) -> bool {
+        let Some(call) = self.calls.get(&call) else { return false };
+        let link = &self.links[call.link.0];
+        let is_near = link.member.is_some_and(|node| self.health[usize::from(node.0)].near);
+        let mut entries = call.tickets.iter().filter_map(|ticket| self.table.get(*ticket));
+        (self.subset.is_some() || link.distance_ms.is_some() && is_near)
+            && entries.any(|entry| entry.kind == Kind::Write && may_forward(entry, entry.sent))
+    }
+
+    pub(super) fn update_distance(&mut self) {
+        let reported = self.of_member.iter().filter_map(|link| self.links[link.0].distance_ms);
+        self.locality.distance = Duration::from_millis(reported.max().unwrap_or(0).into());
     }
 
     pub(super) fn attempt_timeout(&self) -> Duration {
@@ -78,8 +98,13 @@ impl Engine {
             Kind::Write if Condition::of(&operation.action).is_some() || entry.is_strong_write(&self.layout) => None,
             Kind::Write => {
                 let node = owners.find(|node| health(node).near)?;
-                (link(&node).is_up() && link(&node).distance_ms > Some(0)).then_some(node)
+                (link(&node).distance_ms > Some(0)).then_some(node)
             }
         }
     }
+}
+
+/// Whether an attempt, counted from 1, may go through a node that forwards it.
+pub(super) fn may_forward(entry: &Entry, attempt: u32) -> bool {
+    !entry.maybe_applied || attempt <= FORWARDED_ATTEMPTS_MAX
 }

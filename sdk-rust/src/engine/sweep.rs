@@ -143,6 +143,7 @@ impl Engine {
         }
         self.layout = layout;
         self.rank_subset();
+        self.update_distance();
         self.table.forget_tried();
         for link in before {
             if self.links[link.0].member.is_none() {

@@ -198,6 +198,7 @@ impl Bench {
     }
 }
 
+mod locality;
 mod paced;
 mod region;
 mod ring;
