@@ -109,12 +109,13 @@ impl Consistency {
     }
 
     /// Changes the level. `atomic` consists of two fields, which may be set one by one, and so remains at `quorum`.
+    /// `each_quorum` does not: a caller must be able to fall back to `quorum` while a region is unreachable.
     pub fn set_level(&mut self, level: Level) {
         self.level = Some(level);
         if self.is_atomic() && level != Level::Quorum {
             self.r = 0;
         }
-        if self.is_each_quorum() && level != Level::Quorum {
+        if self.is_each_quorum() {
             self.w = 0;
         }
     }

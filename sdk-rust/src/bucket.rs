@@ -101,7 +101,9 @@ impl Bucket {
     #[must_use]
     pub fn replicas(mut self, r: u8, w: u8) -> Self {
         self.defaults.consistency.r = r;
-        self.defaults.consistency.w = w;
+        if w > 0 || !self.defaults.consistency.is_each_quorum() {
+            self.defaults.consistency.w = w;
+        }
         self
     }
 

@@ -530,7 +530,7 @@ class AsyncBucket(_AsyncKeyspace[T]):
 
     * `level`: the consistency level. One of `"one"`, `"available"` (the default: a majority, counting fallback nodes
       for unreachable owners), `"quorum"` (a majority of the owners), `"atomic"` (like quorum, and no later read returns
-      an older value) or `"all"`.
+      an older value), `"each_quorum"` (writes wait for a majority in every region) or `"all"`.
     * `r`, `w`: the exact number of replicas for a read or a write.
     * `n`: use only the first `n` owners.
     * `timeout`: for the whole call, including retries.

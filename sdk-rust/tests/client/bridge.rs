@@ -211,6 +211,22 @@ fn options_of_a_call_go_before_the_buckets() {
 }
 
 #[test]
+fn a_bucket_stays_at_each_quorum_unless_a_call_names_another_level() {
+    let cluster = Cluster::start(3);
+    let client = run(cluster.client());
+    let bucket = client.bucket("carts").each_quorum().replicas(1, 0);
+    let quorum = CallOptions { level: Some(quorate::Level::Quorum), ..CallOptions::default() };
+    for (options, expected) in
+        [(CallOptions::default(), true), (quorum, false), (CallOptions::default().each_quorum(), true)]
+    {
+        let waiter = Waiter::new();
+        bucket.ask(put("k", "v"), &options, 1, &waiter).unwrap();
+        waiter.wait(far()).unwrap().unwrap();
+        assert_eq!(cluster.seen().pop().unwrap().operation.consistency.is_each_quorum(), expected);
+    }
+}
+
+#[test]
 fn what_is_wrong_from_the_start_is_an_error_at_once_and_not_told() {
     let cluster = Cluster::start(1);
     let client = run(cluster.client());

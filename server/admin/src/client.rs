@@ -253,10 +253,10 @@ impl ClusterConnection {
 
     /// The bucket of a key, with all of a consistency but the number of owners, which only a request has.
     pub fn bucket(&self, key: Key<'_>, consistency: Consistency) -> Bucket {
-        let bucket = self.client.bucket(key.bucket).replicas(consistency.r, consistency.w);
+        let bucket = self.client.bucket(key.bucket);
         let bucket = self.traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
         let bucket = self.user.iter().fold(bucket, |bucket, user| bucket.session(user));
-        consistency.level.into_iter().fold(bucket, Bucket::level)
+        consistency.level.into_iter().fold(bucket, Bucket::level).replicas(consistency.r, consistency.w)
     }
 
     /// Lists the keys of a bucket, or of all, in the order of their store keys, partition by partition. Ends after the first

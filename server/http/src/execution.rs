@@ -161,8 +161,8 @@ impl Execution<'_> {
         caller.check(self.token.as_bytes(), role, address.name().bucket)?;
         let session = gateway.session(origin, self.headers).await?;
         let Parameters { consistency, traceparent, user, .. } = self.parameters;
-        let bucket = session.whole_bucket(&name).replicas(consistency.r, consistency.w);
-        let bucket = consistency.level.into_iter().fold(bucket, Bucket::level);
+        let bucket = consistency.level.into_iter().fold(session.whole_bucket(&name), Bucket::level);
+        let bucket = bucket.replicas(consistency.r, consistency.w);
         let bucket = traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
         let bucket = user.iter().fold(bucket, |bucket, user| bucket.session(user));
         Ok(work(bucket.timeout(timeout.saturating_sub(began.elapsed()))).await?)
