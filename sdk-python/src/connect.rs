@@ -106,9 +106,12 @@ fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Build
     })
 }
 
-/// The addresses of each region. A string is one region.
+/// The addresses of each region. A string is one region. A mapping is refused, because its keys would pass for hosts.
 fn regions(value: &Bound<'_, PyAny>) -> PyResult<Vec<String>> {
     let each = |_| value.try_iter()?.map(|region| argument::endpoints(&region?)).collect::<PyResult<_>>();
-    let wrong = |_| PyTypeError::new_err("failover: expected a list with the 'host:port' addresses of each region");
-    value.extract::<String>().map(|region| vec![region]).or_else(each).map_err(wrong)
+    let wrong = || PyTypeError::new_err("failover: expected a list with the 'host:port' addresses of each region");
+    if value.hasattr("keys")? {
+        return Err(wrong());
+    }
+    value.extract::<String>().map(|region| vec![region]).or_else(each).map_err(|_| wrong())
 }

@@ -104,8 +104,8 @@ impl Builder {
     /// to require TLS. It replaces an earlier URL.
     ///
     /// The parameters are named like the methods for the level, timeouts, routing and credentials, such as `timeout` and
-    /// `tls_ca`. The builder's other methods override the URL, whether they are
-    /// called before or after this one. If the URL is malformed, [`Builder::connect`] and [`Builder::lazy`] fail.
+    /// `tls_ca`. The builder's other methods override the URL, whether they are called before or after this one.
+    /// If the URL is malformed, [`Builder::connect`] and [`Builder::lazy`] fail.
     pub fn url(mut self, url: &str) -> Self {
         self.url = self.parse(url);
         self

@@ -1,5 +1,6 @@
 """Failover between linked regions, and never to another cluster."""
 
+import shutil
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -7,7 +8,7 @@ from contextlib import ExitStack, suppress
 
 import pytest
 from cluster import WAIT_SECONDS, binary
-from region_clusters import Regions
+from region_clusters import Regions, wait_for
 
 import quorate
 from quorate.testing import LocalCluster
@@ -72,6 +73,28 @@ def test_only_commands_on_keys_fail_over() -> None:
         assert "no node could be reached" in run("ring", "show").stderr
 
 
+def test_the_names_in_a_mapping_are_not_taken_for_addresses() -> None:
+    with pytest.raises(TypeError, match="failover: expected a list"):
+        quorate.connect("127.0.0.1:1", failover={"us": "127.0.0.1:2"}, lazy=True)
+
+
+@pytest.mark.long
+def test_a_client_returns_to_a_rebuilt_region_only_after_it_is_added_again() -> None:
+    with Regions() as regions:
+        eu, us = regions.linked(eu=1, us=1)
+        db = us.connect(failover=[eu.cluster.endpoints], failover_after=1, failback_after=0.1, level="available")
+        us.kill()
+        eu.run("region remove us --allow-data-loss --yes")
+        assert db.put("key", "value").receipt.region == "eu"
+        shutil.rmtree(us.nodes[0].data)
+        us.revive()
+        for _ in range(20):
+            time.sleep(0.1)
+            assert db.put("key", "value").receipt.region == "eu"
+        eu.add(us)
+        wait_for(lambda: db.put("key", "value").receipt.region == "us")
+
+
 @pytest.mark.long
 def test_only_linked_rings_are_used_even_by_a_client_that_connected_before_the_link() -> None:
     with Regions() as regions:
@@ -102,3 +125,15 @@ def test_lists_scans_and_watches_leave_a_closed_region_but_not_at_quorum() -> No
         with pytest.raises(quorate.QuorateError) as ended:
             next(watch)
         assert ended.value.code == "compacted"
+
+
+@pytest.mark.long
+def test_writes_at_each_quorum_fail_while_a_region_is_down_and_can_fall_back_to_quorum() -> None:
+    with Regions() as regions:
+        eu, us = regions.linked(eu=1, us=1)
+        us.kill()
+        assert "stored" not in eu.run("kv put key value --level each_quorum --timeout 2", code=None)
+        bucket = eu.db.bucket("default", level="each_quorum")
+        with pytest.raises((quorate.UnavailableError, quorate.TimeoutError)):
+            bucket.put("key", "value", timeout=1)
+        bucket.put("key", "value", level="quorum")

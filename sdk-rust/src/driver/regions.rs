@@ -41,6 +41,9 @@ const CHECKS: u32 = 6;
 /// The shortest pause between two checks or searches.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 
+/// A very short `failover_after` must not make the pings to a healthy region time out.
+const PING_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
 /// How many nodes are pinged in each check after one has failed, so that a few dead nodes cause no failover.
 const PINGS_MAX: usize = 5;
 
@@ -212,21 +215,29 @@ impl Shared {
     async fn find_open_region(&self, position: usize) -> Option<DiscoveredCluster> {
         let found = find_cluster(&Config { fail_fast: true, ..self.config.of_region(position) }, None).await;
         let found = found.inspect_err(|error| tracing::debug!(%error, position, "a region can't be reached")).ok()?;
-        let is_linked = position == 0 || self.is_linked_to(&found);
+        if position > 0 && self.is_connected() && found.layout.cluster == self.layout().cluster {
+            // The failover list may name the current region, too.
+            return None;
+        }
+        let is_linked = self.is_linked_to(position, &found);
         if !is_linked {
-            tracing::warn!(position, "the failover addresses belong to another cluster, and are ignored");
+            tracing::warn!(position, "ignoring the addresses of a ring that is not linked to the client's region");
         }
         (is_linked && !found.region.is_closed).then_some(found)
     }
 
-    fn is_linked_to(&self, found: &DiscoveredCluster) -> bool {
-        if !self.is_connected() {
-            // The client has no ring to compare with yet.
-            return !found.region.linked_rings.is_empty();
+    /// Applies to the client's own region, too: it may have been removed by force, or rebuilt as an empty ring.
+    fn is_linked_to(&self, position: usize, found: &DiscoveredCluster) -> bool {
+        let is_region = !found.region.linked_rings.is_empty();
+        if !is_region || !self.is_connected() {
+            return is_region;
         }
-        // A region that was added lately may be missing from the client's list, but has the client's ring in its own.
-        self.regions.linked_rings().contains(&found.layout.cluster)
-            || found.region.linked_rings.contains(&self.layout().cluster)
+        let lists_current = found.region.linked_rings.contains(&self.layout().cluster);
+        let state = self.regions.lock();
+        let was_added = lists_current && found.region.term > state.region.term;
+        // The first connection could not check that the failover addresses belong to the right cluster.
+        let started_in_wrong_cluster = position == 0 && state.former_rings.is_empty() && !lists_current;
+        state.region.linked_rings.contains(&found.layout.cluster) || was_added || started_in_wrong_cluster
     }
 }
 
@@ -308,6 +319,8 @@ impl Driver {
     async fn wait_for_own_region(&self) -> DiscoveredCluster {
         let (needed, mut healthy_since) = (self.shared.config.failover.back_after, None);
         loop {
+            // An idle client gets no replies that would show the removal of its own region.
+            self.shared.regions.term_changed.notify_one();
             sleep((needed / CHECKS).max(PAUSE_MIN)).await;
             match self.shared.find_open_region(0).await {
                 Some(own) if healthy_since.get_or_insert_with(Instant::now).elapsed() >= needed => return own,
@@ -322,17 +335,18 @@ impl Driver {
         if self.shared.regions.has_answered.swap(false, Relaxed) {
             return true;
         }
-        let budget = self.shared.config.connect_timeout.min(self.shared.config.failover.after);
+        let config = &self.shared.config;
+        let budget = config.connect_timeout.min(config.failover.after.max(PING_TIMEOUT_MIN));
         let pings = self.sample(pings).into_iter().map(|node| Rc::clone(self).ping(node, budget));
         pings.collect::<FuturesUnordered<_>>().any(async |ping| ping.is_ok()).await
     }
 
-    /// Random members. The first is a connected one, if there is any.
+    /// Random members. The first has the most recently used connection, if any, so that the others can become idle.
     fn sample(&self, count: usize) -> Vec<NodeId> {
         let (engine, mut random) = (self.engine(), Random::from_system());
         let mut links: Vec<_> = engine.members().map(|(_, link, _)| link).collect();
         links.sort_by_cached_key(|link| (link.is_down(), random.next()));
-        let connected = links.iter().position(|link| link.is_up());
+        let connected = (0..links.len()).filter(|at| links[*at].is_up()).max_by_key(|at| links[*at].used_at);
         connected.into_iter().for_each(|at| links.swap(0, at));
         links.iter().take(count).map(|link| link.node).collect()
     }
