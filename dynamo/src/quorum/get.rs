@@ -18,9 +18,9 @@ pub type Contents = Option<u128>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadAnswer {
-    /// Its verified record, or that it has none. Only this counts towards R.
+    /// Its verified record, a digest that confirms one, or that it has none. Only this counts towards R.
     Record(Contents),
-    /// The digest of its record. Shows whether the replica is behind, and never counts towards R.
+    /// A digest requested for read repair. Shows whether the replica is behind, and never counts towards R.
     Digest(Contents),
     /// None that counts: the replica refused, was unreachable, or its record is damaged.
     Failed,

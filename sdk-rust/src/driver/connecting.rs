@@ -285,9 +285,16 @@ impl Driver {
                 () = shared.gate.changed.notified() => {}
             }
         };
+        let (node, distance_ms) = (found.node, found.distance_ms);
         shared.enter_region(position, found);
         self.follow_regions();
-        self.input(|engine, now| engine.follow_layouts(&self.shared, now));
+        self.input(|engine, now| {
+            engine.follow_layouts(&self.shared, now);
+            // Otherwise the first write would connect to a distant coordinator, with a timeout meant for a close one.
+            if let Some(link) = engine.find(node) {
+                engine.note_distance(now, link, distance_ms);
+            }
+        });
         Ok(())
     }
 }

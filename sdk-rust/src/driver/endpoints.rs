@@ -35,6 +35,9 @@ pub(crate) struct DiscoveredCluster {
     pub(crate) observed_addresses: Vec<(NodeId, String)>,
     /// The longest value that the first node to answer accepts.
     pub(crate) value_bytes_max: u32,
+    /// That node, and its round-trip time to its farthest peer.
+    pub(crate) node: NodeId,
+    pub(crate) distance_ms: u32,
 }
 
 /// The reply of one endpoint.
@@ -44,6 +47,7 @@ struct EndpointReply {
     layout: Layout,
     region: Region,
     value_bytes_max: u32,
+    distance_ms: u32,
 }
 
 /// Asks the endpoints for the layout, in random order and soon in parallel, until one has sent it; then checks whether
@@ -76,6 +80,8 @@ pub(crate) async fn find_cluster(config: &Config, followed: Option<&Layout>) -> 
         region: first.region,
         observed_addresses,
         value_bytes_max: first.value_bytes_max,
+        node: first.node,
+        distance_ms: first.distance_ms,
     })
 }
 
@@ -104,6 +110,8 @@ async fn one_of_two(
             region,
             observed_addresses: Vec::new(),
             value_bytes_max: other.hello.limits.value_bytes_max,
+            node: other.hello.node,
+            distance_ms: other.hello.header.distance_ms,
         });
     }
     Err(Error::wrong_cluster(format!(
@@ -187,7 +195,8 @@ async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result
     let ask = async || -> Result<_, Error> {
         let connection = connect_to(config, &endpoint).await.1?;
         let layout = layout_of(config, &connection).await?;
-        Ok((connection.hello.node, layout, connection.hello.limits.value_bytes_max))
+        let hello = &connection.hello;
+        Ok((hello.node, layout, hello.limits.value_bytes_max, hello.header.distance_ms))
     };
     let (mut answer, mut pause) = (ask().await, PAUSE_FIRST);
     while matches!(answer, Err(Error::Timeout(_))) && !config.fail_fast && Instant::now() + pause < until {
@@ -198,8 +207,8 @@ async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result
         answer = again;
     }
     match answer {
-        Ok((node, (layout, region), value_bytes_max)) => {
-            Ok(EndpointReply { endpoint, node, layout, region, value_bytes_max })
+        Ok((node, (layout, region), value_bytes_max, distance_ms)) => {
+            Ok(EndpointReply { endpoint, node, layout, region, value_bytes_max, distance_ms })
         }
         // The transport's messages begin with the address already.
         Err(error) if error.message().starts_with(&endpoint) || matches!(error, Error::Unauthenticated(_)) => {

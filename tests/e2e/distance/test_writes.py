@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -44,6 +45,20 @@ def test_blind_puts_from_two_zones_overwrite_each_other() -> None:
     # Two thirds would have siblings with a coordinator in each zone. A node that stalls for long can cause a few.
     assert sum(siblings != 1 for _, siblings in results) < len(KEYS) // 4, results
     assert any(answered in (["eu1", "us1"], ["eu2", "us1"]) for answered, _ in results), results
+
+
+@pytest.mark.long
+def test_the_first_put_of_a_new_client_enters_through_its_zone() -> None:
+    with Sites(["eu", "us"], 80) as sites, SiteCluster(sites, {"eu": 2, "us": 1}) as cluster, sites.inside("us"):
+        local = cluster.nodes[-1]
+        for key in KEYS:
+            with quorate.connect(local.address, zone="us", timeout=WAIT_SECONDS, attempt_timeout=10) as db:
+                db.put(key, "v")
+        with build_opener(ProxyHandler({})).open(f"{local.url}/metrics", timeout=WAIT_SECONDS) as response:
+            metrics = response.read().decode()
+    puts = sum(map(int, re.findall(r'^quorate_operations_total\{operation="put".*\} (\d+)', metrics, re.MULTILINE)))
+    # The node coordinates only a third of the keys. If it stalls for long, a few puts may go elsewhere.
+    assert puts > len(KEYS) * 3 // 4
 
 
 @pytest.mark.long
