@@ -8,7 +8,7 @@
 //!
 //! Nothing here is stored. A restart or a new layout ends an audit, and the next one starts over.
 
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, sync::Arc, vec::Vec};
 
 use crate::{
     bug::{self, Bug},
@@ -58,7 +58,7 @@ pub enum Request {
     /// [`Reply::Clock`].
     Clock,
     /// Join a new audit and abandon any other: [`Reply::Opened`]. The driver merges `departures` durably first.
-    Open { epoch: u64, region_term: u64, departures: Departures },
+    Open { epoch: u64, region_term: u64, departures: Arc<Departures> },
     /// Start the next step. Answered like [`Request::Poll`].
     Start { ticket: Ticket, step: Step },
     /// [`Reply::Working`] until the current step has ended, then its result.
@@ -69,7 +69,8 @@ pub enum Request {
     Remove { view: View, clock: u64, records: Vec<(StoreKey, u128)> },
 }
 
-/// The steps of an audit, in order. Each ends on every node before the next one starts on any.
+/// The steps of an audit, in order. Each ends on every node before the next one starts on any. The leader holds a
+/// request for each node, so the requests share the arguments that grow with the ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// List dead records of which all owners have the same copy: [`Reply::Counted`]. From then on, an older copy can
@@ -80,9 +81,9 @@ pub enum Step {
     /// Wait for the work that is running, then raise the mark: [`Reply::Drained`].
     Drain,
     /// Refuse calls below their sender's mark, and commit the others: [`Reply::Fenced`].
-    Fence { marks: BTreeMap<NodeId, Mark> },
+    Fence { marks: Arc<BTreeMap<NodeId, Mark>> },
     /// Have the owners remove the listed records that no node has noted: [`Reply::Counted`].
-    Release { notes: Notes },
+    Release { notes: Arc<Notes> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The leader's side of an audit: it takes all nodes through the same steps, and gives up when any of them fails.
 
-use alloc::{boxed::Box, collections::BTreeMap, vec, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 use core::mem;
 
 use super::{
@@ -55,7 +55,7 @@ pub struct Audit {
     is_barrier: bool,
     /// Whether the other regions are running a barrier.
     awaits_regions: bool,
-    departures: Departures,
+    departures: Arc<Departures>,
     nodes: Vec<(NodeIndex, NodeId)>,
     /// In the order of `nodes`; empty until the audit is open.
     tickets: Vec<Ticket>,
@@ -80,7 +80,7 @@ impl Audit {
             role: RegionRole::STANDALONE,
             is_barrier: false,
             awaits_regions: false,
-            departures,
+            departures: Arc::new(departures),
             pending: (0..nodes.len()).collect(),
             nodes,
             tickets: Vec::new(),
@@ -141,9 +141,11 @@ impl Audit {
         }
         let step = self.unsent.take();
         let request = |at: usize| match (self.tickets.get(at), &step) {
-            (None, _) => {
-                Request::Open { epoch: self.epoch, region_term: self.role.term, departures: self.departures.clone() }
-            }
+            (None, _) => Request::Open {
+                epoch: self.epoch,
+                region_term: self.role.term,
+                departures: Arc::clone(&self.departures),
+            },
             (Some(&ticket), Some(step)) => Request::Start { ticket, step: step.clone() },
             (Some(&ticket), None) => Request::Poll { ticket },
         };
@@ -206,8 +208,8 @@ impl Audit {
             }
             Phase::Begin => Step::Begin { salt },
             Phase::Drain => Step::Drain,
-            Phase::Fence => Step::Fence { marks: self.marks.clone() },
-            Phase::Release => Step::Release { notes: self.notes.clone() },
+            Phase::Fence => Step::Fence { marks: Arc::new(self.marks.clone()) },
+            Phase::Release => Step::Release { notes: Arc::new(self.notes.clone()) },
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The bytes of reaping requests and replies between nodes: a tag, then the fields in their order, big-endian. New
 //! messages get new tags, which older nodes refuse.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeMap, sync::Arc, vec::Vec};
 
 use super::{Horizon, Mark, Notes, PAGE_RECORDS_MAX, Reply, Request, Scope, Step, Tally, Ticket, notes::KEY_BITS};
 use crate::{
@@ -58,7 +58,7 @@ impl Request {
             tag @ (1 | 6) => {
                 let region_term = if tag == 6 { reader.word()? } else { 0 };
                 let (epoch, length) = (reader.word()?, reader.count(1)?);
-                Self::Open { epoch, region_term, departures: Departures::decode(reader.take(length)?) }
+                Self::Open { epoch, region_term, departures: Arc::new(Departures::decode(reader.take(length)?)) }
             }
             2 => Self::Start { ticket: reader.ticket()?, step: reader.step()? },
             3 => Self::Poll { ticket: reader.ticket()? },
@@ -154,7 +154,7 @@ impl Writer {
             Step::Fence { marks } => {
                 self.u8(3);
                 self.count(marks.len());
-                for (node, mark) in marks {
+                for (node, mark) in marks.iter() {
                     self.node(*node);
                     self.words(&[mark.process, mark.count]);
                 }
@@ -220,9 +220,9 @@ impl Reader<'_> {
             2 => Step::Drain,
             3 => {
                 let marks = (0..self.count(32)?).map(|_| Ok((self.node()?, self.mark()?)));
-                Step::Fence { marks: marks.collect::<Result<_, DecodeError>>()? }
+                Step::Fence { marks: Arc::new(marks.collect::<Result<_, DecodeError>>()?) }
             }
-            4 => Step::Release { notes: self.notes()? },
+            4 => Step::Release { notes: Arc::new(self.notes()?) },
             value => return Err(DecodeError::Choice { field: "step", value }),
         })
     }

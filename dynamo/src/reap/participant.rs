@@ -1,7 +1,7 @@
 //! A node's side of audits: its mark, its fence, and its progress in the current audit. What takes time is a [`Job`] for
 //! the driver.
 
-use alloc::{collections::BTreeMap, format};
+use alloc::{collections::BTreeMap, format, sync::Arc};
 use core::mem;
 
 use super::{Mark, Notes, Release, Reply, Step, Sweep, Swept, Tally, Ticket, participants, unavailable};
@@ -76,7 +76,7 @@ pub(super) enum Phase {
 #[derive(Debug)]
 struct Fence {
     epoch: u64,
-    marks: BTreeMap<NodeId, Mark>,
+    marks: Arc<BTreeMap<NodeId, Mark>>,
 }
 
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl Participant {
             Step::Drain => {
                 self.mark.count += u64::from(bug::is_on(Bug::MarkBeforeDrain));
                 if bug::is_on(Bug::AuditWithoutDrain) {
-                    Job::Release(Release::new(Swept::default(), Notes::default()))
+                    Job::Release(Release::new(Swept::default(), Arc::default()))
                 } else {
                     Job::Drain
                 }

@@ -1,7 +1,7 @@
 //! The work of a partition's first owner in an audit: it lists the dead records on which all owners agree, and has them
 //! removed once the audit has proven that safe.
 
-use alloc::{collections::VecDeque, vec, vec::Vec};
+use alloc::{collections::VecDeque, sync::Arc, vec, vec::Vec};
 use core::mem;
 
 use super::{
@@ -55,7 +55,7 @@ pub struct Swept {
 pub struct Release {
     is_linked: bool,
     clock: u64,
-    notes: Notes,
+    notes: Arc<Notes>,
     /// The current one first.
     batches: VecDeque<Batch>,
     tally: Tally,
@@ -183,7 +183,7 @@ impl Swept {
 }
 
 impl Release {
-    pub(super) fn new(swept: Swept, notes: Notes) -> Self {
+    pub(super) fn new(swept: Swept, notes: Arc<Notes>) -> Self {
         Self {
             is_linked: swept.is_linked,
             clock: swept.clock,

@@ -3,7 +3,7 @@
 mod codec;
 mod ring;
 
-use alloc::{collections::BTreeMap, string::ToString, vec, vec::Vec};
+use alloc::{collections::BTreeMap, string::ToString, sync::Arc, vec, vec::Vec};
 
 use super::{
     AFTER_MS_DEFAULT, AuditPlan, Filter, Horizon, JobResult, LOCK_OUT_AFTER_MS_DEFAULT, Mark, Notes, PAGE_RECORDS_MAX,
@@ -31,7 +31,7 @@ fn ring_with_tombstones(count: u32) -> Ring {
 }
 
 fn open(ring: &mut Ring, node: usize) -> Ticket {
-    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Departures::default() }) {
+    match ring.answer(node, Request::Open { epoch: 1, region_term: 0, departures: Departures::default().into() }) {
         Ok(Reply::Opened { ticket, .. }) => ticket,
         other => panic!("not opened: {other:?}"),
     }
@@ -62,6 +62,18 @@ fn an_audit_removes_what_has_been_dead_for_the_grace_period_from_every_owner() {
 
     assert_eq!(ring.audit(AuditPlan { grace_ms: 0, ..plan() }).unwrap().removed, 2, "an operator's audit");
     assert_eq!([ring.copies(23), ring.copies(24)], [3, 3]);
+}
+
+#[test]
+fn the_requests_to_all_nodes_share_one_copy_of_the_marks_and_notes() {
+    let (mut ring, mut references) = (ring_with_tombstones(1), Vec::new());
+    let audit = ring.audit_with(plan(), |_, step| match step {
+        Step::Fence { marks } => references.push(Arc::strong_count(marks)),
+        Step::Release { notes } => references.push(Arc::strong_count(notes)),
+        Step::Sweep { .. } | Step::Begin { .. } | Step::Drain => {}
+    });
+    assert_eq!(audit.unwrap().removed, 1);
+    assert_eq!(references, [ring.nodes.len(); 2]);
 }
 
 #[test]
@@ -175,8 +187,13 @@ fn steps_that_are_out_of_order_repeated_or_late_are_refused() {
     let first = ring.owners(0)[0];
     let (old, ticket) = (open(&mut ring, first), open(&mut ring, first));
     let marks: BTreeMap<NodeId, Mark> = (1..=4).map(|id| (NodeId(id), Mark::default())).collect();
-    let steps =
-        [sweep(), Step::Begin { salt: 0 }, Step::Drain, Step::Fence { marks }, Step::Release { notes: Notes::new(0) }];
+    let steps = [
+        sweep(),
+        Step::Begin { salt: 0 },
+        Step::Drain,
+        Step::Fence { marks: marks.into() },
+        Step::Release { notes: Notes::new(0).into() },
+    ];
     for next in &steps {
         for step in &steps {
             assert!(ring.answer(first, Request::Start { ticket: old, step: step.clone() }).is_err());
@@ -210,7 +227,8 @@ fn a_step_waits_for_its_job_and_a_late_result_counts_for_no_other_audit() {
     participant.finish(ticket, Ok(JobResult::Drained), state.layout);
     assert_eq!(participant.poll(ticket), Ok(Reply::Drained(Mark { process: 1, count: 1 })));
 
-    let fence = |nodes: u128| Step::Fence { marks: (1..=nodes).map(|id| (NodeId(id), Mark::default())).collect() };
+    let fence =
+        |nodes: u128| Step::Fence { marks: Arc::new((1..=nodes).map(|id| (NodeId(id), Mark::default())).collect()) };
     assert!(participant.start(ticket, fence(3), &state).is_err(), "a node is missing");
     participant.start(ticket, fence(4), &state).unwrap();
     participant.finish(ticket, Ok(JobResult::Noted(Notes::new(0))), &Layout { epoch: 2, ..state.layout.clone() });

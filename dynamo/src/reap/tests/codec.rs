@@ -1,6 +1,6 @@
 //! Tests of the bytes of reaping messages.
 
-use alloc::{vec, vec::Vec};
+use alloc::{sync::Arc, vec, vec::Vec};
 use core::fmt::Debug;
 
 use super::ring::key;
@@ -45,12 +45,12 @@ fn every_request_is_decoded_whole_or_not_at_all() {
         sweep(Scope::Key(key(1))),
         Step::Begin { salt: 13 },
         Step::Drain,
-        Step::Fence { marks: [(NodeId(1), MARK), (NodeId(2), Mark::default())].into() },
-        Step::Release { notes: notes() },
+        Step::Fence { marks: Arc::new([(NodeId(1), MARK), (NodeId(2), Mark::default())].into()) },
+        Step::Release { notes: Arc::new(notes()) },
     ];
     let others = [
         Request::Clock,
-        Request::Open { epoch: 14, region_term: 0, departures },
+        Request::Open { epoch: 14, region_term: 0, departures: Arc::new(departures) },
         Request::Poll { ticket: TICKET },
         Request::Confirm { view: VIEW, records: vec![(key(1), 15), (key(2), u128::MAX)] },
         Request::Remove { view: VIEW, clock: 16, records: vec![(key(3), 17)] },
@@ -98,7 +98,7 @@ fn the_longest_message_fits_and_no_bitmap_is_larger() {
         words: (0..words).map(|at| (at, u64::MAX)).collect(),
         partitions: (0..partitions).step_by(64).collect(),
     };
-    let request = Request::Start { ticket: TICKET, step: Step::Release { notes: full } };
+    let request = Request::Start { ticket: TICKET, step: Step::Release { notes: Arc::new(full) } };
     let bytes = request.encode();
     assert!((MESSAGE_BYTES_MAX - 64..=MESSAGE_BYTES_MAX).contains(&bytes.len()));
     assert!(Request::decode(&bytes).is_ok_and(|decoded| decoded == request));
