@@ -18,6 +18,7 @@ use dynamo::{
     access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
+    ring::topology,
     upgrade::Feature,
 };
 use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
@@ -234,12 +235,16 @@ impl Access {
             table.join(&theirs);
             Ok(())
         })?;
-        // In a large ring, the sender has told only a few nodes.
-        if is_news && self.membership.ring_snapshot().is_large() {
+        if is_news && self.is_relayed() {
             self.changed.notify_one();
         }
         // A table with users needs no confirmation: a pending node makes none.
         if self.snapshot().is_open { Ok(()) } else { self.end_pending() }
+    }
+
+    /// Whether each node passes a change of the table on to a few others.
+    pub(crate) fn is_relayed(&self) -> bool {
+        topology::relays_users(&self.membership.layout(), self.membership.own_versions().prepared)
     }
 
     /// Changes the table here, and then on all nodes.

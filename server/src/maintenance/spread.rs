@@ -49,13 +49,15 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
         let client = RingClient::new(Arc::clone(&connector));
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
-            // Among founders, one node must hear from a majority: an acceptor or, if that takes long, any node.
-            let counts_founders =
-                access.is_pending() && (std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id));
-            let asked = if known.is_large() && !counts_founders { successors(&known) } else { others.clone() };
+            let asks_all = match access.is_pending() {
+                // Among founders, one node must hear from a majority: an acceptor or, if that takes long, any node.
+                true => std::mem::take(&mut is_overdue) || known.is_acceptor(membership.id) || !known.is_large(),
+                false => !access.is_relayed(),
+            };
+            let asked = if asks_all { others.clone() } else { successors(&known) };
             let compared = stream::iter(asked).map(|member| compare(&access, &membership, &client, member));
             answers = compared.buffer_unordered(AT_ONCE).collect().await;
-            // A majority is one of all members.
+            // The majority is counted over all members, not only those asked.
             answers.resize(others.len(), None);
         } else if !others.is_empty() {
             compare(&access, &membership, &client, others[jitter() as usize % others.len()]).await;
