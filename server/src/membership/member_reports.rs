@@ -34,7 +34,7 @@ pub(crate) struct MemberReports {
     /// The merged staged changes of all nodes.
     pub(crate) staged: StagedChanges,
     /// The reports of all nodes that answered, this one included. By node identity, because indexes may belong to other nodes in the layout
-    /// that is planned.
+    /// that is planned. Use `staged` instead of their `changes`, which may be empty.
     pub(crate) answers: Vec<(NodeId, StageReply)>,
     /// The nodes that did not answer, without those that have left the ring; sorted by their names. By node identity, because a node that
     /// replaces another may have its name.
@@ -132,6 +132,8 @@ pub(super) async fn collect_reports_from(
     let wanted =
         known.others().map(|(_, member)| member).filter(|member| super::is_asked(member.state) && is_wanted(member.id));
     let (skipped, asked): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| known.is_skipped(member.id));
+    // The lists of staged changes grow with the ring and are mostly equal, so each distinct one is kept and merged only once.
+    let mut lists: BTreeMap<Vec<u8>, &Member> = BTreeMap::new();
     let answers = stream::iter(asked)
         .map(|member| {
             let limit = if departures.of(member.id).is_some() { DEPARTED_TIMEOUT } else { ANSWER_TIMEOUT };
@@ -143,6 +145,12 @@ pub(super) async fn collect_reports_from(
             }
         })
         .buffer_unordered(fan_out(known.nodes()))
+        .map(|(member, mut answer, asked_ms, took)| {
+            if let Ok(Ok(answer)) = &mut answer {
+                lists.insert(std::mem::take(&mut answer.changes).to_vec(), member);
+            }
+            (member, answer, asked_ms, took)
+        })
         .collect::<Vec<_>>()
         .await;
     let mut gathered = MemberReports {
@@ -154,14 +162,15 @@ pub(super) async fn collect_reports_from(
     };
     gathered.answers.extend(known.me.map(|_| (node.id, node.stage_reply(&gathered.staged))));
     let mut is_news = false;
+    for (list, member) in lists {
+        let theirs = StagedChanges::decode(&list).map_err(|error| staging_failure(&member.name, &error))?;
+        is_news |= gathered.staged.join(&theirs);
+    }
     for (member, answer, asked_ms, took) in answers {
         match answer {
             Ok(Ok(answer)) => {
                 gathered.departures.join(&answer.departures);
                 gathered.clocks.extend(Reading::new(&answer, asked_ms, took).map(|reading| (member.id, reading)));
-                let theirs =
-                    StagedChanges::decode(&answer.changes).map_err(|error| staging_failure(&member.name, &error))?;
-                is_news |= gathered.staged.join(&theirs);
                 gathered.answers.push((member.id, answer));
             }
             Ok(Err(failure)) => {

@@ -159,9 +159,11 @@ impl Membership {
     }
 }
 
-/// A hash of encoded staged changes and departures; never 0.
+/// A hash of encoded staged changes and departures; never 0. It skips the epoch that the departures begin with, or every node would
+/// differ just after a commit, and exchange the whole list.
 pub(crate) fn staging_digest(changes: &[u8], departures: &[u8]) -> u64 {
-    xxh3_64_with_seed(changes, xxh3_64(departures)).max(1)
+    let entries = departures.get(size_of::<u64>()..).unwrap_or_default();
+    xxh3_64_with_seed(changes, xxh3_64(entries)).max(1)
 }
 
 /// The error when a node's staged changes can't be read.
@@ -176,4 +178,24 @@ fn unsound(error: &StagingError) -> Failure {
 fn unsaved(error: &OpenError, undone: &str) -> Failure {
     let message = format!("could not persist the staged changes on this node: {error}{undone}");
     Failure::with_message(ErrorCode::Internal, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use dynamo::departures::Departure;
+
+    use super::{Departures, NodeId, staging_digest};
+
+    #[test]
+    fn the_digest_covers_changes_and_departures_but_not_the_epoch() {
+        let digest = |changes: &[u8], epoch: u64, departure| {
+            let mut departures = Departures::decode(&epoch.to_be_bytes());
+            departures.note(NodeId(1), departure);
+            staging_digest(changes, &departures.encode())
+        };
+        let first = digest(b"a", 1, Departure::Left);
+        assert_eq!(first, digest(b"a", 2, Departure::Left));
+        assert_ne!(first, digest(b"b", 1, Departure::Left));
+        assert_ne!(first, digest(b"a", 1, Departure::Rejected));
+    }
 }
