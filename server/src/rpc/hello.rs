@@ -443,6 +443,9 @@ fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<(), Failure>
         let message = "other regions use a quarter of this node's admission.connections_max; add endpoints";
         return Err(Failure::new(ErrorCode::Overloaded, message));
     }
+    if node.is_full_of_clients() {
+        return Err(full());
+    }
     node.membership.check_not_restoring()
 }
 
