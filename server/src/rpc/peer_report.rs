@@ -1,6 +1,9 @@
 //! The other nodes as this one sees them, for `status` and metrics. Beyond [`LISTED_PEERS_MAX`], most are only counted.
 
-use std::collections::BTreeMap;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use dynamo::{
     hint::HintUsage,
@@ -48,10 +51,11 @@ impl<'k> PeerReport<'k> {
         });
         let peers: Vec<_> =
             peers.filter(|peer| !peer.has_departed || peer.health.is_reached() || peer.hints.records > 0).collect();
-        let (lists_all, mut places) = (peers.len() <= LISTED_PEERS_MAX, 0..LISTED_PEERS_MAX);
-        let (listed, omitted) = peers
-            .into_iter()
-            .partition(|peer| lists_all || peer.hints.records > 0 || peer.has_problem() && places.next().is_some());
+        let lists_all = peers.len() <= LISTED_PEERS_MAX;
+        let problems = peers.iter().filter(|peer| peer.hints.records == 0 && peer.has_problem());
+        let worst = least_healthy(problems.map(|peer| (peer.index, peer.health)).collect());
+        let (listed, omitted) =
+            peers.into_iter().partition(|peer| lists_all || peer.hints.records > 0 || worst.contains(&peer.index));
         Self { listed, omitted }
     }
 
@@ -95,5 +99,24 @@ impl PeerView<'_> {
         self.health != PeerHealth::Up
             || self.liveness == Some(Liveness::Down)
             || self.member.state != MemberState::Active
+    }
+}
+
+/// The peers to list. Those that are merely leaving must not displace one that is down, which warnings and alerts depend on.
+fn least_healthy(mut peers: Vec<(NodeIndex, PeerHealth)>) -> BTreeSet<NodeIndex> {
+    peers.sort_by_key(|(_, health)| Reverse(*health));
+    peers.into_iter().take(LISTED_PEERS_MAX).map(|(index, _)| index).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LISTED_PEERS_MAX, NodeIndex, PeerHealth, least_healthy};
+
+    #[test]
+    fn a_peer_that_is_down_is_listed_however_many_are_leaving() {
+        let leaving = (0..).map(|index| (NodeIndex(index), PeerHealth::Up)).take(LISTED_PEERS_MAX);
+        let listed = least_healthy(leaving.chain([(NodeIndex(99), PeerHealth::Down)]).collect());
+        assert_eq!(listed.len(), LISTED_PEERS_MAX);
+        assert!(listed.contains(&NodeIndex(99)));
     }
 }
