@@ -11,6 +11,7 @@ use std::{
 
 use dynamo::layout::Layout;
 use quorate::Builder;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::{
     arguments::{Cluster, Identity},
@@ -21,6 +22,9 @@ pub use admin::client::*;
 
 /// The shortest timeout for one attempt of an operation; a third of the operation's timeout if that is longer.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
+/// File descriptors that a command may need beside its connections to nodes: for its runtime, its files and S3.
+const OTHER_FILES: u64 = 128;
 
 /// The settings of a client with the URL and the credentials of a command.
 pub fn builder(url: Url, identity: &Identity) -> Builder {
@@ -82,7 +86,19 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
         None => plain.connect().await,
     };
     let client = connected.map_err(unconnected)?;
+    allow_open_files(client.ring().members.len() as u64 + OTHER_FILES);
     Ok(ClusterConnection::new(client, cluster.timeout, url.endpoints).with_trace(traceparent, is_traced))
+}
+
+/// Raises the soft open file limit: with the usual 1,024, the remaining nodes of a larger ring would seem to be down. It
+/// rises no further than needed, because the programs that a command starts inherit it.
+fn allow_open_files(needed: u64) {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    if current.is_some_and(|current| current < needed) {
+        let current = Some(maximum.map_or(needed, |maximum| maximum.min(needed)));
+        // Most commands need only a few nodes, so a failure is not fatal.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current, maximum });
+    }
 }
 
 pub fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {

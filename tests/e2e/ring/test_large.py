@@ -83,6 +83,15 @@ def test_workers_share_links_and_peers_have_their_own_slots() -> None:
 
 
 @pytest.mark.long
+def test_status_reaches_more_nodes_than_the_soft_file_limit_allows() -> None:
+    with Cluster(SMALL_RING_NODES_MAX + 1) as cluster:
+        limited = ["sh", "-c", 'ulimit -Sn 20 && exec "$@"', "sh", binary()]
+        line = [*limited, "status", "--endpoints", cluster.nodes[0].address, "--timeout", "30s", "--output", "json"]
+        ran = subprocess.run(line, capture_output=True, text=True, timeout=2 * WAIT_SECONDS, check=False)
+        assert [node["state"] for node in json.loads(ran.stdout)] == ["serving"] * len(cluster.nodes), ran.stderr
+
+
+@pytest.mark.long
 def test_idle_links_reopen_for_requests() -> None:
     with Cluster(SMALL_RING_NODES_MAX + 1, SETTINGS, zones=ZONES) as cluster:
         node, neighbor = cluster.nodes[-1], cluster.nodes[-1 - len(ZONES)]
