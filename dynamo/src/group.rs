@@ -15,7 +15,7 @@ use crate::{
     bug::{self, Bug},
     ident::{GROUP_BITS, NameError, StoreKey, split_item, user_key},
     operation::{Address, ErrorCode, Failure},
-    record,
+    record::{self, Summary},
 };
 
 /// Most items of a page: with the longest keys they take 1 MiB.
@@ -165,6 +165,11 @@ impl Selection {
             self.note_unreadable();
             return Ok(());
         };
+        self.offer_summary(summary)
+    }
+
+    /// The same for a record that is already verified.
+    pub fn offer_summary(&mut self, summary: Summary<'_>) -> Result<(), Failure> {
         let is_of_group = summary.bucket == self.stored_name
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
         let siblings = u16::try_from(summary.live_at(self.now)).unwrap_or(u16::MAX);
@@ -266,16 +271,20 @@ impl FirstItems {
 
     /// Returns whether a sort key is among the first, and evicts the last item if it has to.
     fn make_room(&mut self, sort_key: &[u8]) -> bool {
-        if self.items.len() < self.limit || self.items.contains_key(sort_key) {
+        if self.items.len() < self.limit {
             return true;
         }
-        self.is_cut = true;
         let last = if self.reverse { self.items.first_key_value() } else { self.items.last_key_value() };
-        let is_among_first = last.is_some_and(|(last, _)| self.precedes(sort_key, last));
-        if is_among_first {
+        // Most keys of a large group end here, without a search.
+        if last.is_none_or(|(last, _)| self.precedes(last, sort_key)) {
+            self.is_cut = true;
+            return false;
+        }
+        if !self.items.contains_key(sort_key) {
+            self.is_cut = true;
             drop(if self.reverse { self.items.pop_first() } else { self.items.pop_last() });
         }
-        is_among_first
+        true
     }
 
     /// Of two owners' reports of an item, the one with more versions is kept.

@@ -12,7 +12,7 @@ use dynamo::{
     ring::Ring,
 };
 use schema::convert::{RequestHeader, Scan, ScanKey, ScanPage};
-use store::ScanChunk;
+use store::{ScanChunk, ScanError};
 use tokio::task::yield_now;
 
 use crate::{clock::wall_ms, worker::Driver};
@@ -37,7 +37,8 @@ pub(super) fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<Scan
                 .map_err(|_| Failure::new(ErrorCode::InvalidRequest, "cursor: not issued by this node"))?,
         )),
     };
-    let chunk = read_chunk(driver, scan.partition, layout.partition_bits, after)?;
+    let chunk = driver.node.store.snapshot().scan(scan.partition, layout.partition_bits, after).map_err(corrupt)?;
+    driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
     let mut page = ScanPage::default();
     let mut last = StoreKey([0; 32]);
     let now = hlc::clock_of(wall_ms());
@@ -78,8 +79,15 @@ pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: Q
     check_owner_of(driver, header.epoch, &any)?;
     let (mut selection, mut after) = (Selection::new(query, hlc::clock_of(wall_ms())), None);
     loop {
-        let chunk = read_chunk(driver, prefix, GROUP_BITS, after)?;
-        chunk.records.iter().try_for_each(|(key, record)| selection.offer(key, record))?;
+        let mut offered = Ok(());
+        let chunk = driver.node.store.snapshot().scan_summaries(prefix, GROUP_BITS, after, |summary| {
+            if offered.is_ok() {
+                offered = selection.offer_summary(summary);
+            }
+        });
+        let chunk = chunk.map_err(corrupt)?;
+        driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
+        offered?;
         for key in chunk.unreadable {
             selection.note_unreadable();
             driver.node.maintenance.corrupt(key);
@@ -109,11 +117,8 @@ pub(super) fn needs_groups(what: &str) -> Failure {
     Failure::with_message(ErrorCode::Unsupported, message)
 }
 
-fn read_chunk(driver: &Driver, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScanChunk, Failure> {
-    let chunk = driver.node.store.snapshot().scan(prefix, bits, after);
-    let chunk = chunk.map_err(|error| Failure::with_message(ErrorCode::Corrupt, error.to_string()))?;
-    driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
-    Ok(chunk)
+fn corrupt(error: ScanError) -> Failure {
+    Failure::with_message(ErrorCode::Corrupt, error.to_string())
 }
 
 /// Fails unless this node has all of a key's partition, and the caller counts its quorum among the same owners as this

@@ -53,7 +53,7 @@ mod wal;
 pub use api::{
     compactor::{CompactionScope, CompactionStatus, Compactor},
     disk_usage::DiskUsage,
-    scan::{ScanChunk, ScanError},
+    scan::{ScanChunk, ScanError, VisitedChunk},
     snapshot::Snapshot,
     status::{ShardStatus, StoreStatus},
     store::Store,

@@ -4,13 +4,16 @@
 use std::{ops::ControlFlow, time::Instant};
 
 use bytes::Bytes;
-use dynamo::{ident::StoreKey, record};
+use dynamo::{
+    ident::StoreKey,
+    record::{self, RecordError, Summary},
+};
 
 use super::snapshot::Snapshot;
 use crate::{
     format::partitioning::{first_key, last_key, shard_of},
     limits::{SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX},
-    lmdb::schema::RECORDS,
+    lmdb::{pages::Access, schema::RECORDS},
     shard::state::Shard,
 };
 
@@ -24,6 +27,13 @@ pub struct ScanChunk {
     /// Keys of records that could not be verified.
     pub unreadable: Vec<StoreKey>,
     /// The last key that was read, where the next chunk begins. `None` at the end of the partition.
+    pub next: Option<StoreKey>,
+}
+
+/// A [`ScanChunk`] whose records were visited instead of copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VisitedChunk {
+    pub unreadable: Vec<StoreKey>,
     pub next: Option<StoreKey>,
 }
 
@@ -53,6 +63,41 @@ impl Snapshot<'_> {
         after: Option<StoreKey>,
         bytes_max: usize,
     ) -> Result<ScanChunk, ScanError> {
+        let mut records = Vec::new();
+        let copy = |key: &StoreKey, bytes: &[u8]| -> Result<(), RecordError> {
+            record::verify(key, bytes)?;
+            records.push((*key, Bytes::copy_from_slice(bytes)));
+            Ok(())
+        };
+        let VisitedChunk { unreadable, next } = self.visit(prefix, bits, after, bytes_max, Access::Copied, copy)?;
+        Ok(ScanChunk { records, unreadable, next })
+    }
+
+    /// Like [`Self::scan`], but passes each record's summary to `visit` instead of copying the record. It reads through
+    /// the memory map, so it suits small ranges that are read often, such as groups.
+    pub fn scan_summaries(
+        &self,
+        prefix: u32,
+        bits: u8,
+        after: Option<StoreKey>,
+        mut visit: impl FnMut(Summary<'_>),
+    ) -> Result<VisitedChunk, ScanError> {
+        self.visit(prefix, bits, after, SCAN_BYTES_MAX, Access::Mapped, |key, bytes| {
+            visit(record::summary(key, bytes)?);
+            Ok(())
+        })
+    }
+
+    /// Passes the records of one chunk to `visit`, which must verify them.
+    fn visit(
+        &self,
+        prefix: u32,
+        bits: u8,
+        after: Option<StoreKey>,
+        bytes_max: usize,
+        access: Access,
+        visit: impl FnMut(&StoreKey, &[u8]) -> Result<(), RecordError>,
+    ) -> Result<VisitedChunk, ScanError> {
         let last = last_key(prefix, bits);
         let first = first_key(prefix, bits);
         let shards = self.store.identity().shards;
@@ -60,44 +105,43 @@ impl Snapshot<'_> {
             first: after.map_or(first, |after| after.max(first)),
             after,
             last,
-            chunk: ScanChunk::default(),
+            reached: after,
+            unreadable: Vec::new(),
+            count: 0,
             bytes: 0,
             bytes_max: bytes_max.min(SCAN_BYTES_MAX),
+            visit,
         };
         for number in shard_of(&scan.first, shards)..=shard_of(&last, shards) {
-            match scan.read(self.store.shard(number)) {
+            match scan.read(self.store.shard(number), access) {
                 Ok(true) => {}
-                Ok(false) => {
-                    scan.chunk.next = scan.reached();
-                    break;
-                }
-                Err(what) => return Err(ScanError { after: scan.reached(), what }),
+                Ok(false) => return Ok(VisitedChunk { unreadable: scan.unreadable, next: scan.reached }),
+                Err(what) => return Err(ScanError { after: scan.reached, what }),
             }
         }
-        Ok(scan.chunk)
+        Ok(VisitedChunk { unreadable: scan.unreadable, next: None })
     }
 }
 
 /// A chunk that is being read.
-struct Scan {
+struct Scan<V> {
     first: StoreKey,
     after: Option<StoreKey>,
     last: StoreKey,
-    chunk: ScanChunk,
+    /// The last key that was read.
+    reached: Option<StoreKey>,
+    unreadable: Vec<StoreKey>,
+    /// The number of records that were read, including unreadable ones.
+    count: usize,
     bytes: usize,
     bytes_max: usize,
+    visit: V,
 }
 
-impl Scan {
-    /// The last key that was read.
-    fn reached(&self) -> Option<StoreKey> {
-        let sound = self.chunk.records.last().map(|(key, _)| *key);
-        sound.max(self.chunk.unreadable.last().copied()).or(self.after)
-    }
-
+impl<V: FnMut(&StoreKey, &[u8]) -> Result<(), RecordError>> Scan<V> {
     /// Reads a shard's part of the range. Returns whether it reached the end.
-    fn read(&mut self, shard: &Shard) -> Result<bool, String> {
-        let pages = shard.tables.pages().map_err(|error| error.to_string())?;
+    fn read(&mut self, shard: &Shard, access: Access) -> Result<bool, String> {
+        let pages = shard.tables.pages_with(access).map_err(|error| error.to_string())?;
         let (began, mut is_end, mut malformed) = (Instant::now(), true, false);
         let first = self.first.0;
         let walked = pages.walk(RECORDS, Some(&first), &mut |key, record| {
@@ -125,18 +169,18 @@ impl Scan {
     }
 
     fn is_full(&self, began: Instant, next: &[u8]) -> bool {
-        let count = self.chunk.records.len() + self.chunk.unreadable.len();
+        let count = self.count;
         let is_late = count % RECORDS_PER_CLOCK_CHECK == RECORDS_PER_CLOCK_CHECK - 1 && began.elapsed() > SCAN_TIME_MAX;
         let is_over = self.bytes > 0 && self.bytes + next.len() > self.bytes_max;
         count > 0 && (count >= SCAN_RECORDS_MAX || is_over || is_late)
     }
 
     fn add(&mut self, key: StoreKey, record: &[u8]) {
-        if record::verify(&key, record).is_ok() {
-            self.bytes += record.len();
-            self.chunk.records.push((key, Bytes::copy_from_slice(record)));
-        } else {
-            self.chunk.unreadable.push(key);
+        self.reached = self.reached.max(Some(key));
+        self.count += 1;
+        match (self.visit)(&key, record) {
+            Ok(()) => self.bytes += record.len(),
+            Err(_) => self.unreadable.push(key),
         }
     }
 }

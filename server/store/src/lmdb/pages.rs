@@ -62,7 +62,7 @@ pub(crate) struct Pages<'t> {
 /// How pages are read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// From the map of the file: for single entries.
+    /// From the map of the file: for single entries and groups.
     Mapped,
     /// With plain reads: for whole ranges, which should not stay in the memory of the process.
     Copied,

@@ -83,13 +83,17 @@ impl<T: Journalled> SharedTables<T> {
     }
 
     pub(crate) fn pages(&self) -> heed::Result<PagesView<'_>> {
+        self.pages_with(Access::Copied)
+    }
+
+    pub(crate) fn pages_with(&self, access: Access) -> heed::Result<PagesView<'_>> {
         let layers = self.overlays.layers();
-        Ok(PagesView { layers, pages: self.pages_of_tables()? })
+        Ok(PagesView { layers, pages: self.pages_of_tables(access)? })
     }
 
     /// The pages of the tables alone, which are complete and agree with each other as of the last checkpoint.
     pub(crate) fn stored_pages(&self) -> heed::Result<Pages<'_>> {
-        self.while_whole(|| self.pages_of_tables())
+        self.while_whole(|| self.pages_of_tables(Access::Copied))
     }
 
     /// Accounts for the pages of the file, and returns the first damage. If no snapshot is available, nothing is found.
@@ -102,8 +106,8 @@ impl<T: Journalled> SharedTables<T> {
         }
     }
 
-    fn pages_of_tables(&self) -> heed::Result<Pages<'_>> {
-        Pages::shared(self.for_reading(), Access::Copied)
+    fn pages_of_tables(&self, access: Access) -> heed::Result<Pages<'_>> {
+        Pages::shared(self.for_reading(), access)
     }
 }
 

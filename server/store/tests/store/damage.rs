@@ -269,6 +269,33 @@ fn one_flipped_bit_in_a_record_makes_that_key_corrupt_and_no_other() {
 }
 
 #[test]
+fn a_scan_of_summaries_visits_every_sound_record_and_names_the_damaged_one() {
+    let directory = tempfile::tempdir().unwrap();
+    prepare(directory.path());
+    let needle = content(1_021, 2);
+    flip_after(&data_file(directory.path()), &needle, needle.len() / 2);
+    let store = open(&damaged_config(directory.path()));
+    // This one is not checkpointed yet.
+    assert!(is_stored(&Worker::new(&store).one(put(&name(KEYS), "v"))));
+    let (mut visited, mut unreadable, mut after) = (Vec::new(), Vec::new(), None);
+    loop {
+        let chunk = store.snapshot().scan_summaries(0, 0, after, |summary| {
+            visited.push(String::from_utf8_lossy(summary.key).into_owned());
+        });
+        let chunk = chunk.unwrap();
+        unreadable.extend(chunk.unreadable);
+        after = chunk.next;
+        if after.is_none() {
+            break;
+        }
+    }
+    let mut expected: Vec<String> = (0..=KEYS).filter(|number| *number != 1_021).map(name).collect();
+    expected.sort_by_cached_key(|key| address(key).store_key);
+    assert_eq!(visited, expected);
+    assert_eq!(unreadable, [address(&name(1_021)).store_key]);
+}
+
+#[test]
 fn a_key_that_was_damaged_is_unreadable_until_the_next_start_repairs_it() {
     let directory = tempfile::tempdir().unwrap();
     prepare(directory.path());
