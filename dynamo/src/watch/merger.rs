@@ -211,6 +211,7 @@ impl Merger {
             (self.stable_epoch, self.majority) = (token.stable_epoch, token.majority as usize);
         }
         (self.epoch, self.reported_epoch) = (token.epoch, token.epoch);
+        self.newcomers.extend(&token.newcomers);
         token.gaps.iter().for_each(|node| self.open_gap(*node));
         if layout.epoch >= token.epoch {
             self.follow(layout);
@@ -524,6 +525,8 @@ impl Merger {
     pub fn token(&self) -> Token {
         let read = self.cursors.iter().map(|(node, cursor)| [*node, cursor.log, cursor.resume_after()]);
         let held_ms = self.held.keys().next().map(|(clock, _)| hlc::wall_ms_of(*clock));
+        let has_moved = |partition: u32| self.layout.spans.of(partition).since > self.stable_epoch;
+        let is_moving = !self.newcomers.is_empty() && self.partitions().any(has_moved);
         Token {
             at_ms: self.live().map(|cursor| cursor.now_ms).chain(held_ms).min().unwrap_or(0),
             nodes: read.chain(self.departed.iter().map(|node| [*node, DEPARTED, 0])).collect(),
@@ -532,6 +535,7 @@ impl Merger {
             stable_epoch: self.stable_epoch,
             majority: self.majority as u64,
             segment: self.segment,
+            newcomers: self.newcomers.iter().copied().filter(|_| is_moving).collect(),
             ..self.delivered.token()
         }
     }

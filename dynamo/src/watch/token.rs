@@ -25,6 +25,8 @@ pub struct Token {
     pub recent: [u64; 6],
     /// The keys that the watch covers.
     pub segment: Segment,
+    /// While the segment moves, the nodes that owned none of it before. Their gaps count only for their own partitions.
+    pub newcomers: Vec<u64>,
 }
 
 impl Token {

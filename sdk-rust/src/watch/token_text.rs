@@ -7,6 +7,7 @@
 //! does not write it, and reads it as gaps of nodes that are not in the ring, so tokens pass between releases.
 //!
 //! The token of a segment begins with `version u8 = 2 | index u32 | total u32`, so that earlier releases reject it.
+//! After its gaps, it has `2^64 - 2 | node | 0` for each newcomer.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Buf;
@@ -20,6 +21,7 @@ const SEGMENT_BYTES: usize = 8;
 const HEAD_BYTES: usize = 10;
 const CHECKSUM_BYTES: usize = 8;
 const EXTENSION: u64 = u64::MAX;
+const NEWCOMER: u64 = u64::MAX - 1;
 
 pub(super) fn parse(text: &str) -> Result<Token, Error> {
     let wrong = || Error::invalid("since: invalid watch token; nothing was sent. Start the watch without a token");
@@ -50,12 +52,17 @@ pub(super) fn parse(text: &str) -> Result<Token, Error> {
         token = Token { epoch, stable_epoch, majority, horizon, recent: [a, b, c, d, e, f], ..token };
         rest.drain(..4);
     }
-    token.gaps = rest.iter().map(|[node, ..]| *node).collect();
+    for entry in rest {
+        match entry {
+            [NEWCOMER, node, _] => token.newcomers.push(node),
+            [node, ..] => token.gaps.push(node),
+        }
+    }
     Ok(token)
 }
 
 pub(super) fn to_text(token: &Token) -> String {
-    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment } = token;
+    let Token { at_ms, nodes, gaps, epoch, stable_epoch, majority, horizon, recent, segment, newcomers } = token;
     let mut bytes = match segment.is_whole() {
         true => vec![FORMAT],
         false => [&[FORMAT_SEGMENT][..], &segment.index().to_le_bytes(), &segment.total().to_le_bytes()].concat(),
@@ -64,7 +71,8 @@ pub(super) fn to_text(token: &Token) -> String {
     bytes.extend(u16::try_from(nodes.len()).unwrap_or(u16::MAX).to_le_bytes());
     let extension = [EXTENSION, *epoch, *stable_epoch, EXTENSION, *majority, *horizon].into_iter().chain(*recent);
     let gaps = gaps.iter().flat_map(|node| [*node, 0, *at_ms]);
-    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps) {
+    let newcomers = newcomers.iter().flat_map(|node| [NEWCOMER, *node, 0]);
+    for number in nodes.iter().flatten().copied().chain(extension).chain(gaps).chain(newcomers) {
         bytes.extend(number.to_le_bytes());
     }
     bytes.extend(checksum(&bytes));
@@ -94,6 +102,7 @@ mod tests {
                 horizon: 5,
                 recent: [1, 2, 3, 4, 5, 0],
                 segment: Segment::new(count as u32, count as u32 + 1).unwrap(),
+                newcomers: (1..count).collect(),
             };
             let text = to_text(&token);
             assert_eq!(parse(&text).unwrap(), token);

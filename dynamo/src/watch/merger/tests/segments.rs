@@ -110,3 +110,24 @@ fn the_gap_of_a_new_owner_counts_only_for_its_own_partitions() {
         assert_eq!(world.merger.is_incomplete(), is_incomplete, "{crashed:?}");
     }
 }
+
+#[test]
+fn a_token_remembers_which_owners_are_new_until_the_segment_has_moved() {
+    let mut world = World::of_segment();
+    assert!(world.merger.token().newcomers.is_empty());
+    world.move_segment([[0, 8, 2], [9, 2, 3]]);
+    world.poll();
+    for node in [8, 9] {
+        world.crash(node);
+        world.read(node);
+    }
+    let token = world.merger.token();
+    assert_eq!(token.gaps.len(), 2);
+    assert!(Merger::new(Arc::clone(&world.layout), Some(&token.invalidated())).is_incomplete());
+    world.resume();
+    world.log(&[0, 8], &version_in(0, 1));
+    world.merger.rebalanced(id(2), 2);
+    world.poll();
+    assert_eq!(world.shown, [1]);
+    assert!(world.merger.token().newcomers.is_empty());
+}
