@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
+import loads
 import report
 from rounds import Outcome
 
@@ -36,9 +37,10 @@ def line(outcome: Outcome, guests: Collection[str]) -> str:
 
 
 def as_json(outcomes: list[Outcome], machine: dict[str, Any], settings: dict[str, Any]) -> dict[str, Any]:
-    """Leaves out the tail latencies, which are not collected from the stores' own tools."""
+    """Tail latencies are null for the stores' own tools, from which only the median is collected."""
     result = report.as_json(outcomes, machine, settings)
     for row in result["rows"]:
         for figures in (row["ours"], *row["theirs"]):
-            figures["latency_us"] = {"p50": figures["latency_us"]["p50"]}
+            if any(tool in figures["client"] for tool in (loads.QUORATE_BENCH, loads.VALKEY_BENCHMARK)):
+                figures["latency_us"] = dict.fromkeys(figures["latency_us"]) | {"p50": figures["latency_us"]["p50"]}
     return result

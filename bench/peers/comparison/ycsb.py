@@ -134,7 +134,8 @@ class Runner:
 def compare(options: argparse.Namespace, results: Results, scratch: Path, stack: contextlib.ExitStack) -> bool:
     """Returns whether every store completed every case."""
     built = programs.prepare(build=not options.no_build, profile="debug" if options.debug else "dist")
-    results.data["machine"] = programs.machine(scratch)
+    machine = programs.machine(scratch)
+    results.data["machine"] = {"cpus": machine.pop("processors"), "cpu": machine.pop("processor"), **machine}
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
         "quorate": lambda folder: clusters.Quorate(folder, built.quorate),
         "valkey": clusters.Valkey,

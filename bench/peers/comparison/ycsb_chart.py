@@ -34,7 +34,7 @@ def draw(results: Results) -> str:
         for column, case in enumerate(cases):
             parts += panel(results, case, figure, MARGIN + LABEL_WIDTH + 8 + column * PANEL_WIDTH, top)
         top += ROW_HEIGHT
-    note = f"YCSB, 1 kB records, durable writes, three nodes sharing {results.data['machine']['processors']} CPUs."
+    note = f"YCSB, 1 kB records, durable writes, three nodes sharing {results.data['machine']['cpus']} CPUs."
     note += " Each panel has its own scale." + (" * Some operations failed." if results.total("errors") else "")
     return "\n".join(
         [

@@ -40,7 +40,7 @@ use crate::{
     workload::Workload,
 };
 
-/// Loading keeps this many writes under way, like the workers for Python and Node.
+/// Loading keeps this many writes in flight, like the workers for Python and Node.
 const LOAD_IN_FLIGHT: usize = 64;
 
 /// An operation that takes longer counts as an error. No stall of a shared disk is this long.
@@ -143,15 +143,15 @@ async fn serve(subject: impl Subject) -> Outcome<()> {
                 answer(&json!({}))?;
             }
             Command::Run(run) => {
-                let before = processor_time();
+                let before = cpu_time();
                 let Tally { operations, elapsed_ns, buckets, errors, first_error, invalid } = subject.run(&run).await?;
-                let processor_ns = (processor_time() - before).as_nanos();
+                let cpu_ns = (cpu_time() - before).as_nanos();
                 if errors + invalid > 0 {
                     let first = first_error.unwrap_or_default();
                     return Err(format!("{invalid} reads were invalid and {errors} operations failed. {first}").into());
                 }
                 answer(&json!({
-                    "operations": operations, "elapsed_ns": elapsed_ns, "processor_ns": processor_ns, "buckets": buckets
+                    "operations": operations, "elapsed_ns": elapsed_ns, "processor_ns": cpu_ns, "buckets": buckets
                 }))?;
             }
             Command::Tally(run) => answer(&subject.run(&run).await?)?,
@@ -194,8 +194,8 @@ impl<S: Store> Subject for Rc<Workload<S>> {
     }
 }
 
-/// The processor time of all threads of this process.
-fn processor_time() -> Duration {
+/// The CPU time of all threads of this process.
+fn cpu_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
