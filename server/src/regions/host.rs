@@ -4,6 +4,7 @@ use std::{panic::AssertUnwindSafe, pin::Pin, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
+    access::AccessTable,
     departures::Departures,
     ident::StoreKey,
     layout::{BucketProperties, ConflictRule, NodeIndex, View},
@@ -119,7 +120,9 @@ impl Host for NodeHost {
             records: store.status().records(),
             hints: store.hints().status().backlog.iter().map(|(_, usage)| usage.records).sum(),
             is_moving: store.partition_statuses().iter().any(|row| !row.is_moved && !is_settled(&row.view)),
-            has_users: !self.node.access.snapshot().table.is_open(),
+            // Removals count too: merged into the other regions, they would delete the users of the same names.
+            has_users: self.node.access.snapshot().table.shared() != AccessTable::default()
+                || self.node.membership.settings().shared() != Settings::default(),
         }
     }
 

@@ -27,6 +27,11 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
     };
     let node = &replicator.host().node;
     node.membership.check_not_restoring()?;
+    // Until the users have arrived, every caller counts as an operator.
+    if node.membership.regions.get().is_some_and(|known| known.list.phase(known.me) == Some(Phase::Joining)) {
+        let message = "this region is still joining; nothing was changed. Send the command to an active region";
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+    }
     upgrading::require(&node.membership, &node.ring_client(), Feature::Regions, false).await?;
     replicator.command(command).await.map_err(|failure| match failure.code {
         // It concerns the other region's endpoints, not the caller's connection.

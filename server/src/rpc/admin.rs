@@ -187,6 +187,10 @@ impl Admin {
 
     /// Everything that this node has stored for a key.
     async fn everything_under(&self, address: &Address) -> Result<Inspection, Failure> {
+        // A new region may receive records before the users that protect them.
+        if self.driver.node.access.is_open() {
+            self.driver.node.membership.regions.role().check_open()?;
+        }
         let view = self.view(address);
         let is_owner = {
             let known = self.driver.ring_snapshot();

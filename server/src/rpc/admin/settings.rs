@@ -15,6 +15,7 @@ impl Admin {
         let node = &self.driver.node;
         let mut unconfirmed = Vec::new();
         if let Some(change) = action.change()? {
+            node.membership.regions.role().check_open()?;
             upgrading::require(&node.membership, &node.ring_client(), Feature::Reaping, false).await?;
             let act = format!("set {} to {}", change.name, cluster_settings::show(change.value_ms));
             let membership = Arc::clone(&node.membership);
