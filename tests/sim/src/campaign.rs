@@ -128,7 +128,7 @@ impl Campaign {
         let has_autopilot = Fault::AUTOPILOT.iter().any(|fault| self.total.struck.contains_key(fault));
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
-&& (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
+                && (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
                 && (changes_ring || !RING_BRANCHES.contains(&name))
                 // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
                 && (!has_autopilot || name != "losses_refused")

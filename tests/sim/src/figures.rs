@@ -208,6 +208,12 @@ sometimes! {
     region_promotions,
     /// Commands to cancel a change of the regions.
     region_cancellations,
+    /// Nodes that took a new region id after a cancelled join.
+    region_rejoins,
+    /// Corrupt records that were rebuilt in a region.
+    region_rebuilt,
+    /// Versions from other regions that watches had to deliver.
+    region_watched,
     /// Buckets that were changed through the primary.
     region_bucket_changes,
     /// Checks of a key after a pass.

@@ -210,9 +210,7 @@ impl World {
         }
         self.now_us = self.now_us.max(at_us);
         self.oracle.at(self.now_us);
-        if !self.is_region() {
-            self.step_watchers();
-        }
+        self.step_watchers();
         let (code, whom) = event.code();
         self.trace.mix(&[self.now_us, code, whom]);
         let events_max = EVENTS_MAX * (self.now_us / 1_000_000).max(EVENTS_MAX_IN_S) / EVENTS_MAX_IN_S;

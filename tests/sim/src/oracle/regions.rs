@@ -40,7 +40,7 @@ pub struct RegionOracle {
     keys: Vec<KeyHistory>,
     /// When a primary was last destroyed.
     primary_lost_us: u64,
-    /// How far any clock is ahead.
+    /// The furthest that any clock has been ahead.
     skew_ms: u64,
 }
 
@@ -325,6 +325,10 @@ impl RegionOracle {
             minted.is_forgotten = before.context.covers(minted.version.dot);
             minted.is_buried = minted.is_replaced_in(&before);
         }
+    }
+
+    pub fn clock_jumped(&mut self, offset_ms: i64) {
+        self.skew_ms = self.skew_ms.max(offset_ms.try_into().unwrap_or(0));
     }
 
     fn latest_clock(&self, at_us: u64) -> u64 {

@@ -103,10 +103,12 @@ pub enum Fault {
     LoseRegion,
     /// An operator changes a bucket and adds a user, in any region.
     SetBucket,
+    /// An operator cancels a join while its list is delayed, and adds the ring again without wiping it.
+    Rejoin,
 }
 
 impl Fault {
-    pub const ALL: [Self; 52] = [
+    pub const ALL: [Self; 53] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -159,10 +161,11 @@ impl Fault {
         Self::Promote,
         Self::LoseRegion,
         Self::SetBucket,
+        Self::Rejoin,
     ];
 
     /// The faults of runs with several regions.
-    pub const REGIONS: [Self; 12] = [
+    pub const REGIONS: [Self; 13] = [
         Self::RegionCut,
         Self::RegionOneWayCut,
         Self::SlowLink,
@@ -175,6 +178,7 @@ impl Fault {
         Self::Promote,
         Self::LoseRegion,
         Self::SetBucket,
+        Self::Rejoin,
     ];
 
     /// The faults of runs with the autopilot.
@@ -220,7 +224,7 @@ impl Fault {
     }
 
     /// Whether it strikes from time to time (its rate is the mean time between two, in milliseconds) or hits single
-    /// messages or transactions (its rate is their number out of a thousand).
+    /// messages, transactions or commands (its rate is their number out of a thousand).
     pub fn is_episode(self) -> bool {
         !matches!(
             self,
@@ -234,6 +238,7 @@ impl Fault {
                 | Self::Delay
                 | Self::LateCall
                 | Self::SlowGateway
+                | Self::Rejoin
         )
     }
 
@@ -267,6 +272,7 @@ impl Fault {
             Self::LateCall | Self::SlowGateway => (2, 30),
             Self::AddRegion | Self::Promote => (1_000, 6_000),
             Self::RemoveRegion | Self::LoseRegion => (6_000, 20_000),
+            Self::Rejoin => (300, 1_000),
         };
         random.between(low, high) as u32
     }

@@ -7,21 +7,17 @@ use crate::random::Random;
 
 const STREAM: u64 = 0x4e61;
 
+/// Keeps the rest of a plan independent of [`Fault::Rejoin`].
+const REJOIN_STREAM: u64 = 0x4e62;
+
 /// Most rings of a run.
 pub const RINGS_MAX: usize = 4;
 
-/// Faults that destroy copies or falsify clocks need the oracle of a single ring.
-const EXCLUDED: [Fault; 9] = [
-    Fault::Damage,
-    Fault::BitRot,
-    Fault::Forget,
-    Fault::Wipe,
-    Fault::Restore,
-    Fault::ClockJump,
-    Fault::ClockDrift,
-    Fault::ForceRemove,
-    Fault::Stall,
-];
+/// Losing a whole node needs the oracle of a single ring, and all replicators share one monotonic clock.
+const EXCLUDED: [Fault; 4] = [Fault::Wipe, Fault::Restore, Fault::ForceRemove, Fault::ClockDrift];
+
+/// The mean time between scrubs in a ring whose disks corrupt records.
+const SCRUB_MS: u64 = 15_000;
 
 #[derive(Clone, Debug)]
 pub struct Regions {
@@ -114,6 +110,7 @@ impl Plan {
         let mut plan = Self::draw(seed, random.chance(400));
         EXCLUDED.into_iter().for_each(|fault| plan.faults.set(fault, 0));
         for fault in Fault::REGIONS {
+            let random = if fault == Fault::Rejoin { &mut Random::new(seed ^ REJOIN_STREAM) } else { &mut *random };
             let share = if matches!(fault, Fault::AddRegion | Fault::Promote) { 700 } else { 300 };
             plan.faults.set(fault, if random.chance(share) { fault.draw(random) } else { 0 });
         }
@@ -125,8 +122,9 @@ impl Plan {
             timeout_ms: random.between(1_000, 2_500),
             zones: 1,
             limits: Limits { operations_max: 1_000, value_bytes_max: 4 << 20, ..plan.limits },
-            repair: Repair { exchange_every_ms: 15_000, hints_every_ms: 2_000, scrub_every_ms: NEVER_MS },
-            reaping: Reaping { wrong_clock: None, ..plan.reaping },
+            repair: Repair { exchange_every_ms: 15_000, hints_every_ms: 2_000, ..plan.repair },
+            // Node 0 is the only one that every ring has.
+            reaping: Reaping { wrong_clock: None, nearly_full: plan.reaping.nearly_full.and(Some(0)), ..plan.reaping },
             regions: Some(Regions::draw(random)),
             ..plan
         }
@@ -141,7 +139,9 @@ impl Plan {
         for fault in Fault::ALL.into_iter().filter(|fault| fault.is_episode()) {
             faults.set(fault, 2 * faults.rate(fault));
         }
+        let corrupts = faults.on().any(|fault| matches!(fault, Fault::BitRot | Fault::Forget));
         Self {
+            repair: Repair { scrub_every_ms: if corrupts { SCRUB_MS } else { NEVER_MS }, ..self.repair },
             seed: self.seed.wrapping_mul(RINGS_MAX as u64) + ring as u64,
             nodes: founders + if faults.change_ring() { 2 } else { 0 },
             founders,

@@ -9,8 +9,8 @@ use dynamo::{
     ring::Ring,
 };
 
-use super::{World, disk::Disk, hint_store::HintStore, network::flipped, queue::Event, ring::number};
-use crate::plan::Fault;
+use super::{World, disk::Disk, hint_store::HintStore, network::flipped, queue::Event, regions::Notice, ring::number};
+use crate::plan::{Fault, KeyKind};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FaultEnd {
@@ -160,18 +160,20 @@ impl World {
     fn jump_clock(&mut self, node: usize) -> bool {
         let range = *self.random.pick(&[300, 5_000, 3_600_000]);
         self.nodes[node].wall_offset_ms = self.random.between(0, 2 * range) as i64 - range as i64;
+        self.notify(node, Notice::ClockJumped(self.nodes[node].wall_offset_ms));
         true
     }
 
     /// Destroys a node's record of a key, if another owner can replace it.
     fn rot(&mut self, node: usize, fault: Fault) -> bool {
-        if self.random.chance(200) && self.rot_hint(node) {
+        // Unlike the real store's scan, the simulated one leaves a corrupt hint in place, so a region could never drain.
+        if !self.is_region() && self.random.chance(200) && self.rot_hint(node) {
             return true;
         }
         let key = self.random.index(self.plan.keys);
         let store_key = self.oracle.address(key).store_key;
         let Some(record) = self.nodes[node].disk.records.get(&store_key).cloned() else { return false };
-        if !self.may_destroy(node, key) {
+        if !self.may_destroy(node, key) || self.is_needed_in_region(node, key, &record) {
             return false;
         }
         let record = match fault {
@@ -229,6 +231,16 @@ impl World {
             others.any(|owner| !self.oracle.is_touched_beyond(key, ours, record(*owner)))
         });
         owners.into_iter().all(is_sound) && self.oracle.may_destroy(node, key, is_sound) && are_touches_elsewhere
+    }
+
+    /// A region's oracle does not track what each owner holds, so another owner must have the same bytes. As in a single
+    /// ring, a strong key needs two other owners.
+    fn is_needed_in_region(&self, node: usize, key: usize, copy: &bytes::Bytes) -> bool {
+        let Some(regions) = &self.plan.regions else { return false };
+        let (mut others, store_key) = (self.oracle.active_owners(key), self.oracle.address(key).store_key);
+        others.remove(&node);
+        others.iter().all(|owner| self.nodes[*owner].disk.records.get(&store_key) != Some(copy))
+            || regions.kind(key) == KeyKind::Strong && others.len() < 2
     }
 
     fn may_lose_directory(&mut self, node: usize) -> bool {

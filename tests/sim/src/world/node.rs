@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
 use dynamo::{
@@ -101,6 +101,8 @@ pub(super) struct Process {
     /// The reply to a forwarded operation that is being passed on.
     pub(super) relayed: Option<Reply>,
     pub(super) next_request: u64,
+    /// The imports of which it is the gateway, numbered like requests. Each is in flight while its guard lives.
+    pub(super) imports: Vec<(u64, Weak<()>)>,
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) next_batch: u64,
     pub(super) acceptor: Acceptor,
@@ -221,6 +223,7 @@ impl World {
             requests: BTreeMap::new(),
             relayed: None,
             next_request: 0,
+            imports: Vec::new(),
             batches: BTreeMap::new(),
             next_batch: 0,
             acceptor,

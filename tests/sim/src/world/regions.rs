@@ -123,11 +123,14 @@ impl Globe {
         if !self.executor.advance(next.map_or(u64::MAX, |(at_us, _)| at_us))
             && let Some((_, ring)) = next
         {
-            let mut world = self.rings[ring].borrow_mut();
-            world.step();
-            if let Some(violation) = world.violation() {
-                self.oracle().broken(violation.invariant, format!("in r{ring}, {}", violation.what));
-            }
+            self.rings[ring].borrow_mut().step();
+            self.collect_violation(ring);
+        }
+    }
+
+    fn collect_violation(&self, ring: usize) {
+        if let Some(violation) = self.rings[ring].borrow().violation() {
+            self.oracle().broken(violation.invariant, format!("in r{ring}, {}", violation.what));
         }
     }
 
@@ -143,6 +146,7 @@ impl Globe {
                 self.replicators.borrow_mut().remove(&place);
                 self.executor.cancel(|owner| owner == Some(place));
             }
+            Notice::ClockJumped(offset_ms) => self.oracle().clock_jumped(offset_ms),
             Notice::Work(work) => self.pass_work(place, work),
             Notice::NewerTerm(peer) => drop(self.run_on(place, async move |it| it.learn_from(peer).await)),
             Notice::Ask(call, ask) => drop(self.run_on(place, async move |it| {

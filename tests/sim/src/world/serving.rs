@@ -134,10 +134,12 @@ impl World {
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
+        if !is_relayed {
+            self.note_for_watches(node, &pending.request, &reply);
+        }
         if !is_relayed && !self.is_region() {
             let answered = reply.receipt.answered.iter().filter_map(|index| self.number_at(node, *index)).collect();
             self.oracle.replied(node, &pending.request, &reply, &answered);
-            self.note_for_watches(node, &pending.request, &reply);
             let key = self.oracle.number(&pending.request.operation.address.store_key);
             self.part(key, reply.receipt.epoch);
         }

@@ -229,9 +229,17 @@ impl World {
         }
     }
 
-    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, before, after, .. }: &Note) {
+    fn report_to_regions(&mut self, node: usize, key: usize, Note { operation, outcome, before, after }: &Note) {
         match (operation, before.clone(), after.clone()) {
+            _ if *outcome == ReplicaReply::Corrupt => self.found_corrupt(node, operation.store_key()),
             _ if before == after => {}
+            (WriteOperation::Rebuild { .. }, ..) => {
+                self.figures.sometimes.region_rebuilt += 1;
+                self.trace.line(self.now_us, || format!("n{node} rebuilds key {key}"));
+            }
+            (_, Some(before), _) if record::verify(&operation.store_key(), &before).is_err() => {
+                self.oracle.broken(Invariant::I10, || format!("n{node} overwrites its corrupt record of key {key}"));
+            }
             (WriteOperation::Mint { .. }, _, Some(record)) => self.notify(node, Notice::Minted(key, record)),
             (WriteOperation::Reap { .. } | WriteOperation::Strip { .. }, Some(before), after) => {
                 let verb = if after.is_some() { "strips" } else { "reaps" };

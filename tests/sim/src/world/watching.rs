@@ -59,6 +59,8 @@ pub(super) struct Watches {
     acknowledged: BTreeMap<Version, u64>,
     /// Versions that replicas did not log: a retry found them beside a later one, or their clock was a minute behind.
     hidden: BTreeSet<Version>,
+    /// The nodes that have imported a version from another region, by version and gateway.
+    importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
 }
 
 #[derive(Debug)]
@@ -98,6 +100,7 @@ impl Watches {
             first_logged_us: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
             hidden: BTreeSet::new(),
+            importers: BTreeMap::new(),
         }
     }
 
@@ -183,6 +186,32 @@ impl World {
         // A reply without a version of its own, as that to a delete of nothing, has no clock that was logged.
         if is_majority && let Some(logged_us) = self.watches.first_logged_us.get(&version) {
             self.watches.acknowledged.entry(version).or_insert(request.arrived_us.min(*logged_us));
+        }
+    }
+
+    /// Watches wait for an import as for a client's write, until the returned guard is dropped.
+    pub(super) fn begin_import(&mut self, node: usize) -> Arc<()> {
+        let (guard, process) = (Arc::new(()), self.running(node));
+        process.imports.retain(|(_, guard)| guard.strong_count() > 0);
+        process.imports.push((process.next_request, Arc::downgrade(&guard)));
+        process.next_request += 1;
+        guard
+    }
+
+    /// Notes an owner's reply to an import: watches owe a version that has become the newest on a majority.
+    pub(super) fn note_import(&mut self, node: usize, gateway: usize, store_key: StoreKey, reply: &ReplicaReply) {
+        let ReplicaReply::Record(merged) = reply else { return };
+        let Ok(record) = record::decode(&store_key, merged) else { return };
+        let newest = record.object.versions.iter().max_by_key(|one| (one.clock, one.dot));
+        let Some(version) = newest.filter(|one| !one.is_stripped()).map(|one| (store_key, one.clock)) else { return };
+        let key = self.oracle.number(&store_key);
+        let (owners, active) = (self.oracle.owners(key), self.oracle.active_owners(key));
+        let importers = self.watches.importers.entry((version, gateway)).or_default();
+        importers.insert(node);
+        // While the partition moves, a majority of the new owners is not a quorum.
+        if active.len() == owners.len() && importers.intersection(&active).count() > owners.len() / 2 {
+            let began_us = self.watches.first_logged_us.get(&version).copied().unwrap_or(self.now_us);
+            self.watches.acknowledged.entry(version).or_insert(began_us);
         }
     }
 
@@ -290,6 +319,7 @@ impl World {
         let process = state.process.as_ref().expect("only a running node replies");
         let mut requests = process.requests.iter();
         let oldest = requests.find(|(_, pending)| !matches!(pending.request.operation.action, Action::Get { .. }));
+        let imports = process.imports.iter().filter(|(_, guard)| guard.strong_count() > 0).map(|(number, _)| *number);
         let excerpt = log.read(None, ReadFrom::of_request(log.id(), request.log, request.after, 0));
         let change =
             |(position, write): &(u64, LoggedWrite)| Some(StoredChange { position: *position, ..write.change()? });
@@ -302,7 +332,7 @@ impl World {
             last: excerpt.last,
             now_ms: state.wall_ms(self.now_us),
             writes_begun: process.next_request,
-            writes_ended: oldest.map_or(process.next_request, |(request, _)| request.0),
+            writes_ended: imports.chain(oldest.map(|(request, _)| request.0)).min().unwrap_or(process.next_request),
             is_fenced: self.position(node, node).is_some_and(|me| watch::is_fenced(state.ring.newest(), me, fence)),
             departed: Vec::new(),
             changes: excerpt.writes.iter().filter_map(change).collect(),
@@ -354,13 +384,15 @@ impl World {
     /// At the end of a run, a watch that can read every node and holds nothing back has delivered all that it owes.
     pub(super) fn judge_watches(&mut self) {
         (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
-        let Watches { watchers, acknowledged, hidden, .. } = &self.watches;
+        let Watches { watchers, acknowledged, hidden, importers, .. } = &self.watches;
         for watcher in watchers {
             let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
             let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
             let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else { continue };
             let owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
             let mut owed = owed.filter(|(store_key, _)| watcher.segment.contains(&store_key.id()));
+            let is_imported = |version: &&Version| importers.keys().any(|(imported, _)| imported == *version);
+            self.figures.sometimes.region_watched += owed.clone().filter(is_imported).count() as u64;
             let missed = owed.find(|version| !watcher.delivered.contains(*version) && !hidden.contains(*version));
             if let Some((store_key, clock)) = missed {
                 let key = self.oracle.number(store_key);

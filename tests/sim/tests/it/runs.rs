@@ -133,8 +133,24 @@ fn no_seed_with_several_regions_breaks_an_invariant() {
     let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
     assert!(broken.is_empty(), "replay with `quorate-sim --regions --seed SEED --trace`:\n{}", broken.join("\n"));
     let seen = campaign.sometimes();
-    let counts = [seen.region_promotions, seen.region_losses, seen.region_each_quorum, seen.region_reaped];
+    let counts = [
+        seen.region_promotions,
+        seen.region_losses,
+        seen.region_each_quorum,
+        seen.region_reaped,
+        seen.region_rebuilt,
+        seen.region_watched,
+    ];
     assert!(!counts.contains(&0), "{seen:?}");
+}
+
+#[test]
+fn an_empty_ring_can_be_added_again_after_a_cancelled_join() {
+    let mut faults = Faults::NONE;
+    faults.set(Fault::Rejoin, 1_000);
+    let run = |seed| sound(Plan { faults: faults.clone(), operations: 20, ..Plan::with_regions(seed) });
+    let rejoined = (0..100).map(run).filter(|run| run.figures.sometimes.region_rejoins > 0);
+    assert_eq!(rejoined.take(3).count(), 3);
 }
 
 #[test]

@@ -100,6 +100,11 @@ impl Globe {
         for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Strong) {
             self.eventually(async || self.read_strong(key).await).await;
         }
+        let listed = self.oracle().listed();
+        for ring in listed {
+            self.ring(ring).judge_watches();
+            self.collect_violation(ring);
+        }
         if self.plan.reaps() {
             self.eventually(async || self.reap()).await;
             self.overlap_barriers().await;
@@ -130,6 +135,8 @@ impl Globe {
                 return Err((Invariant::I26, format!("r{} can't be removed", place.ring)));
             } else if world.role(place.node).term != oracle.term() {
                 return Err((Invariant::I26, format!("{place} does not get the newest list")));
+            } else if let Some(key) = world.nodes[place.node].unreadable.first() {
+                return Err((Invariant::I9, format!("{place} does not rebuild key {key}")));
             } else if !world.is_stable() || world.strays().is_some() || world.hints(place.node) > 0 {
                 return Err((Invariant::I9, format!("{place} has hints, or its ring is not stable")));
             }

@@ -44,6 +44,8 @@ pub(super) struct Stored {
 pub(in crate::world) enum Notice {
     Started,
     Stopped,
+    /// With the new offset of the wall clock, in milliseconds.
+    ClockJumped(i64),
     Work(RegionWork),
     NewerTerm(NodeIndex),
     Ask(ReapCall, RegionAsk),

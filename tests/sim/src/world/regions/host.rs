@@ -101,7 +101,8 @@ impl SimHost {
         let is_newer = self.membership().is_none_or(|known| known.list.version < membership.list.version);
         if is_newer {
             self.globe.log(|| format!("{} stores list {:x}", self.place, membership.list.version));
-            self.stored().membership = Some(Arc::new(membership.clone()));
+            let before = self.stored().membership.replace(Arc::new(membership.clone()));
+            self.globe.seen().region_rejoins += u64::from(before.is_some_and(|before| before.me != membership.me));
             self.world().apply_role(self.place.node);
             self.note_links();
         }
@@ -128,7 +129,7 @@ impl SimHost {
 }
 
 impl Host for SimHost {
-    type Write = ();
+    type Write = Arc<()>;
 
     fn now(&self) -> Tick {
         Tick(self.globe.now_us() / 1_000)
@@ -258,10 +259,18 @@ impl Host for SimHost {
         if !self.world().admits(self.place.node, number(id), &Connection { mark, epoch, ..Connection::default() }) {
             return vec![ReplicaReply::Failed(reap::refusal()); operations.len()];
         }
-        Promise::all(operations.into_iter().map(|operation| self.submit(operation))).await
+        let replies = Promise::all(operations.iter().map(|operation| self.submit(operation.clone()))).await;
+        for (operation, reply) in operations.iter().zip(&replies) {
+            if let WriteOperation::Import { store_key, .. } = operation {
+                self.world().note_import(self.place.node, number(id), *store_key, reply);
+            }
+        }
+        replies
     }
 
-    fn begin_write(&self) {}
+    fn begin_write(&self) -> Arc<()> {
+        self.world().begin_import(self.place.node)
+    }
 
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<Reply> {
         Promise::all(operations.into_iter().map(|operation| self.request(operation, deadline.since(self.now())))).await

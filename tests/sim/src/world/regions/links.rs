@@ -4,7 +4,7 @@ use std::{fmt::Debug, rc::Rc};
 
 use dynamo::{
     operation::{ErrorCode, Failure},
-    regions::{Call, Codec, Host, Origin, Query, Reply, Request, Response},
+    regions::{Call, Codec, Host, Origin, Phase, Query, Reply, Request, Response},
 };
 
 use super::{Globe, Place, Promise};
@@ -89,6 +89,10 @@ impl Globe {
         self.spawn(async move |globe| {
             if call.request != Request::Ping {
                 globe.sleep(globe.hold_ms(Fault::LateCall, (from, to), &caller)).await;
+            }
+            let starts_join = call.list.as_ref().is_some_and(|list| list.phase(call.to) == Some(Phase::Joining));
+            if starts_join && from.ring != to.ring && globe.has_rejoins() {
+                globe.sleep(globe.below(SLOW_MS_MAX)).await;
             }
             // A connection ends with the process at its other end.
             if globe.travel(from, to).await && globe.replicator(to).is_some_and(|it| Rc::ptr_eq(&it, &callee)) {

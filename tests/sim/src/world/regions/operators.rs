@@ -54,17 +54,35 @@ impl Globe {
                 self.set_bucket(BUCKET_UPGRADED).await;
             } else if let Some(ring) = missing.filter(|_| is_idle) {
                 self.send(self.office(), addition(ring)).await;
+                self.rejoin(ring).await;
             }
             self.revive();
             self.sleep(RETRY_MS).await;
         }
     }
 
-    /// A ring that is added again before it has heard of its first, cancelled join refuses the second one.
+    pub(super) fn has_rejoins(&self) -> bool {
+        self.is_stormy.get() && self.plan.faults.rate(Fault::Rejoin) > 0
+    }
+
+    /// Sometimes cancels the join that a ring has just begun, and adds the ring again.
+    async fn rejoin(&self, ring: usize) {
+        let is_joining = self.oracle().change() == Some((ring, Phase::Joining));
+        if is_joining && self.has_rejoins() && self.chance(self.plan.faults.rate(Fault::Rejoin)) {
+            self.sleep(self.below(8 * self.regions.latency_ms)).await;
+            self.send(self.office(), command(Fault::RemoveRegion, ring)).await;
+            self.send(self.office(), addition(ring)).await;
+            self.count_fault(Fault::Rejoin);
+        }
+    }
+
+    /// A ring that has received records during a cancelled join refuses the next one. An empty ring must accept it.
     fn refused_join(&self) -> Option<usize> {
         let oracle = self.oracle();
         let (ring, id) = (oracle.change()?.0, oracle.list()?.change?.region);
-        self.ring(ring).region.stored.iter().flat_map(|it| &it.membership).any(|known| known.me != id).then_some(ring)
+        let world = self.ring(ring);
+        let has_old_id = |node: usize| world.region.stored[node].membership.iter().any(|known| known.me != id);
+        (0..world.nodes.len()).any(|node| has_old_id(node) && world.records(node) > 0).then_some(ring)
     }
 
     fn strike(self: &Rc<Self>, fault: Fault) {
@@ -93,6 +111,10 @@ impl Globe {
             }
             _ => self.disturb_link(fault, self.any_member(ring)),
         }
+        self.count_fault(fault);
+    }
+
+    fn count_fault(&self, fault: Fault) {
         let mut figures = self.figures.borrow_mut();
         figures.faults += 1;
         *figures.struck.entry(fault).or_default() += 1;
