@@ -55,6 +55,8 @@ class Job:
     is_long: bool = False
     # What this machine lacks for it. Such a job is not started, and counts as skipped.
     missing: str | None = None
+    # How many of its lane's slots it takes.
+    slots: int = 1
 
 
 @dataclass(frozen=True)

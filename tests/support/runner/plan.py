@@ -37,6 +37,9 @@ PYTEST_FOLDERS = (
 # Pytest files that download a framework's test suite when they are imported, so a marker can't make them long.
 UPSTREAM_SUITES = "tests/adapters/test_*_suite.py"
 
+# The long tests in these pytest files run many nodes each. Six files at once would make nodes miss their deadlines.
+MANY_NODES = ("tests/e2e/regions/", "tests/e2e/ring/test_large.py")
+
 # npm projects that test the Node package from outside, with dependencies of their own.
 NODE_PROJECTS = ("tests/adapters/node", "examples/shop/typescript")
 
@@ -154,7 +157,8 @@ class Plan:
                 folder = ROOT / name.split("/")[0]
                 form = Format.JUNIT if self._is_all else Format.JUNIT_DESELECTING
                 is_long = file.match(UPSTREAM_SUITES) or name.startswith(("tests/kubernetes/", "tests/models/"))
-                yield Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
+                job = Job(name, command, format=form, folder=folder, is_long=is_long, missing=self._no_python)
+                yield replace(job, slots=2) if self._is_all and name.startswith(MANY_NODES) else job
 
     def _node_files(self) -> Iterator[Job]:
         test = ["node", "--test", "--test-timeout=300000", "--test-reporter=spec", "--test-reporter-destination=stdout"]

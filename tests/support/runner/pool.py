@@ -45,6 +45,8 @@ class Pool:
         self._logs = (scratch / f"{number}.log" for number in itertools.count())
         self._slots = slots
         self._timeout_seconds = timeout_seconds
+        # Cluster jobs can starve those at a low priority, whose timeouts therefore count from here.
+        self._last_cluster_job = 0.0
 
     def run(self, jobs: Sequence[Job]) -> Generator[Finished, None, None]:
         """Starts the jobs of each lane in their order, and yields them as they finish."""
@@ -53,13 +55,15 @@ class Pool:
         try:
             while running or any(waiting.values()):
                 for lane, queue in waiting.items():
-                    while queue and sum(other.job.lane is lane for other in running) < self._slots[lane]:
+                    while queue and sum(it.job.slots for it in running if it.job.lane is lane) < self._slots[lane]:
                         started = self._start(queue.pop())
                         if isinstance(started, Running):
                             running.append(started)
                         else:
                             yield started
                 time.sleep(POLL_SECONDS)
+                if any(one.job.lane is Lane.CLUSTER for one in running):
+                    self._last_cluster_job = time.monotonic()
                 for one in list(running):
                     if finished := self._reap(one):
                         running.remove(one)
@@ -94,7 +98,8 @@ class Pool:
 
     def _reap(self, running: Running) -> Finished | None:
         job, seconds = running.job, time.monotonic() - running.started
-        is_late = seconds > self._timeout_seconds
+        starved = 0.0 if job.lane is Lane.CLUSTER else max(0.0, self._last_cluster_job - running.started)
+        is_late = seconds - starved > self._timeout_seconds
         # The process is left unreaped here, so that the id of its group can't be reused before the group is killed.
         if not is_late and not os.waitid(os.P_PID, running.process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
             return None

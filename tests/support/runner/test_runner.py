@@ -101,6 +101,17 @@ def test_a_job_past_its_timeout_fails_and_the_others_still_run(tmp_path):
     assert "killed after" in finished[0].results[0].reason
 
 
+def test_the_timeout_of_a_low_priority_job_starts_after_the_cluster_jobs(tmp_path):
+    hang = "exec sleep 600"
+    finished = run(tmp_path, shell(hang, lane=Lane.CARGO), *[shell(hang)] * 3, timeout=0.1)
+    assert [one.job.lane for one in finished] == [Lane.CLUSTER] * 3 + [Lane.CARGO]
+
+
+def test_a_job_can_take_several_slots(tmp_path):
+    wide = shell("sleep 0.2; touch done", folder=tmp_path, slots=2)
+    assert outcomes(run(tmp_path, wide, shell("test -e done", folder=tmp_path))) == ["passed", "passed"]
+
+
 def test_processes_that_a_job_leaves_behind_are_killed(tmp_path):
     [finished] = run(tmp_path, shell("sleep 600 & echo $!"))
     wait_until_gone(int(finished.output))
