@@ -61,13 +61,20 @@ pub(crate) async fn set_bucket(
     });
     staged(node, std::slice::from_ref(&request))?;
     node.bucket_queue.requests().push(Arc::downgrade(&request));
-    commit(node, peers, &request).await.map_err(|failure| {
-        if failure.maybe_applied || !request.is_in_doubt.load(Ordering::Relaxed) {
-            return failure;
-        }
-        let message = "the change was proposed together with others, and may have been committed; it is safe to retry";
-        Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
-    })
+    let failure = match commit(node, peers, &request).await {
+        Ok(result) => return Ok(result),
+        Err(failure) => failure,
+    };
+    // Another caller's batch may hold the request, or may have committed it already.
+    let request = Arc::into_inner(request);
+    if let Some(result) = request.as_ref().and_then(|request| request.result.get()) {
+        return Ok(result.clone());
+    }
+    if failure.maybe_applied || request.is_some_and(|request| !request.is_in_doubt.into_inner()) {
+        return Err(failure);
+    }
+    let message = "the change was proposed together with others, and may have been committed; it is safe to retry";
+    Err(Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) })
 }
 
 async fn commit(
