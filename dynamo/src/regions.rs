@@ -79,6 +79,7 @@ pub struct Replicator<H> {
     owned: RefCell<(u64, Vec<u32>)>,
     /// Oldest first. Only the last one can be running.
     barriers: RefCell<Vec<reaping::Barrier>>,
+    is_checking_empty: Cell<bool>,
 }
 
 /// This node's state for another region.
@@ -122,6 +123,7 @@ impl<H: Host> Replicator<H> {
             views: RefCell::default(),
             owned: RefCell::default(),
             barriers: RefCell::default(),
+            is_checking_empty: Cell::new(false),
         });
         this.on_list_changed();
         // The previous process may have lost its queues.

@@ -105,7 +105,14 @@ impl<H: Host> Replicator<H> {
             return self.ask_region(list.primary, Request::Command(command.clone())).await.map(drop);
         }
         let next = match command {
-            Command::Add { name, endpoints, .. } => Some(self.adding(list, name, endpoints).await?),
+            Command::Add { name, endpoints, own_name, own_endpoints } => {
+                let mut next = self.adding(list, name, endpoints).await?;
+                if let Some(own) = own_name.as_ref().filter(|_| !own_endpoints.is_empty()) {
+                    let (id, endpoints) = (list.named(own)?.id, described(own, own_endpoints)?.endpoints);
+                    next.regions.iter_mut().filter(|it| it.id == id).for_each(|it| it.endpoints.clone_from(&endpoints));
+                }
+                Some(next)
+            }
             Command::ForceRemove { .. } => Some(without(list, &lost)),
             Command::Remove { name } => removing(list, list.named(name)?.id)?,
             Command::Promote { name } => promoting(list, list.named(name)?.id)?,
@@ -118,6 +125,11 @@ impl<H: Host> Replicator<H> {
             let report = Report::of(self.ask_region(region, Request::Survey).await?)?;
             if next.phase(region) == Some(Phase::Draining) {
                 check_present(list.name(region), &report)?;
+                let pings = join_all(known.others().map(|other| self.ask_ring(other, Request::Ping))).await;
+                if let Some(failure) = pings.into_iter().find_map(Result::err) {
+                    let why = failure.message;
+                    return Err(unavailable(format!("a removal needs every region ({why}); nothing was changed")));
+                }
             }
         }
         self.decide(&known, next).await
@@ -130,8 +142,17 @@ impl<H: Host> Replicator<H> {
         let me = RegionId(1);
         let regions = vec![Region { id: me, ring, ..described(name, endpoints)? }];
         let (lineage, change) = (self.host.random(), None);
-        let list =
-            RegionList { lineage, version: 1, term: 1, regions, primary: me, change, ballot_base: 0, floor_clock: 0 };
+        let list = RegionList {
+            lineage,
+            version: 1,
+            term: 1,
+            regions,
+            primary: me,
+            change,
+            ballot_base: 0,
+            floor_clock: 0,
+            peak_owners: 0,
+        };
         Ok(Membership { me, list })
     }
 
@@ -158,7 +179,7 @@ impl<H: Host> Replicator<H> {
             return Ok(next);
         }
         check_idle(list)?;
-        let owners: usize = list.regions.iter().map(|known| usize::from(known.ring.replicas)).sum();
+        let owners = usize::from(list.owners());
         let problem = match same {
             Some(at) => format!(
                 "the cluster at these endpoints is region {}, or has the same cluster.members",
@@ -167,7 +188,9 @@ impl<H: Host> Replicator<H> {
             None if list.named(name).is_ok() => format!("another cluster is named {name} already"),
             None if report.term > 0 => "that cluster is or was a region; start its nodes on empty directories".into(),
             None if report.records > 0 => "a new region must be empty, but that cluster has data".into(),
-            None if report.has_users => "a new region gets its users from the others, but that cluster has some".into(),
+            None if report.has_users => "a new region gets its users, limits and settings from the others, but that \
+                cluster has or had its own; start its nodes on empty directories"
+                .into(),
             None if owners + usize::from(report.ring.replicas) > OWNERS_MAX => {
                 format!("all regions together may have at most {OWNERS_MAX} replicas of a key")
             }
@@ -411,7 +434,7 @@ fn check_idle(list: &RegionList) -> Result<(), Failure> {
     Err(invalid(format!("a change of region {} is still in progress", list.name(change.region))))
 }
 
-fn check_present(name: &str, report: &Report) -> Result<(), Failure> {
+pub(super) fn check_present(name: &str, report: &Report) -> Result<(), Failure> {
     let Some(node) = report.absent.first() else { return Ok(()) };
     Err(unavailable(format!("this needs every node of {name}, but {node} does not respond; nothing was changed")))
 }

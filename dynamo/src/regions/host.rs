@@ -101,5 +101,6 @@ pub struct LocalState {
     pub hints: u64,
     /// Whether any of the node's partitions is moving.
     pub is_moving: bool,
+    /// Whether users, limits or shared settings were ever changed.
     pub has_users: bool,
 }

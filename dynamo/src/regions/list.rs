@@ -38,6 +38,8 @@ pub struct RegionList {
     pub change: Option<Change>,
     pub ballot_base: u64,
     pub floor_clock: u64,
+    /// The most owners that a key had at the end of any earlier term.
+    pub peak_owners: u8,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -91,7 +93,7 @@ pub struct Membership {
 }
 
 structure!(Membership { me, list });
-structure!(RegionList { lineage, version, term, regions, primary, change, ballot_base, floor_clock });
+structure!(RegionList { lineage, version, term, regions, primary, change, ballot_base, floor_clock, peak_owners });
 structure!(Region { id, name, endpoints, ring });
 structure!(RingInfo { id, epoch, replicas, acceptors, addresses });
 structure!(Change { region, phase });
@@ -137,9 +139,15 @@ impl RegionList {
         source != sink && self.change.is_some_and(is_awaited)
     }
 
+    /// How many owners a key has over all regions.
+    pub(super) fn owners(&self) -> u8 {
+        self.regions.iter().map(|region| region.ring.replicas).fold(0, u8::saturating_add)
+    }
+
     /// The next version, which begins a term.
     pub(super) fn with_change(&self, change: Option<Change>) -> Self {
-        Self { version: self.version + 1, term: self.version + 1, change, ..self.clone() }
+        let peak_owners = self.peak_owners.max(self.owners());
+        Self { version: self.version + 1, term: self.version + 1, change, peak_owners, ..self.clone() }
     }
 }
 
@@ -185,7 +193,9 @@ impl RingInfo {
 
 impl Membership {
     pub fn of(settings: &Settings) -> Option<Self> {
-        Self::decode(&settings.get(SETTING)?.to_vec().into())
+        let stored = settings.get(SETTING)?;
+        // The last field, `peak_owners`, is optional.
+        Self::decode(&stored.to_vec().into()).or_else(|| Self::decode(&[stored, &[0]].concat().into()))
     }
 
     /// Adds it to the settings, where the highest version wins.
@@ -204,9 +214,15 @@ impl Membership {
         self.list.region(self.me).map_or(&[], |region| &region.ring.acceptors)
     }
 
-    /// How many owners a key has in the other regions. Each can add siblings to its record.
+    /// Whether this ring can have so many replicas within [`OWNERS_MAX`].
+    pub fn allows_replicas(&self, replicas: u8) -> bool {
+        self.others().map(|region| region.ring.replicas).chain([replicas]).map(usize::from).sum::<usize>() <= OWNERS_MAX
+    }
+
+    /// How many owners in other regions may have added siblings to a record. Those siblings outlive a removed region.
     pub fn remote_owners(&self) -> usize {
-        let owners: usize = self.others().map(|region| usize::from(region.ring.replicas)).sum();
+        let own = self.list.region(self.me).map_or(0, |region| region.ring.replicas);
+        let owners = usize::from(self.list.owners().max(self.list.peak_owners) - own);
         if bug::is_on(Bug::FrameLimitOfOneRing) { 0 } else { owners.min(OWNERS_MAX) }
     }
 

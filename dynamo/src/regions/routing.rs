@@ -5,8 +5,8 @@ use alloc::{boxed::Box, format, rc::Rc, string::ToString};
 use core::pin::Pin;
 
 use super::{
-    Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Request,
-    Response, Target, unavailable,
+    Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Report,
+    Request, Response, Target, unavailable,
 };
 use crate::{
     bug::{self, Bug},
@@ -30,7 +30,7 @@ pub enum Origin {
 impl<H: Host> Replicator<H> {
     pub async fn receive(self: &Rc<Self>, origin: Origin, call: Call) -> Response {
         let (lineage, version) = (call.lineage, call.version);
-        let reply = match self.admit(origin, &call) {
+        let reply = match self.admit(origin, &call).await {
             Ok(None) => self.serve(call.request).await,
             Ok(Some(reply)) => Ok(reply),
             Err(failure) => Err(failure),
@@ -48,7 +48,7 @@ impl<H: Host> Replicator<H> {
     }
 
     /// `None` if the request is to be served.
-    fn admit(self: &Rc<Self>, origin: Origin, call: &Call) -> Result<Option<Reply>, Failure> {
+    async fn admit(self: &Rc<Self>, origin: Origin, call: &Call) -> Result<Option<Reply>, Failure> {
         let refuse = |message| Err(Failure::new(ErrorCode::WrongCluster, message));
         let known = self.host.membership();
         if origin == Origin::OtherRing {
@@ -74,13 +74,36 @@ impl<H: Host> Replicator<H> {
                 Some(_) | None => {}
             }
         }
-        if call.version > known.map_or(0, |known| known.list.version) {
+        if call.version > known.as_ref().map_or(0, |known| known.list.version) {
             let Some(list) = call.list.clone() else { return Ok(Some(Reply::NeedsList)) };
+            if known.is_none() && origin == Origin::OtherRing {
+                self.check_still_empty().await?;
+                if self.host.membership().is_some() {
+                    return Box::pin(self.admit(origin, call)).await;
+                }
+            }
             self.adopt(&Membership { me: call.to, list })?;
         }
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
         let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
         Ok(is_stale.then_some(Reply::NeedsToken))
+    }
+
+    /// Fails unless this ring is empty or has joined meanwhile. Clients may have written to it since the primary checked,
+    /// and their strong writes or users would override the cluster's. Concurrent calls share one survey.
+    async fn check_still_empty(self: &Rc<Self>) -> Result<(), Failure> {
+        let mut is_empty = false;
+        if self.is_checking_empty.replace(true) {
+            self.changed.until(|| !self.is_checking_empty.get()).await;
+        } else {
+            is_empty = matches!(self.survey_ring().await, Report { records: 0, has_users: false, .. });
+            self.is_checking_empty.set(false);
+            self.changed.notify();
+        }
+        if is_empty || self.host.membership().is_some() {
+            return Ok(());
+        }
+        Err(unavailable("it has data or users of its own; remove it, and start its nodes on empty directories"))
     }
 
     /// Whether this node may take the later id that a call gives it. A cancelled join can reach a ring after the primary

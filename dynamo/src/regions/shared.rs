@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     Codec, Host, Link, LinkReport, Membership, Phase, Replicator, Reply, Request, RingInfo,
+    changes::check_present,
     tasks::{join, join_all},
     unavailable, unexpected,
 };
@@ -48,7 +49,7 @@ impl<H: Host> Replicator<H> {
     pub(super) async fn set_bucket_as_primary(
         self: &Rc<Self>,
         name: String,
-        before: BucketProperties,
+        mut before: BucketProperties,
         after: BucketProperties,
     ) -> Result<Reply, Failure> {
         let known = self.membership()?;
@@ -59,22 +60,43 @@ impl<H: Host> Replicator<H> {
         // A region that did not know would accept writes that no majority has decided.
         if after.conflict_rule == ConflictRule::Strong {
             let current = self.host.ring().newest().bucket(&name);
+            // After an interrupted attempt, the bucket may be strong only in the caller's region.
+            if before.conflict_rule == ConflictRule::Strong && current.conflict_rule != ConflictRule::Strong {
+                before = current.clone();
+            }
             if current != before && current != after {
                 let message = format!("the properties of {name} were changed concurrently; nothing was done");
                 return Err(Failure::with_message(ErrorCode::Conflict, message));
             }
-            for request in [Request::Ping, Request::MakeStrong { name: name.clone(), properties: after.clone() }] {
-                let replies = join_all(known.others().map(|region| self.ask_ring(region, request.clone()))).await;
-                if let Some(failure) = replies.into_iter().find_map(Result::err) {
-                    let message = format!("making a bucket strong needs every region ({}). Try again", failure.message);
-                    return Err(Failure { maybe_applied: request != Request::Ping, ..unavailable(message) });
-                }
-            }
+            self.make_strong_elsewhere(&known, &name, &after).await?;
             if current.conflict_rule != ConflictRule::Strong {
                 self.await_queues(&known).await?;
             }
         }
-        self.host.set_bucket(&name, before, after).await.map(Reply::Changed)
+        let is_changed = self.host.set_bucket(&name, before, after).await?;
+        // A new primary may not have copied the change, and this ring would then revert it.
+        if !self.membership()?.role().decides {
+            return Err(unavailable("a region was promoted during the change. Try again").after_another());
+        }
+        Ok(Reply::Changed(is_changed))
+    }
+
+    async fn make_strong_elsewhere(
+        self: &Rc<Self>,
+        known: &Membership,
+        name: &str,
+        properties: &BucketProperties,
+    ) -> Result<(), Failure> {
+        let failed = |failure: Failure| {
+            unavailable(format!("making a bucket strong needs every region ({}). Try again", failure.message))
+        };
+        // An absent node would make the change fail after its ring has committed it.
+        for (region, report) in self.survey(&known.others().map(|region| region.id).collect::<Vec<_>>()).await {
+            check_present(known.list.name(region), &report.map_err(failed)?)?;
+        }
+        let request = Request::MakeStrong { name: name.into(), properties: properties.clone() };
+        let replies = join_all(known.others().map(|region| self.ask_ring(region, request.clone()))).await;
+        replies.into_iter().find_map(Result::err).map_or(Ok(()), |failure| Err(failed(failure).after_another()))
     }
 
     /// Waits for the writes that the other regions have yet to send here, which strong reads must not miss.

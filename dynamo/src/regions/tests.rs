@@ -39,7 +39,17 @@ fn membership(version: u64) -> Membership {
     let region = Region { id: RegionId(1), name: "eu".into(), endpoints: vec!["e:1".into()], ring };
     let (primary, change) = (region.id, Some(Change { region: region.id, phase: Phase::Recovering }));
     let regions = vec![region];
-    let list = RegionList { lineage: 9, version, term: 5, regions, primary, change, ballot_base: 6, floor_clock: 8 };
+    let list = RegionList {
+        lineage: 9,
+        version,
+        term: 5,
+        regions,
+        primary,
+        change,
+        ballot_base: 6,
+        floor_clock: 8,
+        peak_owners: 3,
+    };
     Membership { me: primary, list }
 }
 
@@ -104,12 +114,25 @@ fn the_stored_list_is_frozen_and_the_highest_version_wins() {
         &words(&[1]),
         &[5],
         &words(&[6, 8]),
+        &[3],
     ];
     assert_eq!(membership(7).encode(), expected.concat());
     let mut settings = Settings::default();
     [7, 8, 6].into_iter().for_each(|version| membership(version).store(&mut settings));
     assert_eq!(Membership::of(&settings), Some(membership(8)));
     assert_eq!(Membership::of(&settings.shared()), None);
+    settings.set_versioned("regions", expected[..expected.len() - 1].concat(), 9);
+    assert_eq!(Membership::of(&settings).unwrap().list, RegionList { peak_owners: 0, ..membership(7).list });
+}
+
+#[test]
+fn a_removed_region_counts_toward_the_size_of_records_but_not_toward_the_limit_on_replicas() {
+    let mut known = membership(7);
+    let first = known.list.regions[0].clone();
+    known.list.regions.extend((2..=10).map(|id| Region { id: RegionId(id), ..first.clone() }));
+    assert_eq!((known.remote_owners(), known.allows_replicas(3), known.allows_replicas(4)), (27, true, false));
+    known.list = RegionList { regions: vec![first], ..known.list.with_change(None) }.with_change(None);
+    assert_eq!((known.remote_owners(), known.allows_replicas(4)), (27, true));
 }
 
 #[test]

@@ -55,3 +55,10 @@ def test_a_secondary_completes_making_a_bucket_strong(world: Regions) -> None:
     wait_for_replication(us)
     us.run(command)
     assert [region.db.bucket("names").increment("tickets") for region in (eu, us)] == [1, 2]
+
+
+def test_a_bucket_becomes_strong_nowhere_while_a_node_of_a_secondary_is_down(world: Regions) -> None:
+    eu, us = world.linked(eu=1, us=3)
+    us.nodes[2].kill()
+    assert "n3" in eu.run("bucket set names --conflict-rule strong --yes", code=EXIT_UNAVAILABLE)
+    assert not any("strong" in region.run("bucket list") for region in (eu, us))

@@ -144,7 +144,7 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
     let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     match change {
         Change::Bucket { .. } => node.membership.regions.check_unlinked("Use `quorate bucket set`"),
-        Change::Replicas(n) if node.membership.regions.remote_owners() > OWNERS_MAX.saturating_sub((*n).into()) => {
+        Change::Replicas(n) if node.membership.regions.get().is_some_and(|known| !known.allows_replicas(*n)) => {
             refused(format!("all regions together may have at most {OWNERS_MAX} replicas of a key; nothing was staged"))
         }
         Change::PartitionBits(bits) if *bits < layout.partition_bits => refused(format!(
