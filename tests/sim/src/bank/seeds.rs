@@ -155,7 +155,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::RemovedRegionAccepted, 2_000_006),
     (Bug::StripAsksOneRegion, 0),
     (Bug::FrameLimitOfOneRing, 1),
-    (Bug::RemovedNodeStreams, 8),
+    (Bug::RemovedNodeStreams, 3),
     (Bug::ReadTrustsOldTerm, 0),
     (Bug::BarrierResultEvicted, 0),
     (Bug::DepartedGatewayServes, 1_000_017),
