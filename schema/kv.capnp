@@ -132,6 +132,8 @@ struct Touch @0xf9e2648db1a05c37 {
   key @1 :Data;
   ttlMs @2 :UInt64;
   # As in `Put`.
+  isEachQuorum @3 :Bool;
+  # Also waits for a majority in every other region.
 }
 
 struct Delete @0xfb3092d5c7e8614a {

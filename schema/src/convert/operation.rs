@@ -104,6 +104,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             touch.set_bucket(bucket);
             touch.set_key(key);
             touch.set_ttl_ms(*ttl_ms);
+            touch.set_is_each_quorum(operation.consistency.is_each_quorum());
         }
         (Action::Get { without_values }, _) => {
             let mut get = wire.init_get();
@@ -348,7 +349,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
-            consistency: Consistency::default(),
+            consistency: if wire.get_is_each_quorum() { Consistency::EACH_QUORUM } else { Consistency::default() },
             action: DraftAction::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms },
         })
     }
