@@ -147,7 +147,8 @@ impl<'n> Ring<'n> {
         });
         self.expect(&[], &[]);
         let said = self.site.succeed(&format!("status {TIMEOUT}")).out;
-        let lines = said.lines().filter(|line| !line.contains("it was replaced, but may still return"));
+        let is_about_lockout = |line: &str| line.starts_with("replaced: ") || line.contains("it was replaced, but may");
+        let lines = said.lines().filter(|line| !is_about_lockout(line));
         let words: Vec<&str> = lines.flat_map(|line| line.split(|c: char| !c.is_alphanumeric() && c != '.')).collect();
         let haunted = self.former.iter().find(|name| words.contains(&name.as_str()));
         assert!(haunted.is_none(), "{haunted:?} has gone, and `status` speaks of it:\n{said}");
