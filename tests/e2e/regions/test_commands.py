@@ -37,8 +37,8 @@ def names(report: dict[str, Any]) -> list[str]:
 
 
 @pytest.fixture
-def regions() -> Iterator[Regions]:
-    with Cluster(1) as eu, Cluster(1) as us, Cluster(1) as ap:
+def regions(request: pytest.FixtureRequest) -> Iterator[Regions]:
+    with Cluster(1) as eu, Cluster(1) as us, Cluster(getattr(request, "param", 1)) as ap:
         run(eu, f"region add us {us.endpoints} --this-region eu")
         run(us, f"region add ap quorate://{ap.endpoints}")
         yield eu, us, ap
@@ -107,10 +107,12 @@ def test_a_lost_primary_is_reported_and_replaced(regions: Regions) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_canceled", [False, True])
+@pytest.mark.parametrize("regions", [2], indirect=True)
 def test_waiting_survives_a_restart_and_reports_the_outcome(regions: Regions, *, is_canceled: bool) -> None:
     eu, us, ap = regions
-    # The removal waits for every remaining region.
+    # The removal waits until a majority in every remaining region has the key.
     ap.nodes[0].kill()
+    run(us, "kv put key v")
     assert "next: quorate region status" in run(eu, "region remove us --yes --no-wait")
     assert "the change continues" in run(eu, "region remove us --yes --wait-timeout 100ms", 6)
     line = "region remove us --yes --wait-timeout 100s"

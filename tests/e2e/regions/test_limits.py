@@ -6,12 +6,13 @@ from region_clusters import EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for
 
 @pytest.mark.long
 def test_a_closed_region_refuses_changes_to_users_until_it_reopens(world: Regions) -> None:
-    eu, us, ap = world.linked(eu=1, us=1, ap=1)
+    eu, us, ap = world.linked(eu=1, us=1, ap=2)
     eu.credentials["token"] = us.credentials["token"] = eu.run("auth add root --operator").strip()
     eu.run("auth add shop --read carts")
     users = wait_for(lambda: us.run("auth list", code=None), lambda listed: "shop" in listed)
-    # The removal waits for every remaining region.
-    ap.kill()
+    # The removal waits until a majority in every remaining region has the key.
+    ap.nodes[0].kill()
+    us.db.put("key", "v")
     eu.run("region remove us --yes --no-wait")
     wait_for(lambda: us.status()["change"])
     for line in ("add mail --read carts", "grant shop --write carts", "method shop token", "remove shop"):
