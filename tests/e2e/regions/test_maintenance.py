@@ -4,7 +4,7 @@ import time
 from pathlib import Path
 
 import pytest
-from region_clusters import EXIT_INCOMPLETE, EXIT_REFUSED, Regions, wait_for, wait_for_replication
+from region_clusters import EXIT_INCOMPLETE, EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for, wait_for_replication
 from workloads import STRONG, fill, missing
 
 pytestmark = pytest.mark.long
@@ -97,3 +97,9 @@ def test_a_full_restore_into_a_region_is_refused(world: Regions, tmp_path: Path)
     fill(source := world.start("ap"), 1)
     source.run("backup create", tmp_path)
     assert "region" in eu.run("backup restore", tmp_path, code=EXIT_REFUSED)
+
+
+def test_a_backup_of_a_removed_region_is_refused_before_it_starts(world: Regions, tmp_path: Path) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.run("region remove us --yes")
+    assert "serves no clients" in us.run("backup create --wait-timeout 1h", tmp_path, code=EXIT_UNAVAILABLE)

@@ -112,6 +112,8 @@ impl Admin {
             }
             BackupAction::Identify { .. } if node.membership.own_versions().prepared < Feature::Restores.since() => {}
             BackupAction::Identify { lineage } => {
+                // A backup starts here. Refused exports would be retried until its timeout.
+                node.membership.regions.role().check_open()?;
                 // Another node may know of one.
                 if self.setting(SETTING_LINEAGE).await?.is_none() {
                     self.spread_settings().await;
