@@ -50,6 +50,9 @@ pub(crate) async fn commit(
         )));
     }
     let plan = same_plan(&ring, &gathered, &commit).await?;
+    // A region may have been added since the changes were staged.
+    let checked = gathered.staged.pending(&layout).iter().try_for_each(|change| node.regions.check_change(change));
+    checked.map_err(|why| refused(format!("{}. `quorate ring clear` discards the staged changes", why.message)))?;
     if plan.summary.below_quorum > 0 && !commit.accept_loss {
         return Err(refused(format!(
             "{} partitions would lose the majority of their copies, and {} of them would lose all copies; nothing \

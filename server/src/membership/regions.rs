@@ -10,8 +10,9 @@ use dynamo::{
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
     region_role::RegionRole,
-    regions,
+    regions::{self, OWNERS_MAX},
     settings::Settings,
+    staging::Change,
 };
 use tokio::sync::watch;
 
@@ -103,6 +104,19 @@ impl KnownRegions {
     pub(crate) fn check_unlinked(&self, advice: &str) -> Result<(), Failure> {
         let message = || format!("this cluster is one of several regions; nothing was done. {advice}");
         if self.role().is_linked { Err(Failure::with_message(ErrorCode::InvalidRequest, message())) } else { Ok(()) }
+    }
+
+    /// Refuses an operator's ring change that the other regions rule out.
+    pub(crate) fn check_change(&self, change: &Change) -> Result<(), Failure> {
+        match change {
+            Change::Bucket { .. } => self.check_unlinked("Use `quorate bucket set`"),
+            Change::Replicas(n) if self.get().is_some_and(|known| !known.allows_replicas(*n)) => {
+                let message =
+                    format!("all regions together may have at most {OWNERS_MAX} replicas of a key; nothing was done");
+                Err(Failure::with_message(ErrorCode::InvalidRequest, message))
+            }
+            _ => Ok(()),
+        }
     }
 }
 

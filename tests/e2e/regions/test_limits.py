@@ -1,7 +1,14 @@
 """What regions refuse: changes in a closed region, and limits that their records would exceed."""
 
+import json
+
 import pytest
-from region_clusters import EXIT_REFUSED, EXIT_UNAVAILABLE, Regions, wait_for
+from region_clusters import EXIT_REFUSED, EXIT_UNAVAILABLE, Region, Regions, wait_for
+
+
+def commit(region: Region, code: int = 0) -> str:
+    plan = json.loads(region.run("ring plan --output json"))["plan"]
+    return region.run(f"ring commit --epoch {plan['epoch']} --plan {plan['hash']}", code=code)
 
 
 @pytest.mark.long
@@ -30,6 +37,22 @@ def test_a_key_has_at_most_30_replicas_over_all_regions(world: Regions) -> None:
     assert "at most 30" in eu.add(world.start("oc", 1, {"cluster.replicas": 2}), code=EXIT_REFUSED)
     assert "at most 30" in af.run("ring stage replicas 3", code=EXIT_REFUSED)
     af.run("ring stage replicas 2")
+    eu.add(world.start("me", 1, {"cluster.replicas": 1}))
+    assert "at most 30" in commit(af, EXIT_REFUSED)
+
+
+@pytest.mark.long
+def test_a_bucket_change_that_was_staged_before_linking_cannot_be_committed(world: Regions) -> None:
+    eu, us = world.start("eu"), world.start("us")
+    for region in (eu, us):
+        region.run("ring stage bucket locks --conflict-rule strong")
+    eu.add(us)
+    for region in (eu, us):
+        assert "quorate bucket set" in commit(region, EXIT_REFUSED)
+        region.run("ring clear")
+        region.run("ring stage replicas 2")
+        commit(region)
+        assert "locks" not in region.run("bucket list")
 
 
 @pytest.mark.long

@@ -9,7 +9,6 @@ use dynamo::{
     ident::NodeId,
     layout::{ConflictRule, Layout},
     operation::{ErrorCode, Failure},
-    regions::OWNERS_MAX,
     staging::{Change, Subject, changes_to_revert},
     upgrade::Feature,
 };
@@ -142,11 +141,8 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
 /// Refuses changes that are wrong whatever else is staged. Whether all changes together make a valid layout, the plan says.
 fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failure> {
     let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
+    node.membership.regions.check_change(change)?;
     match change {
-        Change::Bucket { .. } => node.membership.regions.check_unlinked("Use `quorate bucket set`"),
-        Change::Replicas(n) if node.membership.regions.get().is_some_and(|known| !known.allows_replicas(*n)) => {
-            refused(format!("all regions together may have at most {OWNERS_MAX} replicas of a key; nothing was staged"))
-        }
         Change::PartitionBits(bits) if *bits < layout.partition_bits => refused(format!(
             "there are 2^{} partitions; they can be split, but not merged to 2^{bits}; nothing was staged",
             layout.partition_bits
@@ -168,6 +164,7 @@ fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failu
         | Change::Reweight { .. }
         | Change::Zone { .. }
         | Change::Addresses { .. }
+        | Change::Bucket { .. }
         | Change::Replicas(_)
         | Change::PartitionBits(_)
         | Change::Undo(Subject::Node(_) | Subject::Bucket(_) | Subject::Replicas | Subject::PartitionBits) => Ok(()),
