@@ -321,3 +321,10 @@ fn an_owner_that_an_operation_does_not_use_is_no_fallback() {
     };
     assert_happens(fewer_owners, |run| run.figures.sometimes.replaced_unused_owners > 0);
 }
+
+#[test]
+fn a_ring_that_gets_a_user_before_its_first_list_can_be_removed() {
+    for seed in [7_100_677, 7_101_186, 7_101_375] {
+        sound(Plan::with_regions(seed));
+    }
+}

@@ -76,13 +76,17 @@ impl Globe {
         }
     }
 
-    /// A ring that has received records during a cancelled join refuses the next one. An empty ring must accept it.
+    /// A ring refuses to join if it has records from a cancelled join, or got a user before its first list. An empty
+    /// ring must accept.
     fn refused_join(&self) -> Option<usize> {
         let oracle = self.oracle();
         let (ring, id) = (oracle.change()?.0, oracle.list()?.change?.region);
         let world = self.ring(ring);
         let has_old_id = |node: usize| world.region.stored[node].membership.iter().any(|known| known.me != id);
-        (0..world.nodes.len()).any(|node| has_old_id(node) && world.records(node) > 0).then_some(ring)
+        let has_old_records = (0..world.nodes.len()).any(|node| has_old_id(node) && world.records(node) > 0);
+        let stored = || world.region.stored.iter();
+        let has_own_users = stored().all(|it| it.membership.is_none()) && stored().any(|it| it.users != 0);
+        (has_old_records || has_own_users).then_some(ring)
     }
 
     fn strike(self: &Rc<Self>, fault: Fault) {
