@@ -203,9 +203,17 @@ impl World {
         let ReplicaReply::Record(merged) = reply else { return };
         let Ok(record) = record::decode(&store_key, merged) else { return };
         let newest = record.object.versions.iter().max_by_key(|one| (one.clock, one.dot));
-        let Some(version) = newest.filter(|one| !one.is_stripped()).map(|one| (store_key, one.clock)) else { return };
-        let key = self.oracle.number(&store_key);
+        let Some(newest) = newest.filter(|one| !one.is_stripped()) else { return };
+        let (version, key) = ((store_key, newest.clock), self.oracle.number(&store_key));
         let (owners, active) = (self.oracle.owners(key), self.oracle.active_owners(key));
+        let stored = |node: &usize| record::decode(&store_key, self.nodes[*node].disk.records.get(&store_key)?).ok();
+        let is_overwritten = active.iter().filter_map(stored).any(|it| {
+            it.object.context.covers(newest.dot) && it.object.versions.iter().all(|one| one.dot != newest.dot)
+        });
+        // A version that is overwritten on the way needs no event. A watch is sure to wait only for an owner's imports.
+        if is_overwritten && !active.contains(&gateway) {
+            return;
+        }
         let importers = self.watches.importers.entry((version, gateway)).or_default();
         importers.insert(node);
         // While the partition moves, a majority of the new owners is not a quorum.

@@ -328,3 +328,8 @@ fn a_ring_that_gets_a_user_before_its_first_list_can_be_removed() {
         sound(Plan::with_regions(seed));
     }
 }
+
+#[test]
+fn a_watch_may_skip_an_import_that_is_overwritten_before_a_majority_has_it() {
+    sound(Plan::with_regions(7_101_683));
+}
