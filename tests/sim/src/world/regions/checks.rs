@@ -92,7 +92,11 @@ impl Globe {
             quiet_us = quiet_us.max(world.network.stalled_until_us);
         }
         self.executor.sleep(quiet_us.saturating_sub(self.now_us())).await;
-        self.eventually(async || self.check_settled().and_then(|()| self.check_equal())).await;
+        self.eventually(async || {
+            self.accept_losses();
+            self.check_settled().and_then(|()| self.check_equal())
+        })
+        .await;
         for key in 0..self.plan.keys {
             let record = self.copies(key).pop().and_then(|(_, record)| record);
             self.oracle().judge_record(key, record.as_ref());
@@ -108,6 +112,16 @@ impl Globe {
         if self.plan.reaps() {
             self.eventually(async || self.reap()).await;
             self.overlap_barriers().await;
+        }
+    }
+
+    /// A key's only owner can't rebuild a corrupt record. Once an operator gives it up, the other regions restore it.
+    fn accept_losses(&self) {
+        let listed = self.oracle().listed();
+        for mut world in listed.into_iter().map(|ring| self.ring(ring)) {
+            if world.newest().owners(0).count() == 1 {
+                world.accept_losses(0);
+            }
         }
     }
 

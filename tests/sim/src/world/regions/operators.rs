@@ -199,7 +199,12 @@ impl Globe {
         let office = self.office();
         let known = self.ring(office.ring).region.stored[office.node].membership.clone();
         let rings = known.iter().flat_map(|known| &known.list.regions).map(ring_of);
-        let names: Vec<String> = rings.filter(|ring| self.oracle().rings[*ring].is_doomed).map(name_of).collect();
+        let lost: Vec<usize> = rings.filter(|ring| self.oracle().rings[*ring].is_doomed).collect();
+        // A takeover is refused while any region that it removes still responds.
+        if lost.contains(&primary) {
+            lost.iter().filter(|ring| **ring != primary).for_each(|ring| self.destroy(*ring));
+        }
+        let names: Vec<String> = lost.into_iter().map(name_of).collect();
         if names.is_empty() { Promise::of(None) } else { self.send(office, Command::ForceRemove { names }) }
     }
 
