@@ -236,6 +236,8 @@ bugs! {
     GapClosedWhileWriting,
     /// A watch delivers a change after the one that has overwritten it.
     OverwrittenChangeDelivered,
+    /// A watch drops a delete that has a lower clock than the value it removed.
+    SkewedDeleteDropped,
     /// The cluster version rises although a member was not heard from.
     FinalizeSkipsAbsentNode,
     /// A node uses a cluster version before its data directory refuses older programs.

@@ -29,6 +29,8 @@ pub(super) struct Latest {
     pub(super) clock: u64,
     /// Whether it is known to have taken effect.
     pub(super) is_certain: bool,
+    /// The clock at which its value expires; 0 for a delete.
+    pub(super) live_until: u64,
 }
 
 impl Delivered {
@@ -87,7 +89,7 @@ mod tests {
         let mut delivered = Delivered::default();
         for number in 1..=DELIVERED_MAX as u64 + 1 {
             assert_eq!(delivered.horizon(), 0);
-            delivered.add(number, number, Latest { clock: 10 * number, is_certain: true });
+            delivered.add(number, number, Latest { clock: 10 * number, is_certain: true, live_until: 0 });
         }
         assert_eq!(delivered.horizon(), 10);
         assert!(!delivered.contains(1) && delivered.latest(1).is_none());

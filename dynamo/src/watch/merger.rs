@@ -446,7 +446,9 @@ impl Merger {
             match self.verdict(&self.held[place], &places[at + 1..]) {
                 Verdict::Deliver { is_certain } => {
                     let Some(held) = self.release(place) else { return };
-                    self.delivered.add(held.key(), held.change.id, Latest { clock: held.change.clock, is_certain });
+                    let StoredChange { id, clock, expires, ref value, .. } = held.change;
+                    let live_until = value.as_ref().map_or(0, |_| if expires == 0 { u64::MAX } else { expires });
+                    self.delivered.add(held.key(), id, Latest { clock, is_certain, live_until });
                     ready.push(held.change);
                     continue;
                 }

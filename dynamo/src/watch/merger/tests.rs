@@ -193,6 +193,40 @@ fn a_late_write_of_a_majority_is_delivered_as_a_sibling_or_ends_the_watch() {
     assert!(world.merger.is_incomplete());
 }
 
+fn delete(id: u64) -> StoredChange {
+    StoredChange { value: None, ..version(id, 0) }
+}
+
+/// One owner shows an older delete after `shown` was delivered, and the key has no value.
+fn after_a_late_delete(shown: &StoredChange, meanwhile: Option<StoredChange>) -> World {
+    let mut world = World::new(3);
+    world.log(&[0, 1], shown);
+    world.poll();
+    world.log(&[2], &delete(1));
+    world.poll();
+    meanwhile.iter().for_each(|change| world.log(&[0, 1], change));
+    world.answer(&[]);
+    world
+}
+
+#[test]
+fn dropping_a_delete_that_is_older_than_the_value_it_removed_is_noticed() {
+    assert_noticed(Bug::SkewedDeleteDropped, || {
+        for expires in [0, clock(0) + 1] {
+            assert!(after_a_late_delete(&StoredChange { expires, ..version(2, 0) }, None).merger.is_incomplete());
+        }
+    });
+}
+
+#[test]
+fn a_late_delete_is_dropped_if_the_value_has_expired_or_has_another_delete() {
+    let expired = StoredChange { expires: clock(0), ..version(2, 0) };
+    for (shown, meanwhile) in [(expired, None), (delete(2), None), (version(2, 0), Some(delete(3)))] {
+        let world = after_a_late_delete(&shown, meanwhile);
+        assert!(world.merger.is_idle() && !world.merger.is_incomplete() && !world.shown.contains(&1));
+    }
+}
+
 #[test]
 fn a_resumed_watch_does_not_deliver_the_old_copies_of_a_slow_replica() {
     let mut world = World::new(3);

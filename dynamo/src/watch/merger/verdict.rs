@@ -4,7 +4,10 @@
 use alloc::{collections::BTreeSet, vec::Vec};
 
 use super::{Contact, Held, Merger, Place, ProbeState};
-use crate::bug::{self, Bug};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+};
 
 /// How long a change waits for writes in flight, which may have lower clocks. Nearly all writes take less.
 pub(super) const CONCURRENT_WAIT_MS: u64 = 500;
@@ -143,9 +146,16 @@ impl Merger {
             None => is_removal(held),
         };
         let leads_to_current = || is_current(held) || later.iter().any(|place| is_current(&self.held[place]));
+        // With clock skew, a delete can be older than the value that it removes. Retries bring it to one owner at a
+        // time, so it may never be held with a majority.
+        let now = hlc::clock_of(self.live().map(|cursor| cursor.now_ms).max().unwrap_or(0));
+        let removes_latest = is_current(held)
+            && later.is_empty()
+            && latest.is_some_and(|latest| latest.live_until > now)
+            && !bug::is_on(Bug::SkewedDeleteDropped);
         if live_clocks.contains(&clock) || (latest.is_none() && leads_to_current()) {
             DELIVER
-        } else if voters.failed > 0 || voters.may_have_majority(held) {
+        } else if voters.failed > 0 || voters.may_have_majority(held) || removes_latest {
             Verdict::Incomplete
         } else {
             Verdict::Drop

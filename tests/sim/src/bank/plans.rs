@@ -39,6 +39,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RegisterPromiseForgotten, "no proposer ever gets a promise, so nothing is written"),
     (Bug::ViewWithoutBits, "a child has a configuration of its parent's name only while it has the same owners"),
     (Bug::VoteVoidByTimeout, "a vote must be two seconds late, and no later round may repeat it"),
+    (Bug::SkewedDeleteDropped, "a delete with a slow clock must reach the owners in separate attempts"),
     (Bug::GapClosedWhileWriting, "two replicas of one write must crash, each before it is read, one after the other"),
     (Bug::FinalizeSkipsAbsentNode, UPGRADES),
     (Bug::EnableBeforeFormat, UPGRADES),

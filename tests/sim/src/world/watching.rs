@@ -61,6 +61,7 @@ pub(super) struct Watches {
     hidden: BTreeSet<Version>,
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
+    imported_deletes: BTreeSet<Version>,
 }
 
 #[derive(Debug)]
@@ -80,6 +81,8 @@ struct Watcher {
     latest: BTreeMap<StoreKey, u64>,
     /// Versions that a probe found to be live.
     live: BTreeSet<Version>,
+    /// The deletes and expiring values that were delivered.
+    removals: BTreeSet<Version>,
 }
 
 impl Watches {
@@ -101,6 +104,7 @@ impl Watches {
             acknowledged: BTreeMap::new(),
             hidden: BTreeSet::new(),
             importers: BTreeMap::new(),
+            imported_deletes: BTreeSet::new(),
         }
     }
 
@@ -151,6 +155,7 @@ impl Watcher {
             delivered: BTreeSet::new(),
             latest: BTreeMap::new(),
             live: BTreeSet::new(),
+            removals: BTreeSet::new(),
         }
     }
 }
@@ -210,9 +215,12 @@ impl World {
         let is_overwritten = active.iter().filter_map(stored).any(|it| {
             it.object.context.covers(newest.dot) && it.object.versions.iter().all(|one| one.dot != newest.dot)
         });
-        // A version that is overwritten on the way needs no event. A watch is sure to wait only for an owner's imports.
-        if is_overwritten && !active.contains(&gateway) {
+        // A version that is overwritten on the way needs no event.
+        if is_overwritten {
             return;
+        }
+        if newest.content == Content::Tombstone {
+            self.watches.imported_deletes.insert(version);
         }
         let importers = self.watches.importers.entry((version, gateway)).or_default();
         importers.insert(node);
@@ -376,6 +384,9 @@ impl World {
         let store_key = StoreKey::of(&change.bucket, &change.key);
         let version = (store_key, change.clock);
         watcher.delivered.insert(version);
+        if change.value.is_none() || change.expires > 0 {
+            watcher.removals.insert(version);
+        }
         let latest = watcher.latest.entry(store_key).or_default();
         let is_excused = match change.ballot {
             0 => watcher.live.contains(&version),
@@ -392,7 +403,7 @@ impl World {
     /// At the end of a run, a watch that can read every node and holds nothing back has delivered all that it owes.
     pub(super) fn judge_watches(&mut self) {
         (1..=LAST_STEPS).for_each(|step| self.step_watchers_at(self.now_us + step * STEP_US, false));
-        let Watches { watchers, acknowledged, hidden, importers, .. } = &self.watches;
+        let Watches { watchers, acknowledged, hidden, importers, imported_deletes, .. } = &self.watches;
         for watcher in watchers {
             let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
             let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
@@ -401,7 +412,10 @@ impl World {
             let mut owed = owed.filter(|(store_key, _)| watcher.segment.contains(&store_key.id()));
             let is_imported = |version: &&Version| importers.keys().any(|(imported, _)| imported == *version);
             self.figures.sometimes.region_watched += owed.clone().filter(is_imported).count() as u64;
-            let missed = owed.find(|version| !watcher.delivered.contains(*version) && !hidden.contains(*version));
+            let is_redundant = |it: &Version| {
+                imported_deletes.contains(it) && watcher.removals.range(*it..=(it.0, u64::MAX)).next().is_some()
+            };
+            let missed = owed.find(|it| !watcher.delivered.contains(*it) && !hidden.contains(*it) && !is_redundant(it));
             if let Some((store_key, clock)) = missed {
                 let key = self.oracle.number(store_key);
                 self.oracle.broken(Invariant::I14, || {

@@ -330,6 +330,18 @@ fn a_ring_that_gets_a_user_before_its_first_list_can_be_removed() {
 }
 
 #[test]
-fn a_watch_may_skip_an_import_that_is_overwritten_before_a_majority_has_it() {
-    sound(Plan::with_regions(7_101_683));
+fn watches_follow_imports_that_are_older_than_the_version_they_replace() {
+    for seed in [7_101_683, 7_201_072, 7_203_901] {
+        sound(Plan::with_regions(seed));
+    }
+}
+
+#[test]
+fn other_regions_restore_a_record_that_its_only_owner_has_given_up() {
+    assert!(sound(Plan::with_regions(7_202_507)).figures.sometimes.losses_accepted > 0);
+}
+
+#[test]
+fn a_primary_can_be_lost_while_a_running_secondary_is_being_removed() {
+    sound(Plan::with_regions(7_205_964));
 }
