@@ -122,3 +122,11 @@ fn a_record_is_dead_from_its_last_write_or_expiry() {
     assert_eq!(dead_since(&mut node, expiring(&address)), Some(EXPIRES));
     assert_eq!(dead_since(&mut node, mint(&address, write(value("kept"), MintBasis::Beside))), None);
 }
+
+#[test]
+fn a_touched_copy_wins_over_one_that_missed_the_touch_and_was_stripped() {
+    let stale = stripped(written(Object::new(), 1, EXPIRES, value("session")));
+    let touched = written(Object::new(), 1, EXPIRES + 1, value("session"));
+    assert_eq!(merged(&stale, &touched).versions, touched.versions);
+    assert_eq!(merged(&touched, &stale).versions, touched.versions);
+}

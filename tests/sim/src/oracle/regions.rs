@@ -308,7 +308,9 @@ impl RegionOracle {
             let extends = |(sibling, touch): &(Sibling, Acknowledgement)| {
                 let is_timely =
                     !version.is_expired(self.latest_clock(touch.at_us)) && !self.rings[touch.ring].is_doomed;
-                is_timely && sibling.clock == version.clock && sibling.expires > now
+                // An owner that missed its own ring's touch may strip its copy: the majority's later expiry wins a merge.
+                let is_stale_copy = after.is_some() && touch.ring == ring;
+                is_timely && !is_stale_copy && sibling.clock == version.clock && sibling.expires > now
             };
             let is_replaced = self.keys[key].minted.iter().any(|it| it.version.dot == version.dot && it.is_replaced);
             if !version.is_expired(now) || !is_replaced && self.keys[key].touches.iter().any(extends) {

@@ -345,3 +345,8 @@ fn other_regions_restore_a_record_that_its_only_owner_has_given_up() {
 fn a_primary_can_be_lost_while_a_running_secondary_is_being_removed() {
     sound(Plan::with_regions(7_205_964));
 }
+
+#[test]
+fn an_owner_that_missed_a_touch_may_strip_its_copy() {
+    sound(Plan::with_regions(7_300_480));
+}
