@@ -29,7 +29,7 @@ pub(super) struct Latest {
     pub(super) clock: u64,
     /// Whether it is known to have taken effect.
     pub(super) is_certain: bool,
-    /// The clock at which its value expires; 0 for a delete.
+    /// The clock at which its value and the siblings delivered after it have expired; 0 if there is no value.
     pub(super) live_until: u64,
 }
 
@@ -59,6 +59,8 @@ impl Delivered {
         self.order.push_back([key, change.clock, id]);
         if self.latest(key).is_none_or(|latest| latest.clock <= change.clock || !latest.is_certain) {
             self.latest.insert(key, change);
+        } else if let Some(latest) = self.latest.get_mut(&key) {
+            latest.live_until = latest.live_until.max(change.live_until);
         }
         self.highest = self.highest.max(change.clock);
         self.recent.rotate_right(1);

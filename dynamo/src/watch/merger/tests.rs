@@ -219,6 +219,33 @@ fn dropping_a_delete_that_is_older_than_the_value_it_removed_is_noticed() {
 }
 
 #[test]
+fn a_late_put_does_not_hide_the_late_delete_before_it() {
+    let mut world = World::new(3);
+    world.log(&[0, 1], &version(3, 0));
+    world.poll();
+    world.log(&[2], &delete(1));
+    world.log(&[2], &version(2, 0));
+    world.poll();
+    world.answer(&[]);
+    assert!(world.merger.is_incomplete());
+}
+
+#[test]
+fn a_late_delete_of_a_late_sibling_ends_the_watch() {
+    let mut world = World::new(3);
+    world.log(&[0, 1], &delete(3));
+    world.poll();
+    world.log(&[2], &version(1, 0));
+    world.poll();
+    world.answer(&[1]);
+    assert_eq!(world.shown, [3, 1]);
+    world.log(&[2], &delete(2));
+    world.poll();
+    world.answer(&[]);
+    assert!(world.merger.is_incomplete());
+}
+
+#[test]
 fn a_late_delete_is_dropped_if_the_value_has_expired_or_has_another_delete() {
     let expired = StoredChange { expires: clock(0), ..version(2, 0) };
     for (shown, meanwhile) in [(expired, None), (delete(2), None), (version(2, 0), Some(delete(3)))] {

@@ -149,9 +149,9 @@ impl Merger {
         // With clock skew, a delete can be older than the value that it removes. Retries bring it to one owner at a
         // time, so it may never be held with a majority.
         let now = hlc::clock_of(self.live().map(|cursor| cursor.now_ms).max().unwrap_or(0));
+        let is_followed = |clock: u64| later.iter().any(|place| self.held[place].change.clock >= clock);
         let removes_latest = is_current(held)
-            && later.is_empty()
-            && latest.is_some_and(|latest| latest.live_until > now)
+            && latest.is_some_and(|latest| latest.live_until > now && !is_followed(latest.clock))
             && !bug::is_on(Bug::SkewedDeleteDropped);
         if live_clocks.contains(&clock) || (latest.is_none() && leads_to_current()) {
             DELIVER
