@@ -87,6 +87,8 @@ pub struct CoordinatorConfig {
     pub proposer: u64,
     /// Whether the cluster has [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
     pub has_stamps: bool,
+    /// Whether the cluster has [`Feature::Fences`](crate::upgrade::Feature::Fences).
+    pub has_fences: bool,
     /// Lanes that a register remembers; at most [`LANES_MAX`].
     pub lanes_max: usize,
     /// What counters, sets and maps remember of retries and removals.
@@ -124,6 +126,7 @@ impl CoordinatorConfig {
             accepted_token_keys: Vec::new(),
             proposer: 0,
             has_stamps: false,
+            has_fences: false,
             lanes_max: LANES_MAX,
             update_bounds: Bounds::DEFAULT,
             value_bytes_max: 1 << 20,
@@ -385,6 +388,11 @@ impl Coordinator {
     /// The cluster has got [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
     pub fn enable_stamps(&mut self) {
         self.shared.config.has_stamps = true;
+    }
+
+    /// The cluster has got [`Feature::Fences`](crate::upgrade::Feature::Fences).
+    pub fn enable_fences(&mut self) {
+        self.shared.config.has_fences = true;
     }
 
     /// Must be called before the first input that follows a change of the node's list of regions.

@@ -39,6 +39,8 @@ pub enum Feature {
     Autopilot,
     /// Regions: older nodes would neither stream their writes nor leave strong keys to the primary.
     Regions,
+    /// Fences and pins in records, and canceled updates in counters, sets and maps: older nodes can't read them.
+    Fences,
 }
 
 /// What a node reports about itself: `cluster <= prepared <= supported`.
@@ -77,6 +79,8 @@ impl ClusterVersion {
     pub const USERS: Self = Self(2);
     /// Release 0.2.0: cluster settings, nodes that report their versions, and stamped writes.
     pub const SETTINGS: Self = Self(3);
+    /// Release 0.3.0: records that stop late attempts of retried writes.
+    pub const FENCES: Self = Self(4);
     /// The newest that this program supports.
     pub const NEWEST: Self = Self::SETTINGS;
 
@@ -98,6 +102,7 @@ impl Feature {
             | Self::Restores
             | Self::Autopilot
             | Self::Regions => ClusterVersion::SETTINGS,
+            Self::Fences => ClusterVersion::FENCES,
         }
     }
 }
@@ -164,6 +169,7 @@ impl fmt::Display for Feature {
             Self::DataTypes => "counters, sets, maps, groups and touch",
             Self::Autopilot => "automatic ring changes",
             Self::Regions => "regions",
+            Self::Fences => "write fences",
         })
     }
 }
