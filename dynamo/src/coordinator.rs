@@ -30,6 +30,7 @@ use crate::{
     ring::Ring,
     tick::Tick,
     token::TokenKey,
+    upgrade::{ClusterVersion, Feature},
     version::applied::LANES_MAX,
 };
 
@@ -85,9 +86,9 @@ pub struct CoordinatorConfig {
     /// From this number the proposals in strong buckets get their names: a random one, drawn for every process start of
     /// every worker.
     pub proposer: u64,
-    /// Whether the cluster has [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
+    /// Whether the cluster has [`Feature::Stamps`].
     pub has_stamps: bool,
-    /// Whether the cluster has [`Feature::Fences`](crate::upgrade::Feature::Fences).
+    /// Whether the cluster has [`Feature::Fences`].
     pub has_fences: bool,
     /// Lanes that a register remembers; at most [`LANES_MAX`].
     pub lanes_max: usize,
@@ -385,14 +386,10 @@ impl Coordinator {
         (self.shared.config.token_key, self.shared.config.accepted_token_keys) = (token_key, accepted);
     }
 
-    /// The cluster has got [`Feature::Stamps`](crate::upgrade::Feature::Stamps).
-    pub fn enable_stamps(&mut self) {
-        self.shared.config.has_stamps = true;
-    }
-
-    /// The cluster has got [`Feature::Fences`](crate::upgrade::Feature::Fences).
-    pub fn enable_fences(&mut self) {
-        self.shared.config.has_fences = true;
+    /// Enables the features of a cluster version.
+    pub fn set_version(&mut self, version: ClusterVersion) {
+        self.shared.config.has_stamps = version >= Feature::Stamps.since();
+        self.shared.config.has_fences = version >= Feature::Fences.since();
     }
 
     /// Must be called before the first input that follows a change of the node's list of regions.

@@ -126,8 +126,8 @@ pub(crate) struct Driver {
 /// The state that changes while effects are carried out.
 struct State {
     coordinator: Coordinator,
-    /// Whether the coordinator was told that the cluster has stamped writes.
-    has_stamps: bool,
+    /// The cluster version that the coordinator was last given.
+    version: ClusterVersion,
     /// The term of the role that the coordinator was last given.
     region_term: u64,
     region_work: Vec<RegionWork>,
@@ -174,7 +174,7 @@ impl Driver {
         config.timeout_max_ms = u64::from(node.config.deadlines.maximum_ms);
         let state = State {
             coordinator: Coordinator::new(config),
-            has_stamps: false,
+            version: ClusterVersion::FIRST,
             region_term: 0,
             region_work: Vec::new(),
             clients: PendingCalls::new(),
@@ -326,9 +326,9 @@ impl Driver {
         let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));
         let mut for_others = proposers::ForOthers::new();
         self.advance(|now, state, effects| {
-            if !state.has_stamps && self.has_stamps() {
-                state.has_stamps = true;
-                state.coordinator.enable_stamps();
+            if state.version < ClusterVersion::NEWEST {
+                state.version = self.node.membership.own_versions().cluster;
+                state.coordinator.set_version(state.version);
             }
             self.look_at_disk(state);
             state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
