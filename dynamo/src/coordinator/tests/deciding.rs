@@ -153,7 +153,7 @@ fn a_refusal_that_hides_an_earlier_proposal_is_noticed() {
             voting.desk.ask(Level::Quorum, action);
             voting.decide(&[0, 1, 2])
         };
-        voting.desk.coordinator.enable_stamps();
+        voting.desk.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
         assert!(matches!(put(&mut voting, OpId::stamped(1, stamp)), Outcome::Stored { .. }));
         // Another proposer takes the lead, and its writes raise the watermark above the next stamp.
         let mut later = voting.acceptors[0].clone();
