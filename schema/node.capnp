@@ -100,6 +100,15 @@ struct HelloReply @0xc70d8fb16e3a9254 {
 interface Regions @0xd3a85f1c7b92e064 {
   call @0 (request :Data) -> (response :Data);
   # Replication between regions (dynamo/src/regions/message.rs).
+  finalize @1 (step :FinalizeStep, version :UInt16) -> (reply :Admin.FinalizeReply);
+  # One step of `Admin.finalizeUpgrade` in the callee's ring. Since release 0.3.0.
+}
+
+enum FinalizeStep @0xe6b1749ac35d08f2 {
+  # Every region completes one step before any region begins the next.
+  check @0;
+  prepare @1;
+  raise @2;
 }
 
 struct Limits @0xb19c60d7f2e8a453 {

@@ -3,7 +3,8 @@
 //! Each node *supports* versions up to that of its program, and its data directory is *prepared* for one of them: programs
 //! that lack this version refuse the directory. The cluster version is the lowest that the members are prepared for. It
 //! rises as soon as a node has heard from all of them, and never falls. Starting a newer program prepares nothing, so
-//! there is a way back until an operator finalizes the upgrade, which asks every member to prepare.
+//! there is a way back until an operator finalizes the upgrade, which asks every member to prepare. With regions,
+//! only finalization raises the version, after it has prepared the members of all rings.
 //!
 //! This module has the rules. It keeps no state: the version is in [`crate::settings`].
 
@@ -61,6 +62,15 @@ pub enum RaiseStep {
     StoreSettings,
 }
 
+/// The steps of a finalization. Every region completes one before any region begins the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FinalizeStep {
+    /// Verifies that every member responds and supports the version. Changes nothing.
+    Check,
+    Prepare,
+    Raise,
+}
+
 /// Why a cluster can't have a version, with the members that are the reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Obstacle<Member> {
@@ -82,7 +92,7 @@ impl ClusterVersion {
     /// Release 0.3.0: records that stop late attempts of retried writes.
     pub const FENCES: Self = Self(4);
     /// The newest that this program supports.
-    pub const NEWEST: Self = Self::SETTINGS;
+    pub const NEWEST: Self = Self::FENCES;
 
     /// Whether a node of a cluster with this version talks to a program that supports versions up to `supported`.
     pub fn admits(self, supported: Self) -> bool {
@@ -117,6 +127,12 @@ impl NodeVersions {
     /// version rises. Other nodes are not asked, and this node may get data of a version before it hears of the version.
     pub fn required_of(self, is_member: bool) -> ClusterVersion {
         if is_member || bug::is_on(Bug::NewcomerNotPrepared) { self.cluster } else { self.prepared }
+    }
+
+    /// Whether this node may exchange records with a node of another ring. Linked rings differ only during a
+    /// finalization, which prepares all of them first.
+    pub fn can_replicate_with(self, other: Self, is_linked: bool) -> bool {
+        self.cluster == other.cluster || is_linked && self.cluster <= other.prepared && other.cluster <= self.prepared
     }
 
     /// The writes that raise the node's cluster version, in their order. A crash between them must not leave a node that

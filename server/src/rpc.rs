@@ -4,6 +4,7 @@
 pub(crate) mod accepting;
 mod admin;
 mod changes;
+mod finalize;
 mod hello;
 mod kv;
 mod listing;

@@ -48,7 +48,7 @@ impl Program {
 
     /// The oldest release that opens the node's directory, if that is an older one than it runs.
     pub fn way_back(&self) -> Option<&'static str> {
-        commit_of(self.versions.prepared).filter(|_| self.versions.prepared < self.versions.supported)
+        release_of(self.versions.prepared).filter(|_| self.versions.prepared < self.versions.supported)
     }
 }
 
@@ -112,6 +112,7 @@ impl UpgradeState {
     /// The stage in a sentence, with the next step.
     pub fn describe(&self) -> String {
         let (version, target) = (self.version(), self.target());
+        let prepared = self.known().map(|versions| versions.prepared).fold(version, Ord::max);
         let unknown = self.0.iter().filter(|(_, program)| program.is_none());
         let mut absent: Vec<String> = unknown.map(|(name, _)| name.clone()).collect();
         absent.sort();
@@ -122,7 +123,7 @@ impl UpgradeState {
                 Some("run the same release on all nodes"),
             ),
             Stage::Pending => {
-                let back = commit_of(version).unwrap_or("the previous release");
+                let back = release_of(version).unwrap_or("the previous release");
                 let state = format!(
                     "finalization is pending: the cluster version is {version}, so nodes can still roll back to \
                      {back}"
@@ -130,13 +131,17 @@ impl UpgradeState {
                 (state, Some("quorate upgrade finalize"))
             }
             // Also a new ring before its founders have met.
-            Stage::Finalizing if self.known().all(|versions| versions.prepared == target) => (
-                format!(
-                    "the cluster version is {version} and will rise to {target} once all members have connected to \
+            Stage::Finalizing
+                if version < ClusterVersion::SETTINGS && self.known().all(|it| it.prepared == prepared) =>
+            {
+                (
+                    format!(
+                        "the cluster version is {version} and will rise to {prepared} once all members have connected to \
                      each other"
-                ),
-                None,
-            ),
+                    ),
+                    None,
+                )
+            }
             Stage::Finalizing => (
                 format!(
                     "finalization is incomplete: the cluster version is {version} until every member is prepared for {target}"
@@ -168,6 +173,11 @@ impl UpgradeState {
     }
 }
 
+/// The name of the earlier release that brought a cluster version.
+fn release_of(version: ClusterVersion) -> Option<&'static str> {
+    commit_of(version).or((version == ClusterVersion::SETTINGS).then_some("0.2.0"))
+}
+
 /// The commit of the release that brought a cluster version, for the two releases that share a number.
 fn commit_of(version: ClusterVersion) -> Option<&'static str> {
     match version {
@@ -187,7 +197,7 @@ mod tests {
     fn state(members: &[[u16; 3]]) -> UpgradeState {
         let program = |versions: [u16; 3]| {
             let [supported, prepared, cluster] = versions.map(ClusterVersion);
-            let release = if supported < ClusterVersion::SETTINGS { "0.1.0" } else { "0.2.0" }.to_owned();
+            let release = format!("0.{}.0", supported.0.max(2) - 1);
             (versions != [0; 3]).then_some(Program { release, versions: NodeVersions { supported, prepared, cluster } })
         };
         UpgradeState((1..).zip(members).map(|(at, versions)| (format!("n{at}"), program(*versions))).collect())
@@ -195,7 +205,10 @@ mod tests {
 
     #[test]
     fn every_stage_names_the_next_step() {
-        let cases: [(&[[u16; 3]], _, _); 9] = [
+        let cases: [(&[[u16; 3]], _, _); 12] = [
+            (&[[4, 3, 3], [4, 3, 3]], Stage::Pending, "roll back to 0.2.0; next: quorate upgrade finalize"),
+            (&[[4, 3, 1], [4, 3, 1]], Stage::Finalizing, "will rise to 3 once"),
+            (&[[4, 4, 3], [4, 4, 3]], Stage::Finalizing, "next: quorate upgrade finalize"),
             (
                 &[[3, 3, 1], [0, 0, 0]],
                 Stage::Finalizing,

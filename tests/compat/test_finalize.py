@@ -37,19 +37,19 @@ def test_finalization_is_pending_until_every_member_takes_part(operator):
     newcomer = operator.cluster.add_node()
     until("n4 waits to join", lambda: operator.ask("status", "--summary")["waiting"] == ["n4"])
     assert format_of(newcomer) == 5
-    assert operator.ask("upgrade", "finalize") == {"cluster_version": 3, "changed": True}
-    assert operator.ask("upgrade", "finalise") == {"cluster_version": 3, "changed": False}
+    assert operator.ask("upgrade", "finalize") == {"cluster_version": 4, "changed": True}
+    assert operator.ask("upgrade", "finalise") == {"cluster_version": 4, "changed": False}
     operator.commit_ring()
-    assert [format_of(node) for node in nodes] == [6] * 4
+    assert [format_of(node) for node in nodes] == [7] * 4
     assert "upgrade" not in operator.run("status", "--summary")
-    assert {'quorate_upgrade_state{state="complete"} 1.0', "quorate_cluster_version 3.0"} <= metrics(newcomer)
+    assert {'quorate_upgrade_state{state="complete"} 1.0', "quorate_cluster_version 4.0"} <= metrics(newcomer)
 
     # The version is stored, not only learned from peers.
     for node in nodes:
         node.kill()
     n1.start()
     n1.wait()
-    assert "quorate_cluster_version 3.0" in metrics(n1)
+    assert "quorate_cluster_version 4.0" in metrics(n1)
 
 
 @pytest.mark.parametrize("victim", [0, 2], ids=["the coordinator", "another member"])
@@ -73,7 +73,7 @@ def test_a_node_that_is_killed_while_it_prepares_loses_nothing(operator, victim)
     if victim > 0:
         assert "upgrade: finalization is incomplete" in operator.run("status", "--summary")
     operator.run("upgrade", "finalize")
-    assert (operator.state(), [format_of(node) for node in nodes]) == (("complete", 3), [6] * 3)
+    assert (operator.state(), [format_of(node) for node in nodes]) == (("complete", 4), [7] * 3)
     operator.verify()
 
 
@@ -83,7 +83,7 @@ def test_a_member_that_is_gone_blocks_until_it_is_removed(operator):
     operator.run("ring", "stage", "force-remove", "n3")
     operator.commit_ring()
     operator.run("upgrade", "finalize")
-    assert operator.state() == ("complete", 3)
+    assert operator.state() == ("complete", 4)
     operator.verify()
 
 

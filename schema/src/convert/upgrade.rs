@@ -3,11 +3,11 @@
 use dynamo::{
     operation::Failure,
     settings::Settings,
-    upgrade::{ClusterVersion, NodeVersions},
+    upgrade::{ClusterVersion, FinalizeStep, NodeVersions},
 };
 
 use super::{ReplyHeader, RequestHeader, bounded_data, decode_optional_failure, encode_failure, invalid, malformed};
-use crate::{admin_capnp::finalize_reply, common_capnp::node_versions, peer_capnp as wire};
+use crate::{admin_capnp::finalize_reply, common_capnp::node_versions, node_capnp, peer_capnp as wire};
 
 /// Longest table of cluster settings. Every exchange carries all of it.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
@@ -56,6 +56,26 @@ impl SettingsReply {
         decode_optional_failure(wire.has_error(), wire.get_error())?;
         let (settings, versions) = (decode_settings(wire.get_table())?, decode_versions(wire.get_versions())?);
         Ok((ReplyHeader::decode(wire.get_header()), Self { settings, versions }))
+    }
+}
+
+impl From<FinalizeStep> for node_capnp::FinalizeStep {
+    fn from(step: FinalizeStep) -> Self {
+        match step {
+            FinalizeStep::Check => Self::Check,
+            FinalizeStep::Prepare => Self::Prepare,
+            FinalizeStep::Raise => Self::Raise,
+        }
+    }
+}
+
+impl From<node_capnp::FinalizeStep> for FinalizeStep {
+    fn from(step: node_capnp::FinalizeStep) -> Self {
+        match step {
+            node_capnp::FinalizeStep::Check => Self::Check,
+            node_capnp::FinalizeStep::Prepare => Self::Prepare,
+            node_capnp::FinalizeStep::Raise => Self::Raise,
+        }
     }
 }
 

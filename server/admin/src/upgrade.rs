@@ -58,8 +58,8 @@ async fn ask_nodes(connection: &ClusterConnection) -> Vec<NodeStatus> {
     connection.status(&connection.present()).await
 }
 
-/// Returns the cluster version, and whether this has raised it.
-pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, bool), AdminError> {
+/// Returns the cluster version before and after.
+pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion, ClusterVersion), AdminError> {
     let nodes = ask_nodes(connection).await;
     let before = state(connection, &nodes);
     let supported = |node: &NodeStatus| node.answer.as_ref().ok().map(|answer| program(answer).versions.supported);
@@ -75,7 +75,7 @@ pub async fn finalize(connection: &ClusterConnection) -> Result<(ClusterVersion,
         };
     };
     match connection.patient_node(coordinator.index).finalize_upgrade().await {
-        Ok(version) => Ok((version, version > before.version())),
+        Ok(version) => Ok((before.version(), version)),
         Err(error) if matches!(error.code(), "timeout" | "connection_lost") => {
             let message = format!(
                 "finalization was interrupted (node {}: {error}). No data was lost, but some nodes may no longer be \

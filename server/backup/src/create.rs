@@ -6,6 +6,7 @@ use admin::{
     AdminError, ErrorKind,
     backup::{self, BackupAction, BackupSummary},
     client::{ClusterConnection, sleep, wall_ms},
+    upgrade,
 };
 use dynamo::{access::AccessTable, upgrade::ClusterVersion};
 use serde::Serialize;
@@ -61,7 +62,7 @@ pub async fn create(
         let epoch = connection.overview(&[]).await.map_or(0, |overview| overview.epoch);
         let buckets = layout.buckets.clone().into_iter().chain(connection.layout_since(epoch).await.buckets.clone());
         manifest.buckets = buckets.map(|(name, properties)| (name, Properties(properties))).collect();
-        (manifest.cluster_version, manifest.summary.finished_ms) = (ClusterVersion::NEWEST.0, wall_ms());
+        (manifest.cluster_version, manifest.summary.finished_ms) = (format_version(connection).await.0, wall_ms());
         Ok(())
     };
     let created = repository.locked(LEASE, observer, async |lock| {
@@ -81,6 +82,12 @@ pub async fn create(
         observer.note(&format!("the backup is complete, but the cluster's metrics won't show it: {error}"));
     }
     Ok(created)
+}
+
+/// The newest cluster version whose formats the data may have. No node uses a version until all are prepared for it.
+async fn format_version(connection: &ClusterConnection) -> ClusterVersion {
+    let programs = upgrade::query(connection).await.0.into_iter().filter_map(|(_, program)| program);
+    programs.map(|program| program.versions.prepared).min().unwrap_or(ClusterVersion::NEWEST)
 }
 
 /// Waits for the hints whose owners are up. Returns how many hints are left.

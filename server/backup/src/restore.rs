@@ -7,11 +7,12 @@ use admin::{
     backup::{self, BackupAction, BackupReport},
     bucket::create::{is_empty, replace_limits, set_properties},
     client::{ClusterConnection, Limits, UsersRequest, clock_now, wall_ms},
-    format, users,
+    format, upgrade, users,
 };
 use dynamo::{
     hlc,
     layout::{BucketProperties, ConflictRule},
+    upgrade::{ClusterVersion, Feature},
 };
 use quorate::buckets::rule_name;
 use serde::Serialize;
@@ -96,6 +97,7 @@ impl Restore<'_> {
     async fn prepare(&self) -> Result<Verified> {
         let (id, reports) = (&self.source.manifest.summary.id, self.reports().await?);
         self.check_target(&reports)?;
+        self.check_version().await?;
         let verified = self.source.verify().await?;
         // The verification may have taken long, and a cluster that is in use by now must not be closed.
         let reports = self.reports().await?;
@@ -120,6 +122,7 @@ impl Restore<'_> {
         if let Some(id) = backup::history(connection).await?.restoring {
             return Err(refused(format!("backup {id} is still being restored into this cluster; nothing was changed")));
         }
+        self.check_version().await?;
         let verified = Verified { users: 0, ..self.source.verify().await? };
         check_found(selection, &verified)?;
         self.check_fit(&self.reports().await?, &verified)?;
@@ -167,6 +170,24 @@ impl Restore<'_> {
             }
         }
         Ok(reports)
+    }
+
+    /// No node may be able to run a release that can't read the backup's records.
+    async fn check_version(&self) -> Result<()> {
+        let needed = ClusterVersion(self.source.manifest.cluster_version);
+        // Nodes check for the first version with restores, and verification refuses versions of later releases.
+        if needed <= Feature::Restores.since() || needed > ClusterVersion::NEWEST {
+            return Ok(());
+        }
+        let state = upgrade::query(self.connection).await;
+        let current = state.version();
+        // A new ring is prepared before its founders have met.
+        if current >= needed || current < Feature::Restores.since() && state.obstacle(needed).is_none() {
+            return Ok(());
+        }
+        let message =
+            format!("the backup needs cluster version {needed}, but this cluster has {current}; nothing was changed");
+        Err(refused(message).next("upgrade every node, then run `quorate upgrade finalize`"))
     }
 
     /// The cluster must be empty, or hold an interrupted import of this backup.

@@ -46,13 +46,14 @@ impl Upgrade {
                 Ok(if state.0.iter().all(|(_, program)| program.is_some()) { Exit::Done } else { Exit::Unavailable })
             }
             Self::Finalize(Target { cluster }) => {
-                let (version, is_raised) =
+                let (before, version) =
                     client::with_connection(&cluster, async |connection| Ok(upgrade::finalize(connection).await?))?;
+                let is_raised = version > before;
                 match cluster.output {
                     Output::Json => output::print_json(&json!({"cluster_version": version.0, "changed": is_raised}))?,
                     Output::Table if is_raised => {
                         output::say!("finalized: the cluster version is {version}")?;
-                        if version == Feature::Reaping.since() {
+                        if before < Feature::Reaping.since() {
                             eprintln!("quorate: {REAPING_STARTS}");
                         }
                     }

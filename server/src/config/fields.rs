@@ -282,10 +282,10 @@ pub(super) static FIELDS: &[Field] = &[
         key: "cluster.version",
         default: None,
         help: &[
-            "The cluster version that a new ring starts with; the latest if unset. With version 2, nodes can roll",
-            "back to release 0.1.0 (c68df649) until you run `quorate upgrade finalize`. Remove this setting before",
-            "rolling back, because that release does not recognize it.",
-            "#version = 2",
+            "The cluster version that a new ring starts with; the latest if unset. Until you finalize, nodes can roll",
+            "back to release 0.2.0 with version 3, and to 0.1.0 (c68df649) with version 2. Remove this setting before",
+            "rolling back to 0.1.0, because that release does not recognize it.",
+            "#version = 3",
         ],
         read: |config, value| {
             config.cluster.version = ClusterVersion(number(value).map_err(|error| vec![error])?);

@@ -26,27 +26,49 @@ const SURVEY_ROUNDS: usize = 2;
 
 const NEEDS_ALL: &str = "finalizing requires the new release on every member";
 
-/// Raises the cluster version to the newest that the members support. It may be repeated, and goes on where it was interrupted.
-pub(crate) async fn finalize(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<ClusterVersion, Failure> {
+/// Fails unless every member supports `target`, by default the newest version that any of them supports. Returns it.
+pub(crate) async fn check(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    target: Option<ClusterVersion>,
+) -> Result<ClusterVersion, Failure> {
     let gathered = survey(node, peers).await?;
     let state = node.upgrade_state(|member| gathered.is_away(member));
-    let target = state.target();
-    if node.own_versions().cluster < target {
-        match state.obstacle(target) {
-            Some(Obstacle::TooOld(_)) => return Err(too_old(&state, NEEDS_ALL, target)),
-            Some(Obstacle::Absent(names)) => return Err(absent(&names, NEEDS_ALL)),
-            Some(Obstacle::Unprepared(_)) | None => {}
-        }
-        let failures = exchange_with_all(node, peers, Some(target)).await;
-        let advancing = Arc::clone(node);
-        let advanced = unblocked(move || advancing.advance_version()).await;
-        if node.own_versions().cluster < target {
-            return Err(interrupted(failures.first().or(advanced.err().as_ref())));
-        }
+    let target = target.unwrap_or_else(|| state.target());
+    match state.obstacle(target).filter(|_| node.own_versions().cluster < target) {
+        Some(Obstacle::TooOld(_)) => Err(too_old(&state, NEEDS_ALL, target)),
+        Some(Obstacle::Absent(names)) => Err(absent(&names, NEEDS_ALL)),
+        Some(Obstacle::Unprepared(_)) | None => Ok(target),
     }
+}
+
+/// Prepares the directories of all members for `target`.
+pub(crate) async fn prepare(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    target: ClusterVersion,
+) -> Result<(), Failure> {
+    if node.own_versions().cluster >= target {
+        return Ok(());
+    }
+    let failure = exchange_with_all(node, peers, Some(target)).await.into_iter().next();
+    if node.agreed_version() >= target {
+        return Ok(());
+    }
+    Err(failure.unwrap_or_else(|| Failure::new(ErrorCode::Unavailable, "the ring changed concurrently")))
+}
+
+/// Raises the cluster version. The members of all regions must be prepared for it.
+pub(crate) async fn raise(
+    node: &Arc<Membership>,
+    peers: &impl RingCalls,
+    target: ClusterVersion,
+) -> Result<(), Failure> {
+    let raising = Arc::clone(node);
+    unblocked(move || raising.raise_version(target)).await?;
     // A member that misses this hears of the version in its next handshake.
     exchange_with_all(node, peers, None).await;
-    Ok(target)
+    Ok(())
 }
 
 /// Fails unless the cluster version has a feature. `is_in_use`: the cluster has used it since before it had a version.
@@ -75,6 +97,7 @@ pub(crate) async fn require(
                 format!("{what}, and {who} not prepared for it; nothing was changed. Finalize the upgrade first");
             Err(Failure::with_message(ErrorCode::Unsupported, message))
         }
+        None if node.regions.role().is_linked => node.check_enabled(feature),
         Some(Obstacle::Absent(_)) | None => {
             let raising = Arc::clone(node);
             unblocked(move || raising.raise_version(version)).await
@@ -158,13 +181,4 @@ fn absent(names: &[String], what: &str) -> Failure {
         list(names)
     );
     Failure::with_message(ErrorCode::Unavailable, message)
-}
-
-fn interrupted(cause: Option<&Failure>) -> Failure {
-    let why = cause.map_or("the ring changed concurrently", |failure| &failure.message);
-    let message = format!(
-        "finalization was interrupted ({why}). No data is lost, but some nodes can no longer roll back to the \
-         previous release; fix the cause and finalize again"
-    );
-    Failure { maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
 }

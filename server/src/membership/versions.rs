@@ -149,7 +149,7 @@ impl Membership {
         }
         heard.insert(peer, Report { program, epoch });
         drop(heard);
-        match self.raise_version(versions.cluster.max(self.agreed_version())) {
+        match self.raise_version(versions.cluster.max(self.automatic_version())) {
             // A node whose disk fails still serves reads. It goes on with the lower version.
             Err(failure) if versions.cluster <= self.own_versions().prepared => {
                 tracing::warn!("{}", failure.message);
@@ -173,9 +173,14 @@ impl Membership {
         agreed(members.iter().map(|member| if member.id == self.id { Some(own) } else { reported(member.id) }))
     }
 
-    /// Raises the cluster version to what all members are prepared for. Blocks.
+    /// The version that this node may adopt on its own. It can't tell whether other regions are prepared.
+    fn automatic_version(&self) -> ClusterVersion {
+        if self.regions.role().is_linked { self.own_versions().cluster } else { self.agreed_version() }
+    }
+
+    /// Raises the cluster version to what all members are prepared for, unless there are other regions. Blocks.
     pub(crate) fn advance_version(&self) -> Result<(), Failure> {
-        self.raise_version(self.agreed_version())
+        self.raise_version(self.automatic_version())
     }
 
     /// The members that must support a cluster version. One that has left or was replaced may return to hand over its data; then it gets
@@ -266,7 +271,7 @@ impl Membership {
         for step in before.steps_to(needed) {
             match step {
                 RaiseStep::PrepareDirectory => {
-                    self.store.prepare().map_err(|error| self.unsaved_version(&error))?;
+                    self.store.prepare(needed).map_err(|error| self.unsaved_version(&error))?;
                     self.versions.own.send_modify(|own| own.prepared = needed);
                 }
                 RaiseStep::StoreSettings if settings != *stored => {

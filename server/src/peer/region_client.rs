@@ -15,10 +15,11 @@ use dynamo::{
     layout::{Member, MemberState},
     operation::{ErrorCode, Failure},
     regions::{Call, Codec, Region, RegionId, Response, Target},
+    upgrade::{ClusterVersion, FinalizeStep, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use schema::{
-    convert::{HelloReply, Role},
+    convert::{HelloReply, Role, decode_finalized},
     node_capnp::regions,
 };
 use tokio::{
@@ -42,6 +43,9 @@ const HEAD_START: Duration = Duration::from_millis(500);
 /// megabytes of records.
 const BUSY_LINK_FACTOR: u32 = 8;
 
+/// Enough for a gateway to ask all members of its ring twice.
+const FINALIZE_TIMEOUT: Duration = Duration::from_secs(30);
+
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) struct RegionClient {
@@ -49,6 +53,8 @@ pub(crate) struct RegionClient {
     slots: RefCell<BTreeMap<Callee, Rc<Slot>>>,
     /// The address of each region's last gateway. It is tried last.
     gateways: RefCell<BTreeMap<RegionId, String>>,
+    /// What this node reported on the open connections. Gateways check every call against it.
+    versions: Cell<NodeVersions>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,7 +74,8 @@ type Connection = (regions::Client, Closing);
 
 impl RegionClient {
     pub(crate) fn new(connector: Arc<Connector>) -> Self {
-        Self { connector, slots: RefCell::default(), gateways: RefCell::default() }
+        let versions = Cell::new(connector.membership.own_versions());
+        Self { connector, versions, slots: RefCell::default(), gateways: RefCell::default() }
     }
 
     pub(crate) async fn call(&self, to: Target<'_>, call: &Call, limit: Duration) -> Result<Response, Failure> {
@@ -82,6 +89,37 @@ impl RegionClient {
                 })
             }
         }
+    }
+
+    /// Asks a region to run one step of a finalization.
+    pub(crate) async fn finalize(
+        &self,
+        region: &Region,
+        step: FinalizeStep,
+        target: ClusterVersion,
+    ) -> Result<(), Failure> {
+        let exchange = async {
+            let connecting = timeout(CONNECT_TIMEOUT, self.open_region(region)).await;
+            let (client, _connection) = connecting.map_err(|_| unavailable("connecting timed out"))??;
+            let mut request = client.finalize_request();
+            request.get().set_step(step.into());
+            request.get().set_version(target.0);
+            let sent = timeout(FINALIZE_TIMEOUT, request.send().promise).await;
+            let response = sent.map_err(|_| unavailable("no response"))?.map_err(|error| match error.kind {
+                capnp::ErrorKind::Unimplemented => Failure::new(
+                    ErrorCode::Unsupported,
+                    "a node runs 0.2.0; nothing was changed. Upgrade every node first",
+                ),
+                _ => unavailable(error),
+            })?;
+            decode_finalized(response.get().and_then(|response| response.get_reply()).map_err(unavailable)?)
+        };
+        exchange.await.map(drop).map_err(|failure| {
+            // Other codes would describe the operator's own connection.
+            let code = if failure.code == ErrorCode::Unsupported { failure.code } else { ErrorCode::Unavailable };
+            let message = format!("all regions are finalized together; region {}: {}", region.name, failure.message);
+            Failure::with_message(code, message)
+        })
     }
 
     /// Calls in flight keep their connection.
@@ -129,6 +167,10 @@ impl RegionClient {
             return Rc::default();
         }
         let mut slots = self.slots.borrow_mut();
+        let versions = self.connector.membership.own_versions();
+        if self.versions.replace(versions) != versions {
+            slots.clear();
+        }
         let slot = slots.entry(callee).or_default();
         if matches!(slot.connection.get(), Some(Ok((_, Closing(handle)))) if handle.reason().is_some()) {
             *slot = Rc::default();

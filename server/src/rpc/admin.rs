@@ -593,7 +593,7 @@ impl admin::Server for Admin {
         mut wire: admin::FinalizeUpgradeResults,
     ) -> Result<(), Error> {
         let (arrival, node) = (Arrival::now(&self.driver), &self.driver.node);
-        let version = upgrading::finalize(&node.membership, &node.ring_client()).await;
+        let version = super::finalize::finalize(node).await;
         encode_finalized(&version, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
         Ok(())
     }

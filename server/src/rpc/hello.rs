@@ -12,7 +12,6 @@ use dynamo::{
     departures::Departure,
     ident::NodeId,
     operation::{ErrorCode, Failure},
-    regions::Origin::{OtherRing, OwnRing},
     upgrade::{ClusterVersion, Feature, NodeVersions},
 };
 use schema::{
@@ -21,7 +20,15 @@ use schema::{
 };
 use wire::{ConnectionHandle, Limits, new_client, new_gated_client};
 
-use super::{Arrival, admin::Admin, kv::Kv, other_rings, peer::Peer, regions::Regions, rules};
+use super::{
+    Arrival,
+    admin::Admin,
+    kv::Kv,
+    other_rings,
+    peer::Peer,
+    regions::{Regions, RemoteNode},
+    rules,
+};
 use crate::{
     access::{self, Origin},
     init::messages::Reply,
@@ -49,7 +56,7 @@ pub(crate) enum Caller {
     /// Another node; if it is not a member, it may want to join, or has left the ring.
     Peer(NodeId),
     /// A node of another ring with the same name and secret. Each call says which region that is.
-    Region,
+    Region(RemoteNode),
 }
 
 /// The `Node` interface of one connection.
@@ -103,7 +110,7 @@ impl HelloService {
         let caller = match request.role {
             Role::Client if node.is_full_of_clients() => return Err(full()),
             Role::Client => Caller::Client,
-            Role::Region => check_region(node, request).inspect_err(audit).map(|()| Caller::Region)?,
+            Role::Region => check_region(node, request).inspect_err(audit).map(Caller::Region)?,
             Role::Peer | Role::PeerBulk => {
                 let peer = self.recognise(request).inspect_err(audit)?;
                 let known = self.driver.ring_snapshot();
@@ -214,20 +221,20 @@ impl HelloService {
                 let most = (admission.operations_per_connection_max, admission.bytes_per_connection_max);
                 (&node.connector.budgets.clients, self.share(&node.client_limit, most))
             }
-            Caller::Peer(_) | Caller::Region => {
+            Caller::Peer(_) | Caller::Region(_) => {
                 driver.counters.peers.one();
                 (&node.connector.budgets.peers, self.share(&node.peer_limit, (usize::MAX, usize::MAX)))
             }
         };
         let Some(connection) = self.connection.borrow().clone() else { return };
         connection.admit(budget.clone());
-        let regions = |origin| new_client(Regions { driver: Rc::clone(driver), share: Rc::clone(&share), origin });
+        let regions = |remote| new_client(Regions { driver: Rc::clone(driver), share: Rc::clone(&share), remote });
         match caller {
-            Caller::Region => {
+            Caller::Region(remote) => {
                 node.regions.connections.fetch_add(1, Ordering::Relaxed);
-                return wire.set_regions(regions(OtherRing));
+                return wire.set_regions(regions(Some(remote)));
             }
-            Caller::Peer(_) => wire.set_regions(regions(OwnRing)),
+            Caller::Peer(_) => wire.set_regions(regions(None)),
             Caller::Unidentified | Caller::Client => {}
         }
         let admin = Admin::new(Rc::clone(driver), connection.clone(), client.clone());
@@ -259,7 +266,7 @@ impl Drop for HelloService {
         match self.caller.get() {
             Caller::Unidentified => counters.strangers.subtract(1),
             Caller::Client => counters.clients.subtract(1),
-            Caller::Region => {
+            Caller::Region(_) => {
                 counters.peers.subtract(1);
                 self.driver.node.regions.connections.fetch_sub(1, Ordering::Relaxed);
             }
@@ -431,8 +438,9 @@ fn proven<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r PeerInt
 }
 
 /// Each region must be able to read the records of the other.
-fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<(), Failure> {
-    let (theirs, own) = (versions_of(proven(node, request)?), node.membership.own_versions());
+fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<RemoteNode, Failure> {
+    let peer = proven(node, request)?;
+    let (theirs, own) = (versions_of(peer), node.membership.own_versions());
     node.membership.check_enabled(Feature::Regions)?;
     if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
         let message = "one of the two regions does not support the cluster version of the other; upgrade it";
@@ -446,7 +454,8 @@ fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<(), Failure>
     if node.is_full_of_clients() {
         return Err(full());
     }
-    node.membership.check_not_restoring()
+    node.membership.check_not_restoring()?;
+    Ok(RemoteNode { ring: peer.cluster, versions: theirs })
 }
 
 /// Checks that a peer belongs to this node's ring.

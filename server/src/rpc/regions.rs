@@ -7,10 +7,12 @@ use capnp::Error;
 use dynamo::{
     operation::{ErrorCode, Failure},
     regions::{Call, Codec, Origin, Response},
+    upgrade::{ClusterVersion, NodeVersions},
 };
-use schema::node_capnp::regions;
+use schema::{convert::encode_finalized, node_capnp::regions};
 use tokio::task::spawn_local;
 
+use super::{Arrival, finalize};
 use crate::{
     region_handle::Message,
     worker::{ConnectionQuota, Driver},
@@ -19,17 +21,53 @@ use crate::{
 pub(super) struct Regions {
     pub(super) driver: Rc<Driver>,
     pub(super) share: Rc<ConnectionQuota>,
-    pub(super) origin: Origin,
+    /// `None` for a node of this ring.
+    pub(super) remote: Option<RemoteNode>,
+}
+
+/// What a node of another ring reported in its handshake. It reconnects when its versions change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RemoteNode {
+    pub(super) ring: u128,
+    pub(super) versions: NodeVersions,
 }
 
 impl Regions {
     async fn answer(self: Rc<Self>, request: Bytes) -> Result<Response, Failure> {
         self.driver.node.lifecycle.check_serving()?;
+        let origin = match self.remote {
+            Some(remote) => self.check_versions(remote.versions).map(|()| Origin::OtherRing)?,
+            None => Origin::OwnRing,
+        };
         let mut admitted = self.share.admit(1)?;
         admitted.grow(request.len());
         let message = "the request is malformed, or from a newer release; nothing was done";
         let call = Call::decode(&request).ok_or_else(|| Failure::new(ErrorCode::Unsupported, message))?;
-        self.driver.node.regions.ask(|answer| Message::Call(self.origin, Box::new(call), answer)).await
+        self.driver.node.regions.ask(|answer| Message::Call(origin, Box::new(call), answer)).await
+    }
+
+    fn check_versions(&self, theirs: NodeVersions) -> Result<(), Failure> {
+        let membership = &self.driver.node.membership;
+        let own = membership.own_versions();
+        if own.can_replicate_with(theirs, membership.regions.role().is_linked) {
+            return Ok(());
+        }
+        let message = format!(
+            "its cluster version is {}, but this region has {}; nothing was done. Run `quorate upgrade finalize` where \
+             the version is lower, or create the new region with the same cluster.version",
+            own.cluster, theirs.cluster
+        );
+        Err(Failure::with_message(ErrorCode::Unsupported, message))
+    }
+
+    /// A ring that is being added may have no list yet.
+    fn check_listed(&self) -> Result<(), Failure> {
+        match (self.remote, self.driver.node.membership.regions.get()) {
+            (Some(remote), Some(known)) if known.list.regions.iter().all(|region| region.ring.id != remote.ring) => {
+                Err(Failure::new(ErrorCode::InvalidRequest, "it is not linked to this region; nothing was changed"))
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -41,6 +79,21 @@ impl regions::Server for Regions {
         let answered = spawn_local(self.answer(request)).await.map_err(|error| Error::failed(error.to_string()))?;
         let response = answered.unwrap_or_else(|failure| Response { newer: None, token: 0, reply: Err(failure) });
         wire.get().set_response(&response.encode());
+        Ok(())
+    }
+
+    async fn finalize(
+        self: Rc<Self>,
+        params: regions::FinalizeParams,
+        mut wire: regions::FinalizeResults,
+    ) -> Result<(), Error> {
+        let (arrival, node) = (Arrival::now(&self.driver), &self.driver.node);
+        let (step, target) = (params.get()?.get_step()?.into(), ClusterVersion(params.get()?.get_version()));
+        let version = async {
+            self.check_listed()?;
+            finalize::run_step(node, step, target).await.map(|()| node.membership.own_versions().cluster)
+        };
+        encode_finalized(&version.await, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
         Ok(())
     }
 }

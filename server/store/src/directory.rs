@@ -24,8 +24,8 @@
 //! Whatever formats 3 and 4 have stored is valid in format 5. Every shard gets an empty table of blocks, which they
 //! ignore; then the number changes, and only then are journals replayed, which writes blocks.
 //!
-//! Format 6 is format 5 in a cluster of version 3 ([`dynamo::upgrade`]). Opening a directory never gives it this
-//! format, or there would be no way back to the release before: only [`Directory::prepare`] does.
+//! Formats 6 and 7 are format 5 in a cluster of version 3 and 4 ([`dynamo::upgrade`]). Opening a directory never gives it
+//! these formats, or there would be no way back to the release before: only [`Directory::prepare`] does.
 
 use std::{
     cell::Cell,
@@ -65,6 +65,9 @@ const FORMAT_LINE: &str = "quorate data directory, format 5";
 
 /// The format of a directory that is prepared for [`ClusterVersion::SETTINGS`].
 const FORMAT_LINE_6: &str = "quorate data directory, format 6";
+
+/// The format of a directory that is prepared for [`ClusterVersion::FENCES`].
+const FORMAT_LINE_7: &str = "quorate data directory, format 7";
 
 /// The format without blocks of records.
 const FORMAT_LINE_4: &str = "quorate data directory, format 4";
@@ -240,15 +243,20 @@ impl Directory {
     /// The cluster version that the directory was prepared for when it was opened.
     pub(crate) fn prepared_at_open(&self) -> ClusterVersion {
         match self.format {
-            Format::Prepared => ClusterVersion::SETTINGS,
+            Format::Prepared(version) => version,
             Format::Current | Format::WithoutBlocks | Format::WithoutJournals => ClusterVersion::USERS,
         }
     }
 
-    /// Durably makes programs refuse the directory that don't support [`ClusterVersion::NEWEST`]. On a full disk the
+    /// Durably makes programs refuse the directory that don't support `version`. On a full disk the
     /// ballast makes room for that.
-    pub(crate) fn prepare(&self) -> Result<(), OpenError> {
-        let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{FORMAT_LINE_6}\n"));
+    pub(crate) fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
+        let line = match version {
+            ClusterVersion::SETTINGS => FORMAT_LINE_6,
+            ClusterVersion::FENCES => FORMAT_LINE_7,
+            _ => unreachable!("cluster version {version} has no directory format of its own"),
+        };
+        let write = || filesystem::write_durably(&self.data().join(FORMAT_FILE), &format!("{line}\n"));
         match write() {
             Err(OpenError::Io { source, .. }) if is_out_of_space(&source) && self.ballast.release() => write(),
             written => written,
@@ -472,7 +480,7 @@ fn create_shard(founding: &Path, identity: &StoreIdentity, shard: u8, map_bytes:
 /// The formats that can be opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Format {
-    Prepared,
+    Prepared(ClusterVersion),
     Current,
     WithoutBlocks,
     WithoutJournals,
@@ -488,14 +496,15 @@ fn check_format(path: &Path) -> Result<Format, OpenError> {
         Err(error) => return Err(OpenError::io(path, "could not read the format")(error)),
     };
     match text.lines().next().unwrap_or_default() {
-        FORMAT_LINE_6 => Ok(Format::Prepared),
+        FORMAT_LINE_7 => Ok(Format::Prepared(ClusterVersion::FENCES)),
+        FORMAT_LINE_6 => Ok(Format::Prepared(ClusterVersion::SETTINGS)),
         FORMAT_LINE => Ok(Format::Current),
         FORMAT_LINE_3 | FORMAT_LINE_4 => Ok(Format::WithoutBlocks),
         FORMAT_LINE_2 => Ok(Format::WithoutJournals),
         found => Err(OpenError::OtherFormat {
             path: path.to_owned(),
             found: format!("{found:?}"),
-            known: format!("{FORMAT_LINE_6:?}"),
+            known: format!("{FORMAT_LINE_7:?}"),
         }),
     }
 }

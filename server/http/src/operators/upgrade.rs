@@ -18,8 +18,8 @@ pub(crate) async fn status(State(gateway): Node, origin: Caller, uri: Uri, heade
 
 pub(crate) async fn finalize(State(gateway): Node, origin: Caller, uri: Uri, headers: HeaderMap) -> Answer {
     ask(&gateway, &origin, (&uri, &headers), |connection| async move {
-        let (version, is_raised) = upgrade::finalize(&connection).await?;
-        Ok(json!({"cluster_version": version.0, "changed": is_raised}))
+        let (before, version) = upgrade::finalize(&connection).await?;
+        Ok(json!({"cluster_version": version.0, "changed": version > before}))
     })
     .await
 }

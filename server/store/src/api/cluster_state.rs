@@ -156,9 +156,9 @@ impl Store {
         self.directory.prepared_at_open()
     }
 
-    /// Prepares the directory for [`ClusterVersion::NEWEST`], durably: older releases refuse it from now on.
-    pub fn prepare(&self) -> Result<(), OpenError> {
-        self.directory.prepare()
+    /// Prepares the directory for a higher, supported version, durably: older releases refuse it from now on.
+    pub fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
+        self.directory.prepare(version)
     }
 
     /// Stores durably which nodes have departed.

@@ -1,0 +1,60 @@
+//! Finalizes an upgrade in this ring and in all linked regions. Regions exchange records, so no ring may raise its
+//! version until every member of every ring is prepared.
+
+use std::sync::Arc;
+
+use dynamo::{
+    operation::{ErrorCode, Failure},
+    regions::Region,
+    upgrade::{ClusterVersion, FinalizeStep},
+};
+use futures_util::future::try_join_all;
+
+use crate::{membership::upgrading, peer::RegionClient, worker::NodeParts};
+
+/// Raises the cluster version to the newest that the members support. Repeating it completes an interrupted run.
+pub(super) async fn finalize(node: &NodeParts) -> Result<ClusterVersion, Failure> {
+    let (membership, peers) = (&node.membership, node.ring_client());
+    let target = upgrading::check(membership, &peers, None).await?;
+    let term = membership.regions.term();
+    let regions = if membership.own_versions().cluster < target { other_regions(node) } else { Vec::new() };
+    let client = RegionClient::new(Arc::clone(&node.connector));
+    let ask_regions = |step| try_join_all(regions.iter().map(|region| client.finalize(region, step, target)));
+    ask_regions(FinalizeStep::Check).await?;
+    let raised = async {
+        upgrading::prepare(membership, &peers, target).await?;
+        ask_regions(FinalizeStep::Prepare).await?;
+        if membership.regions.term() != term {
+            return Err(Failure::new(ErrorCode::Unavailable, "the regions changed concurrently"));
+        }
+        // This ring is last, so that a repeated command still finds work to do.
+        ask_regions(FinalizeStep::Raise).await?;
+        upgrading::raise(membership, &peers, target).await
+    };
+    raised.await.map(|()| target).map_err(|cause| interrupted(&cause))
+}
+
+/// Runs one step in this ring for the region that coordinates.
+pub(super) async fn run_step(node: &NodeParts, step: FinalizeStep, target: ClusterVersion) -> Result<(), Failure> {
+    let (membership, peers) = (&node.membership, node.ring_client());
+    match step {
+        FinalizeStep::Check => upgrading::check(membership, &peers, Some(target)).await.map(drop),
+        FinalizeStep::Prepare => upgrading::prepare(membership, &peers, target).await,
+        FinalizeStep::Raise => upgrading::raise(membership, &peers, target).await,
+    }
+}
+
+fn other_regions(node: &NodeParts) -> Vec<Region> {
+    let regions = &node.membership.regions;
+    let Some(known) = regions.get().filter(|_| !regions.is_removed()) else { return Vec::new() };
+    known.list.regions.iter().filter(|region| region.id != known.me).cloned().collect()
+}
+
+fn interrupted(cause: &Failure) -> Failure {
+    let message = format!(
+        "finalization was interrupted ({}). No data is lost, but some nodes can no longer roll back to the previous \
+         release; fix the cause and finalize again",
+        cause.message
+    );
+    Failure { maybe_applied: true, ..Failure::with_message(ErrorCode::Unavailable, message) }
+}
