@@ -331,6 +331,22 @@ bugs! {
     TouchRevivesExpired,
     /// A fallback counts towards the majority of a touch.
     TouchCountsFallback,
+    /// A touch that fails after sending its record reports that nothing was written.
+    TouchHidesDoubt,
+    /// A touch of a counter, set or map extends its versions in place, so a stale update can replace them.
+    TouchKeepsStateDot,
+    /// An expired counter, set or map is stripped, although it may still take part in a join.
+    StateStripped,
+    /// A plain write over a counter, set or map does not record what it removed.
+    PlainWriteForgetsState,
+    /// A state evicts the resets of shares that may still return.
+    ResetsEvicted,
+    /// A removal covers only the attempts of an update that it has seen.
+    RemovalMissesAttempts,
+    /// An addition that a removal may still cancel replaces other additions of its member.
+    AddInDoubtReplaces,
+    /// A canceled increment is subtracted although a reset already covers it.
+    CancelIgnoresReset,
     /// The autopilot commits a plan although partitions lack a majority of their copies.
     AutopilotAcceptsLoss,
     /// The autopilot commits everything that is staged, including an operator's changes.
@@ -391,6 +407,20 @@ bugs! {
     DepartedGatewayServes,
     /// A strong operation waits for a new term although its deadline comes first.
     ForwardOutlivesDeadline,
+    /// A user table without users is open, even if only a merge has emptied it.
+    MergedRemovalsOpen,
+    /// A merge that leaves no operator brings back the one that was removed last.
+    MergeRevivesOperator,
+    /// Changes of a removed user merge into its tombstone, or into a new user of the same name.
+    EditOutlivesUser,
+    /// A grant with a later clock overrides a concurrent revocation.
+    GrantBeatsRevocation,
+    /// A token gets the permissions that were granted concurrently with it.
+    MergeCombinesGrants,
+    /// A region replicates without checking whether it runs on old copies of its directories.
+    OldRegionReplicates,
+    /// Tombstones are reaped before the regions have recorded each other's generations.
+    ReapKeepsGeneration,
 }
 
 /// Whether this failpoint is switched on.
