@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::AddAssign};
 use dynamo::{coordinator::Counters, maintenance, operation::Reply};
 use quorate::Error;
 
-use crate::{oracle::Oracle, plan::Fault};
+use crate::{exemption, oracle::Oracle, plan::Fault};
 
 /// Defines the branches: a field and its description.
 macro_rules! sometimes {
@@ -290,6 +290,7 @@ pub struct Figures {
     pub judged: u64,
     /// Branches taken.
     pub sometimes: Sometimes,
+    pub exemptions: exemption::Counts,
 }
 
 impl Figures {
@@ -328,5 +329,6 @@ impl AddAssign for Figures {
         self.simulated_us += more.simulated_us;
         self.judged += more.judged;
         self.sometimes += more.sometimes;
+        more.exemptions.into_iter().for_each(|(name, count)| *self.exemptions.entry(name).or_default() += count);
     }
 }

@@ -4,6 +4,7 @@ use std::fmt::Write;
 
 use crate::{
     campaign::Campaign,
+    exemption::{self, Counts},
     plan::{Fault, Plan},
     runs::Run,
 };
@@ -15,11 +16,12 @@ pub fn run(seed: u64, run: &Run) -> String {
     };
     let figures = &run.figures;
     format!(
-        "seed {seed}: {verdict}\n  {} operations, {} faults, {:.0} s simulated, trace {:016x}",
+        "seed {seed}: {verdict}\n  {} operations, {} faults, {:.0} s simulated, trace {:016x}\n  exemptions: {:?}",
         figures.operations,
         figures.faults,
         figures.simulated_us as f64 / 1e6,
-        run.hash
+        run.hash,
+        figures.exemptions
     )
 }
 
@@ -34,6 +36,7 @@ pub fn run_json(seed: u64, run: &Run) -> String {
         "faults": run.figures.faults,
         "simulated_us": run.figures.simulated_us,
         "broken": broken,
+        "exemptions": exemptions_json(&run.figures.exemptions),
     });
     value.to_string()
 }
@@ -68,6 +71,11 @@ pub fn table(campaign: &Campaign) -> String {
     for ((name, count), (_, seeds)) in campaign.sometimes().named().into_iter().zip(&campaign.branches) {
         let _ = writeln!(text, "{name:<24} {count:>12} {seeds:>12}");
     }
+    let _ = writeln!(text, "\n{:<24} {:>12} {:>12}", "exemption", "times fired", "verdict");
+    for row in exemption::TABLE {
+        let (name, verdict) = (format!("{:?}", row.exemption), format!("{:?}", row.verdict));
+        let _ = writeln!(text, "{name:<24} {:>12} {verdict:>12}", total.exemptions.get(&row.exemption).unwrap_or(&0));
+    }
     text
 }
 
@@ -95,8 +103,13 @@ pub fn json(campaign: &Campaign) -> String {
         "threads": campaign.jobs,
         "seconds": campaign.took.as_secs_f64(),
         "seeds_by_branch": branches,
+        "exemptions": exemptions_json(&total.exemptions),
     });
     value.to_string()
+}
+
+fn exemptions_json(counts: &Counts) -> serde_json::Value {
+    counts.iter().map(|(exemption, count)| (format!("{exemption:?}"), *count)).collect()
 }
 
 pub fn command(plan: &Plan) -> String {

@@ -3,6 +3,7 @@
 use std::panic::{self, AssertUnwindSafe};
 
 use crate::{
+    exemption,
     figures::Figures,
     invariant::{Invariant, Violation},
     plan::Plan,
@@ -26,13 +27,15 @@ pub fn run(plan: Plan, is_shown: bool) -> Run {
         world.run();
         Run { hash: world.hash(), figures: world.figures().clone(), violation: world.violation().cloned() }
     }));
-    attempt.unwrap_or_else(|cause| {
+    let mut run = attempt.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         let what = text.unwrap_or_else(|| "no message".to_owned());
         let violation = Violation { invariant: Invariant::Panic, what, at_us: 0 };
         Run { hash: 0, figures: Figures::default(), violation: Some(violation) }
-    })
+    });
+    run.figures.exemptions = exemption::take_counts();
+    run
 }
 
 /// Rounds over everything that can be removed; the second finds what the first has made unnecessary.

@@ -15,6 +15,7 @@ use dynamo::{
 };
 
 use crate::{
+    exemption::Exemption,
     figures::Figures,
     invariant::{Invariant, Violation},
     oracle::Oracle,
@@ -165,6 +166,7 @@ impl World {
 
     /// Runs both phases, up to the first broken invariant.
     pub fn run(&mut self) {
+        Exemption::UnstampedStrongWrite.excuses(self.plan.strong.has_numbers && self.plan.strong.old_clients > 0);
         while self.oracle.violation().is_none() && !self.is_safety_over() {
             self.step();
         }

@@ -17,7 +17,7 @@ use super::{
     records::Expected,
     rings::{Counted, Demand, Kind},
 };
-use crate::invariant::Invariant;
+use crate::{exemption::Exemption, invariant::Invariant};
 
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -249,11 +249,12 @@ impl Oracle {
             let dots = &self.ops[acknowledged.op].dots;
             let must_meet = self.keys[key].ownership.must_meet(&acknowledged.demand, &demand);
             let is_bound = acknowledged.owners & mask != 0 || (must_meet && !acknowledged.is_forsaken && !is_forsaken);
-            if acknowledged.at_us >= request.arrived_us || !is_bound || self.keys[key].forgotten.meets(dots) {
+            if acknowledged.at_us >= request.arrived_us || self.keys[key].forgotten.meets(dots) {
                 continue;
             }
-            bound += 1;
-            if !known.meets(dots) {
+            bound += u64::from(is_bound);
+            let exemption = if must_meet { self.loss_exemption() } else { Exemption::DisjointQuorums };
+            if !known.meets(dots) && !exemption.excuses(!is_bound) {
                 missed = Some(acknowledged.op);
             }
         }
@@ -381,12 +382,16 @@ impl Oracle {
         for at in 0..self.keys[key].writes.len() {
             let op = self.keys[key].writes[at];
             let dots = self.ops[op].dots.clone();
-            // Hints for a node that will not come back still exist, and wait for its replacement.
             let is_abandoned = self.keys[key].abandoned.meets(&dots);
-            let is_reaped = self.keys[key].forgotten.meets(&dots) || stranded.meets(&dots) || is_abandoned;
+            let is_reaped = self.keys[key].forgotten.meets(&dots);
             for &owner in owners {
                 let has = self.keys[key].held[owner].meets(&dots);
-                if self.ops[op].acknowledged && !has && !is_reaped {
+                if self.ops[op].acknowledged
+                    && !has
+                    && !is_reaped
+                    && !Exemption::StrandedHint.excuses(stranded.meets(&dots))
+                    && !self.loss_exemption().excuses(is_abandoned)
+                {
                     let text = self.text(op);
                     self.broken(Invariant::I1, || {
                         format!("{text} was acknowledged, and node {owner} does not have it")

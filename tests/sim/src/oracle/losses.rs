@@ -33,6 +33,7 @@ use super::{
     Dots, KeyNumber, Oracle,
     rings::{Configuration, Ownership, ViewEpochs},
 };
+use crate::exemption::Exemption;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Losses {
@@ -125,6 +126,11 @@ impl Oracle {
 
     pub fn has_losses(&self) -> bool {
         !self.losses.nodes.is_empty()
+    }
+
+    /// Why a write is forsaken or abandoned. A run with both causes counts all under the first.
+    pub(super) fn loss_exemption(&self) -> Exemption {
+        if self.has_losses() { Exemption::ForcedRemoval } else { Exemption::LastCopyCorrupt }
     }
 
     /// A decided layout force-removes these nodes; returns the new ones among them. Acknowledged writes without a copy

@@ -11,7 +11,7 @@ use dynamo::{
 };
 
 use super::{Dots, KeyNumber, OpNumber, Oracle};
-use crate::invariant::Invariant;
+use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The latest time that two clocks have reached. One clock alone proves nothing, unless the ring has only one.
 #[derive(Clone, Debug, Default)]
@@ -96,7 +96,7 @@ impl Oracle {
     pub(super) fn check_late_retry(&mut self, op: OpNumber) {
         let Some(from_ms) = self.ops[op].new_write_from_ms else { return };
         self.seen.retried_after_reaping += 1;
-        if self.witnesses.confirmed_ms < from_ms {
+        if !Exemption::RetryAfterReaping.excuses(self.witnesses.confirmed_ms >= from_ms) {
             let text = self.text(op);
             self.broken(Invariant::I3, || {
                 format!("{text} was deleted, and a retry within the grace period restores it")

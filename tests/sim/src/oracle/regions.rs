@@ -20,6 +20,7 @@ use super::{
     numbers::{Numbers, parse},
 };
 use crate::{
+    exemption::Exemption,
     figures::Sometimes,
     invariant::{Invariant, Violation},
     plan::{KeyKind, RINGS_MAX, Regions},
@@ -183,6 +184,7 @@ impl RegionOracle {
     /// All nodes of a ring have died. A primary takes with it the strong writes that it had not sent yet.
     pub fn destroyed(&mut self, ring: usize) {
         if ring == self.primary() {
+            Exemption::LostPrimary.fire();
             self.primary_lost_us = self.now_us;
             self.keys.iter_mut().for_each(|key| key.numbers.forget_results());
         }
@@ -253,7 +255,7 @@ impl RegionOracle {
         };
         let is_shown = |Minted { version, is_replaced, .. }: &Minted| {
             let is_returned = version.content.bytes().is_none_or(|value| siblings.iter().any(|it| it.value == value));
-            is_returned || *is_replaced || version.is_expired(self.latest_clock(self.now_us))
+            is_returned || *is_replaced || self.may_have_expired(version)
         };
         if let Some((op_id, write)) = self.keys[key].missing(is_owed, is_shown) {
             self.broken(Invariant::I7, format!("a read in r{ring} misses {op_id:?} of key {key}: {write:?}"));
@@ -308,12 +310,14 @@ impl RegionOracle {
             let extends = |(sibling, touch): &(Sibling, Acknowledgement)| {
                 let is_timely =
                     !version.is_expired(self.latest_clock(touch.at_us)) && !self.rings[touch.ring].is_doomed;
-                // An owner that missed its own ring's touch may strip its copy: the majority's later expiry wins a merge.
                 let is_stale_copy = after.is_some() && touch.ring == ring;
-                is_timely && !is_stale_copy && sibling.clock == version.clock && sibling.expires > now
+                is_timely
+                    && sibling.clock == version.clock
+                    && sibling.expires > now
+                    && !Exemption::StaleCopyStripped.excuses(is_stale_copy)
             };
             let is_replaced = self.keys[key].minted.iter().any(|it| it.version.dot == version.dot && it.is_replaced);
-            if !version.is_expired(now) || !is_replaced && self.keys[key].touches.iter().any(extends) {
+            if !self.may_have_expired(version) || !is_replaced && self.keys[key].touches.iter().any(extends) {
                 self.broken(Invariant::I16, format!("r{ring} removes {version:?} of key {key}, which is live"));
             }
         }
@@ -333,6 +337,11 @@ impl RegionOracle {
         self.skew_ms = self.skew_ms.max(offset_ms.try_into().unwrap_or(0));
     }
 
+    fn may_have_expired(&self, version: &Version) -> bool {
+        version.is_expired(hlc::clock_of(WALL_MS + self.now_us / 1_000 + 1))
+            || Exemption::FastClock.excuses(version.is_expired(self.latest_clock(self.now_us)))
+    }
+
     fn latest_clock(&self, at_us: u64) -> u64 {
         hlc::clock_of(WALL_MS + at_us / 1_000 + self.skew_ms + 1)
     }
@@ -345,7 +354,7 @@ impl RegionOracle {
         let (number, clock) = match outcome {
             Outcome::Failed(failure) if !failure.maybe_applied => return self.numbers(key).deny(call),
             Outcome::Failed(_) => return,
-            _ if began_us <= self.primary_lost_us => return,
+            _ if Exemption::LostPrimary.excuses(began_us <= self.primary_lost_us) => return,
             Outcome::Found { siblings, .. } => (parse(&siblings[0].value), siblings[0].clock),
             Outcome::NotFound { .. } => (None, 0),
             Outcome::Stored { clock, .. } => (None, *clock),
@@ -377,7 +386,9 @@ impl RegionOracle {
     pub fn judge_record(&mut self, key: KeyNumber, record: Option<&Bytes>) {
         let history = &self.keys[key];
         let object = record.and_then(|record| record::decode_of(&history.address, record).ok()).unwrap_or_default();
-        let survives = |write: &Acknowledgement| write.is_each_quorum || !self.rings[write.ring].is_doomed;
+        let survives = |write: &Acknowledgement| {
+            write.is_each_quorum || !Exemption::LostRegion.excuses(self.rings[write.ring].is_doomed)
+        };
         let is_kept =
             |it: &Minted| object.context.covers(it.version.dot) && (it.is_replaced || !it.is_replaced_in(&object));
         if let Some((op_id, write)) = history.missing(survives, is_kept) {
@@ -394,7 +405,7 @@ impl RegionOracle {
             other => return self.broken(Invariant::I15, format!("key {key} holds {other:?}")),
         };
         let is_wrong = |bit: &usize| match history.updates.get(*bit) {
-            Some(UpdateStatus::Acknowledged(write)) => survives(write) && bits >> bit & 1 == 0,
+            Some(UpdateStatus::Acknowledged(write)) => bits >> bit & 1 == 0 && survives(write),
             Some(UpdateStatus::Unknown) => false,
             Some(UpdateStatus::Denied) | None => bits >> bit & 1 == 1,
         };

@@ -13,7 +13,7 @@ use dynamo::{
 };
 
 use super::{Demand, Dots, Entitled, KeyNumber, Minter, Minting, OpNumber, Oracle, WriteStatus, Written};
-use crate::invariant::Invariant;
+use crate::{exemption::Exemption, invariant::Invariant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientResult {
@@ -328,12 +328,11 @@ impl Oracle {
         let (key, began_us) = (self.ops[op].key, self.ops[op].began_us);
         let missed = self.keys[key].acknowledgements.iter().find(|known| {
             let dots = &self.ops[known.op].dots;
-            // This can't be checked here: its read may have been one that may miss writes.
-            !self.keys[key].was_bereft
-                && !self.keys[key].forgotten.meets(dots)
+            !self.keys[key].forgotten.meets(dots)
                 && known.at_us < began_us
                 && self.keys[key].ownership.must_meet(&known.demand, demand)
                 && !found.meets(&self.ops[known.op].dots)
+                && !Exemption::ForcedRemoval.excuses(self.keys[key].was_bereft)
         });
         if let Some(missed) = missed.copied() {
             let (text, other) = (self.text(op), self.text(missed.op));

@@ -14,7 +14,7 @@ use dynamo::{
 };
 
 use super::{World, queue::Event, ring::number};
-use crate::{invariant::Invariant, oracle::Dots};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::Dots};
 
 /// How long replicas may take to become equal after the last fault, without a single read: the longest time between two
 /// syncs of a partition with each of its owners, plus retries and reconnects.
@@ -96,7 +96,7 @@ impl World {
             && !(self.lost_member().is_none() && !self.has_lost_owners() && self.is_stable() && self.strays().is_none())
         {
             if self.now_us > until_us {
-                if self.has_revived_lost_member() {
+                if Exemption::RevivedLostNode.excuses(self.has_revived_lost_member()) {
                     self.figures.sometimes.unchangeable += 1;
                     return false;
                 }
@@ -133,7 +133,7 @@ impl World {
         let newest = self.newest();
         let acceptors = newest.electors.iter().filter_map(|acceptor| newest.member(*acceptor));
         let destroyed = acceptors.filter(|member| self.nodes[number(member.id)].is_out).count();
-        if 2 * destroyed < newest.electors.len() {
+        if !Exemption::LostMajority.excuses(2 * destroyed >= newest.electors.len()) {
             return true;
         }
         self.figures.sometimes.unchangeable += 1;
@@ -240,7 +240,7 @@ impl World {
     fn read_everywhere(&mut self, key: usize) {
         let left = self.owners_left(key).len() as u8;
         let is_minority = self.plan.is_strong && 2 * usize::from(left) <= self.oracle.owners(key).len();
-        if left == 0 || is_minority || self.oracle.violation().is_some() {
+        if Exemption::LostMajority.excuses(left == 0 || is_minority) || self.oracle.violation().is_some() {
             return;
         }
         let consistency = match self.plan.is_strong {

@@ -25,7 +25,7 @@ use dynamo::{
 };
 
 use super::{World, ring::number};
-use crate::{invariant::Invariant, oracle::Request, random::Random};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::Request, random::Random};
 
 /// Watchers of all keys. One more watches a segment.
 const WATCHERS: usize = 2;
@@ -58,7 +58,7 @@ pub(super) struct Watches {
     /// The writes that a majority acknowledged, with the time at which they began.
     acknowledged: BTreeMap<Version, u64>,
     /// Versions that replicas did not log: a retry found them beside a later one, or their clock was a minute behind.
-    hidden: BTreeSet<Version>,
+    hidden: BTreeMap<Version, Exemption>,
     /// The nodes that have imported a version from another region, by version and gateway.
     importers: BTreeMap<(Version, usize), BTreeSet<usize>>,
     imported_deletes: BTreeSet<Version>,
@@ -102,7 +102,7 @@ impl Watches {
             due_us: 0,
             first_logged_us: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
-            hidden: BTreeSet::new(),
+            hidden: BTreeMap::new(),
             importers: BTreeMap::new(),
             imported_deletes: BTreeSet::new(),
         }
@@ -137,7 +137,7 @@ impl Watches {
             && let Ok(record) = record::decode(&store_key, &minted.record)
             && record.object.versions.iter().max_by_key(|one| (one.clock, one.dot)).map(|one| one.dot) != minted.dot
         {
-            self.hidden.insert((store_key, minted.clock));
+            self.hidden.insert((store_key, minted.clock), Exemption::WatchRetry);
         }
     }
 }
@@ -173,7 +173,7 @@ impl World {
                 log.append(write, wall_ms);
             } else if !watches.acknowledged.contains_key(&version) {
                 // The guarantee needs clocks that differ by less than a minute.
-                watches.hidden.insert(version);
+                watches.hidden.insert(version, Exemption::WatchClockSkew);
             }
         }
     }
@@ -215,8 +215,7 @@ impl World {
         let is_overwritten = active.iter().filter_map(stored).any(|it| {
             it.object.context.covers(newest.dot) && it.object.versions.iter().all(|one| one.dot != newest.dot)
         });
-        // A version that is overwritten on the way needs no event.
-        if is_overwritten {
+        if Exemption::WatchOverwrittenImport.excuses(is_overwritten) {
             return;
         }
         if newest.content == Content::Tombstone {
@@ -225,7 +224,9 @@ impl World {
         let importers = self.watches.importers.entry((version, gateway)).or_default();
         importers.insert(node);
         // While the partition moves, a majority of the new owners is not a quorum.
-        if active.len() == owners.len() && importers.intersection(&active).count() > owners.len() / 2 {
+        if importers.intersection(&active).count() > owners.len() / 2
+            && !Exemption::WatchImportDuringMove.excuses(active.len() != owners.len())
+        {
             let began_us = self.watches.first_logged_us.get(&version).copied().unwrap_or(self.now_us);
             self.watches.acknowledged.entry(version).or_insert(began_us);
         }
@@ -312,7 +313,7 @@ impl World {
                 watcher.merger.probed(&probe, clocks);
             }
         }
-        if watcher.merger.is_incomplete() {
+        if Exemption::WatchGap.excuses(watcher.merger.is_incomplete()) {
             self.trace.line(self.now_us, || "a watch reports a gap and begins again".to_owned());
             *watcher = Watcher::new(self.newest(), watcher.segment);
         }
@@ -388,11 +389,13 @@ impl World {
             watcher.removals.insert(version);
         }
         let latest = watcher.latest.entry(store_key).or_default();
-        let is_excused = match change.ballot {
+        let is_excused = || match change.ballot {
             0 => watcher.live.contains(&version),
-            _ => !self.watches.acknowledged.contains_key(&(store_key, *latest)),
+            _ => {
+                Exemption::WatchUnchosenVersion.excuses(!self.watches.acknowledged.contains_key(&(store_key, *latest)))
+            }
         };
-        if change.clock < *latest && !is_excused {
+        if change.clock < *latest && !is_excused() {
             let key = self.oracle.number(&store_key);
             self.oracle
                 .broken(Invariant::I14, || format!("a watch shows key {key} at clock {} after {latest}", change.clock));
@@ -407,7 +410,10 @@ impl World {
         for watcher in watchers {
             let runs = |node: usize| self.nodes.get(node).is_some_and(|node| node.process.is_some());
             let is_done = watcher.merger.is_idle() && watcher.merger.nodes().iter().all(|id| runs(number(*id)));
-            let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else { continue };
+            let Some(began_us) = watcher.began_us.filter(|_| is_done && watcher.has_begun) else {
+                Exemption::WatchStuck.fire();
+                continue;
+            };
             let owed = acknowledged.iter().filter(|(_, at_us)| **at_us > began_us).map(|(version, _)| version);
             let mut owed = owed.filter(|(store_key, _)| watcher.segment.contains(&store_key.id()));
             let is_imported = |version: &&Version| importers.keys().any(|(imported, _)| imported == *version);
@@ -415,7 +421,11 @@ impl World {
             let is_redundant = |it: &Version| {
                 imported_deletes.contains(it) && watcher.removals.range(*it..=(it.0, u64::MAX)).next().is_some()
             };
-            let missed = owed.find(|it| !watcher.delivered.contains(*it) && !hidden.contains(*it) && !is_redundant(it));
+            let is_excused = |it: &Version| match hidden.get(it) {
+                Some(exemption) => exemption.excuses(true),
+                None => Exemption::WatchLateDelete.excuses(is_redundant(it)),
+            };
+            let missed = owed.find(|it| !watcher.delivered.contains(*it) && !is_excused(it));
             if let Some((store_key, clock)) = missed {
                 let key = self.oracle.number(store_key);
                 self.oracle.broken(Invariant::I14, || {

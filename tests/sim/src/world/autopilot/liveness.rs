@@ -11,6 +11,7 @@ use dynamo::{
 
 use super::Piloting;
 use crate::{
+    exemption::Exemption,
     invariant::Invariant,
     oracle::autopilot::{Instruction, active, is_active, is_large_enough},
     plan::Fault,
@@ -39,10 +40,10 @@ impl World {
         let began_us = self.now_us;
         while let Some(owed) = self.owed(&policy).filter(|_| self.oracle.violation().is_none()) {
             // Only an operator can repair a ring that has lost a majority of some partition or of its acceptors.
-            if !self.survives_without(self.plan.nodes) || !self.can_be_changed() {
+            if Exemption::LostMajority.excuses(!self.survives_without(self.plan.nodes)) || !self.can_be_changed() {
                 break;
             }
-            if self.needs_force_removal() {
+            if Exemption::StackedChanges.excuses(self.needs_force_removal()) {
                 break;
             }
             if self.now_us > began_us + SETTLE_MS * 1_000 {

@@ -1,0 +1,152 @@
+//! Everything that the oracles excuse, in one table. An oracle that accepts a violation of a guarantee, or skips a check,
+//! does so through [`Exemption::excuses`], so that a run can report how often that happened.
+//!
+//! A test requires each row's sentence to be in `docs/concepts/guarantees.md`.
+
+use std::{cell::RefCell, collections::BTreeMap};
+
+/// Whether a different design could do without an exemption.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// No: it follows from partitions, bounded memory, wrong clocks or lost disks.
+    Inherent,
+    /// Yes, at a cost that the reason names.
+    Choice,
+    /// Yes. It is a known defect of the product or of the oracle.
+    Gap,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Row {
+    pub exemption: Exemption,
+    pub verdict: Verdict,
+    pub reason: &'static str,
+    /// The sentence of the manual that tells users about it.
+    pub manual: &'static str,
+}
+
+macro_rules! exemptions {
+    ($($name:ident: $verdict:ident, reason: $reason:literal, manual: $manual:literal;)+) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Exemption {
+            $(#[doc = $manual] $name,)+
+        }
+
+        pub const TABLE: &[Row] =
+            &[$(Row { exemption: Exemption::$name, verdict: Verdict::$verdict, reason: $reason, manual: $manual },)+];
+    };
+}
+
+exemptions! {
+    DisjointQuorums: Inherent,
+        reason: "A read that must succeed on one side of a partition cannot see a write on the other.",
+        manual: "A read can miss a write unless their quorums must overlap.";
+    ForcedRemoval: Inherent,
+        reason: "The operator has declared that those copies no longer count.",
+        manual: "Force-removing nodes loses the writes that only they had.";
+    LastCopyCorrupt: Inherent,
+        reason: "There is nothing to rebuild it from.",
+        manual: "A record whose last copy is corrupt stays unreadable until an operator accepts the loss.";
+    StrandedHint: Choice,
+        reason: "Delivering each hint to every owner would multiply the cost of handoff.",
+        manual: "A write that exists only as hints for a destroyed node waits until that node is replaced.";
+    RetryAfterReaping: Inherent,
+        reason: "Recognizing it would mean keeping something of every deleted key forever.",
+        manual: "Such a write counts as new if it arrives after its key was reaped.";
+    UnstampedStrongWrite: Inherent,
+        reason: "Without a stamp, a forgotten write looks like a new one. Runs with such clients do not reap.",
+        manual: "A delayed duplicate from a 0.1.0 client can be applied again.";
+
+    UpdateForgotten: Inherent,
+        reason: "A state of bounded size cannot remember every operation, and must accept updates during a partition.",
+        manual: "A retried update can count twice, or outlive its removal, once the key has forgotten its other attempt.";
+    ResetForgotten: Inherent,
+        reason: "A state of bounded size cannot remember what every removal has subtracted.",
+        manual: "Removed increments can return if their node kept counting and the key has forgotten the removal.";
+    TornRetry: Gap,
+        reason: "Each removal drops its part of the retry, and the join keeps no trace of the operation.",
+        manual: "A retried update of several fields can count again if concurrent removals took all of those fields.";
+    RetriedMapPut: Gap,
+        reason: "Canceling all attempts, as for sets, would let two retried puts cancel each other.",
+        manual: "A late attempt of a map's `put` can restore a field that was removed or overwritten.";
+    StaleTtl: Choice,
+        reason: "Otherwise every update would have to read from a majority first.",
+        manual: "An update through a node that missed a change of the TTL can undo that change, or inherit the old TTL.";
+    TouchInDoubt: Inherent,
+        reason: "The one owner that stored it may be unreachable while the key expires on the others.",
+        manual: "A touch that failed with `maybe_applied` can take effect after reads have found the key expired.";
+    FastClock: Inherent,
+        reason: "Expiry needs a clock. With regions the oracle is coarse: it allows for the fastest clock of the run.",
+        manual: "A node whose clock is ahead treats values as expired early.";
+    StaleCopyStripped: Choice,
+        reason: "Stripping frees space without a quorum. The majority's later expiry wins every merge.",
+        manual: "An owner that missed a touch may discard its copy of the value until repair restores it.";
+
+    LostMajority: Inherent,
+        reason: "Consensus needs a majority. The run skips its convergence checks if the acceptors are lost.",
+        manual: "A ring that has lost a majority of its acceptors, or of a partition's owners, needs an operator.";
+    RevivedLostNode: Inherent,
+        reason: "The operator refuses the only way out. The run skips its convergence checks.",
+        manual: "If you revert the replacement of a destroyed node, the ring waits for it until you accept the loss.";
+    StackedChanges: Choice,
+        reason: "Every active configuration adds a quorum to each request, so their number is bounded.",
+        manual: "Overlapping changes to a dead node's partitions can leave force-removal as the only possible change.";
+    LostRegion: Inherent,
+        reason: "A write that does not wait for other regions exists only in its own for a while.",
+        manual: "Losing a region loses the writes that it had not sent yet.";
+    LostPrimary: Choice,
+        reason: "Otherwise every strong write would wait for other regions. The oracle forgets all earlier results.",
+        manual: "Losing the primary region can roll back strong keys.";
+
+    WatchGap: Gap,
+        reason: "Bounded logs make some gaps inherent, but the oracle accepts any gap, justified or not.",
+        manual: "A watch can report a gap although it has missed nothing.";
+    WatchStuck: Gap,
+        reason: "The oracle does not judge a watch that still waits for a node or a probe when the run ends.",
+        manual: "There is no bound on how long a watch may hold back a change.";
+    WatchUnchosenVersion: Choice,
+        reason: "Otherwise a watch would stop while an owner is unreachable.",
+        manual: "In a strong bucket, a watch may deliver a version that never took effect.";
+    WatchRetry: Gap,
+        reason: "A replica logs only the newest version of a record.",
+        manual: "If a write's retry finds a later write to the same key, a watch may deliver only the later write.";
+    WatchClockSkew: Gap,
+        reason: "Logs tell new writes from repairs by their clocks.",
+        manual: "A watch can silently miss writes if node clocks differ by more than half a second.";
+    WatchLateDelete: Gap,
+        reason: "Watches order changes by clock, not by causality, and do not see touches.",
+        manual: "A watch can miss a delete from another region after it has delivered a newer delete or expiring value.";
+    WatchOverwrittenImport: Choice,
+        reason: "Regions exchange records, not logs.",
+        manual: "A write from another region produces no event if it is overwritten on the way.";
+    WatchImportDuringMove: Gap,
+        reason: "The oracle does not work out the joint quorum of an import.",
+        manual: "Delivery is not guaranteed for a write that arrives from another region while its partition is moving.";
+}
+
+/// How often each exemption fired.
+pub type Counts = BTreeMap<Exemption, u64>;
+
+thread_local! {
+    /// A run has one thread, but several oracles, whose checks mostly borrow them immutably.
+    static FIRED: RefCell<Counts> = RefCell::default();
+}
+
+impl Exemption {
+    /// Returns `applies`, and counts it if true. Call it last in a condition, when the check would otherwise fail.
+    pub fn excuses(self, applies: bool) -> bool {
+        if applies {
+            self.fire();
+        }
+        applies
+    }
+
+    pub fn fire(self) {
+        FIRED.with_borrow_mut(|fired| *fired.entry(self).or_default() += 1);
+    }
+}
+
+/// Returns this thread's counts and resets them.
+pub(crate) fn take_counts() -> Counts {
+    FIRED.take()
+}
