@@ -662,6 +662,8 @@ struct ExportRequest @0xd41b7e92c6a3f058 {
   # Store keys, 32 bytes each. `after` is exclusive, `last` inclusive.
   known @4 :Data;
   # Records whose bytes the caller does not need, ascending: the first 8 bytes of the store key, then `digest`, big-endian.
+  withGuards @5 :Bool;
+  # The caller can decode fences and pins, as releases from 0.3.0 on do.
 }
 
 struct ExportedRecord @0xb86c20f5d9e7143a {

@@ -57,6 +57,8 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   distanceMs @8 :UInt32;
   # The round-trip time from this node to its farthest peer, in milliseconds; 0 if all peers are close. Add twice this
   # to the timeout of an attempt. A node that reports a distance supports `ExecuteRequest.unrouted`.
+  wallMs @9 :UInt64;
+  # The node's time in milliseconds since 1970; 0 before release 0.3.0.
 }
 
 enum Level @0xe9c81d30b6f2a745 {
@@ -120,7 +122,7 @@ struct Error @0x9b16e4f8d3a05c72 {
   # The owners of the key by their node index, where they are of use.
   staleStamp @8 :StaleStamp;
   # In a strong bucket: the write's stamp is too old or too far ahead. Unless an attempt may have been applied, send the
-  # write again with a new one.
+  # write again with a new one. In other buckets: see `Attempt.limit`.
 }
 
 struct StaleStamp @0xc84e1b6fa3d97250 {

@@ -78,6 +78,21 @@ struct Put @0x93cd47a1e6085bf2 {
   waiter @13 :Waiter;
   # With `ifAbsent`: the caller waits for a lock. The put also fails while another caller has waited longer, and the
   # error's `retryAfterMs` says when to try again.
+  attempt @14 :Attempt;
+}
+
+struct Attempt @0xe7b2c94a1d58f036 {
+  # Keeps a delayed attempt of a put or delete from undoing later writes (docs/concepts/protocol.md, "Late attempts").
+  # It needs an operation id, and is ignored in strong buckets and by nodes before 0.3.0.
+  limit @0 :UInt64;
+  # The highest clock that the write may get: `ReplyHeader.wallMs` as of now, plus 500 ms and a round trip, times 2^16,
+  # and above `after`. If it is too low, the error has a `staleStamp`; resend the write with the same id and a limit
+  # above `least`. 0: no limit.
+  after @1 :UInt64;
+  # The highest limit of the earlier attempts that may have been applied; 0 for none. Once a retry is sent, ignore the
+  # replies to those attempts.
+  catchesUp @2 :Bool;
+  # The key's first owner has recently missed a write of this client, so it reads from the other owners first.
 }
 
 struct Waiter @0xd7c3a9e25b81f046 {
@@ -146,6 +161,7 @@ struct Delete @0xfb3092d5c7e8614a {
   opClient @4 :UInt64;
   opSequence @5 :UInt64;
   seenClock @6 :UInt64;
+  attempt @7 :Attempt;
 }
 
 struct Operation @0xe47b0c96a5d1f382 {

@@ -300,6 +300,8 @@ struct PeerRequest @0xbf60a8d4e917c235 {
   mark @2 :UInt64;
   # How many reaping audits the sending process had drained for when the call left its queue. Once an audit has fenced
   # the receiver, it refuses writes with a lower mark, which could undo a delete whose tombstone is gone.
+  wasBypassed @3 :Bool;
+  # The sender has coordinated a write in this node's place, and could not deliver it.
 }
 
 struct PeerResult @0xc82b5d9f06e1a743 {

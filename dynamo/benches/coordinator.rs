@@ -68,7 +68,13 @@ fn measure(name: &str, nodes: u16, action: impl Fn() -> Action, answer: impl Fn(
             let operation =
                 Operation { address: address.clone(), consistency: Consistency::default(), action: action() };
             let (request, deadline) = (RequestId(at as u64), now.after(5_000));
-            let input = Input::Client { request, operation, hops: 0, deadline, now_wall_ms: 1_700_000_000_000 };
+            let input = Input::Client {
+                request,
+                operation: operation.into(),
+                hops: 0,
+                deadline,
+                now_wall_ms: 1_700_000_000_000,
+            };
             coordinator.step(now, input, &mut effects);
         }
         while !effects.is_empty() {

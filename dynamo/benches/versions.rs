@@ -63,7 +63,7 @@ fn tokens() {
 
 fn replicas() {
     let mut rows = Memory::default();
-    let mut replica = Replica::new(Nonce([1; 32]), Limits { value_bytes_max: 1 << 20 });
+    let mut replica = Replica::new(Nonce([1; 32]), Limits::new(1 << 20));
     for prefix in 0..1 << BITS {
         let Ok(()) = Replica::adopt(&mut rows, View { prefix, bits: BITS, lo: 1, hi: 1 });
     }
@@ -78,9 +78,9 @@ fn replicas() {
     };
     timing::nanoseconds("mint at the replica, 256 per batch", BATCH, &mut mint_next);
     let equal = merges(mint_next());
-    let mut replica = Replica::new(Nonce([2; 32]), Limits { value_bytes_max: 1 << 20 });
+    let mut replica = Replica::new(Nonce([2; 32]), Limits::new(1 << 20));
     let newer = merges(mint(&mut replica, &mut rows.clone(), &addresses, sequence + 1));
-    let mut other = Replica::new(Nonce([3; 32]), Limits { value_bytes_max: 1 << 20 });
+    let mut other = Replica::new(Nonce([3; 32]), Limits::new(1 << 20));
     timing::nanoseconds("merge of an equal record", BATCH, || run(&mut other, &mut rows, &equal));
     // Rows are put back each time: a map of handles, cloned, is counted in and small.
     timing::nanoseconds("merge of a newer record, with resetting the store", BATCH, || {
@@ -159,6 +159,7 @@ fn put(address: &Address, sequence: u64) -> WriteOperation {
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     WriteOperation::Mint { view: view(address), address: address.clone(), write }
 }

@@ -22,6 +22,34 @@ macro_rules! bugs {
 bugs! {
     /// A replica goes on counting under its actor after it forgot a record.
     ReuseDotAfterForgetting,
+    /// An attempt is minted although its limit has passed.
+    LateAttemptMinted,
+    /// A retry does not name its earlier attempts, so only clocks stop them, and nothing pins their twins.
+    RetrySetsNoFence,
+    /// A retry is remembered only as long as any overwritten operation.
+    RetryNotPinned,
+    /// A retry that its replica recognizes sets no fence and no pin.
+    RecognizedRetrySetsNoFence,
+    /// A merge ignores the other side's fence.
+    FenceNotMerged,
+    /// A version's clock may be below the fence.
+    ClockBelowFence,
+    /// A delete without a context does not merge the record that it has read.
+    DeleteDropsFence,
+    /// A write with a context does not take over the fence and pins that its read has seen.
+    ContextSkipsGuard,
+    /// A record is reaped together with its fence.
+    ReapForgetsFence,
+    /// A merge drops every twin of an overwritten operation, even the newest version.
+    TwinsCancelEachOther,
+    /// A client accepts the acknowledgement of an attempt although it has sent another since.
+    EarlierAttemptAcknowledged,
+    /// A first owner that was away coordinates puts without reading from the other owners.
+    ReturnedOwnerTrustsItself,
+    /// Another owner than the first coordinates puts without reading from the other owners.
+    StandInTrustsItself,
+    /// A sync that began before a node fell behind counts as catching up.
+    OldSyncCounts,
     /// A write is acknowledged before it is durable at its coordinator.
     AcknowledgeBeforeDurable,
     /// Two replies of one node count as two.

@@ -19,11 +19,12 @@ use slab::Slab;
 
 use crate::{
     bug::{self, Bug},
+    command::Command,
     crdt::update::Bounds,
     hint::HintOperation,
     ident::StoreKey,
     layout::{NodeIndex, View},
-    operation::{Failure, Operation, Outcome, Receipt, Reply},
+    operation::{Failure, Outcome, Receipt, Reply},
     quorum::ReplicaSet,
     region_role::RegionRole,
     replica::{Minted, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -34,6 +35,7 @@ use crate::{
     version::applied::LANES_MAX,
 };
 
+mod absences;
 mod call;
 mod catching_up;
 mod consistency;
@@ -61,6 +63,7 @@ mod witnessing;
 mod writing;
 mod writing_back;
 
+pub use absences::{HEARTBEAT_MS, Heartbeat};
 pub use call::CallId;
 pub use deciding::replies::stale_stamp;
 pub use disks::is_disk_slower;
@@ -154,7 +157,7 @@ pub enum Input {
     /// A request of a client, or of a node that forwards one.
     Client {
         request: RequestId,
-        operation: Operation,
+        operation: Command,
         hops: u8,
         deadline: Tick,
         /// The current time in milliseconds since 1970.
@@ -162,7 +165,7 @@ pub enum Input {
     },
     /// A request of a client that chose this node without knowing the ring. A write goes on to the owner that a client
     /// with the ring would have chosen, so that writes of one key have one coordinator.
-    Unrouted { request: RequestId, operation: Operation, deadline: Tick, now_wall_ms: u64 },
+    Unrouted { request: RequestId, operation: Command, deadline: Tick, now_wall_ms: u64 },
     /// The answer to [`Effect::LocalRead`].
     LocalRead { call: CallId, result: ReplicaReply },
     /// A version was minted here and is not committed yet: it may be sent to the other replicas, but not be
@@ -241,7 +244,7 @@ pub enum Effect {
     },
     /// Forward a client's operation to another node's `Kv` with one hop more, because this node should not coordinate
     /// it. Answered by [`Input::Forwarded`].
-    Forward { call: CallId, to: NodeIndex, operation: Box<Operation>, deadline: Tick },
+    Forward { call: CallId, to: NodeIndex, operation: Box<Command>, deadline: Tick },
     /// Fetch the layout of this epoch from a node that has it: an operation needs it, or a peer reported it. The driver
     /// passes the result to [`Coordinator::set_ring`].
     FetchLayout { epoch: u64 },
@@ -293,6 +296,10 @@ pub struct Counters {
     pub register_retries: u64,
     /// Operations that ended with their reply because too many others were waiting for late answers.
     pub late_replies_skipped: u64,
+    /// Attempts that were refused because of their limit.
+    pub late_attempts: u64,
+    /// Writes of keys whose pins have overflowed.
+    pub pin_overflows: u64,
 }
 
 #[derive(Debug)]
@@ -407,7 +414,7 @@ impl Coordinator {
     /// Installs a ring with newer layouts, or without old ones, in which this node has the index `me`. Operations in
     /// progress continue under their views; those that waited for a layout restart under newer ones.
     pub fn set_ring(&mut self, now: Tick, me: Option<NodeIndex>, ring: Arc<Ring>, effects: &mut Vec<Effect>) {
-        self.shared.now = now;
+        self.shared.set_time(now);
         mem::swap(&mut self.shared.effects, effects);
         self.shared.set_ring(me, ring);
         let awaits_layout = |pending: &PendingOperation| matches!(pending.stage, Stage::AwaitingLayout(_));
@@ -422,7 +429,7 @@ impl Coordinator {
     }
 
     pub fn step(&mut self, now: Tick, input: Input, effects: &mut Vec<Effect>) {
-        self.shared.now = now;
+        self.shared.set_time(now);
         mem::swap(&mut self.shared.effects, effects);
         match input {
             Input::Client { request: id, operation, hops, deadline, now_wall_ms } => {
@@ -462,7 +469,7 @@ impl Coordinator {
     fn begin(&mut self, request: Request) {
         if self.shared.is_decided_elsewhere(&request.operation) {
             let Request { id, operation, deadline, .. } = request;
-            let work = RegionWork::Forward { request: id, operation: Box::new(operation), deadline };
+            let work = RegionWork::Forward { request: id, operation: Box::new(operation.operation), deadline };
             return self.shared.effects.push(Effect::Regions(work));
         }
         let (id, waiting) = (request.id, self.waiting());

@@ -20,6 +20,7 @@ pub mod acceptor;
 pub mod access;
 pub mod autopilot;
 pub mod bug;
+pub mod command;
 pub mod condition;
 pub mod coordinator;
 pub mod crdt;

@@ -331,7 +331,7 @@ impl MaintenanceScheduler {
     pub fn new(mut config: MaintenanceConfig, now: Tick) -> Self {
         let holdings = LocalPartitions::new(config.me, Arc::clone(&config.ring), mem::take(&mut config.rows));
         let mut exchange = TaskProgress::default();
-        let mut sync_peers = SyncPeers::new(&config, &holdings);
+        let mut sync_peers = SyncPeers::new(&config, &holdings, now);
         if config.is_unclean {
             exchange.begin(sync_peers.request_all());
         }
@@ -394,6 +394,17 @@ impl MaintenanceScheduler {
             Input::Deadline => {}
         }
         self.go_on(now, effects);
+    }
+
+    /// Requests syncs with each peer that begin after its time, and returns the peers with which all have finished. To be
+    /// called repeatedly, and followed by [`Input::Deadline`].
+    pub fn catch_up(&mut self, now: Tick, mut behind: Vec<(NodeIndex, Tick)>) -> Vec<(NodeIndex, Tick)> {
+        behind.retain(|&(node, since)| {
+            let requested = self.sync_peers.catch_up(now, node, since);
+            self.exchange.begin(requested.unwrap_or(0));
+            requested.is_none()
+        });
+        behind
     }
 
     pub fn next_deadline(&self) -> Option<Tick> {

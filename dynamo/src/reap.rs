@@ -122,6 +122,8 @@ pub struct Tally {
     pub moving: u64,
     /// A sweep stopped at its limit, so another audit will find more.
     pub has_more: bool,
+    /// A sweep has listed pins to release. Their records count in no other field.
+    pub has_pins: bool,
 }
 
 /// Work in rounds: it makes all requests of a round at once, and continues with their answers, in the same order.
@@ -239,6 +241,7 @@ impl Tally {
             *sum = sum.saturating_add(more);
         }
         self.has_more |= other.has_more;
+        self.has_pins |= other.has_pins;
     }
 }
 

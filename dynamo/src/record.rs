@@ -12,6 +12,8 @@
 //! counts      entries u32 | versions u32 | overwritten operations u8 | bytes of the bucket u8 | bytes of the key u16
 //! context     for each entry: actor u64 | seq u64
 //! spent       for each overwritten operation: clock u64 | fingerprint u64; in a register, operation ids
+//! guard       only with its flag: fence u64 | released u64 | overflow u64 | pins u16
+//!             | for each pin: hash u64 | clock u64 | is fenced + 2 × is spent u8
 //! versions    for each: index of its actor u32 | seq u64 | operation id 2 × u64 | clock u64 | kind u8
 //!             | expiry u64, if it has one | length u32, hash u128 and value, unless it is a tombstone
 //! names       bucket | key
@@ -32,7 +34,9 @@ mod decode;
 mod encode;
 mod packed;
 
-pub use decode::{bucket, claimed_key, dead_since, decode, newest_clock, outline, summary, verify};
+pub use decode::{
+    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, newest_clock, outline, summary, verify,
+};
 pub(crate) use decode::{read, read_versions};
 pub use encode::encode;
 pub use packed::{pack, unpack, unpacked};
@@ -42,6 +46,10 @@ pub const FORMAT: u8 = 1;
 /// The second byte: what kind of object it is.
 const FLAGS: u8 = 0;
 const FLAGS_REGISTER: u8 = 1;
+/// Since cluster version 4.
+const FLAGS_GUARD: u8 = 2;
+const GUARD_HEAD_BYTES: usize = 26;
+const PIN_BYTES: usize = 17;
 const CHECKSUM_AT: usize = 2;
 const COUNTS_AT: usize = 18;
 const BODY_AT: usize = 30;
@@ -138,9 +146,18 @@ pub fn is_accepted(record: &[u8]) -> bool {
     record[1] == FLAGS_REGISTER && record[record.len() - size_of::<u64>() - 1] != 0
 }
 
+/// A valid record as clients before 0.3.0 can decode it.
+pub fn without_guard(store_key: &StoreKey, record: Bytes) -> Bytes {
+    let Some(Ok(Record { bucket, key, object, .. })) = (record[1] == FLAGS_GUARD).then(|| decode(store_key, &record))
+    else {
+        return record;
+    };
+    encode(&Address { store_key: *store_key, bucket, key }, &Object { guard: None, ..object }).into()
+}
+
 /// The checksum that a record of this key must have; `bytes` must be at least as long as the header.
 fn checksum(store_key: &StoreKey, bytes: &[u8]) -> u128 {
-    xxhash_rust::xxh3::xxh3_128_with_seed(&bytes[COUNTS_AT..], store_key.seed())
+    xxhash_rust::xxh3::xxh3_128_with_seed(&bytes[COUNTS_AT..], store_key.seed() ^ u64::from(bytes[1] & FLAGS_GUARD))
 }
 
 /// The checksum of an acceptor's part.
@@ -155,7 +172,8 @@ fn room(object: &Object) -> usize {
         .iter()
         .map(|version| VERSION_BYTES + EXPIRES_BYTES + VALUE_HEAD_BYTES + version.content.len() as usize)
         .sum();
-    BODY_AT + ENTRY_BYTES * object.context.len() + SPENT_BYTES * object.spent.len() + versions
+    let guard = object.guard.as_ref().map_or(0, |guard| GUARD_HEAD_BYTES + PIN_BYTES * guard.pins.len());
+    BODY_AT + guard + ENTRY_BYTES * object.context.len() + SPENT_BYTES * object.spent.len() + versions
 }
 
 #[cfg(test)]

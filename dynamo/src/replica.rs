@@ -17,7 +17,7 @@ use crate::{
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
-    version::{Content, Dot, Object, put::ReadContext},
+    version::{Content, Dot, Object, guard::Memory, put::ReadContext},
 };
 
 mod actors;
@@ -103,7 +103,7 @@ pub enum WriteOperation {
         /// The view under which all owners were compared.
         view: View,
         store_key: StoreKey,
-        /// The digest of the record that every owner has.
+        /// The digest of the record that every owner has. An [`Object::pins_digest`] only releases those pins.
         digest: u128,
         /// Versions that have expired at this clock do not count as live; 0 to let every value count.
         clock: u64,
@@ -205,6 +205,30 @@ pub struct Write {
     /// If it updates a counter, set or map. Then its content is the encoded update, and with `expires` 0 the key keeps its
     /// expiry.
     pub update: Option<Box<UpdateTerms>>,
+    pub fencing: Fencing,
+}
+
+/// How a plain write deals with its other attempts, and with those of other writes ([`crate::version::guard`]).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Fencing {
+    /// See [`Attempt`](crate::command::Attempt).
+    pub limit: u64,
+    pub pinning: Pinning,
+    /// What the coordinator has read of the key, which the replica merges first.
+    pub read: Option<Box<Object>>,
+    /// Whether a replica that lacks the guard of the write's context replies [`ReplicaReply::Absent`] and mints nothing.
+    pub may_catch_up: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Pinning {
+    /// A first attempt, or any write in a cluster without fences.
+    #[default]
+    Never,
+    /// A retry, which fences off the attempts with limits up to `after`.
+    Fenced { after: u64 },
+    /// A write without a limit. It is pinned if the replica recognizes it, or if it `may_be_retry`.
+    Unfenced { may_be_retry: bool },
 }
 
 /// What an update of a counter, set or map needs besides its changes.
@@ -248,6 +272,13 @@ impl Minted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub value_bytes_max: u64,
+    pub memory: Memory,
+}
+
+impl Limits {
+    pub const fn new(value_bytes_max: u64) -> Self {
+        Self { value_bytes_max, memory: Memory::DEFAULT }
+    }
 }
 
 /// Longest total of an object's live values in bytes, unless a single value may be longer. Reads return, and writes

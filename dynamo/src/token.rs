@@ -6,7 +6,7 @@
 //! partition; so would a forged one. A token is authenticated but not encrypted; clients must treat it as opaque.
 //!
 //! Format, integers little-endian: `version u8 = 1 | entries u16 | (actor u64, seq u64)… | spent u16 | hash u64… | tag
-//! 16`.
+//! 16`. The hashes may begin with [`GUARD_MARK`], a fence and a digest, which older nodes take for fingerprints.
 
 use alloc::{borrow::Cow, vec::Vec};
 use core::fmt;
@@ -19,6 +19,7 @@ use crate::{
     operation::{ErrorCode, Failure},
     version::{
         Actor, CausalContext, Object,
+        guard::GuardSummary,
         put::{ReadContext, SEEN_ENTRIES_MAX},
     },
 };
@@ -26,6 +27,9 @@ use crate::{
 /// The context of a key without a value, as clients write it: a condition that only strong buckets can keep. No token
 /// begins with zero.
 pub const ABSENT: [u8; 1] = [0];
+
+/// Precedes a [`GuardSummary`].
+const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
 
 const FORMAT: u8 = 1;
 const TAG_BYTES: usize = 16;
@@ -51,7 +55,7 @@ pub enum TokenError {
 ///
 /// Entries beyond [`SEEN_ENTRIES_MAX`] are left out: a smaller context replaces less, and loses nothing.
 pub fn seal(key: &TokenKey, store_key: &StoreKey, seen: &ReadContext) -> Bytes {
-    seal_parts(key, store_key, &seen.context, seen.spent.len(), seen.spent.iter().copied())
+    seal_parts(key, store_key, &seen.context, seen.guard, seen.spent.len(), seen.spent.iter().copied())
 }
 
 /// Makes the token for [`Object::seen`] without copying the context first, because every read needs one.
@@ -59,7 +63,7 @@ pub fn seal_object(key: &TokenKey, store_key: &StoreKey, object: &Object) -> Byt
     if object.context.len() > SEEN_ENTRIES_MAX {
         return seal(key, store_key, &object.seen());
     }
-    seal_parts(key, store_key, &object.context, object.versions.len(), object.fingerprints())
+    seal_parts(key, store_key, &object.context, object.guard_summary(), object.versions.len(), object.fingerprints())
 }
 
 /// `spent` has at most `spent_max` items, and nearly always exactly as many.
@@ -67,11 +71,13 @@ fn seal_parts(
     key: &TokenKey,
     store_key: &StoreKey,
     context: &CausalContext,
+    guard: Option<GuardSummary>,
     spent_max: usize,
     spent: impl Iterator<Item = u64>,
 ) -> Bytes {
     let entries = context.len().min(SEEN_ENTRIES_MAX);
-    let spent_max = spent_max.min(SEEN_ENTRIES_MAX);
+    let guard = guard.map(|GuardSummary { fence, digest }| [GUARD_MARK, fence, digest]);
+    let spent_max = (spent_max + guard.map_or(0, |words| words.len())).min(SEEN_ENTRIES_MAX);
     // The store key comes first while the tag is computed, so that one contiguous slice is hashed.
     let mut bytes = Vec::with_capacity(STORE_KEY_BYTES + 5 + 16 * entries + 8 * spent_max + TAG_BYTES);
     bytes.extend_from_slice(&store_key.0);
@@ -84,7 +90,7 @@ fn seal_parts(
     let count_at = bytes.len();
     bytes.extend_from_slice(&[0; 2]);
     let mut count = 0_u16;
-    for hash in spent.take(spent_max) {
+    for hash in guard.into_iter().flatten().chain(spent).take(spent_max) {
         bytes.extend_from_slice(&hash.to_le_bytes());
         count += 1;
     }
@@ -114,8 +120,11 @@ pub fn open(key: &TokenKey, store_key: &StoreKey, token: &[u8]) -> Result<ReadCo
 
 /// What a token covers, for a client that compares answers and has no secret to verify the token.
 pub fn covered(token: &[u8]) -> Result<CausalContext, TokenError> {
-    let (content, _) = token.split_last_chunk::<TAG_BYTES>().ok_or(TokenError::UnknownFormat)?;
-    parse(content).map(|seen| seen.context)
+    unverified(token).map(|seen| seen.context)
+}
+
+pub(crate) fn unverified(token: &[u8]) -> Result<ReadContext, TokenError> {
+    parse(token.split_last_chunk::<TAG_BYTES>().ok_or(TokenError::UnknownFormat)?.0)
 }
 
 fn parse(content: &[u8]) -> Result<ReadContext, TokenError> {
@@ -130,7 +139,13 @@ fn parse(content: &[u8]) -> Result<ReadContext, TokenError> {
         (Actor(both as u64), (both >> 64) as u64)
     };
     let context = CausalContext::from_entries(entries.iter().map(entry).collect()).ok_or(TokenError::UnknownFormat)?;
-    Ok(ReadContext { context, spent: spent.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect() })
+    let spent: Vec<u64> = spent.iter().map(|bytes| u64::from_le_bytes(*bytes)).collect();
+    Ok(match spent[..] {
+        [GUARD_MARK, fence, digest, ref spent @ ..] => {
+            ReadContext { context, spent: spent.to_vec(), guard: Some(GuardSummary { fence, digest }) }
+        }
+        _ => ReadContext { context, spent, guard: None },
+    })
 }
 
 /// Splits a count and so many chunks from the front of `bytes`.
@@ -197,7 +212,7 @@ mod tests {
 
     fn seen(entries: u64, spent: u64) -> ReadContext {
         let context: CausalContext = (1..=entries).map(|at| Dot { actor: Actor(at * 3), seq: at }).collect();
-        ReadContext { context, spent: (0..spent).collect() }
+        ReadContext { context, spent: (0..spent).collect(), guard: None }
     }
 
     #[test]

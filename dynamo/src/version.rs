@@ -7,7 +7,7 @@
 //! [`put`] applies a write, [`Object::present`] selects what a read returns. Only [`prune`] uses a clock to decide
 //! what is kept. Nothing here draws random numbers, or knows the format on disk ([`crate::record`]).
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -20,21 +20,22 @@ use crate::{
 
 pub mod applied;
 pub mod context;
+pub mod guard;
 pub mod merge;
 pub mod prune;
 pub mod put;
 pub mod register;
 
 pub use context::CausalContext;
+use guard::Guard;
 use register::Register;
 
 /// Most versions that a key may have after a put: more do not come from concurrent writes but from a client that never
 /// reads. Merges may exceed it, because they must never lose anything.
 pub const SIBLINGS_MAX: usize = 128;
 
-/// How many overwritten operations an object remembers at least, once it has had so many. A twin, which a retry mints,
-/// usually arrives before the next write of its key while no partition moves: eight more overwrites before that are too
-/// rare to justify a longer memory.
+/// How many overwritten operations an object remembers at least, once it has had so many. They let a replica recognize
+/// a prompt retry. Writes that are known to be retried are remembered for longer ([`guard`]).
 pub const SPENT_MAX: usize = 8;
 
 /// Operations overwritten within so many milliseconds before the latest are remembered too. A node that hands its
@@ -99,7 +100,7 @@ pub struct OverwrittenOperation {
 /// Everything that a replica knows of one key.
 ///
 /// Invariants: `versions` ascend by dot, each dot once; `context` covers every dot in `versions`; `spent` descends by
-/// (clock, hash), with each hash once and at most [`SPENT_RECENT_MAX`] of them; no version's fingerprint is in `spent`.
+/// (clock, hash), with each hash once and at most [`SPENT_RECENT_MAX`] of them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Object {
     /// The versions that were not overwritten, including tombstones.
@@ -110,6 +111,8 @@ pub struct Object {
     pub spent: Vec<OverwrittenOperation>,
     /// In a strong bucket: what the key's owners decide its one value by ([`register`]).
     pub register: Option<Register>,
+    /// `None` until a write of the key is retried, and in a register.
+    pub guard: Option<Box<Guard>>,
 }
 
 impl Object {

@@ -61,7 +61,8 @@ pub use moves::{
     encode_move_questions, move_answer_bytes,
 };
 pub use operation::{
-    decode_delete, decode_get, decode_operations, decode_put, encode_operation, encode_operations, operation_bytes,
+    decode_delete, decode_get, decode_operations, decode_put, encode_attempts, encode_operation, encode_operations,
+    operation_bytes,
 };
 pub use peer::{
     decode_peer_operations, decode_peer_results, encode_peer_operations, encode_peer_results, peer_operation_bytes,

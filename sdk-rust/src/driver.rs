@@ -301,6 +301,7 @@ impl Driver {
         match transport::connect(config.caller(), &addresses, expected, budget).await {
             Ok((connection, channel, answers)) => {
                 let (limits, handle) = (connection.hello.limits, connection.handle());
+                let wall_ms = connection.hello.header.wall_ms;
                 self.shared.saw_value_limit(limits.value_bytes_max);
                 self.input(|engine, now| engine.note_distance(now, link, connection.hello.header.distance_ms));
                 if connection
@@ -313,7 +314,7 @@ impl Driver {
                 self.connections.borrow_mut().insert(link, connection);
                 self.input(|engine, now| {
                     engine.channels.insert(link, channel);
-                    engine.connected(now, link, &limits);
+                    engine.connected(now, link, &limits, wall_ms);
                 });
                 self.receive(link, &handle, answers).await;
             }

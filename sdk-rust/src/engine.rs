@@ -9,6 +9,7 @@
 //! Deadlines cost nothing per operation: they are kept in the table of operations, and the whole table is swept when
 //! the earliest of them has come. Usually that is once per timeout, not once per operation.
 
+mod attempts;
 mod backoff;
 mod completion;
 mod large;
@@ -30,6 +31,7 @@ use std::{
 
 use dynamo::{
     bug::{self, Bug},
+    command::Attempt,
     condition::Condition,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
@@ -95,7 +97,7 @@ pub(crate) struct Settings {
     pub(crate) zone: Option<String>,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub(crate) random_node: bool,
-    /// The time since 1970 when the engine is made. `None` to stamp no write, like an older client.
+    /// The time since 1970 when the engine is made. `None` for writes without stamps and limits, like an older client.
     pub(crate) wall: Option<Duration>,
 }
 
@@ -164,6 +166,8 @@ pub(crate) struct Engine {
     stamps: Stamps,
     updates: Updates,
     locality: Locality,
+    /// First owners that have missed a write of this client, and once they are back, until when they are told so.
+    bypassed: HashMap<LinkId, Option<Instant>>,
     /// Operations that wait because `in_flight_max` others are under way.
     backlog: VecDeque<OperationTicket>,
     in_flight: usize,
@@ -192,6 +196,7 @@ impl Engine {
             subset: None,
             updates: Updates::default(),
             locality: Locality::default(),
+            bypassed: HashMap::new(),
             settings,
             layout: Arc::clone(&layout),
             links: Vec::new(),
@@ -270,8 +275,8 @@ impl Engine {
     }
 
     /// The operations of a call to make, in the order in which their results are expected.
-    pub(crate) fn operations(&self, call: u64) -> impl Iterator<Item = &Operation> {
-        self.submissions(call).map(|submission| &submission.operation)
+    pub(crate) fn operations(&self, call: u64) -> impl Iterator<Item = (&Operation, Attempt)> {
+        self.entries(call).map(|entry| (&entry.submission.operation, entry.limits))
     }
 
     /// The trace that a call to make belongs to: the part of its first operation. All its parts are told that it leaves.
@@ -294,8 +299,12 @@ impl Engine {
     }
 
     fn submissions(&self, call: u64) -> impl Iterator<Item = &Submission> {
+        self.entries(call).map(|entry| &entry.submission)
+    }
+
+    fn entries(&self, call: u64) -> impl Iterator<Item = &Entry> {
         let tickets = self.calls.get(&call).map_or(&[][..], |call| &call.tickets);
-        tickets.iter().filter_map(|ticket| self.table.get(*ticket)).map(|entry| &entry.submission)
+        tickets.iter().filter_map(|ticket| self.table.get(*ticket))
     }
 
     /// Fails all operations, because the driver stops.
@@ -437,6 +446,9 @@ impl Engine {
 
     /// Puts an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
+        if self.waits_for_fence(now, ticket, link) {
+            return;
+        }
         let due = now + self.attempt_timeout();
         let is_remote = self.table.get(ticket).is_some_and(|entry| self.is_remote(entry));
         let Some(entry) = self.table.get_mut(ticket) else { return };
@@ -494,7 +506,7 @@ impl Engine {
             let more_large = large_bytes(entry, self.links[link.0].answer_bytes);
             let waits_its_turn = !has_room(self.links[link.0].large_bytes + large, more_large);
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
-            let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now);
+            let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now).max(entry.timeout_min);
             let this = (entry.kind, timeout.min(until_deadline));
             let full = tickets.len() == CALL_OPERATIONS_MAX
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))
@@ -548,6 +560,7 @@ impl Engine {
         if tickets.is_empty() {
             return;
         }
+        self.set_limits(now, link, &tickets, time_to_carry(self.links[link.0].large_bytes + large), budget);
         self.note(now + self.settings.attempt_timeout);
         self.calls_made += 1;
         self.counts.calls += 1;

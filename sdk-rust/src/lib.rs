@@ -71,6 +71,7 @@ mod lock;
 pub mod machine;
 mod many;
 mod node;
+mod object;
 mod open_calls;
 pub mod operators;
 mod outlet;
@@ -110,6 +111,7 @@ pub use list::{List, Page};
 pub use lock::{Lock, LockRequest};
 pub use many::Batch;
 pub use node::{Held, Hint, Inspection, Node};
+pub use object::Object;
 pub use request::{Delete, Exists, Get, Put, Touch};
 pub use scan::{Scan, Scanned};
 pub use session::Session;
@@ -126,6 +128,6 @@ pub use dynamo::{
     layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
     segment::{InvalidSegment, Segment},
-    version::{Actor, CausalContext, Content, Dot, Object, Version},
+    version::{Actor, CausalContext, Content, Dot, Version},
 };
 pub use schema::convert::{Counter, HintBacklog, PeerCount, PeerStatus, RepairRun, RepairStatus, RepairTask, Status};

@@ -7,6 +7,7 @@ use std::{
 };
 
 use dynamo::{
+    command::Command,
     ident::NodeId,
     layout::Layout,
     operation::{Failure, Operation, Reply},
@@ -31,7 +32,7 @@ pub struct MachineSettings {
     pub in_flight_max: usize,
     /// The client's own zone.
     pub zone: Option<String>,
-    /// The client's time since 1970 at the start. `None` for an older client, which stamps no write.
+    /// The client's time since 1970 at the start. `None` for an older client, whose writes have no stamps or limits.
     pub wall: Option<Duration>,
 }
 
@@ -49,7 +50,7 @@ pub enum MachineEffect {
         /// The node to call.
         node: NodeId,
         /// The operations, in the order in which results are expected.
-        operations: Vec<Operation>,
+        operations: Vec<Command>,
         /// The time that the node may take.
         budget: Duration,
     },
@@ -114,8 +115,8 @@ impl Machine {
     }
 
     /// A connection was opened and its handshake completed.
-    pub fn connected(&mut self, now: Duration, node: NodeId, limits: &NodeLimits) {
-        self.with_link(node, |engine, link, start| engine.connected(start + now, link, limits));
+    pub fn connected(&mut self, now: Duration, node: NodeId, limits: &NodeLimits, wall_ms: u64) {
+        self.with_link(node, |engine, link, start| engine.connected(start + now, link, limits, wall_ms));
     }
 
     /// A connection could not be opened.
@@ -162,7 +163,11 @@ impl Machine {
             Effect::Connect(link) => MachineEffect::Connect(self.node(link)),
             Effect::Disconnect(link) => MachineEffect::Disconnect(self.node(link)),
             Effect::Send { call, link, budget } => {
-                let operations = self.engine.operations(call).cloned().collect();
+                let operations = self
+                    .engine
+                    .operations(call)
+                    .map(|(operation, attempt)| Command { operation: operation.clone(), attempt })
+                    .collect();
                 MachineEffect::Send { call, node: self.node(link), operations, budget }
             }
             Effect::Complete { completer: _, token, result } => MachineEffect::Complete { token, result },

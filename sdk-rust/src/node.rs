@@ -11,7 +11,6 @@ use dynamo::{
     record,
     staging::Change,
     upgrade::ClusterVersion,
-    version::Object,
 };
 use schema::convert::{
     self, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, HistoryEntry, HotKeys,
@@ -23,6 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Client, Error, IntoBytes, deadline,
     driver::{Driver, jobs::connection_lost},
+    object::Object,
 };
 
 /// A handle for administering one node, created by [`Client::node`].
@@ -359,7 +359,9 @@ impl Held {
             convert::InspectedRecord::Absent => Self::Absent,
             convert::InspectedRecord::Corrupt => Self::Corrupt,
             convert::InspectedRecord::Record(bytes) => match record::decode(&StoreKey(address.store_key.0), &bytes) {
-                Ok(record) if record.is_of(address) => Self::Object { object: record.object, digest: record.digest },
+                Ok(record) if record.is_of(address) => {
+                    Self::Object { object: Object::of(record.object), digest: record.digest }
+                }
                 Ok(_) | Err(_) => Self::Corrupt,
             },
         }

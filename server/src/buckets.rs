@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     access::Role,
+    command::Command,
     hlc,
     ident::{OpId, StoreKey, is_bucket_name},
     layout::{Level, bucket_of},
@@ -138,11 +139,12 @@ impl BucketPages {
     }
 
     /// Charges the deletes to the rate limits of the caller and the bucket.
-    fn admit(&self, mut deletes: Vec<Result<Operation, Failure>>) -> Result<Vec<Operation>, Failure> {
+    fn admit(&self, deletes: Vec<Result<Operation, Failure>>) -> Result<Vec<Operation>, Failure> {
+        let mut deletes: Vec<_> = deletes.into_iter().map(|delete| delete.map(Command::from)).collect();
         if let Some(caller) = self.caller.as_ref().filter(|_| !deletes.is_empty()) {
             caller.admit(&mut deletes)?;
         }
-        deletes.into_iter().collect()
+        deletes.into_iter().map(|delete| Ok(delete?.operation)).collect()
     }
 
     fn check(&self, role: Role, bucket: &str) -> Result<(), Failure> {

@@ -50,6 +50,7 @@ impl<'d> Arrival<'d> {
             distance_ms: self.driver.distance_ms(),
             region_term: self.driver.node.membership.regions.term(),
             is_region_closed: self.driver.node.membership.regions.is_closed(),
+            wall_ms: crate::clock::wall_ms(),
             ..ReplyHeader::default()
         }
     }

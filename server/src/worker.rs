@@ -123,6 +123,7 @@ async fn serve(
 /// Starts the tasks of a driver, beside those of its connections.
 fn start_tasks(driver: &Rc<Driver>) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![
+        tokio::task::spawn_local(Rc::clone(driver).send_heartbeats()),
         tokio::task::spawn_local(Rc::clone(driver).complete_writes()),
         tokio::task::spawn_local(ReplicaRequests::complete(Rc::clone(driver))),
         tokio::task::spawn_local(Rc::clone(driver).watch_deadlines()),

@@ -1,4 +1,4 @@
-//! The first stage of a put without a context, where it must see what a majority acknowledged: this node's replica
+//! The first stage of a write that must see what a majority acknowledged, as one without a context: this node's replica
 //! catches up with a majority of the owners, and the version is minted over what it holds then (paper, section 4.4: a
 //! write replaces the version it is based on). An owner may lack what the others acknowledged, because it was away or
 //! has just received the partition. A version minted over its own record alone would remain a sibling of the older
@@ -29,6 +29,9 @@ use crate::{
     record,
     replica::{ReplicaReply, Write, WriteOperation},
 };
+
+/// A write that can do without catching up waits for it for a third of its time, and at most this long.
+const PATIENCE_MS_MAX: u64 = 1_000;
 
 #[derive(Debug)]
 pub(super) struct CatchingUp {
@@ -126,14 +129,19 @@ impl CatchingUp {
         if !self.may_hedge() {
             return Transition::Wait;
         }
-        if may_do_without(state) {
-            return self.merge_fetched(state, shared);
-        }
-        if shared.take_hedge()
+        let is_optional = may_do_without(state);
+        // Going on without the other owners costs more than a hedge: it may leave a sibling.
+        if (is_optional || shared.take_hedge())
             && let Some(replica) = self.read.tally.next_hedge()
         {
             shared.counters.hedges += 1;
             self.read.ask(replica, Ask::Digest, state, shared);
+        }
+        let awaited = self.read.digests_pending.union(self.read.records_pending);
+        let patience_ms = (state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX);
+        let is_futile = awaited.without(shared.unreachable(&state.route)).is_empty();
+        if is_optional && (is_futile || shared.now.since(state.begun) >= patience_ms) {
+            return self.merge_fetched(state, shared);
         }
         Transition::Wait
     }

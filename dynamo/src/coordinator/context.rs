@@ -5,6 +5,7 @@ use alloc::{boxed::Box, collections::BTreeMap, sync::Arc, vec, vec::Vec};
 
 use super::{
     CoordinatorConfig, Counters, Effect, RequestId,
+    absences::Absences,
     call::{Ask, CallId, Calls, next_serial},
     consistency::ResolvedConsistency,
     disks::Disks,
@@ -18,10 +19,11 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    command::Attempt,
     condition::Condition,
     ident::NodeId,
     layout::{Layout, NodeIndex, View},
-    operation::{Action, Operation, Outcome, Receipt, Reply},
+    operation::{Action, Address, Operation, Outcome, Receipt, Reply},
     quorum::{ReplicaIndex, ReplicaSet},
     region_role::RegionRole,
     replica::Write,
@@ -42,6 +44,11 @@ pub(super) struct Shared {
     /// By node index: whether the node is regarded as unreachable.
     unreachable: Vec<bool>,
     pub(super) disks: Disks,
+    pub(super) absences: Absences,
+    /// Whether another region is unreachable, so that its clients may retry their writes here.
+    pub(super) suspects_region: bool,
+    /// The key that was last counted in [`Counters::pin_overflows`].
+    pub(super) overflowed: Option<Address>,
     pub(super) distances: Distances,
     /// No write uses a witness before this time.
     pub(super) witnesses_resume: Tick,
@@ -87,6 +94,9 @@ pub(super) struct OperationState {
     pub(super) is_answered: bool,
     /// The client's operation: it is kept to restart it, and to forward it.
     pub(super) operation: Operation,
+    pub(super) attempt: Attempt,
+    /// Whether this node's replica lacked the guard of the write's context.
+    pub(super) lacks_guard: bool,
     /// How many nodes have forwarded it already.
     pub(super) hops: u8,
     /// Its client chose this node without knowing the ring.
@@ -117,6 +127,7 @@ pub(super) enum Transition {
     /// No owner can be reached, and this node is the first fallback: it coordinates the operation itself.
     CoordinateAsFallback,
     /// This node's disk is slow, but no node with a faster one accepted the operation: this node coordinates it itself.
+    /// Also begins a write again that has to catch up first.
     Coordinate,
     /// A replica reported a newer view: restarts under it, or waits for the layouts that the view refers to.
     /// Also resends a write that its witness did not confirm.
@@ -136,6 +147,9 @@ impl Shared {
             config,
             unreachable,
             disks,
+            absences: Absences::default(),
+            suspects_region: false,
+            overflowed: None,
             newer_views: ViewCache::default(),
             requested_layout: (0, Tick(0)),
             fallbacks: BTreeMap::new(),
@@ -182,7 +196,9 @@ impl Shared {
 
     pub(super) fn set_reachable(&mut self, node: NodeIndex, reachable: bool) {
         if let Some(unreachable) = self.unreachable.get_mut(usize::from(node.0)) {
-            *unreachable = !reachable;
+            if core::mem::replace(unreachable, !reachable) == reachable {
+                self.absences.fall_behind(node, self.now);
+            }
             self.fallbacks.clear();
         }
     }

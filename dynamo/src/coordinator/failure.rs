@@ -209,6 +209,16 @@ pub(super) fn lost_ownership(state: &OperationState) -> Failure {
     )
 }
 
+/// This node was stalled for as long as the write's client was willing to wait.
+pub(super) fn stalled() -> Failure {
+    Failure::new(ErrorCode::Unavailable, "this node was stalled while the write waited; nothing was done. Try again")
+}
+
+pub(super) fn in_doubt() -> Failure {
+    let message = "the write was not confirmed; it may have been stored and may still appear. Try again";
+    Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) }
+}
+
 /// A replica reported a layout that this node could not fetch in time.
 pub(super) fn layout_unavailable(state: &OperationState) -> Failure {
     stale(

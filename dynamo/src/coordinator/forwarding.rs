@@ -17,6 +17,7 @@ use super::{
     witnessing::{self, Witnessing},
 };
 use crate::{
+    command::Command,
     layout::REPLICAS_MAX,
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
@@ -144,7 +145,7 @@ impl Forwarding {
             }
             Err(ForwardFailed { sent }) => {
                 let is_applied = sent && state.writes();
-                if self.can_coordinate && is_applied && !state.is_unrepeatable() {
+                if self.can_coordinate && is_applied && !state.is_unrepeatable() && !state.attempt.has_limit() {
                     // The other node may have done it. Writing it again is safe: replicas recognise it by its operation
                     // id.
                     state.maybe_applied = true;
@@ -205,11 +206,12 @@ impl Forwarding {
         self.at = replica;
         shared.counters.forwarded += 1;
         let (call, to) = (state.call(replica, Ask::Whole), state.route.node(replica));
-        let mut operation = Box::new(state.operation.clone());
+        let mut operation = state.operation.clone();
         self.witness = witnessing::choose(replica, state, shared);
         if self.witness.is_some() {
             operation.consistency.w = 1;
         }
+        let operation = Box::new(Command { operation, attempt: state.attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
         ForwardTarget::Other
     }

@@ -25,12 +25,9 @@ use crate::{
     operation::{Address, Failure, Outcome, Reply, Sibling},
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
-    replica::{MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    replica::{Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     token,
-    version::{
-        Actor, Content, Dot, Object, Version,
-        put::{DuplicateCheck, ReadContext},
-    },
+    version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
 
 #[derive(Debug)]
@@ -385,22 +382,31 @@ impl Reading {
         (may_fetch && self.read.tally.has_unread()) || !self.read.tally.repairs(digest).is_empty()
     }
 
-    /// The tombstone that replaces everything that was read. It replaces nothing if this is the retry of a delete that
-    /// another write has overwritten since, because what was read then came after the delete. The minting replica may
-    /// not recognise the retry; merging will drop its version, but what that version had replaced would be gone.
-    fn tombstone(&self, op_id: OpId, seen_clock: u64, state: &OperationState) -> Write {
-        let basis = match &self.merged {
+    /// The tombstone that replaces everything that was read. The minting replica merges that first, so that it recognizes
+    /// a retry and has the fence.
+    fn tombstone(&mut self, op_id: OpId, seen_clock: u64, state: &OperationState) -> Write {
+        let mut read = self.merged.take().map(|merged| Box::new(merged.object));
+        if bug::is_on(Bug::DeleteDropsFence) {
+            read.iter_mut().for_each(|object| object.guard = None);
+        }
+        let basis = match &read {
             None => MintBasis::Context(ReadContext::default()),
             Some(_) if bug::is_on(Bug::DeleteCoversNothing) => MintBasis::Beside,
-            Some(Merged { object, .. }) => match object.recognise(&op_id, &Content::Tombstone) {
-                DuplicateCheck::Overwritten => MintBasis::Beside,
-                DuplicateCheck::New | DuplicateCheck::Present(_) | DuplicateCheck::IdReused => {
-                    MintBasis::Context(object.seen())
-                }
-            },
+            Some(object) => MintBasis::Context(object.seen()),
         };
-        let (rule, wall_ms) = (state.consistency.rule, state.now_wall_ms);
-        Write { content: Content::Tombstone, basis, rule, op_id, seen_clock, wall_ms, expires: 0, update: None }
+        let (rule, wall_ms, fencing) =
+            (state.consistency.rule, state.now_wall_ms, Fencing { read, ..Fencing::default() });
+        Write {
+            content: Content::Tombstone,
+            basis,
+            rule,
+            op_id,
+            seen_clock,
+            wall_ms,
+            expires: 0,
+            update: None,
+            fencing,
+        }
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

@@ -30,17 +30,18 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    command::{Attempt, Command},
     condition::Condition,
     hlc,
     ident::{OpId, StoreKey},
     layout::{BucketProperties, ConflictRule},
     operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     quorum::CONFIGURATIONS_MAX,
-    replica::{MintBasis, UpdateTerms, Write, decode_update},
+    replica::{Fencing, MintBasis, UpdateTerms, Write, decode_update},
     ring::LookupError,
     tick::Tick,
     token,
-    version::Content,
+    version::{Content, put::ReadContext},
 };
 
 /// How often an operation may restart. Its view is newer each time. This allows for as many configurations as can be
@@ -51,7 +52,7 @@ const RESTARTS_MAX: u8 = 2 * CONFIGURATIONS_MAX as u8;
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) id: RequestId,
-    pub(super) operation: Operation,
+    pub(super) operation: Command,
     pub(super) hops: u8,
     pub(super) is_unrouted: bool,
     pub(super) deadline: Tick,
@@ -67,7 +68,7 @@ pub(super) fn begin(
     shared: &mut Shared,
 ) -> Result<PendingOperation, Failure> {
     check(&request, waiting, shared)?;
-    let Request { id, operation, hops, is_unrouted, deadline, now_wall_ms } = request;
+    let Request { id, operation: Command { operation, attempt }, hops, is_unrouted, deadline, now_wall_ms } = request;
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = match Condition::of(&operation.action) {
         Some(Condition::Touch) => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,
@@ -76,6 +77,12 @@ pub(super) fn begin(
         }
         Some(_) | None => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
     };
+    let is_plain = !consistency.is_strong && Attempt::applies_to(&operation.action);
+    let attempt = if is_plain && attempt.has_limit() { attempt } else { Attempt::default() };
+    // Its client may have given up and retried it elsewhere, and no limit would tell.
+    if is_plain && !attempt.has_limit() && shared.absences.backlog_ms(shared.now) >= deadline.since(shared.now) {
+        return Err(failure::stalled());
+    }
     let view = layout.view(layout.partition(&operation.address.store_key.id()));
     let mut state = OperationState {
         route: Route::nowhere(layout.epoch, view),
@@ -88,6 +95,8 @@ pub(super) fn begin(
         consistency,
         is_answered: false,
         operation,
+        attempt,
+        lacks_guard: false,
         hops,
         is_unrouted,
         reported_view: None,
@@ -174,6 +183,10 @@ fn find_route_while_moving(state: &mut OperationState, shared: &mut Shared) -> R
 
 /// Coordinates the operation here, or forwards it to the node that should.
 fn first_stage(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
+    // Only its caller may repeat a write with a limit, because only a retry can fence off the attempt in doubt.
+    if state.maybe_applied && state.attempt.has_limit() {
+        return Err(failure::in_doubt());
+    }
     let may_forward = state.hops == 0;
     if state.route.is_local() {
         if let Some(forwarding) = Forwarding::prefer_earlier_owner(state, shared) {
@@ -231,17 +244,21 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
                 }
             };
             let content = content_of(value, hash, shared)?;
-            let write = Write { content, basis, op_id, seen_clock, wall_ms: state.now_wall_ms, expires, rule, update };
+            let write = Write {
+                content,
+                basis,
+                op_id,
+                seen_clock,
+                wall_ms: state.now_wall_ms,
+                expires,
+                rule,
+                update,
+                fencing: Fencing::default(),
+            };
             if write.update.is_some() && decode_update(value)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
                 return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
             }
-            if write.basis == MintBasis::Local
-                && state.route.must_catch_up(&state.consistency, may_have_missed_writes(state, shared))
-                && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
-            {
-                return Ok(Stage::CatchingUp(catching_up));
-            }
-            Writing::begin(write, state, shared).map(Stage::Writing)
+            catch_up_and_write(write, state, shared)
         }
         Action::Delete { basis: Basis::Local, op_id, seen_clock } => {
             let purpose = Purpose::Delete { op_id, seen_clock };
@@ -260,10 +277,25 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
                 expires: 0,
                 rule: state.consistency.rule,
                 update: None,
+                fencing: Fencing::default(),
             };
-            Writing::begin(write, state, shared).map(Stage::Writing)
+            catch_up_and_write(write, state, shared)
         }
     }
+}
+
+/// Reads from the other owners first if the write depends on something that this node may lack: the versions that a
+/// put without a context replaces, an earlier attempt, or the guard that a context has seen.
+fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
+    let lacks_history = state.lacks_guard || state.attempt.is_retry();
+    if (lacks_history || write.basis == MintBasis::Local)
+        && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
+        && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
+    {
+        return Ok(Stage::CatchingUp(catching_up));
+    }
+    write.fencing.may_catch_up = !lacks_history && !state.route.is_fallback();
+    Writing::begin(write, state, shared).map(Stage::Writing)
 }
 
 /// Has the owners decide an operation on a strong bucket.
@@ -395,15 +427,6 @@ pub(super) fn resume(
     }
 }
 
-/// Whether another node has recently coordinated writes of a key that this node usually coordinates, or the other way
-/// round. Then one of those writes may not have reached this node yet.
-fn may_have_missed_writes(state: &OperationState, shared: &Shared) -> bool {
-    let layout = shared.layout();
-    let usual = layout.owners(layout.partition(&state.operation.address.store_key.id())).next();
-    let is_detour = state.hops > 0 || (state.is_unrouted && usual.is_some_and(|node| !shared.is_unreachable(node)));
-    (is_detour && usual != shared.config.me) || shared.disks.was_avoided(shared.now)
-}
-
 pub(super) fn bucket_properties(address: &Address, shared: &Shared) -> BucketProperties {
     let layout = shared.layout();
     if layout.buckets.is_empty() {
@@ -446,6 +469,9 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
             let opened = open(&shared.config.token_key);
             let others = || shared.config.accepted_token_keys.iter().find_map(|key| open(key).ok());
             match opened.or_else(|error| others().ok_or(error)) {
+                Ok(seen) if bug::is_on(Bug::ContextSkipsGuard) => {
+                    Ok(MintBasis::Context(ReadContext { guard: None, ..seen }))
+                }
                 Ok(seen) => Ok(MintBasis::Context(seen)),
                 Err(error) => Err(error.failure()),
             }

@@ -22,6 +22,7 @@ mod deciding;
 mod disks;
 mod distances;
 mod fuzz;
+mod late_attempts;
 mod reads;
 mod routes;
 mod sampling;
@@ -122,7 +123,7 @@ impl TestCoordinator {
         let request = RequestId(self.requests);
         let operation = Operation { address: address(), consistency, action };
         let deadline = self.now.after(BUDGET_MS);
-        self.step(Input::Client { request, operation, hops, deadline, now_wall_ms: WALL_MS });
+        self.step(Input::Client { request, operation: operation.into(), hops, deadline, now_wall_ms: WALL_MS });
         request
     }
 

@@ -3,7 +3,7 @@
 //! The coordinator is asked for W = 1 and replicates as usual, so its record reaches the owner in this zone, the
 //! *witness*, at about the same time as its reply reaches this node. Reads return only what is durable, so finding the
 //! version at the witness proves the second copy. The witness mints nothing: the key keeps its one coordinator, and
-//! blind puts from different zones overwrite each other. Without that proof, the write is resent with its real W.
+//! blind puts from different zones overwrite each other. Without that proof, the write is retried with its real W.
 
 use super::{
     Effect, PeerCallResult,
@@ -51,12 +51,22 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
     }
     let is_plain = state.writes() && !consistency.is_strong && Condition::of(&operation.action).is_none();
     // With W = 1, the coordinator would not read from a majority first.
-    let reads_first = matches!(operation.action, Action::Put { basis: Basis::Local, .. })
-        && route.writes_to_majority(consistency)
-        && !bug::is_on(Bug::WitnessSkipsCatchUp);
+    let may_read = match &operation.action {
+        Action::Put { basis: Basis::Context(token), .. } | Action::Delete { basis: Basis::Context(token), .. } => {
+            token::unverified(token).is_ok_and(|seen| seen.guard.is_some())
+        }
+        action => matches!(action, Action::Put { basis: Basis::Local, .. }),
+    };
+    let reads_first = may_read && route.writes_to_majority(consistency) && !bug::is_on(Bug::WitnessSkipsCatchUp);
     let layout = shared.layout();
     let is_stable = route.epoch == layout.epoch && layout.spans.of(route.view.prefix).is_stable();
-    if !is_plain || reads_first || !is_stable || state.restarts > 0 || state.is_unrepeatable() {
+    if !is_plain
+        || reads_first
+        || !is_stable
+        || state.restarts > 0
+        || state.attempt.is_retry()
+        || state.is_unrepeatable()
+    {
         return None;
     }
     let needs_two = route.write_quorums(consistency).ok()?.need() == COPIES && !operation.consistency.is_each_quorum();

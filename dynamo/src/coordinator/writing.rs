@@ -11,7 +11,7 @@ use super::{
     Effect, PeerCallResult,
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
-    failure::{FailureReason, QuorumFailure, is_final, reason},
+    failure::{self, FailureReason, QuorumFailure, is_final, reason},
     route::Route,
 };
 use crate::{
@@ -24,7 +24,8 @@ use crate::{
         OPERATION_REPLICAS_MAX, Quorums, ReplicaIndex, ReplicaSet, Verdict,
         put::{WriteAnswer, WriteTally},
     },
-    replica::{Minted, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    record,
+    replica::{Minted, Pinning, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
     token,
     version::Dot,
 };
@@ -55,7 +56,20 @@ struct MintedVersion {
 impl Writing {
     /// Passes the write to this node's replica, or to its hints if it coordinates as a fallback. Fails at once if too
     /// few nodes can be reached.
-    pub(super) fn begin(write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
+    pub(super) fn begin(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Self, Failure> {
+        // The read before it may have outlasted a stall.
+        if shared.now >= state.deadline {
+            return Err(failure::stalled());
+        }
+        if state.attempt.has_limit() {
+            (write.wall_ms, write.fencing.limit) = (state.wall_ms(shared.now), state.attempt.limit);
+        }
+        write.fencing.pinning = match state.attempt {
+            _ if !shared.config.has_fences || write.update.is_some() => Pinning::Never,
+            attempt if attempt.is_retry() => Pinning::Fenced { after: attempt.after },
+            attempt if attempt.has_limit() => Pinning::Never,
+            _ => Pinning::Unfenced { may_be_retry: shared.may_be_retry(state) },
+        };
         let quorums = state.route.write_quorums(&state.consistency)?;
         let mut writing = Self::new(quorums, shared.unreachable(&state.route));
         let call = Some(state.call(ReplicaIndex::FIRST, Ask::Whole));
@@ -140,6 +154,11 @@ impl Writing {
                 None
             }
             ReplicaReply::Stored if self.is_resumed => None,
+            ReplicaReply::Absent if self.record.is_none() && !state.lacks_guard => {
+                state.lacks_guard = true;
+                state.route.remove_fallbacks();
+                return Transition::Coordinate;
+            }
             ReplicaReply::Stale(view) if self.may_restart(ReplicaIndex::FIRST, &view, state, shared) => {
                 return Transition::Restart;
             }
@@ -148,6 +167,7 @@ impl Writing {
                 let answer = answer_of_refusal(&refused);
                 let failure = match refused {
                     ReplicaReply::Failed(failure) => {
+                        shared.counters.late_attempts += u64::from(failure.stale_stamp.is_some());
                         self.failure_reason.add(failure.code);
                         failure
                     }
@@ -290,6 +310,10 @@ impl Writing {
             }
             return;
         }
+        if record::has_overflowed(&minted.record) {
+            shared.counters.pin_overflows += 1;
+            shared.overflowed = Some(state.operation.address.clone());
+        }
         self.send_out(minted.record, state, shared);
         let context =
             minted.seen.map(|seen| token::seal(&shared.config.token_key, &state.operation.address.store_key, &seen));
@@ -348,6 +372,7 @@ impl Writing {
     /// answer.
     fn leave_hints(&mut self, state: &mut OperationState, shared: &mut Shared) {
         let lacking = self.tally.repairs();
+        shared.note_undelivered(lacking, state);
         for owner in self.fallbacks.unkept(lacking, lacking).iter() {
             let Some(fallback) = shared.add_fallback(&mut state.route) else { return };
             self.fallbacks.assign(fallback, owner);
@@ -356,6 +381,7 @@ impl Writing {
     }
 
     fn conclude(&mut self, state: &mut OperationState, shared: &mut Shared) -> Transition {
+        shared.note_undelivered(self.tally.failed(), state);
         if state.consistency.is_sloppy || state.is_answered {
             self.assign_fallbacks(state, shared);
         }

@@ -439,7 +439,7 @@ mod tests {
         let row = PartitionStatus::new(View { prefix: 0, bits: 0, lo: 1, hi: 1 });
         let (me, ring) = (Some(NodeIndex(0)), Arc::new(Ring::new(Arc::new(layout))));
         let holdings = LocalPartitions::new(me, Arc::clone(&ring), vec![row]);
-        let mut peers = SyncPeers::new(&MaintenanceConfig::new(me, ring, vec![row], 7), &holdings);
+        let mut peers = SyncPeers::new(&MaintenanceConfig::new(me, ring, vec![row], 7), &holdings, Tick(0));
         let owner = || vec![NodeIndex(1)];
         let (waits, lacks) = (MoveError::NotFull(owner()), MoveError::NoMajority { epoch: 1, missing: owner() });
         for error in [&waits, &lacks, &MoveError::NoSource, &MoveError::Changed] {

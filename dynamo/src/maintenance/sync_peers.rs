@@ -7,7 +7,14 @@ use alloc::{
 };
 
 use super::MaintenanceConfig;
-use crate::{ident::NodeId, layout::NodeIndex, local_partitions::LocalPartitions, round::TaskResult, tick::Tick};
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    layout::NodeIndex,
+    local_partitions::LocalPartitions,
+    round::TaskResult,
+    tick::Tick,
+};
 
 #[derive(Debug)]
 pub(super) struct SyncPeers {
@@ -15,7 +22,10 @@ pub(super) struct SyncPeers {
     retry_min_ms: u64,
     retry_max_ms: u64,
     nodes: BTreeMap<NodeIndex, SyncPeer>,
-    busy: BTreeSet<u32>,
+    /// The partitions that are being synced, and since when.
+    busy: BTreeMap<u32, Tick>,
+    /// Until then, catching up does not wait for hinted handoff: the node is empty, so its ring is probably new.
+    hurries_until: Tick,
 }
 
 #[derive(Debug, Default)]
@@ -30,13 +40,17 @@ struct SyncPeer {
     shared: BTreeSet<u32>,
     /// Of these, the ones that are to be synced as soon as possible.
     requested: BTreeSet<u32>,
+    /// By partition: when the last sync began that has finished.
+    synced: BTreeMap<u32, Tick>,
 }
 
 impl SyncPeers {
-    pub(super) fn new(config: &MaintenanceConfig, holdings: &LocalPartitions) -> Self {
+    pub(super) fn new(config: &MaintenanceConfig, holdings: &LocalPartitions, now: Tick) -> Self {
         let MaintenanceConfig { return_after_ms, retry_min_ms, retry_max_ms, .. } = *config;
-        let (nodes, busy) = (BTreeMap::new(), BTreeSet::new());
-        let mut peers = Self { return_after_ms, retry_min_ms, retry_max_ms, nodes, busy };
+        let (nodes, busy) = (BTreeMap::new(), BTreeMap::new());
+        let is_empty = holdings.rows().all(|(_, row)| row.records == 0);
+        let hurries_until = now.after(if is_empty { return_after_ms } else { 0 });
+        let mut peers = Self { return_after_ms, retry_min_ms, retry_max_ms, nodes, busy, hurries_until };
         peers.follow(holdings, true);
         peers
     }
@@ -53,6 +67,7 @@ impl SyncPeers {
             peer.shared.clear();
             if are_renumbered {
                 peer.requested.clear();
+                peer.synced.clear();
             }
         }
         if let Some(me) = holdings.me() {
@@ -133,6 +148,16 @@ impl SyncPeers {
         self.nodes.get_mut(&node).is_some_and(|peer| peer.request(partition))
     }
 
+    /// Requests the syncs with a node that are missing since a time, and returns how many requests are new. `None` if no
+    /// sync is missing.
+    pub(super) fn catch_up(&mut self, now: Tick, node: NodeIndex, since: Tick) -> Option<usize> {
+        let SyncPeer { shared, requested, synced, .. } = self.nodes.get_mut(&node)?;
+        let mut missing = shared.iter().filter(|at| synced.get(at).is_none_or(|began| *began <= since)).peekable();
+        missing.peek()?;
+        let is_due = now < self.hurries_until || now.since(since) >= self.return_after_ms;
+        Some(missing.filter(|at| is_due && !self.busy.contains_key(at) && requested.insert(**at)).count())
+    }
+
     pub(super) fn has_requests(&self) -> bool {
         self.nodes.values().any(|peer| !peer.requested.is_empty())
     }
@@ -141,7 +166,7 @@ impl SyncPeers {
     pub(super) fn next_request(&self) -> Option<Tick> {
         let ready = self.nodes.values().filter(|peer| !peer.is_away);
         ready
-            .filter(|peer| peer.requested.iter().any(|partition| !self.busy.contains(partition)))
+            .filter(|peer| peer.requested.iter().any(|partition| !self.busy.contains_key(partition)))
             .map(|peer| peer.rests_until)
             .min()
     }
@@ -149,30 +174,34 @@ impl SyncPeers {
     /// A requested sync that can start; its partition is busy until [`SyncPeers::exchange_ended`].
     pub(super) fn take_request(&mut self, now: Tick) -> Option<(u32, NodeIndex)> {
         let (partition, node) = self.nodes.iter().filter(|(_, peer)| peer.is_ready(now)).find_map(|(node, peer)| {
-            let free = peer.requested.iter().find(|partition| !self.busy.contains(partition));
+            let free = peer.requested.iter().find(|partition| !self.busy.contains_key(partition));
             free.map(|partition| (*partition, *node))
         })?;
         self.nodes.get_mut(&node)?.requested.remove(&partition);
-        self.busy.insert(partition);
+        self.busy.insert(partition, now);
         Some((partition, node))
     }
 
     /// One of the other owners that a partition can be synced with, chosen by any number, and whether this sync was not
     /// requested already; the partition is busy until [`SyncPeers::exchange_ended`].
     pub(super) fn take_owner(&mut self, now: Tick, partition: u32, any: u64) -> Option<(NodeIndex, bool)> {
-        if self.busy.contains(&partition) {
+        if self.busy.contains_key(&partition) {
             return None;
         }
         let shares = |peer: &SyncPeer| peer.is_ready(now) && peer.shared.contains(&partition);
         let ready: Vec<NodeIndex> = self.nodes.iter().filter(|(_, peer)| shares(peer)).map(|(node, _)| *node).collect();
         let chosen = ready.get(usize::try_from(any % (ready.len() as u64).max(1)).unwrap_or(0)).copied()?;
-        self.busy.insert(partition);
+        self.busy.insert(partition, now);
         let was_requested = self.nodes.get_mut(&chosen)?.requested.remove(&partition);
         Some((chosen, !was_requested))
     }
 
     pub(super) fn exchange_ended(&mut self, now: Tick, partition: u32, node: NodeIndex, end: TaskResult) {
-        self.busy.remove(&partition);
+        if let Some(began) = self.busy.remove(&partition).filter(|_| end != TaskResult::Failed)
+            && let Some(peer) = self.nodes.get_mut(&node)
+        {
+            peer.synced.insert(partition, if bug::is_on(Bug::OldSyncCounts) { now } else { began });
+        }
         self.note(now, node, end);
     }
 

@@ -1,8 +1,8 @@
-//! Force-removed owners: no node waits for them, and they themselves hand nothing over any more.
+//! Scheduling around owners that were force-removed or absent.
 
 use std::{sync::Arc, vec, vec::Vec};
 
-use super::{Effect, Input, MaintenanceConfig, MaintenanceScheduler};
+use super::{Effect, Input, MaintenanceConfig, MaintenanceScheduler, SyncPeers};
 use crate::{
     bug::{Bug, assert_noticed},
     ident::NodeId,
@@ -11,7 +11,7 @@ use crate::{
     peer::PartitionStatus,
     rebalance::{RebalanceStep, next_step},
     ring::Ring,
-    round::{HintTarget, RoundAnswer, RoundRequest},
+    round::{HintTarget, RoundAnswer, RoundRequest, TaskResult},
     tick::Tick,
 };
 
@@ -139,4 +139,20 @@ fn a_new_node_is_not_taken_for_the_one_whose_index_it_got() {
     maintenance.step(Tick(2), Input::Answer { call: looks.call, answer }, &mut effects);
     let is_scan = |effect: &Effect| matches!(effect.ask, RoundRequest::HintScan { target: NodeId(9), .. });
     assert!(effects.iter().any(is_scan), "{effects:?}");
+}
+
+#[test]
+fn only_a_sync_that_began_after_an_absence_ends_it() {
+    assert_noticed(Bug::OldSyncCounts, || {
+        let ring = ring_of([one_partition(1, None, &[0, 1], &[], Span { since: 1, oldest: 1 })]);
+        let (me, peer, rows) = (Some(NodeIndex(0)), NodeIndex(1), vec![PartitionStatus::new(view(1, 1))]);
+        let holdings = LocalPartitions::new(me, Arc::clone(&ring), rows.clone());
+        let mut peers = SyncPeers::new(&MaintenanceConfig::new(me, ring, rows, 7), &holdings, Tick(0));
+        peers.request_all();
+        for (began, missing) in [(Tick(10), Some(1)), (Tick(30), None)] {
+            assert_eq!(peers.take_request(began), Some((0, peer)));
+            peers.exchange_ended(began.after(15), 0, peer, TaskResult::Complete);
+            assert_eq!(peers.catch_up(began.after(15), peer, Tick(20)), missing);
+        }
+    });
 }

@@ -113,7 +113,7 @@ impl Audit {
     }
 
     fn has_nothing(&self) -> bool {
-        self.phase == Phase::Sweep && self.tally.due == self.tally.differing && !self.is_barrier
+        self.phase == Phase::Sweep && self.tally.due == self.tally.differing && !self.tally.has_pins && !self.is_barrier
     }
 
     /// Whether the other regions run a barrier after the current phase.

@@ -19,6 +19,9 @@ pub const MESSAGE_BYTES_MAX: usize = 64 + ((1 << KEY_BITS) + (1 << PARTITION_BIT
 /// A word of a bitmap, with its index.
 const WORD_BYTES: usize = 4 + 8;
 
+/// The tag of a tally with pins, which exist only from cluster version 4 on.
+const COUNTED_WITH_PINS: u8 = 8;
+
 impl Request {
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer(Vec::new());
@@ -80,8 +83,21 @@ impl Reply {
                 writer.u8((*is_stable).into());
             }
             Self::Working => writer.u8(2),
-            Self::Counted(Tally { due, due_bytes, differing, noted, removed, removed_bytes, moving, has_more }) => {
-                writer.tagged(3, &[*due, *due_bytes, *differing, *noted, *removed, *removed_bytes, *moving]);
+            Self::Counted(Tally {
+                due,
+                due_bytes,
+                differing,
+                noted,
+                removed,
+                removed_bytes,
+                moving,
+                has_more,
+                has_pins,
+            }) => {
+                writer.tagged(
+                    if *has_pins { COUNTED_WITH_PINS } else { 3 },
+                    &[*due, *due_bytes, *differing, *noted, *removed, *removed_bytes, *moving],
+                );
                 writer.u8((*has_more).into());
             }
             Self::Begun => writer.u8(4),
@@ -103,7 +119,8 @@ impl Reply {
             0 => Self::Clock(reader.word()?),
             1 => Self::Opened { ticket: reader.ticket()?, wall_ms: reader.word()?, is_stable: reader.flag()? },
             2 => Self::Working,
-            3 => Self::Counted(Tally {
+            tag @ (3 | COUNTED_WITH_PINS) => Self::Counted(Tally {
+                has_pins: tag == COUNTED_WITH_PINS,
                 due: reader.word()?,
                 due_bytes: reader.word()?,
                 differing: reader.word()?,

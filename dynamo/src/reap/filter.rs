@@ -1,4 +1,4 @@
-//! Which records are dead, and since when.
+//! Which records are dead or have old pins, and since when.
 
 use alloc::{string::String, vec::Vec};
 
@@ -55,6 +55,8 @@ pub struct Candidate {
     pub digest: u128,
     /// What removing or stripping it frees.
     pub bytes: u64,
+    /// Whether the record stays, and `digest` is its [`pins_digest`](crate::version::Object::pins_digest).
+    pub is_live: bool,
 }
 
 impl Horizon {
@@ -70,7 +72,7 @@ impl Horizon {
         Self { expired, written: if has_grace { expired } else { u64::MAX } }
     }
 
-    /// No record is selected whose [`record::dead_since`] is above this clock.
+    /// No record is selected whose [`record::due_since`] is above this clock.
     pub fn latest(&self) -> u64 {
         self.expired.max(self.written)
     }
@@ -84,12 +86,15 @@ impl Filter {
             Scope::Bucket(name) => record::bucket(bytes).map(bucket_of) == Some(name.as_bytes()),
             Scope::Key(only) => only == store_key,
         };
-        if !is_in_scope || record::dead_since(bytes)? > self.horizon.latest() {
+        if !is_in_scope || record::due_since(bytes)? > self.horizon.latest() {
             return None;
         }
         let record::Record { object, digest, .. } = record::decode(store_key, &Bytes::copy_from_slice(bytes)).ok()?;
-        if !object.live().all(|version| version.is_expired(self.horizon.expired)) {
-            return None;
+        let is_dead = record::dead_since(bytes).is_some_and(|since| since <= self.horizon.latest())
+            && object.live().all(|version| version.is_expired(self.horizon.expired));
+        if !is_dead {
+            let digest = object.pins_digest(self.horizon.expired).filter(|_| self.purpose == Purpose::Remove)?;
+            return Some(Candidate { store_key: *store_key, digest, bytes: 0, is_live: true });
         }
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => (object.is_settled(), bytes.len() as u64),
@@ -100,12 +105,13 @@ impl Filter {
                 (object.register.is_none() && bytes >= STRIP_BYTES_MIN, bytes)
             }
         };
-        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes })
+        is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false })
     }
 }
 
 /// Whether an owner confirms a record, given its reply to a read of the key under the sweep's view.
 pub fn confirms(store_key: &StoreKey, digest: u128, read: &ReplicaReply) -> bool {
     let ReplicaReply::Record(bytes) = read else { return false };
-    record::decode(store_key, bytes).is_ok_and(|record| record.digest == digest && record.object.is_settled())
+    record::decode(store_key, bytes)
+        .is_ok_and(|record| record.digest == digest && record.object.is_settled() || record.object.has_pins(digest))
 }

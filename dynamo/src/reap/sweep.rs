@@ -116,11 +116,13 @@ impl Sweep {
             confirmed.iter_mut().zip(answer.into_records(count)?).for_each(|(by_all, by_one)| *by_all &= by_one);
         }
         let tally = &mut self.swept.tally;
-        tally.due += count as u64;
+        let due = count_dead(&records);
+        tally.due += due;
         tally.due_bytes += records.iter().map(|record| record.bytes).sum::<u64>();
         let mut confirmed = confirmed.into_iter();
         records.retain(|_| confirmed.next() == Some(true) || bug::is_on(Bug::ReapByTimer));
-        tally.differing += (count - records.len()) as u64;
+        tally.differing += due - count_dead(&records);
+        tally.has_pins |= records.iter().any(|record| record.is_live);
         self.listed += records.len();
         let Some(partition) = self.partitions.front() else { return Ok(()) };
         if records.len() < count && self.swept.differing.last() != Some(&partition.view.prefix) {
@@ -196,9 +198,9 @@ impl Release {
     /// Leaves in the first batch what is to be removed next: at least one record, and none that is noted.
     fn select(&mut self) -> Option<&Batch> {
         while let Some(mut batch) = self.batches.pop_front() {
-            let listed = batch.records.len();
+            let listed = count_dead(&batch.records);
             batch.records.retain(|record| !self.notes.covers(batch.view.prefix, &record.store_key));
-            self.tally.noted += (listed - batch.records.len()) as u64;
+            self.tally.noted += listed - count_dead(&batch.records);
             if batch.records.len() > REMOVE_RECORDS_MAX {
                 let records = batch.records.split_off(REMOVE_RECORDS_MAX);
                 self.batches.push_front(Batch { view: batch.view, owners: batch.owners.clone(), records });
@@ -217,7 +219,7 @@ impl Release {
         let Some(Batch { records, .. }) = self.batches.pop_front() else { return Ok(()) };
         let verdicts: Vec<Vec<bool>> =
             answers.into_iter().map(|answer| answer.into_records(records.len())).collect::<Result<_, _>>()?;
-        for (at, record) in records.iter().enumerate() {
+        for (at, record) in records.iter().enumerate().filter(|(_, record)| !record.is_live) {
             if verdicts.iter().all(|removed| removed[at]) {
                 self.tally.removed += 1;
                 self.tally.removed_bytes += record.bytes;
@@ -244,6 +246,10 @@ impl Task for Release {
         let regions = is_linked.then(|| Ask::Regions(RegionAsk::Remove { clock, records: named(&batch.records) }));
         Next::Ask(batch.owners.iter().map(|&to| Ask::Node { to, request: request.clone() }).chain(regions).collect())
     }
+}
+
+fn count_dead(records: &[Candidate]) -> u64 {
+    records.iter().filter(|record| !record.is_live).count() as u64
 }
 
 fn named(records: &[Candidate]) -> Vec<(StoreKey, u128)> {

@@ -1,20 +1,21 @@
 //! Decodes records. Any bytes give a record or an error, memory is allocated only for what the bytes can contain, and
 //! what is accepted encodes to the same bytes again.
 
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 
 use bytes::Bytes;
 
 use super::{
-    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_REGISTER, FORMAT,
-    KIND_EXPIRES, KIND_VALUE, Record, RecordError, SPENT_BYTES, Summary, VALUE_HEAD_BYTES, VERSION_BYTES,
-    acceptor_checksum, checksum,
+    ACCEPTOR_BYTES, BODY_AT, CHECKSUM_AT, COUNTS_AT, ENTRY_BYTES, EXPIRES_BYTES, FLAGS, FLAGS_GUARD, FLAGS_REGISTER,
+    FORMAT, GUARD_HEAD_BYTES, KIND_EXPIRES, KIND_VALUE, PIN_BYTES, Record, RecordError, SPENT_BYTES, Summary,
+    VALUE_HEAD_BYTES, VERSION_BYTES, acceptor_checksum, checksum,
 };
 use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
         Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, Version, applied,
+        guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
     },
 };
@@ -22,7 +23,7 @@ use crate::{
 /// Verifies the checksum of a record of this store key, and returns it as the digest. Does not decode the record.
 pub fn verify(store_key: &StoreKey, bytes: &[u8]) -> Result<u128, RecordError> {
     match bytes.first() {
-        Some(&FORMAT) if bytes.len() >= BODY_AT && bytes[1] == FLAGS => {}
+        Some(&FORMAT) if bytes.len() >= BODY_AT && matches!(bytes[1], FLAGS | FLAGS_GUARD) => {}
         Some(&FORMAT) if bytes.len() >= BODY_AT + ACCEPTOR_BYTES && bytes[1] == FLAGS_REGISTER => {
             let (content, acceptor) = bytes.split_at(bytes.len() - 8);
             if acceptor_checksum(store_key, &content[content.len() + 8 - ACCEPTOR_BYTES..]).to_le_bytes() != acceptor {
@@ -115,6 +116,24 @@ pub fn dead_since(bytes: &[u8]) -> Option<u64> {
     Some(since)
 }
 
+/// The clock from which an audit can remove a record or release some of its pins. Does not verify the record.
+pub fn due_since(bytes: &[u8]) -> Option<u64> {
+    let pinned = raw_guard(bytes).and_then(|guard| {
+        let clocks = guard.pins.iter().map(|pin| pair(&chunk(&pin[..16])).1);
+        clocks.chain(Some(guard.overflow).filter(|clock| *clock != 0)).min()
+    });
+    dead_since(bytes).into_iter().chain(pinned).min()
+}
+
+/// Whether a record's pins have overflowed, without verifying it.
+pub fn has_overflowed(bytes: &[u8]) -> bool {
+    raw_guard(bytes).is_some_and(|guard| guard.overflow != 0)
+}
+
+fn raw_guard(bytes: &[u8]) -> Option<RawGuard<'_>> {
+    Parts::of(bytes.get(..BODY_AT).filter(|head| head[1] == FLAGS_GUARD).and(Some(bytes))?)?.guard
+}
+
 /// The name of the bucket in a record, without verifying it; `None` if its counts exceed its length.
 pub fn bucket(bytes: &[u8]) -> Option<&[u8]> {
     Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?).map(|parts| parts.bucket)
@@ -142,6 +161,34 @@ pub(super) struct Parts<'r> {
     pub(super) key: &'r [u8],
     /// Of a register; else empty.
     acceptor: &'r [u8],
+    guard: Option<RawGuard<'r>>,
+}
+
+#[derive(Clone, Copy)]
+struct RawGuard<'r> {
+    fence: u64,
+    released: u64,
+    overflow: u64,
+    pins: &'r [[u8; PIN_BYTES]],
+}
+
+impl<'r> RawGuard<'r> {
+    fn take(rest: &mut &'r [u8]) -> Option<Self> {
+        let head: &[u8; GUARD_HEAD_BYTES] = take(rest)?;
+        let [fence, released, overflow] = [0, 8, 16].map(|at| u64::from_le_bytes(chunk(&head[at..at + 8])));
+        let count = Some(usize::from(u16::from_le_bytes(chunk(&head[24..])))).filter(|count| *count <= 2 * PINS_MAX)?;
+        Some(Self { fence, released, overflow, pins: rest.split_off(..count * PIN_BYTES)?.as_chunks().0 })
+    }
+
+    fn read(self) -> Option<Box<Guard>> {
+        let Self { fence, released, overflow, pins } = self;
+        let pin = |[words @ .., flags]: &[u8; PIN_BYTES]| {
+            let (hash, clock) = pair(words);
+            Pin { hash, clock, is_fenced: flags & 1 != 0, is_spent: flags & 2 != 0 }
+        };
+        let guard = Guard { fence, released, overflow, pins: pins.iter().map(pin).collect() };
+        (guard.is_valid() && pins.iter().all(|[.., flags]| *flags < 4)).then(|| Box::new(guard))
+    }
 }
 
 impl<'r> Parts<'r> {
@@ -153,7 +200,8 @@ impl<'r> Parts<'r> {
         let (entry_count, version_count, spent_count) = (count(18), count(22), usize::from(head[26]));
         let (bucket_bytes, key_bytes) = (usize::from(head[27]), usize::from(u16::from_le_bytes([head[28], head[29]])));
         let (entries, body) = body.split_at_checked(entry_count.checked_mul(ENTRY_BYTES)?)?;
-        let (spent, body) = body.split_at_checked(spent_count * SPENT_BYTES)?;
+        let (spent, mut body) = body.split_at_checked(spent_count * SPENT_BYTES)?;
+        let guard = if head[1] == FLAGS_GUARD { Some(RawGuard::take(&mut body)?) } else { None };
         let (body, key) = body.split_at_checked(body.len().checked_sub(key_bytes)?)?;
         let (versions, bucket) = body.split_at_checked(body.len().checked_sub(bucket_bytes)?)?;
         let spent_max = if acceptor.is_empty() { SPENT_RECENT_MAX } else { applied::ENTRIES_MAX };
@@ -161,7 +209,7 @@ impl<'r> Parts<'r> {
             return None;
         }
         let (entries, spent) = (entries.as_chunks().0, spent.as_chunks().0);
-        Some(Self { entries, spent, version_count, versions, bucket, key, acceptor })
+        Some(Self { entries, spent, version_count, versions, bucket, key, acceptor, guard })
     }
 }
 
@@ -196,10 +244,11 @@ fn read_object(parts: &Parts<'_>, record: &Bytes) -> Option<Object> {
         return None;
     }
     if parts.acceptor.is_empty() {
-        return Some(Object { versions, context, spent: read_spent(parts.spent)?, register: None });
+        let guard = if let Some(guard) = parts.guard { Some(guard.read()?) } else { None };
+        return Some(Object { versions, context, spent: read_spent(parts.spent)?, register: None, guard });
     }
     let register = read_register(parts)?;
-    (versions.len() <= 1).then_some(Object { versions, context, spent: Vec::new(), register: Some(register) })
+    (versions.len() <= 1).then_some(Object { versions, context, register: Some(register), ..Object::new() })
 }
 
 fn read_register(parts: &Parts<'_>) -> Option<Register> {

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{
-    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_REGISTER, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
+    BODY_AT, CHECKSUM_AT, COUNTS_AT, FLAGS, FLAGS_GUARD, FLAGS_REGISTER, FORMAT, KIND_EXPIRES, KIND_VALUE, SPENT_BYTES,
     VERSION_BYTES, acceptor_checksum, checksum, room,
 };
 use crate::{
@@ -31,6 +31,15 @@ pub fn encode(address: &Address, object: &Object) -> Vec<u8> {
     }
     for applied in object.register.iter().flat_map(|register| &register.applied) {
         bytes.extend_from_slice(&pair(applied.client, applied.sequence));
+    }
+    if let Some(guard) = object.guard.as_ref().filter(|_| object.register.is_none()) {
+        bytes[1] = FLAGS_GUARD;
+        bytes.extend([guard.fence, guard.released, guard.overflow].map(u64::to_le_bytes).as_flattened());
+        bytes.extend(u16::try_from(guard.pins.len()).expect("pins are bounded").to_le_bytes());
+        for pin in &guard.pins {
+            bytes.extend_from_slice(&pair(pin.hash, pin.clock));
+            bytes.push(u8::from(pin.is_fenced) | u8::from(pin.is_spent) << 1);
+        }
     }
     for version in &object.versions {
         put_version(&mut bytes, object, version);

@@ -42,6 +42,7 @@ impl<R: Rows> Work<'_, R> {
             |version: &&Version| is_import && incoming.register.is_none() && !object.context.covers(version.dot);
         let new = incoming.versions.iter().find(is_new);
         object.merge(&incoming);
+        object.forget(self.replica.limits.memory);
         if let Some(version) = new.filter(|_| bug::is_on(Bug::ImportMints)) {
             let dot = Dot { actor: Actor(version.dot.actor.0.wrapping_add(1)), ..version.dot };
             if !object.context.covers(dot) {

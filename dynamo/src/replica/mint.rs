@@ -1,9 +1,11 @@
 //! Mints a new version with a new dot, at the coordinator's replica.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use super::{
-    Limits, MintBasis, Minted, OBJECT_BYTES_MAX, ReplicaReply, Rows, Write,
+    Limits, MintBasis, Minted, OBJECT_BYTES_MAX, Pinning, ReplicaReply, Rows, Write,
     apply::{Before, Work},
     merge::StoredRecord,
     update::{self, Minter},
@@ -12,7 +14,7 @@ use crate::{
     bug::{self, Bug},
     hlc,
     layout::ConflictRule,
-    operation::{Address, ErrorCode, Failure},
+    operation::{Address, ErrorCode, Failure, StaleStamp},
     record::{self, RecordError},
     version::{
         self, Object, SIBLINGS_MAX, Version,
@@ -20,6 +22,9 @@ use crate::{
         put::{DuplicateCheck, ReadContext},
     },
 };
+
+/// No clock is wrong by two centuries. A fence near the highest clock would leave no room for later writes.
+const FENCE_AHEAD_MS_MAX: u64 = 200 * 365 * 86_400_000;
 
 impl<R: Rows> Work<'_, R> {
     pub(super) fn mint(
@@ -29,15 +34,17 @@ impl<R: Rows> Work<'_, R> {
         write: Write,
     ) -> Result<ReplicaReply, R::Error> {
         let before = stored.as_ref().map(Before::of);
-        let mut writer = self.replica.partitions.get(&self.partition).and_then(|row| row.writer);
-        let minter = Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer) };
+        let row = self.replica.partitions.get(&self.partition);
+        let (mut writer, floor) = row.map_or((None, 0), |row| (row.writer, row.floor.clock));
+        let minter =
+            Minter { actors: &mut self.replica.actors, partition: self.partition, writer: Some(&mut writer), floor };
         let (object, minted) = match mint(minter, &self.replica.limits, stored, address, write) {
             Minting::Ended(outcome) => return Ok(outcome),
             Minting::New { object, minted } => (object, minted),
         };
         // Must come first: if anything fails from here on, this actor must not mint again.
         self.changed.insert(self.partition);
-        if let Some(row) = self.replica.partitions.get_mut(&self.partition) {
+        if let Some(row) = self.replica.partitions.get_mut(&self.partition).filter(|_| !minted.retried) {
             (row.last, row.writer) = (minted.dot, writer);
         }
         self.store(before, &object, minted.record.clone())?;
@@ -46,9 +53,9 @@ impl<R: Rows> Work<'_, R> {
 }
 
 pub(crate) enum Minting {
-    /// Nothing was minted and nothing is to be stored: the write was a retry, or was refused.
+    /// Nothing is to be stored: the write was refused, or was a retry that changes nothing.
     Ended(ReplicaReply),
-    /// A version was minted, and its record must be stored. If that fails, its actor must not mint again.
+    /// A version was minted or pinned, and its record must be stored. If that fails, its actor must not mint again.
     New {
         /// The object, including the new version.
         object: Object,
@@ -66,38 +73,95 @@ pub(crate) fn mint(
     address: &Address,
     mut write: Write,
 ) -> Minting {
-    let now = hlc::clock_of(write.wall_ms);
-    if let Some(stored) = &stored
-        && let Some(outcome) = answer_without_minting(stored, address, &write, now)
-    {
-        return Minting::Ended(outcome);
+    let minting = stored.iter().try_for_each(|stored| check_record(stored, address)).and_then(|()| {
+        let (bytes, object) = stored.map(|stored| (stored.bytes, stored.record.object)).unwrap_or_default();
+        match write.update.take() {
+            Some(terms) => update::mint(minter, limits, object, address, (write, *terms)),
+            None => mint_plain(minter, limits, (bytes, object), address, write),
+        }
+    });
+    minting.unwrap_or_else(|failure| Minting::Ended(ReplicaReply::Failed(failure)))
+}
+
+fn mint_plain(
+    Minter { actors, partition, floor, .. }: Minter<'_>,
+    limits: &Limits,
+    (stored, mut object): (Bytes, Object),
+    address: &Address,
+    write: Write,
+) -> Result<Minting, Failure> {
+    let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
+    if let Some(read) = write.fencing.read.as_ref().filter(|read| read.register.is_none()) {
+        actors.detect_lost_state(partition, &object.context, &read.context);
+        object.merge(read);
     }
-    let mut object = stored.map_or_else(Object::new, |stored| stored.record.object);
-    if let Some(terms) = write.update.take() {
-        let minting = update::mint(minter, limits, object, address, (write, *terms));
-        return minting.unwrap_or_else(|failure| Minting::Ended(ReplicaReply::Failed(failure)));
+    if let MintBasis::Context(ReadContext { guard: Some(seen), .. }) = write.basis {
+        if write.fencing.may_catch_up && object.guard_summary() != Some(seen) {
+            return Ok(Minting::Ended(ReplicaReply::Absent));
+        }
+        object.raise_fence(seen.fence);
     }
-    let Minter { actors, partition, .. } = minter;
-    let seen = match write.basis {
-        MintBasis::Local => object.seen(),
-        MintBasis::Beside => ReadContext::default(),
-        MintBasis::Context(seen) => seen,
+    let (is_known, mut version) = match object.recognise(&write.op_id, &write.content) {
+        DuplicateCheck::New => (false, None),
+        DuplicateCheck::Present(version) => (true, Some(version.clone())),
+        DuplicateCheck::Overwritten => (true, None),
+        DuplicateCheck::IdReused => return Err(id_reused()),
     };
-    actors.detect_lost_state(partition, &object.context, &seen.context);
-    let known = object.versions.iter().map(|version| version.clock).chain([write.seen_clock]);
-    let clock = hlc::next(write.wall_ms, known);
-    let size = Size::of(&object);
-    object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
-    let new = NewVersion { clock, expires: write.expires, content: &write.content };
-    if let Err(failure) = make_room(&mut object, size, limits, write.rule, now, new) {
-        return Minting::Ended(ReplicaReply::Failed(failure));
+    let pin_clock = match pinning {
+        _ if is_known && bug::is_on(Bug::RecognizedRetrySetsNoFence) => None,
+        Pinning::Never => None,
+        Pinning::Fenced { after } => Some(fence(&mut object, after, &write)?),
+        Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
+    };
+    if !is_known {
+        let clock = object.next_clock(write.wall_ms, write.seen_clock);
+        check_limit(clock.max(floor.max(object.fence()).saturating_add(1)), &write)?;
+        let seen = match write.basis {
+            MintBasis::Local => object.seen(),
+            MintBasis::Beside => ReadContext::default(),
+            MintBasis::Context(seen) => seen,
+        };
+        actors.detect_lost_state(partition, &object.context, &seen.context);
+        let size = Size::of(&object);
+        object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
+        let new = NewVersion { clock, expires: write.expires, content: &write.content };
+        make_room(&mut object, size, limits, write.rule, now, new)?;
+        let (dot, content) = (actors.mint(partition), write.content.clone());
+        object.add(version.insert(Version { dot, op_id: write.op_id, clock, expires: write.expires, content }).clone());
     }
-    let dot = actors.mint(partition);
-    let version = Version { dot, op_id: write.op_id, clock, expires: write.expires, content: write.content };
-    object.add(version.clone());
+    if let Some(clock) = pin_clock {
+        object.pin(&write.op_id, &write.content, clock, matches!(pinning, Pinning::Fenced { .. }));
+    }
+    object.settle();
+    object.forget(limits.memory);
     let record = Bytes::from(record::encode(address, &object));
-    let minted = Minted::of(&object, Some(&version), record, now);
-    Minting::New { object, minted }
+    let minted = Minted { retried: is_known, ..Minted::of(&object, version.as_ref(), record, now) };
+    Ok(match is_known && minted.record == stored {
+        true => Minting::Ended(ReplicaReply::Minted(minted)),
+        false => Minting::New { object, minted },
+    })
+}
+
+/// Fences off the earlier attempts of a retry, and returns the new fence. The retry may be late itself: then it must
+/// not replace the pin of a later one, even if it is recognized.
+fn fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
+    if hlc::wall_ms_of(after) > write.wall_ms.saturating_add(FENCE_AHEAD_MS_MAX) {
+        let message = "the limit of an earlier attempt is centuries in the future; nothing was done";
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+    }
+    let fence = object.next_pin_clock(after);
+    check_limit(fence, write)?;
+    object.raise_fence(fence);
+    Ok(fence)
+}
+
+fn check_limit(least: u64, write: &Write) -> Result<(), Failure> {
+    if (1..least).contains(&write.fencing.limit) && !bug::is_on(Bug::LateAttemptMinted) {
+        let stale_stamp = Some(Box::new(StaleStamp { now: hlc::clock_of(write.wall_ms), least }));
+        let message = "the write was delayed past its time limit; nothing was written. Try again";
+        return Err(Failure { stale_stamp, ..Failure::new(ErrorCode::QuorumTimeout, message) });
+    }
+    Ok(())
 }
 
 impl Minted {
@@ -125,34 +189,23 @@ impl Minted {
     }
 }
 
-/// The outcome of a write that must not be minted: a retry, a reused operation id, or a record of another key.
-fn answer_without_minting(stored: &StoredRecord, address: &Address, write: &Write, now: u64) -> Option<ReplicaReply> {
+fn check_record(stored: &StoredRecord, address: &Address) -> Result<(), Failure> {
     if !stored.record.is_of(address) {
-        return Some(ReplicaReply::Failed(RecordError::OtherKey.failure()));
+        return Err(RecordError::OtherKey.failure());
     }
-    let object = &stored.record.object;
-    if object.register.is_some() {
+    if stored.record.object.register.is_some() {
         let message = "the key's bucket is strong, but the coordinator of this write does not know that yet; nothing was \
              done. Try again";
-        return Some(ReplicaReply::Failed(Failure::new(ErrorCode::StaleView, message)));
+        return Err(Failure::new(ErrorCode::StaleView, message));
     }
-    if write.update.is_some() {
-        return None;
-    }
-    let version = match object.recognise(&write.op_id, &write.content) {
-        DuplicateCheck::New => return None,
-        DuplicateCheck::Present(version) => Some(version),
-        DuplicateCheck::Overwritten => None,
-        DuplicateCheck::IdReused => {
-            return Some(ReplicaReply::Failed(Failure::new(
-                ErrorCode::InvalidRequest,
-                "this operation id was already used for a different write to this key; nothing was done. Use a new \
-                 id",
-            )));
-        }
-    };
-    let minted = Minted::of(object, version, stored.bytes.clone(), now);
-    Some(ReplicaReply::Minted(Minted { retried: true, ..minted }))
+    Ok(())
+}
+
+fn id_reused() -> Failure {
+    Failure::new(
+        ErrorCode::InvalidRequest,
+        "this operation id was already used for a different write to this key; nothing was done. Use a new id",
+    )
 }
 
 #[derive(Clone, Copy)]

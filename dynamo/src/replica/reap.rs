@@ -1,5 +1,5 @@
-//! Removes a record that has only tombstones and expired versions, or strips its expired values. [`crate::reap`] decides
-//! when that is safe; here it is only ensured that the record removed is the one that was checked.
+//! Removes a record that has only tombstones and expired versions, strips its expired values, or releases its pins.
+//! [`crate::reap`] decides when that is safe; here it is only ensured that the record is the one that was checked.
 
 use bytes::Bytes;
 
@@ -11,6 +11,7 @@ use crate::{
     bug::{self, Bug},
     operation::{Address, ErrorCode, Failure},
     record::{self, Record},
+    version::Object,
 };
 
 impl<R: Rows> Work<'_, R> {
@@ -24,6 +25,9 @@ impl<R: Rows> Work<'_, R> {
             // Already removed, or never stored here.
             return Ok(ReplicaReply::Stored);
         };
+        if stored.record.object.has_pins(digest) {
+            return self.rewrite(stored, |object| object.release_pins(digest));
+        }
         let before = Before::of(&stored);
         if before.digest != digest && !bug::is_on(Bug::ReapChanged) {
             return Ok(refuse("the record has changed since it was checked; nothing was done, check it again"));
@@ -35,7 +39,7 @@ impl<R: Rows> Work<'_, R> {
         }
         // New owners take the floor when they fence the partition, so it must not rise after that.
         let is_moving = self.replica.partitions.get(&self.partition).is_some_and(|row| row.view.lo != row.view.hi);
-        if is_moving && stored.record.object.register.is_some() {
+        if is_moving && (stored.record.object.register.is_some() || stored.record.object.fence() > 0) {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));
         }
         if stored.record.object.live().any(|version| !version.is_expired(clock)) {
@@ -55,13 +59,17 @@ impl<R: Rows> Work<'_, R> {
         Ok(ReplicaReply::Stored)
     }
 
-    pub(super) fn strip(mut self, stored: Option<StoredRecord>, clock: u64) -> Result<ReplicaReply, R::Error> {
+    pub(super) fn strip(self, stored: Option<StoredRecord>, clock: u64) -> Result<ReplicaReply, R::Error> {
         let Some(stored) = stored.filter(|stored| stored.record.object.register.is_none()) else {
             return Ok(ReplicaReply::Absent);
         };
+        self.rewrite(stored, |object| object.strip(clock))
+    }
+
+    fn rewrite(mut self, stored: StoredRecord, change: impl FnOnce(&mut Object)) -> Result<ReplicaReply, R::Error> {
         let before = Before::of(&stored);
         let Record { bucket, key, mut object, .. } = stored.record;
-        object.strip(clock);
+        change(&mut object);
         let encoded = record::encode(&Address { store_key: self.store_key, bucket, key }, &object);
         self.store(Some(before), &object, Bytes::from(encoded))?;
         Ok(ReplicaReply::Stored)

@@ -29,6 +29,8 @@ pub(crate) struct Minter<'m> {
     pub(crate) partition: PartitionId,
     /// An owner's writer, with its last counter; `None` for a fallback.
     pub(crate) writer: Option<&'m mut Option<Dot>>,
+    /// The highest fence of the partition's reaped records.
+    pub(crate) floor: u64,
 }
 
 /// `write` has the encoded update as its value.
@@ -39,14 +41,14 @@ pub(super) fn mint(
     address: &Address,
     (write, terms): (Write, UpdateTerms),
 ) -> Result<Minting, Failure> {
-    let Minter { actors, partition, writer } = minter;
+    let Minter { actors, partition, writer, .. } = minter;
     let update = decode(write.content.bytes().unwrap_or(&Bytes::new()))?;
     if let Some(read) = &terms.read {
         actors.detect_lost_state(partition, &object.context, &read.context);
         object.merge(read);
     }
     let now = hlc::clock_of(write.wall_ms);
-    let clock = hlc::next(write.wall_ms, object.versions.iter().map(|version| version.clock).chain([write.seen_clock]));
+    let clock = object.next_clock(write.wall_ms, write.seen_clock);
     let joined = Joined::of(&object, now);
     let dot = actors.mint(partition);
     let inner = match writer.as_deref() {
@@ -81,6 +83,7 @@ pub(super) fn mint(
     let version = Version { dot, op_id: OpId::NONE, clock, expires, content };
     let siblings = u16::from(!version.is_expired(now));
     object.add(version);
+    object.settle();
     let (record, seen) = (Bytes::from(record::encode(address, &object)), Some(object.seen()));
     let minted = Minted {
         record,

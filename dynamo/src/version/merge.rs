@@ -11,7 +11,7 @@
 use alloc::vec::Vec;
 use core::{cmp::Ordering, mem};
 
-use super::{Object, OverwrittenOperation, SPENT_MAX, SPENT_RECENT_MAX, SPENT_RECENT_MS, Version};
+use super::{Object, OverwrittenOperation, SPENT_MAX, SPENT_RECENT_MAX, SPENT_RECENT_MS, Version, guard::Memory};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -62,16 +62,40 @@ impl Object {
             self.context.join(&other.context);
         }
         self.recall(&other.spent);
+        self.join_guard(other);
     }
 
     /// Drops the versions whose operation was overwritten. Their dots remain covered, so other replicas drop them too.
+    ///
+    /// Two retried writes can overwrite each other at different replicas, so the last versions are never dropped.
     pub fn settle(&mut self) {
-        if self.spent.is_empty() {
+        if self.guard.is_some() {
+            self.spend_pins();
+        }
+        let keeps_last = !bug::is_on(Bug::TwinsCancelEachOther);
+        if self.versions.len() < 2 && keeps_last {
             return;
         }
-        let spent = &self.spent;
-        self.versions
-            .retain(|version| version.fingerprint().is_none_or(|hash| spent.iter().all(|known| known.hash != hash)));
+        let twins = self.versions.iter().filter(|version| self.is_spent_twin(version));
+        let twins: Vec<_> = twins.map(|version| version.dot).collect();
+        if !twins.is_empty() && (twins.len() < self.versions.len() || !keeps_last) {
+            self.versions.retain(|version| !twins.contains(&version.dot));
+            self.spend_pins();
+        }
+    }
+
+    /// A fenced twin gives way only to later clocks. Every write that began after its acknowledgement has one, and no
+    /// set of such twins can remove each other.
+    fn is_spent_twin(&self, version: &Version) -> bool {
+        let entry = version.fingerprint().and_then(|hash| self.spent.iter().find(|known| known.hash == hash));
+        let pin = self.pin_of(version);
+        let is_fenced = pin.map_or(self.has_overflowed(), |pin| pin.is_fenced);
+        let clocks = [entry.map(|entry| entry.clock), pin.filter(|pin| pin.is_spent).map(|pin| pin.clock)];
+        let Some(overwritten) = clocks.into_iter().flatten().max() else { return false };
+        let is_later = |other: &Version| other.clock > version.clock && other.op_id != version.op_id;
+        !is_fenced
+            || bug::is_on(Bug::TwinsCancelEachOther)
+            || overwritten > version.clock && self.versions.iter().any(is_later)
     }
 
     /// Failpoints: mistakes that merging must never make.
@@ -128,6 +152,7 @@ impl Object {
     /// of the latest, up to [`SPENT_RECENT_MAX`]. Keeping the greatest of a union by a total order is itself a join,
     /// and so is keeping what is near its greatest; so the order of merges does not matter.
     pub(super) fn forget_spent(&mut self) {
+        self.forget(Memory::DEFAULT);
         let Some(latest) = self.spent.first() else { return };
         let since = hlc::wall_ms_of(latest.clock).saturating_sub(SPENT_RECENT_MS);
         let recent = self.spent.partition_point(|spent| hlc::wall_ms_of(spent.clock) >= since);

@@ -3,7 +3,10 @@
 
 use alloc::vec::Vec;
 
-use super::{CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, stripped_fingerprint};
+use super::{
+    CausalContext, Content, Dot, Object, OverwrittenOperation, Version, fingerprint, guard::GuardSummary,
+    stripped_fingerprint,
+};
 use crate::{
     bug::{self, Bug},
     ident::OpId,
@@ -31,6 +34,7 @@ pub struct ReadContext {
     pub context: CausalContext,
     /// The fingerprints of the versions that it has seen.
     pub spent: Vec<u64>,
+    pub guard: Option<GuardSummary>,
 }
 
 impl Object {
@@ -44,7 +48,7 @@ impl Object {
         match same_id.find(|version| version.content.digest() == content.digest() || version.is_stripped()) {
             Some(version) => DuplicateCheck::Present(version),
             None if is_used => DuplicateCheck::IdReused,
-            None if self.is_spent(fingerprint) => DuplicateCheck::Overwritten,
+            None if self.is_spent(fingerprint) || self.is_pinned(op_id, content) => DuplicateCheck::Overwritten,
             None if stripped_fingerprint(op_id).is_some_and(|hash| self.is_spent(hash)) => DuplicateCheck::Overwritten,
             None => DuplicateCheck::New,
         }
@@ -65,7 +69,9 @@ impl Object {
         spent.extend(&seen.spent);
         spent.retain(|fingerprint| Some(*fingerprint) != by);
         self.spend(clock, &spent);
-        self.settle();
+        if !bug::is_on(Bug::ForgetSpent) {
+            self.versions.retain(|twin| twin.fingerprint().is_none_or(|hash| !spent.contains(&hash)));
+        }
         self.forget_spent();
         self.context.join(&seen.context);
     }
@@ -91,7 +97,7 @@ impl Object {
             let known = existing.map(|actor| Dot { actor, seq: self.context.seen(actor) });
             known.collect()
         };
-        ReadContext { context, spent: self.fingerprints().collect() }
+        ReadContext { context, spent: self.fingerprints().collect(), guard: self.guard_summary() }
     }
 
     /// Remembers operations as overwritten at `clock`, or just above the latest remembered clock if `clock` is behind

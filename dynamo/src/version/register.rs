@@ -96,13 +96,17 @@ impl Ballot {
 pub struct Floor {
     /// Nothing is accepted under a ballot whose counter is not above this one.
     pub counter: u64,
-    /// The clock of the next value of a key that has none is above this one.
+    /// The clock of the next value of a register that has none is above this one. It also stands for the fences of
+    /// removed records.
     pub clock: u64,
 }
 
 impl Floor {
-    /// To be called before the record of a register is removed.
+    /// To be called before a record is removed.
     pub fn raise(&mut self, removed: &Object) {
+        if !bug::is_on(Bug::ReapForgetsFence) {
+            self.clock = self.clock.max(removed.fence());
+        }
         let Some(register) = &removed.register else { return };
         if bug::is_on(Bug::RemovedRegisterForgetsPromise) {
             return;
@@ -181,7 +185,7 @@ impl Object {
     pub fn register_of(version: Option<Version>, register: Register) -> Self {
         let versions: Vec<Version> = version.into_iter().collect();
         let context = versions.iter().map(|version| version.dot).collect();
-        Self { versions, context, spent: Vec::new(), register: Some(register) }
+        Self { versions, context, register: Some(register), ..Self::new() }
     }
 
     /// A proposal that asks for a promise alone.
@@ -272,7 +276,7 @@ impl Object {
     pub fn seen_value(&self) -> ReadContext {
         let dots = self.versions.iter().map(|version| version.dot);
         let context: CausalContext = dots.filter(|dot| dot.actor != REMOVED).collect();
-        ReadContext { context, spent: Vec::new() }
+        ReadContext { context, ..ReadContext::default() }
     }
 
     /// The register's value, unless it was deleted or has expired.

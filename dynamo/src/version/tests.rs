@@ -194,7 +194,7 @@ fn any_object() -> impl Strategy<Value = Object> {
         let dots: BTreeSet<Dot> = dots.into_iter().map(dot).collect();
         let context: CausalContext = known.into_iter().map(dot).chain(dots.iter().copied()).collect();
         let versions = dots.iter().map(|dot| version(*dot, dot.actor.0 * 3 + dot.seq % 5, dot.seq, false)).collect();
-        let mut object = Object { versions, context, spent: Vec::new(), register: None };
+        let mut object = Object { versions, context, ..Object::new() };
         let hash = |op| version(Dot { actor: Actor(1), seq: 1 }, op, 1, false).fingerprint().unwrap();
         let spend = |(time, op)| OverwrittenOperation { clock: hlc::clock_of(time * STEP_MS), hash: hash(op) };
         remember(&mut object, spent.into_iter().map(spend));

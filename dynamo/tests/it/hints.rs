@@ -154,6 +154,7 @@ fn a_retry_mints_nothing_whatever_target_it_names() {
             expires: 0,
             rule: Default::default(),
             update: None,
+            fencing: Default::default(),
         };
         HintOperation::Mint { view: view(&address), target, address: address.clone(), write }
     };

@@ -182,7 +182,7 @@ fn a_clients_context_that_knows_more_of_the_actor_ends_it() {
     let second = node.mint(put_over(&address, "2", &first.seen.unwrap())).dot.unwrap();
     assert_eq!(second.actor, dot.actor);
     let context: CausalContext = [Dot { seq: 9, ..dot }].into_iter().collect();
-    let third = node.mint(put_over(&address, "3", &ReadContext { context, spent: vec![] })).dot.unwrap();
+    let third = node.mint(put_over(&address, "3", &ReadContext { context, spent: vec![], guard: None })).dot.unwrap();
     assert_ne!(third.actor, dot.actor);
 }
 
@@ -329,7 +329,7 @@ fn a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not() {
     }
     assert_eq!(refused(node.apply(put_beside(&address, "one more"))), ErrorCode::TooManySiblings);
     let object = node.object(&address);
-    let seen = ReadContext { context: [object.versions[0].dot].into_iter().collect(), spent: vec![] };
+    let seen = ReadContext { context: [object.versions[0].dot].into_iter().collect(), spent: vec![], guard: None };
     assert_eq!(node.mint(put_over(&address, "instead of one", &seen)).siblings, 128);
     // Merging never refuses: another replica brings 128 more, and a put with the context of all ends it.
     let mut other = Node::new(2);
@@ -340,7 +340,7 @@ fn a_put_beyond_128_siblings_is_refused_and_one_that_replaces_is_not() {
     assert_eq!(node.object(&address).versions.len(), 256);
     assert_eq!(refused(node.apply(put_beside(&address, "one more"))), ErrorCode::TooManySiblings);
     let first_of_other = other.object(&address).versions[0].dot;
-    let seen = ReadContext { context: [first_of_other].into_iter().collect(), spent: vec![] };
+    let seen = ReadContext { context: [first_of_other].into_iter().collect(), spent: vec![], guard: None };
     assert_eq!(node.mint(put_over(&address, "instead of another", &seen)).siblings, 256);
     assert_eq!(node.mint(put(&address, "all")).siblings, 1);
 }

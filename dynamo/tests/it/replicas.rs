@@ -287,8 +287,17 @@ impl World {
         let op_id = operation.map_or(OpId::NONE, |sequence| OpId { client: 1, sequence });
         let fingerprint = dynamo::version::fingerprint(&op_id, &content);
         let wall_ms = 10_000 + skew_ms;
-        let write =
-            Write { content, basis, op_id, seen_clock: 0, wall_ms, expires: 0, rule: Default::default(), update: None };
+        let write = Write {
+            content,
+            basis,
+            op_id,
+            seen_clock: 0,
+            wall_ms,
+            expires: 0,
+            rule: Default::default(),
+            update: None,
+            fencing: Default::default(),
+        };
         Some((key, mint(&self.keys[key], write), based_on, fingerprint))
     }
 

@@ -101,7 +101,7 @@ impl FallbackNode {
 fn hint_table(nonce: u64, bounds: HintBounds) -> HintTable {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&nonce.to_le_bytes());
-    HintTable::new(Nonce(bytes), Limits { value_bytes_max: 1 << 20 }, bounds)
+    HintTable::new(Nonce(bytes), Limits::new(1 << 20), bounds)
 }
 
 pub(crate) fn address(key: &str) -> Address {
@@ -148,6 +148,7 @@ pub(crate) fn put(target: NodeId, address: &Address, text: &str, basis: MintBasi
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     HintOperation::Mint { view: view(address), target, address: address.clone(), write }
 }

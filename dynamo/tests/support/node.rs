@@ -137,7 +137,7 @@ impl Node {
 fn replica(nonce: u64) -> Replica {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&nonce.to_le_bytes());
-    Replica::new(Nonce(bytes), Limits { value_bytes_max: 1 << 20 })
+    Replica::new(Nonce(bytes), Limits::new(1 << 20))
 }
 
 /// A key, and a node that does not hold it yet.
@@ -172,6 +172,7 @@ pub(crate) fn write(content: Content, basis: MintBasis) -> Write {
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     }
 }
 

@@ -41,6 +41,8 @@ pub struct ReplyHeader {
     pub region_term: u64,
     /// Whether the node's region refuses clients.
     pub is_region_closed: bool,
+    /// The node's time in milliseconds since 1970; 0 before release 0.3.0.
+    pub wall_ms: u64,
 }
 
 impl RequestHeader {
@@ -74,6 +76,7 @@ impl ReplyHeader {
         header.set_disk_ms(self.disk_ms);
         header.set_paced_ms(self.paced_ms);
         header.set_distance_ms(self.distance_ms);
+        header.set_wall_ms(self.wall_ms);
         header.set_region_term(self.region_term);
         header.set_region_closed(self.is_region_closed);
     }
@@ -90,6 +93,7 @@ impl ReplyHeader {
             disk_ms: header.get_disk_ms(),
             paced_ms: header.get_paced_ms(),
             distance_ms: header.get_distance_ms(),
+            wall_ms: header.get_wall_ms(),
             region_term: header.get_region_term(),
             is_region_closed: header.get_region_closed(),
         }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use dynamo::{
+    command::{Attempt, Command},
     condition::{Condition, Increment, Waiter},
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_stored_name},
     operation::{Action, Address, Basis, Consistency, Failure, Operation},
@@ -27,7 +28,7 @@ const OPERATION_BYTES_BESIDE_VALUE: usize = 16 * 1024;
 pub fn decode_operations(
     operations: capnp::struct_list::Reader<'_, wire::operation::Owned>,
     value_bytes_max: usize,
-) -> Result<Vec<Result<Operation, Failure>>, Failure> {
+) -> Result<Vec<Result<Command, Failure>>, Failure> {
     let count = operations.len() as usize;
     if count > BATCH_OPERATIONS_MAX {
         return Err(too_large("operations", BATCH_OPERATIONS_MAX, count, "operations"));
@@ -46,31 +47,39 @@ pub fn decode_operations(
 }
 
 /// Reads a single get.
-pub fn decode_get(get: wire::get::Reader<'_>) -> Result<Operation, Failure> {
+pub fn decode_get(get: wire::get::Reader<'_>) -> Result<Command, Failure> {
     alone(0, |reading| reading.get(get))
 }
 
 /// Reads a single put.
-pub fn decode_put(put: wire::put::Reader<'_>, value_bytes_max: usize) -> Result<Operation, Failure> {
+pub fn decode_put(put: wire::put::Reader<'_>, value_bytes_max: usize) -> Result<Command, Failure> {
     alone(value_bytes_max, |reading| reading.put(put))
 }
 
 /// Reads a single delete.
-pub fn decode_delete(delete: wire::delete::Reader<'_>) -> Result<Operation, Failure> {
+pub fn decode_delete(delete: wire::delete::Reader<'_>) -> Result<Command, Failure> {
     alone(0, |reading| reading.delete(delete))
 }
 
-/// Writes a batch into a list of the same length.
+/// Writes a batch without limits into a list of the same length.
 pub fn encode_operations<'a>(
-    mut list: capnp::struct_list::Builder<'_, wire::operation::Owned>,
+    list: capnp::struct_list::Builder<'_, wire::operation::Owned>,
     operations: impl IntoIterator<Item = &'a Operation>,
 ) {
-    for (at, operation) in (0..list.len()).zip(operations) {
-        encode_operation(list.reborrow().get(at), operation);
+    encode_attempts(list, operations.into_iter().map(|operation| (operation, Attempt::default())));
+}
+
+/// Writes a batch into a list of the same length.
+pub fn encode_attempts<'a>(
+    mut list: capnp::struct_list::Builder<'_, wire::operation::Owned>,
+    attempts: impl IntoIterator<Item = (&'a Operation, Attempt)>,
+) {
+    for (at, (operation, attempt)) in (0..list.len()).zip(attempts) {
+        encode_operation(list.reborrow().get(at), operation, attempt);
     }
 }
 
-pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation) {
+pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation, attempt: Attempt) {
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
     let condition = Condition::of(&operation.action);
     match (&operation.action, condition) {
@@ -143,6 +152,9 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             let (high, low) = halves(hash.unwrap_or(0));
             put.set_value_hash_high(high);
             put.set_value_hash_low(low);
+            if attempt.has_limit() {
+                encode_attempt(put.reborrow().init_attempt(), attempt);
+            }
             encode_consistency(put.init_consistency(), &operation.consistency);
         }
         (Action::Delete { basis, op_id, seen_clock }, _) => {
@@ -155,9 +167,23 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             delete.set_op_client(op_id.client);
             delete.set_op_sequence(op_id.sequence);
             delete.set_seen_clock(*seen_clock);
+            if attempt.has_limit() {
+                encode_attempt(delete.reborrow().init_attempt(), attempt);
+            }
             encode_consistency(delete.init_consistency(), &operation.consistency);
         }
     }
+}
+
+fn encode_attempt(mut wire: wire::attempt::Builder<'_>, attempt: Attempt) {
+    wire.set_limit(attempt.limit);
+    wire.set_after(attempt.after);
+    wire.set_catches_up(attempt.catches_up);
+}
+
+fn decode_attempt(wire: capnp::Result<wire::attempt::Reader<'_>>) -> Result<Attempt, Failure> {
+    let wire = wire.map_err(|error| malformed("attempt", error))?;
+    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up: wire.get_catches_up() })
 }
 
 /// The size of an operation, for keeping within [`BATCH_BYTES_MAX`].
@@ -195,6 +221,7 @@ struct Draft {
     key: Span,
     consistency: Consistency,
     action: DraftAction,
+    attempt: Attempt,
 }
 
 enum DraftAction {
@@ -204,7 +231,7 @@ enum DraftAction {
 }
 
 impl Draft {
-    fn finish(self, bytes: &SharedBuffer) -> Operation {
+    fn finish(self, bytes: &SharedBuffer) -> Command {
         let bucket = match self.bucket {
             None => Bytes::from_static(BUCKET_DEFAULT.as_bytes()),
             Some(span) => bytes.slice(span),
@@ -219,7 +246,8 @@ impl Draft {
                 Action::Delete { basis: basis.map_context(|span| bytes.slice(span)), op_id, seen_clock }
             }
         };
-        Operation { address: Address::new(bucket, bytes.slice(self.key)), consistency: self.consistency, action }
+        let address = Address::new(bucket, bytes.slice(self.key));
+        Command { operation: Operation { address, consistency: self.consistency, action }, attempt: self.attempt }
     }
 }
 
@@ -261,6 +289,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(get.get_bucket())?,
             key: self.key(get.get_key())?,
+            attempt: Attempt::default(),
             consistency: decode_consistency(get.get_consistency())?,
             action: DraftAction::Get { without_values: get.get_without_values() },
         })
@@ -296,6 +325,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(put.get_bucket())?,
             key: self.key(put.get_key())?,
+            attempt: decode_attempt(put.get_attempt())?,
             consistency: decode_consistency(put.get_consistency())?,
             action: DraftAction::Put {
                 value: self.bytes("value", put.get_value(), self.value_bytes_max)?,
@@ -314,6 +344,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
+            attempt: Attempt::default(),
             consistency: decode_consistency(wire.get_consistency())?,
             action: DraftAction::Put {
                 value: self.add(&[])?,
@@ -331,6 +362,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
+            attempt: Attempt::default(),
             consistency: decode_consistency(wire.get_consistency())?,
             action: DraftAction::Put {
                 value: self.bytes("changes", wire.get_changes(), self.value_bytes_max)?,
@@ -349,6 +381,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
+            attempt: Attempt::default(),
             consistency: if wire.get_is_each_quorum() { Consistency::EACH_QUORUM } else { Consistency::default() },
             action: DraftAction::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms },
         })
@@ -359,6 +392,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(delete.get_bucket())?,
             key: self.key(delete.get_key())?,
+            attempt: decode_attempt(delete.get_attempt())?,
             consistency: decode_consistency(delete.get_consistency())?,
             action: DraftAction::Delete {
                 basis,
@@ -419,7 +453,7 @@ impl Reading {
 fn alone(
     value_bytes_max: usize,
     read: impl FnOnce(&mut Reading) -> Result<Draft, Refusal>,
-) -> Result<Operation, Failure> {
+) -> Result<Command, Failure> {
     let mut reading = Reading::new(1, value_bytes_max);
     match read(&mut reading) {
         Ok(draft) => Ok(draft.finish(&reading.gather.finish())),

@@ -24,6 +24,8 @@ pub struct ExportRequest {
     pub last: StoreKey,
     /// Ascending. These records are listed without their bytes.
     pub known: Vec<RecordId>,
+    /// Whether the caller can decode fences and pins.
+    pub with_guards: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,6 +75,7 @@ impl RecordId {
 impl ExportRequest {
     /// The entry of a valid record in the reply.
     pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
+        let record = if self.with_guards { record } else { dynamo::record::without_guard(&key, record) };
         let id = RecordId::of(&key, &record);
         let is_accepted = dynamo::record::is_accepted(&record);
         ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
@@ -82,6 +85,7 @@ impl ExportRequest {
         wire.set_epoch(self.epoch);
         wire.set_after(&self.after.0);
         wire.set_last(&self.last.0);
+        wire.set_with_guards(self.with_guards);
         wire.set_known(&RecordId::encode_all(&self.known));
     }
 
@@ -92,7 +96,7 @@ impl ExportRequest {
         if after >= last {
             return Err(invalid("last", "must be greater than after"));
         }
-        Ok(Self { epoch: wire.get_epoch(), after, last, known })
+        Ok(Self { epoch: wire.get_epoch(), after, last, known, with_guards: wire.get_with_guards() })
     }
 }
 

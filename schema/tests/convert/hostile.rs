@@ -106,7 +106,7 @@ fn a_value_larger_than_a_batch_may_travel_alone() {
     put.set_key(b"k");
     put.set_value(&value);
     let decoded = convert::decode_operations(list.into_reader(), 16 * 1024 * 1024).unwrap().remove(0).unwrap();
-    assert!(matches!(decoded.action, Action::Put { value: got, .. } if got == value));
+    assert!(matches!(decoded.operation.action, Action::Put { value: got, .. } if got == value));
 }
 
 #[test]

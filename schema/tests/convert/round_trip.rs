@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
+    command::{Attempt, Command},
     condition::{Condition, Increment, Waiter},
     group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
     ident::{NodeId, OpId, StoreKey},
@@ -222,15 +223,16 @@ proptest! {
         convert::encode_operations(request.reborrow().init_operations(operations.len() as u32), &operations);
         let list = request.into_reader().get_operations().unwrap();
         let decoded = convert::decode_operations(list, VALUE_BYTES_MAX).unwrap();
-        let expected: Vec<_> = operations.into_iter().map(Ok).collect();
+        let expected: Vec<_> = operations.into_iter().map(|operation| Ok(operation.into())).collect();
         prop_assert_eq!(decoded, expected);
     }
 
     #[test]
-    fn an_operation_alone_reads_as_in_a_batch(operation in operation()) {
+    fn an_operation_alone_reads_as_in_a_batch(operation in operation(), limit in 1_u64.., after: u64, catches_up: bool) {
+        let attempt = if Attempt::applies_to(&operation.action) { Attempt { limit, after, catches_up } } else { Attempt::default() };
         let mut message = message();
         let mut wire: kv_capnp::operation::Builder<'_> = message.init_root();
-        convert::encode_operation(wire.reborrow(), &operation);
+        convert::encode_operation(wire.reborrow(), &operation, attempt);
         let decoded = match wire.into_reader().which().unwrap() {
             kv_capnp::operation::Get(get) => convert::decode_get(get.unwrap()),
             kv_capnp::operation::Put(put) => convert::decode_put(put.unwrap(), VALUE_BYTES_MAX),
@@ -238,7 +240,7 @@ proptest! {
             // They have no calls of their own.
             kv_capnp::operation::Increment(_) | kv_capnp::operation::Update(_) | kv_capnp::operation::Touch(_) => return Ok(()),
         };
-        prop_assert_eq!(decoded, Ok(operation));
+        prop_assert_eq!(decoded, Ok(Command { operation, attempt }));
     }
 
     #[test]
@@ -281,7 +283,7 @@ proptest! {
         let mut wire: schema::common_capnp::request_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(RequestHeader::decode(Ok(wire.into_reader())), Ok(header));
-        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99 };
+        let header = ReplyHeader { epoch, coordinator: coordinator.map(NodeIndex), load, server_micros, disk_ms, paced_ms: !disk_ms, distance_ms: !server_micros, region_term: !epoch, is_region_closed: load > 99, wall_ms: epoch / 2 };
         let mut wire: schema::common_capnp::reply_header::Builder<'_> = message.init_root();
         header.encode(wire.reborrow());
         prop_assert_eq!(ReplyHeader::decode(Ok(wire.into_reader())), header);

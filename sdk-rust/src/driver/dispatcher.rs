@@ -115,7 +115,7 @@ impl Dispatcher {
             header.encode(wire.reborrow().init_header());
             wire.set_can_stamp(true);
             wire.set_unrouted(engine.is_unrouted(call));
-            convert::encode_operations(wire.init_operations(count as u32), engine.operations(call));
+            convert::encode_attempts(wire.init_operations(count as u32), engine.operations(call));
         });
     }
 }

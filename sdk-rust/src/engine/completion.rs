@@ -47,7 +47,7 @@ impl Engine {
         link.answer_bytes = average_answer(link.answer_bytes, &replies);
         self.record_answer(now, call.link, header, !failures_only, latency);
         for (ticket, reply) in call.tickets.into_iter().zip(replies) {
-            self.settle(now, ticket, reply);
+            self.settle(now, call.sent_at, ticket, reply);
         }
     }
 
@@ -91,6 +91,13 @@ impl Engine {
         let under_way = matches!(entry.stage, Stage::Gathered { .. } | Stage::Sent { .. });
         if entry.attempt != ticket.attempt || !under_way {
             return;
+        }
+        if error.may_have_applied() {
+            entry.attempts.note_doubt();
+        }
+        if matches!(&error, AttemptError::Refused(failure) if entry.limits.has_limit() && entry.attempts.note_refusal(failure))
+        {
+            return self.restamp(now, ticket, error);
         }
         if let AttemptError::Refused(Failure { stale_stamp: Some(stale), .. }) = &error {
             let lane = entry.lane(&mut self.stamps, now);
@@ -147,7 +154,7 @@ impl Engine {
         }
     }
 
-    /// Sends a write again whose stamp was refused, which gives it a new one. That is no retry: the node is well.
+    /// Sends a write again whose stamp or limit was refused, which gives it a new one. That is no retry: the node is well.
     fn restamp(&mut self, now: Instant, ticket: OperationTicket, error: AttemptError) {
         self.leave_link(ticket);
         let Some(entry) = self.table.get_mut(ticket) else { return };
@@ -225,14 +232,16 @@ impl Engine {
         }
     }
 
-    fn settle(&mut self, now: Instant, ticket: OperationTicket, reply: Reply) {
+    fn settle(&mut self, now: Instant, sent_at: Instant, ticket: OperationTicket, reply: Reply) {
         let Some(entry) = self.table.get(ticket) else { return };
         match reply.outcome {
             Outcome::Failed(failure) => self.attempt_failed(now, ticket, AttemptError::Refused(failure)),
             _ if !answers(entry, &reply) => self.attempt_failed(now, ticket, AttemptError::Refused(misunderstood())),
             _ if !has_sound_values(entry, &reply) => self.attempt_failed(now, ticket, AttemptError::Refused(damaged())),
+            _ if entry.has_superseded(ticket) => self.extend_timeout(now, sent_at, ticket),
             _ => {
                 self.budget.refund(entry.paid);
+                self.note_receipt(now, ticket, &reply.receipt);
                 self.complete(now, ticket, Ok(reply));
             }
         }
@@ -346,6 +355,7 @@ impl Engine {
     ) {
         let target = &mut self.links[link.0];
         target.call_answered(now);
+        target.clock = (now, header.wall_ms);
         (target.paced, target.paced_until) = (Duration::from_millis(header.paced_ms.into()), now + PACED_FOR);
         self.note_distance(now, link, header.distance_ms);
         self.mark_dirty(link);

@@ -68,6 +68,8 @@ pub(crate) struct Link {
     pub(super) paced_until: Instant,
     /// The node asked for a pause until then.
     pub(super) avoid_until: Option<Instant>,
+    /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
+    pub(super) clock: (Instant, u64),
     pub(super) dirty: bool,
     /// The connection leads to an address that the node has given up: it is replaced as soon as no call is under way on
     /// it.
@@ -100,6 +102,7 @@ impl Link {
             paced: Duration::ZERO,
             paced_until: now,
             avoid_until: None,
+            clock: (now, 0),
             dirty: false,
             is_outdated: false,
             breaker: Breaker::new(&Settings::CLIENT),

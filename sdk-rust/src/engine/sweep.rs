@@ -57,8 +57,9 @@ impl Engine {
         earliest.into_iter().for_each(|at| self.note(at));
     }
 
-    /// A connection was opened and its handshake completed.
-    pub(crate) fn connected(&mut self, now: Instant, link: LinkId, limits: &NodeLimits) {
+    /// A connection was opened and its handshake completed, at `wall_ms` by the node's clock.
+    pub(crate) fn connected(&mut self, now: Instant, link: LinkId, limits: &NodeLimits, wall_ms: u64) {
+        self.links[link.0].clock = (now, wall_ms);
         self.links[link.0].connected(now, limits.calls_in_flight_max);
         self.notify_health(link, true);
         self.refresh_health(now, link);

@@ -1,9 +1,13 @@
 //! The operations that have not ended, in slots that are reused. A ticket identifies an operation and one attempt of
 //! it, so that a reply to an operation that has ended, or to an earlier attempt, is recognised.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use dynamo::{
+    command::{Attempt, Attempts},
     condition::Condition,
     layout::{Layout, NodeIndex},
     operation::{Action, Basis, ErrorCode, Failure},
@@ -78,6 +82,12 @@ pub(crate) struct Entry {
     /// Of a write in a strong bucket, from its first attempt on.
     pub(super) lane: Option<Lane>,
     pub(super) turn: Turn,
+    /// Of a plain write: the source of its limits, those that were sent last, and the `attempt` that had them.
+    pub(super) attempts: Attempts,
+    pub(super) limits: Attempt,
+    pub(super) limited: u32,
+    /// The least timeout of its next attempt.
+    pub(super) timeout_min: Duration,
 }
 
 #[derive(Default)]
@@ -116,6 +126,10 @@ impl Entry {
             last_error: None,
             lane: None,
             turn: Turn::None,
+            attempts: Attempts::default(),
+            limits: Attempt::default(),
+            limited: 0,
+            timeout_min: Duration::ZERO,
         }
     }
 }

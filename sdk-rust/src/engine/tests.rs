@@ -62,6 +62,8 @@ struct Bench {
     budgets_ms: Vec<u128>,
     /// For how long nodes say that they held writes back.
     paced_ms: u32,
+    /// The time that nodes report.
+    wall_ms: u64,
 }
 
 fn layout(nodes: u16) -> Layout {
@@ -108,6 +110,7 @@ impl Bench {
             sent: Vec::new(),
             budgets_ms: Vec::new(),
             paced_ms: 0,
+            wall_ms: 0,
         }
     }
 
@@ -156,7 +159,7 @@ impl Bench {
                 match effect {
                     Effect::Connect(link) if self.up => {
                         let limits = NodeLimits { calls_in_flight_max: 256, ..NodeLimits::default() };
-                        self.engine.connected(self.now, link, &limits);
+                        self.engine.connected(self.now, link, &limits, self.wall_ms);
                         self.connects.push(link);
                     }
                     Effect::Connect(link) => self.connects.push(link),
@@ -168,7 +171,7 @@ impl Bench {
                         let longest_ms = 500 + 1056 + 2 * u64::from(self.paced_ms);
                         assert!(budget > Duration::ZERO && budget <= Duration::from_millis(longest_ms));
                         self.budgets_ms.push(budget.as_millis());
-                        self.sent.push((link, self.engine.operations(call).cloned().collect()));
+                        self.sent.push((link, self.engine.operations(call).map(|sent| sent.0.clone()).collect()));
                         self.calls.push((call, link));
                     }
                     Effect::Complete { completer, token, result } => completer.complete(token, result),
@@ -192,12 +195,13 @@ impl Bench {
     fn answer(&mut self, at: usize, reply: &Reply) {
         let (call, _) = self.calls.remove(at);
         let count = self.engine.operations(call).count();
-        let header = ReplyHeader { epoch: 1, paced_ms: self.paced_ms, ..ReplyHeader::default() };
+        let header = ReplyHeader { epoch: 1, paced_ms: self.paced_ms, wall_ms: self.wall_ms, ..ReplyHeader::default() };
         self.engine.answered(self.now, call, &header, vec![reply.clone(); count]);
         self.settle();
     }
 }
 
+mod attempts;
 mod locality;
 mod paced;
 mod region;
@@ -348,7 +352,7 @@ fn what_waited_too_long_for_a_connection_is_not_sent_when_it_comes() {
     // Both nodes have been tried, so it pauses. The connections open late.
     let limits = NodeLimits { calls_in_flight_max: 256, ..NodeLimits::default() };
     for link in bench.connects.clone() {
-        bench.engine.connected(bench.now, link, &limits);
+        bench.engine.connected(bench.now, link, &limits, 0);
     }
     bench.settle();
     assert!(bench.sent.is_empty(), "the operation is between two attempts");
@@ -481,7 +485,7 @@ proptest! {
                     matches!(link.state, super::link::LinkState::Connecting { .. })
                 }) => {
                     let limits = NodeLimits { calls_in_flight_max: 256, ..NodeLimits::default() };
-                    bench.engine.connected(bench.now, LinkId(at), &limits);
+                    bench.engine.connected(bench.now, LinkId(at), &limits, 0);
                 }
                 Event::Connected(_) | Event::Answer(..) | Event::Lost(_) | Event::Disconnect(_) | Event::Unreachable(_) => {}
             }

@@ -89,7 +89,7 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
         let Placement { epoch, mut owners, .. } = self.cluster.placement(&after.successor());
         owners.sort_by_key(|owner| self.suspects.borrow().contains(owner));
         let majority = if Bug::BackupReadsOneOwner.is_on() { 1 } else { owners.len() / 2 + 1 };
-        let mut request = ExportRequest { epoch, after, last, known: known.to_vec() };
+        let mut request = ExportRequest { epoch, after, last, known: known.to_vec(), with_guards: true };
         let (mut copies, mut errors, mut missing) = (Vec::new(), Vec::new(), majority);
         for owner in owners {
             let page = match self.cluster.export(owner, request.clone()).await {

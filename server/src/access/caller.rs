@@ -11,6 +11,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
+    command::Command,
     condition::Condition,
     ident::is_bucket_name,
     layout::{Layout, bucket_of, bucket_of_str},
@@ -169,7 +170,7 @@ impl Caller {
 
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
     /// buckets if what they read counts for limits.
-    pub(crate) fn admit(&self, operations: &mut [Result<Operation, Failure>]) -> Result<Vec<Bytes>, Failure> {
+    pub(crate) fn admit(&self, operations: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
         self.access.membership.check_open()?;
         let snapshot = self.current()?;
         if !snapshot.is_open {
@@ -190,7 +191,7 @@ impl Caller {
             return Ok(Vec::new());
         }
         self.access.rates.take(&snapshot.table, self.table_name(&snapshot), operations, bytes)?;
-        let bucket = |operation: &Result<Operation, Failure>| {
+        let bucket = |operation: &Result<Command, Failure>| {
             operation.as_ref().map_or_else(|_| Bytes::new(), |operation| operation.address.bucket.clone())
         };
         Ok(operations.iter().map(bucket).collect())

@@ -9,6 +9,7 @@ use std::{
 
 use dynamo::{
     access::{AccessTable, ENTRIES_MAX, User},
+    command::Command,
     condition::Condition,
     crdt::update::Update,
     ident::StoreKey,
@@ -50,15 +51,17 @@ impl Access {
     /// Refuses writes that would grow a bucket that stores as much here as it may, if this node is an owner of their keys. Deletes
     /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone. An update that
     /// only removes counts as a delete. So does a touch, which in a strong bucket stores a record even for an absent key.
-    pub(crate) fn refuse_for_full_buckets(&self, operations: &mut [Result<Operation, Failure>], known: &RingSnapshot) {
+    pub(crate) fn refuse_for_full_buckets(&self, operations: &mut [Result<Command, Failure>], known: &RingSnapshot) {
         let snapshot = self.snapshot();
         if !snapshot.limits_storage {
             return;
         }
         let layout = known.layout();
         for operation in operations {
-            if let Ok(Operation { address, action: action @ (Action::Put { .. } | Action::Delete { .. }), .. }) =
-                operation
+            if let Ok(Command {
+                operation: Operation { address, action: action @ (Action::Put { .. } | Action::Delete { .. }), .. },
+                ..
+            }) = operation
             {
                 let name = String::from_utf8_lossy(address.bucket_name());
                 let partition = layout.partition(&address.store_key.id());

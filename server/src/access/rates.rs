@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 use dynamo::{
     access::{AccessTable, Limits},
+    command::Command,
     operation::{ErrorCode, Failure, Operation},
 };
 use schema::convert::operation_bytes;
@@ -40,7 +41,7 @@ impl Rates {
         &self,
         table: &AccessTable,
         user: &str,
-        operations: &mut [Result<Operation, Failure>],
+        operations: &mut [Result<Command, Failure>],
         bytes: u64,
     ) -> Result<(), Failure> {
         let now = Instant::now();
@@ -50,7 +51,7 @@ impl Rates {
             return Ok(());
         }
         let mut buckets: HashMap<Bytes, (u64, u64)> = HashMap::new();
-        for operation @ Operation { address, .. } in operations.iter().flatten() {
+        for operation @ Operation { address, .. } in operations.iter().flatten().map(|command| &command.operation) {
             let (count, bytes) = buckets.entry(address.bucket.slice_ref(address.bucket_name())).or_default();
             (*count, *bytes) = (*count + 1, *bytes + operation_bytes(operation) as u64);
         }
@@ -58,7 +59,8 @@ impl Rates {
             let name = String::from_utf8_lossy(&bucket).into_owned();
             let limits = table.bucket_limits(&name);
             if let Err(failure) = self.charge(Subject::Bucket(name), &limits, used, now) {
-                let is_refused = |one: &&mut Result<Operation, Failure>| matches!(one, Ok(one) if one.address.bucket_name() == bucket);
+                let is_refused =
+                    |one: &&mut Result<Command, Failure>| matches!(one, Ok(one) if one.address.bucket_name() == bucket);
                 operations.iter_mut().filter(is_refused).for_each(|one| *one = Err(failure.clone()));
             }
         }

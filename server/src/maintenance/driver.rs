@@ -202,6 +202,10 @@ impl Driver {
                 inputs.push(Input::AcceptLoss);
             }
             inputs.extend(inbox.partitions.into_iter().map(|partition| Input::Missing { partition }));
+            for (behind, reply) in inbox.behind {
+                let _ = reply.send(self.state.borrow_mut().scheduler.catch_up(self.node.clock.now(), behind));
+                inputs.push(Input::Deadline);
+            }
             self.tell(inputs);
             if let Some(done) = inbox.drained {
                 tokio::task::spawn_local(Rc::clone(&self).drain(done));

@@ -9,12 +9,17 @@ use std::{
 
 use dynamo::{
     ident::StoreKey,
+    layout::NodeIndex,
     maintenance::{MaintenanceStatus, Transfer, TransferTotals, UNREADABLE_MAX},
+    tick::Tick,
 };
 use schema::convert::RepairRun;
 use tokio::sync::{Notify, oneshot};
 
 use super::scrub::ScrubProgress;
+
+/// Peers, each with the time up to which this node needs its writes.
+type Behind = Vec<(NodeIndex, Tick)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct MaintenanceHandle {
@@ -40,6 +45,8 @@ pub(super) struct Inbox {
     pub(super) partitions: BTreeSet<u32>,
     /// Notified when the work that is running has ended. Only the latest audit waits for that.
     pub(super) drained: Option<oneshot::Sender<()>>,
+    /// At most one request of each worker.
+    pub(super) behind: Vec<(Behind, oneshot::Sender<Behind>)>,
 }
 
 /// The latest status of maintenance.
@@ -103,6 +110,14 @@ impl MaintenanceHandle {
         self.inbox().drained = Some(done);
         self.wake.notify_one();
         drained
+    }
+
+    /// Syncs with these peers, and replies at once with those that need no more syncs.
+    pub(crate) fn catch_up(&self, behind: Behind) -> oneshot::Receiver<Behind> {
+        let (reply, synced) = oneshot::channel();
+        self.inbox().behind.push((behind, reply));
+        self.wake.notify_one();
+        synced
     }
 
     /// The traffic of the maintenance connections.

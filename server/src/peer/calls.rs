@@ -18,7 +18,7 @@ use dynamo::{
 use schema::{
     convert::{
         ReplyHeader, RequestHeader, TraceContext, decode_peer_results, decode_positions, decode_replies,
-        encode_operations, encode_peer_operations,
+        encode_attempts, encode_peer_operations,
     },
     kv_capnp::kv,
     peer_capnp::peer,
@@ -111,7 +111,8 @@ async fn forward(driver: Rc<impl LinkOwner>, to: NodeIndex, kv: &kv::Client, dep
     let mut request = kv.execute_request();
     let mut wire = request.get().init_request();
     header(&*driver, deadline, 1, span.as_ref()).encode(wire.reborrow().init_header());
-    encode_operations(wire.init_operations(items.len() as u32), items.iter().map(|(_, operation)| operation));
+    let attempts = items.iter().map(|(_, command)| (&command.operation, command.attempt));
+    encode_attempts(wire.init_operations(items.len() as u32), attempts);
     let calls: Vec<Caller> = items.into_iter().map(|(call, _)| call).collect();
     let (reply, count) = (request.send().promise, calls.len());
     let (owner, of) = (Rc::clone(&driver), Arc::clone(&driver.ring_snapshot()));

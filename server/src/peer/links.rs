@@ -13,10 +13,10 @@ use std::{
 };
 
 use dynamo::{
+    command::Command,
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
     ident::NodeId,
     layout::{MemberState, NodeIndex},
-    operation::Operation,
     peer_health::{Breaker, BreakerState, DisconnectReason, Settings},
     replica::{ReplicaAction, ReplicaRequest},
     tick::Tick,
@@ -237,7 +237,7 @@ impl Links {
         &mut self,
         to: NodeIndex,
         call: CallId,
-        operation: Operation,
+        operation: Command,
         (deadline, trace): (Tick, Option<TraceContext>),
     ) {
         let bytes = operation_bytes(&operation);

@@ -7,9 +7,10 @@ use std::{
 };
 
 use dynamo::{
+    command::Command,
     coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
     layout::NodeIndex,
-    operation::{Operation, Reply},
+    operation::Reply,
     replica::ReplicaRequest,
 };
 use tokio::sync::Notify;
@@ -30,7 +31,7 @@ pub(crate) struct Caller {
 pub(crate) type Ask = (Option<Caller>, ReplicaRequest);
 
 /// An operation for another node's coordinator.
-pub(crate) type Forward = (Caller, Operation);
+pub(crate) type Forward = (Caller, Command);
 
 /// For the worker that connects to the peer.
 #[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]

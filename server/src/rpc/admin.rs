@@ -196,7 +196,12 @@ impl Admin {
             let known = self.driver.ring_snapshot();
             known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me)
         };
-        let held = if is_owner { self.held(address, view)? } else { InspectedRecord::Absent };
+        let held = match is_owner.then(|| self.held(address, view)).transpose()? {
+            Some(InspectedRecord::Record(bytes)) => {
+                InspectedRecord::Record(record::without_guard(&address.store_key, bytes))
+            }
+            other => other.unwrap_or(InspectedRecord::Absent),
+        };
         let inspection =
             Inspection { is_owner, record: held, hints: self.hints(address)?, running: self.running(view).await? };
         match inspection.record_bytes() {
@@ -222,7 +227,7 @@ impl Admin {
     fn hints(&self, address: &Address) -> Result<Vec<(NodeId, InspectedRecord)>, Failure> {
         let kept = self.driver.node.store.hints().hints_for_key(&address.store_key)?;
         let verified = |record: bytes::Bytes| match record::verify(&address.store_key, &record) {
-            Ok(_) => InspectedRecord::Record(record),
+            Ok(_) => InspectedRecord::Record(record::without_guard(&address.store_key, record)),
             Err(_) => InspectedRecord::Corrupt,
         };
         Ok(kept.into_iter().map(|(target, record)| (target, verified(record))).collect())
@@ -274,9 +279,17 @@ impl Admin {
             hints => return Err(refused(format!("this node has {hints} hint(s) for the key"))),
         }
         let store_key = reap.address.store_key;
+        // The caller has inspected the record without its guard.
+        let digest = match self.held(&reap.address, view) {
+            Ok(InspectedRecord::Record(bytes))
+                if record::digest(&record::without_guard(&store_key, bytes.clone())) == reap.digest =>
+            {
+                record::digest(&bytes)
+            }
+            _ => reap.digest,
+        };
         let clock = reaping::clock_now();
-        match self.driver.node.store.write(WriteOperation::Reap { view, store_key, digest: reap.digest, clock }).await?
-        {
+        match self.driver.node.store.write(WriteOperation::Reap { view, store_key, digest, clock }).await? {
             ReplicaReply::Stored => Ok(true),
             ReplicaReply::Stale(_) => Err(refused("the view of the partition has changed on this node".to_owned())),
             ReplicaReply::Corrupt => Err(refused("the record on this node is damaged".to_owned())),

@@ -5,9 +5,10 @@ use std::{rc::Rc, sync::Arc};
 use bytes::Bytes;
 use capnp::Error;
 use dynamo::{
+    command::Command,
     group::{OwnerList, Query},
     ident::is_items_name,
-    operation::{ErrorCode, Failure, Operation, Reply},
+    operation::{ErrorCode, Failure, Reply},
     upgrade::Feature,
 };
 use schema::{
@@ -50,7 +51,7 @@ impl Kv {
         header: capnp::Result<request_header::Reader<'_>>,
         count: usize,
         is_unrouted: bool,
-        decode: impl FnOnce(usize) -> Result<Vec<Result<Operation, Failure>>, Failure>,
+        decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
     ) -> Result<Begun, Failure> {
         let begun = RequestHeader::decode(header).and_then(|header| {
             arrival.lifecycle().check_welcome()?;
@@ -71,7 +72,7 @@ impl Kv {
         &self,
         arrival: &Arrival<'_>,
         header: capnp::Result<request_header::Reader<'_>>,
-        decode: impl FnOnce(usize) -> Result<Operation, Failure>,
+        decode: impl FnOnce(usize) -> Result<Command, Failure>,
     ) -> Result<Begun, Failure> {
         self.begin(arrival, header, 1, false, |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
     }

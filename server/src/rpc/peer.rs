@@ -79,6 +79,9 @@ impl Peer {
         let header = RequestHeader::decode(request.get_header())?;
         self.note_header(&header);
         arrival.lifecycle().check_serving()?;
+        if let Some(sender) = self.index.get().1.filter(|_| request.get_was_bypassed()) {
+            self.driver.note_missed(sender);
+        }
         let operations = request.get_operations().map_err(|error| super::unreadable(&error))?;
         let mut admitted = self.share.admit(operations.len() as usize)?;
         let mut operations = decode_peer_operations(operations, self.driver.node.membership.record_bytes_max())?;

@@ -9,6 +9,7 @@ mod counting;
 mod disks;
 mod draining;
 mod features;
+mod heartbeat;
 mod local_gets;
 mod parts;
 mod peers;
@@ -28,10 +29,11 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    command::Command,
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
     ident::StoreKey,
     layout::{NodeIndex, View},
-    operation::{ErrorCode, Failure, Operation, Outcome, Receipt, Reply},
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
     upgrade::ClusterVersion,
@@ -278,7 +280,7 @@ impl Driver {
     /// Starts the operations of a call that arrived at `began`, with this worker's coordinator.
     fn execute_here(
         self: &Rc<Self>,
-        mut operations: Vec<Result<Operation, Failure>>,
+        mut operations: Vec<Result<Command, Failure>>,
         terms: Terms,
         began: Instant,
         mut admitted: Option<Admitted>,
@@ -290,7 +292,7 @@ impl Driver {
             self.node.hot_keys.note(self.number, self.now(), &operations);
         }
         self.node.access.refuse_for_full_buckets(&mut operations, &self.ring_snapshot());
-        let asked = |operation: &Result<Operation, Failure>| {
+        let asked = |operation: &Result<Command, Failure>| {
             let address = operation.as_ref().ok().map(|operation| &operation.address);
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
@@ -320,7 +322,7 @@ impl Driver {
         self: &Rc<Self>,
         call: PendingCallId,
         first: usize,
-        operations: impl IntoIterator<Item = Result<Operation, Failure>>,
+        operations: impl IntoIterator<Item = Result<Command, Failure>>,
         terms @ Terms { hops, deadline, is_unrouted, .. }: Terms,
     ) {
         let (now_wall_ms, known) = (wall_ms(), Arc::clone(&self.ring_snapshot()));

@@ -11,6 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    command::Command,
     ident::StoreKey,
     operation::{Action, Failure, Operation},
     tick::Tick,
@@ -53,7 +54,7 @@ impl HotKeyCounts {
     }
 
     /// Counts operations that have arrived at a worker.
-    pub(crate) fn note(&self, worker: usize, now: Tick, operations: &[Result<Operation, Failure>]) {
+    pub(crate) fn note(&self, worker: usize, now: Tick, operations: &[Result<Command, Failure>]) {
         if now.0 > self.until.load(Ordering::Relaxed) {
             self.until.store(0, Ordering::Relaxed);
             return self.clear();
@@ -164,9 +165,10 @@ mod tests {
 
     use super::{Action, COUNT_MS, HotKeyCounts, KEYS_MAX};
 
-    fn get(key: &str) -> Result<Operation, super::Failure> {
+    fn get(key: &str) -> Result<super::Command, super::Failure> {
         let address = Address::new("default".into(), key.to_owned().into());
-        Ok(Operation { address, consistency: Consistency::default(), action: Action::Get { without_values: false } })
+        Ok(Operation { address, consistency: Consistency::default(), action: Action::Get { without_values: false } }
+            .into())
     }
 
     #[test]

@@ -3,7 +3,10 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dynamo::operation::{Failure, Operation, Reply};
+use dynamo::{
+    command::Command,
+    operation::{Failure, Reply},
+};
 use schema::convert::operation_bytes;
 
 use super::{ConnectionQuota, Driver, Results, Terms, backlog::value_bytes};
@@ -31,7 +34,7 @@ impl Intake {
         &self,
         terms: Terms,
         count: usize,
-        decode: impl FnOnce(usize) -> Result<Vec<Result<Operation, Failure>>, Failure>,
+        decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
     ) -> Result<Begun, Failure> {
         let mut admitted = self.quota.admit(count)?;
         let mut operations = decode(self.driver.node.config.value_bytes_max as usize)?;
@@ -39,7 +42,7 @@ impl Intake {
             Some(caller) => caller.admit(&mut operations)?,
             None => Vec::new(),
         };
-        admitted.grow(operations.iter().flatten().map(operation_bytes).sum());
+        admitted.grow(operations.iter().flatten().map(|command| operation_bytes(command)).sum());
         if terms.hops > 0 {
             self.driver.counters.forwarded_here.add(count as u64);
         }

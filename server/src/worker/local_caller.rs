@@ -11,6 +11,7 @@ use std::{
 
 use dynamo::{
     access::{Right, Role},
+    command::Command,
     hlc,
     operation::{Action, ErrorCode, Failure, Operation, Outcome, Reply},
 };
@@ -37,6 +38,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Attempts in doubt after which an owner stops forwarding a write to the usual coordinator, which may be cut off from the others.
 const FORWARDED_ATTEMPTS_MAX: u32 = 2;
+
+/// After a stall, a write waits this long. If its caller has given up meanwhile, that is enough for the server to notice
+/// the closed connection and drop the request, which could otherwise undo the caller's later writes.
+const HANG_UP_WAIT: Duration = Duration::from_millis(50);
 
 /// A worker, for what it serves besides RPC.
 pub struct WorkerHandle(Rc<Driver>);
@@ -119,7 +124,7 @@ impl LocalCaller {
     pub async fn execute(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
         if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
             let call = LocalCall { timeout: call.timeout.min(ATTEMPT_TIMEOUT), ..call };
-            let replies = self.attempt(call, operations.to_vec(), 0).await;
+            let replies = self.attempt(call, operations.iter().cloned().map(Command::from).collect(), 0).await;
             replies.iter().for_each(|reply| self.driver.node.write_ids.observe(reply));
             return replies;
         }
@@ -176,6 +181,9 @@ impl LocalCaller {
     }
 
     async fn execute_with_retries(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
+        if self.driver.has_backlog() {
+            sleep(HANG_UP_WAIT).await;
+        }
         let (began, ids) = (Instant::now(), &self.driver.node.write_ids);
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
         let track = |(index, operation): (usize, &Operation)| {
@@ -191,7 +199,8 @@ impl LocalCaller {
             // Later attempts get more time, for a cluster that is slow rather than broken.
             let timeout =
                 call.timeout.saturating_sub(began.elapsed()).min(ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
-            let sent = pending.iter().map(|(_, tracked)| tracked.operation.clone()).collect();
+            let (now_ms, distance_ms) = (wall_ms(), self.driver.distance_ms());
+            let sent = pending.iter_mut().map(|(_, tracked)| tracked.command(now_ms, distance_ms)).collect();
             let replies = self.attempt(LocalCall { timeout, ..call }, sent, attempts_in_doubt).await;
             let has_time = began.elapsed() + pause + PAUSE_MIN < call.timeout;
             let mut retried = Vec::new();
@@ -207,8 +216,11 @@ impl LocalCaller {
             }
             attempts_in_doubt += u32::from(retried.iter().any(|(_, tracked)| tracked.is_in_doubt));
             pending = retried;
-            if !pause.is_zero() {
-                sleep(pause).await;
+            let wait_ms = pending.iter().map(|(_, tracked)| tracked.wait_ms(&layout, wall_ms())).max().unwrap_or(0);
+            let wait = Duration::from_millis(wait_ms).min(call.timeout.saturating_sub(began.elapsed()) / 2).max(pause);
+            let wait = if self.driver.has_backlog() { wait.max(HANG_UP_WAIT) } else { wait };
+            if !wait.is_zero() {
+                sleep(wait).await;
             }
             pause = pause.saturating_mul(2).clamp(PAUSE_MIN, PAUSE_MAX);
         }
@@ -216,7 +228,7 @@ impl LocalCaller {
         finished.into_iter().map(|(_, reply)| reply).collect()
     }
 
-    async fn attempt(&self, call: LocalCall<'_>, operations: Vec<Operation>, attempts_in_doubt: u32) -> Vec<Reply> {
+    async fn attempt(&self, call: LocalCall<'_>, operations: Vec<Command>, attempts_in_doubt: u32) -> Vec<Reply> {
         let (began, driver, count) = (Instant::now(), &self.driver, operations.len());
         if self.refused_until.get().is_some_and(|until| began < until) {
             let message = "this node is still refusing requests; nothing was done";
@@ -248,7 +260,7 @@ impl LocalCaller {
     fn begin(
         &self,
         call: LocalCall<'_>,
-        operations: Vec<Operation>,
+        operations: Vec<Command>,
         attempts_in_doubt: u32,
     ) -> Result<(Rc<Intake>, Begun), Failure> {
         let (driver, lifecycle) = (&self.driver, &self.driver.node.lifecycle);

@@ -10,8 +10,10 @@ use std::sync::{
 };
 
 use dynamo::{
+    command::{Attempt, Attempts, Command, MARGIN_MS},
     condition::Condition,
     ident::{OpId, STAMP_MIN},
+    layout::Layout,
     operation::{Action, Basis, ErrorCode, Failure, Operation, Outcome, Reply},
     token,
 };
@@ -37,6 +39,8 @@ pub(super) struct Tracked {
     /// The lane that is freed at the end. `None` after a refused stamp: the new one may be too far ahead for other keys.
     lane: Option<OpId>,
     attempts: u32,
+    /// `None` unless it is a plain write.
+    limits: Option<Attempts>,
     /// Its place in its batch, added to a new stamp: a register refuses equal stamps once it has evicted one of them.
     pub(super) position: u64,
 }
@@ -59,7 +63,8 @@ impl WriteIds {
                 *op_id = lane.unwrap_or_else(plain);
             }
         }
-        Tracked { operation, is_in_doubt: false, lane, attempts: 0, position: 0 }
+        let limits = (!is_strong && Attempt::applies_to(&operation.action)).then(Attempts::default);
+        Tracked { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
     }
 
     /// Returns the reply for the caller, which says whether any attempt may have been applied.
@@ -96,6 +101,17 @@ impl WriteIds {
 }
 
 impl Tracked {
+    /// Its next attempt, in a ring whose longest round trip takes `distance_ms`.
+    pub(super) fn command(&mut self, wall_ms: u64, distance_ms: u32) -> Command {
+        let attempt = self.limits.as_mut().map(|limits| limits.next(wall_ms, MARGIN_MS + 2 * u64::from(distance_ms)));
+        Command { operation: self.operation.clone(), attempt: attempt.unwrap_or_default() }
+    }
+
+    /// How long its next attempt should wait.
+    pub(super) fn wait_ms(&self, layout: &Layout, wall_ms: u64) -> u64 {
+        self.limits.map_or(0, |limits| limits.wait_ms(&self.operation.address, layout, wall_ms))
+    }
+
     /// Records the failure of an attempt, and returns whether this node should make another one. A write that was certainly not applied is
     /// not retried here, except with a new stamp: its caller can take it to another node.
     pub(super) fn should_retry(&mut self, failure: &Failure) -> bool {
@@ -114,8 +130,16 @@ impl Tracked {
             return false;
         }
         self.is_in_doubt |= failure.maybe_applied;
+        if let Some(limits) = &mut self.limits {
+            if failure.maybe_applied {
+                limits.note_doubt();
+            }
+            if limits.note_refusal(failure) {
+                return true;
+            }
+        }
         if let Some(stale) = &failure.stale_stamp {
-            self.lane = None;
+            (self.lane, self.limits) = (None, None);
             if !self.is_in_doubt {
                 *op_id = OpId::stamped(random(), stale.now.max(stale.least).saturating_add(self.position));
             }

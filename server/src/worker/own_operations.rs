@@ -8,6 +8,7 @@ use std::{
 };
 
 use dynamo::{
+    command::Command,
     hlc,
     operation::{ErrorCode, Failure, Operation, Outcome, Reply},
     tick::Tick,
@@ -47,7 +48,8 @@ impl OwnOperations {
         let mut pending: Vec<Tracked> = (0..).zip(operations).map(track).collect();
         let mut finished = Vec::with_capacity(pending.len());
         while !pending.is_empty() {
-            let operations = pending.iter().map(|tracked| tracked.operation.clone()).collect();
+            let (now_ms, distance_ms) = (wall_ms(), self.0.driver.distance_ms());
+            let operations: Vec<_> = pending.iter_mut().map(|tracked| tracked.command(now_ms, distance_ms)).collect();
             let replies = self.attempt(operations, self.0.driver.deadline(ATTEMPT_TIMEOUT_MS), false).await;
             let mut retried = Vec::new();
             for (mut tracked, reply) in pending.into_iter().zip(replies) {
@@ -72,9 +74,14 @@ impl OwnOperations {
     }
 
     /// Executes a batch once, with the ids that it has.
-    pub(crate) async fn attempt(&self, operations: Vec<Operation>, deadline: Tick, is_unrouted: bool) -> Vec<Reply> {
+    pub(crate) async fn attempt(
+        &self,
+        operations: Vec<impl Into<Command>>,
+        deadline: Tick,
+        is_unrouted: bool,
+    ) -> Vec<Reply> {
         let (terms, count) = (Terms { hops: 0, deadline, trace: None, is_unrouted }, operations.len());
-        let operations = operations.into_iter().map(Ok).collect();
+        let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();
         let mut replies = match self.0.begin(terms, count, |_| Ok(operations)).map(|begun| begun.results) {
             Ok(Results::Now(replies)) => replies,
             Ok(Results::Later(replies)) => replies.await.unwrap_or_default(),

@@ -6,7 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::operation::{Action, Failure, Operation};
+use dynamo::{
+    command::Command,
+    operation::{Action, Failure},
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct WritesInFlight(Mutex<Calls>);
@@ -27,7 +30,7 @@ pub(crate) struct WriteCall {
 
 impl WritesInFlight {
     /// `None` if the call has no write.
-    pub(super) fn begin(self: &Arc<Self>, operations: &[Result<Operation, Failure>]) -> Option<WriteCall> {
+    pub(super) fn begin(self: &Arc<Self>, operations: &[Result<Command, Failure>]) -> Option<WriteCall> {
         let writes = operations.iter().flatten().filter(|operation| !matches!(operation.action, Action::Get { .. }));
         let mut buckets = writes.map(|operation| &operation.address.bucket);
         let first = buckets.next()?;

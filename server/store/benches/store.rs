@@ -162,6 +162,7 @@ impl<'s> Worker<'s> {
                 expires: 0,
                 rule: Default::default(),
                 update: None,
+                fencing: Default::default(),
             };
             WriteOperation::Mint { view: view(&address), address, write }
         }))

@@ -78,6 +78,7 @@ fn put(store: &Store, numbers: std::ops::Range<u64>, at_once: usize) {
                 expires: 0,
                 rule: Default::default(),
                 update: None,
+                fencing: Default::default(),
             };
             Submission { token: Some(*number), operation: WriteOperation::Mint { view, address, write } }
         });

@@ -186,7 +186,7 @@ impl Client {
     pub async fn alone(&self, operation: &Operation) -> Reply {
         let mut message = capnp::message::Builder::new_default();
         let mut built = message.init_root::<kv_capnp::operation::Builder<'_>>();
-        encode_operation(built.reborrow(), operation);
+        encode_operation(built.reborrow(), operation, Default::default());
         match built.into_reader().which().unwrap() {
             kv_capnp::operation::Get(get) => {
                 let mut request = self.kv.get_request();

@@ -24,6 +24,7 @@ fn check(bucket: &str, key: &str, text: &str, seen: ReadContext) {
 #[test]
 fn the_context_of_two_siblings_is_frozen() {
     let seen = ReadContext {
+        guard: None,
         context: [Dot { actor: Actor(0xf12a5d5d3ea0fc0a), seq: 26 }].into_iter().collect(),
         spent: vec![0x3137d48123d9a0aa, 0x72f8e079f269819a],
     };
@@ -33,7 +34,7 @@ fn the_context_of_two_siblings_is_frozen() {
 #[test]
 fn the_context_of_a_strong_value_is_frozen() {
     let ballot = Ballot { counter: 353_641_990_325_365, proposer: 0xa952ba05b177009e };
-    let seen = ReadContext { context: [ballot.dot()].into_iter().collect(), spent: Vec::new() };
+    let seen = ReadContext { context: [ballot.dot()].into_iter().collect(), spent: Vec::new(), guard: None };
     check("strong", "visits", "AQEAngB3sQW6Uql1BDaxokEBAAAAxC11tiAGJ8ROnUsx3Y54TQ", seen);
 }
 

@@ -211,7 +211,7 @@ fn words<T: Owned>(fill: impl FnOnce(T::Builder<'_>)) -> Vec<u8> {
 /// Context tokens, without the seal at their ends.
 pub fn tokens() -> Seeds {
     let context = CausalContext::from_entries(vec![(Actor(3), 9), (Actor(5), 1)]).expect("they ascend");
-    let seen = ReadContext { context, spent: vec![1, 2, 3] };
+    let seen = ReadContext { context, spent: vec![1, 2, 3], guard: None };
     let sealed = token::seal(&TOKEN_KEY, &address().store_key, &seen);
     vec![("two-actors", sealed[..sealed.len() - 16].to_vec()), ("sealed", sealed.to_vec())]
 }
@@ -228,7 +228,13 @@ pub fn records() -> Seeds {
     let value = |bytes: &'static [u8]| Content::Value { bytes: Bytes::from_static(bytes), hash: xxh3_128(bytes) };
     let object = |versions: Vec<Version>, spent| {
         let entries = versions.iter().map(|version| (version.dot.actor, 5)).collect();
-        Object { context: CausalContext::from_entries(entries).expect("they ascend"), versions, spent, register: None }
+        Object {
+            guard: None,
+            context: CausalContext::from_entries(entries).expect("they ascend"),
+            versions,
+            spent,
+            register: None,
+        }
     };
     let single = object(vec![version(1, value(b"one value"), 0)], Vec::new());
     let siblings = object(

@@ -239,6 +239,7 @@ impl World {
             Event::WriteHints { node, incarnation } if self.is_process(node, incarnation) => self.write_hints(node),
             Event::CommitHints { node, incarnation } if self.is_process(node, incarnation) => self.commit_hints(node),
             Event::Report { node, incarnation } if self.is_process(node, incarnation) => self.report(node),
+            Event::Heartbeat { node, incarnation } if self.is_process(node, incarnation) => self.heartbeat(node),
             Event::Scrub { node, incarnation } if self.is_process(node, incarnation) => self.scrub(node),
             Event::Overdue { node, incarnation, call } if self.is_process(node, incarnation) => {
                 self.overdue(node, call);

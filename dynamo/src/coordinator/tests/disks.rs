@@ -111,7 +111,12 @@ fn an_unrouted_write_goes_to_the_first_owner_unless_that_is_unreachable_or_slow(
         let operation =
             Operation { address: address(), consistency: at(Level::One), action: put_of("v", Basis::Beside) };
         let deadline = desk.now.after(BUDGET_MS);
-        desk.step(Input::Unrouted { request: RequestId(1), operation, deadline, now_wall_ms: WALL_MS });
+        desk.step(Input::Unrouted {
+            request: RequestId(1),
+            operation: operation.into(),
+            deadline,
+            now_wall_ms: WALL_MS,
+        });
         desk
     };
     let mut desk = put(|_| {});

@@ -27,7 +27,7 @@ fn forwarded(desk: &mut TestCoordinator) -> (CallId, u8) {
 fn submit(desk: &mut TestCoordinator, level: Level, action: Action) -> (CallId, u8) {
     let (operation, deadline) =
         (Operation { address: address(), consistency: at(level), action }, desk.now.after(BUDGET_MS));
-    desk.step(Input::Unrouted { request: RequestId(1), operation, deadline, now_wall_ms: WALL_MS });
+    desk.step(Input::Unrouted { request: RequestId(1), operation: operation.into(), deadline, now_wall_ms: WALL_MS });
     forwarded(desk)
 }
 

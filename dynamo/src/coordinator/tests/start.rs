@@ -183,7 +183,7 @@ fn an_operation_that_arrives_too_late_is_not_begun() {
     let operation =
         Operation { address: address(), consistency: Consistency::default(), action: put_of("v", Basis::Local) };
     let (request, deadline) = (RequestId(1), desk.now);
-    desk.step(Input::Client { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+    desk.step(Input::Client { request, operation: operation.into(), hops: 0, deadline, now_wall_ms: WALL_MS });
     let failure = desk.failure();
     assert_eq!((failure.code, failure.maybe_applied), (ErrorCode::QuorumTimeout, false));
     assert!(desk.is_done());

@@ -63,8 +63,17 @@ fn every_request_is_decoded_whole_or_not_at_all() {
 
 #[test]
 fn every_reply_is_decoded_whole_or_not_at_all() {
-    let tally =
-        Tally { due: 1, due_bytes: 2, differing: 3, noted: 4, removed: 5, removed_bytes: 6, moving: 7, has_more: true };
+    let tally = Tally {
+        due: 1,
+        due_bytes: 2,
+        differing: 3,
+        noted: 4,
+        removed: 5,
+        removed_bytes: 6,
+        moving: 7,
+        has_more: true,
+        has_pins: true,
+    };
     let replies = [
         Reply::Clock(1),
         Reply::Opened { ticket: TICKET, wall_ms: 3, is_stable: true },

@@ -45,7 +45,7 @@ fn object(write: u64) -> Object {
     let content = Content::Tombstone;
     let version = Version { dot, op_id: OpId { client: 1, sequence: write }, clock: write + 1, expires: 0, content };
     let context = CausalContext::from_entries(vec![(dot.actor, 1)]).expect("one entry ascends");
-    Object { versions: vec![version], context, spent: Vec::new(), register: None }
+    Object { versions: vec![version], context, ..Object::new() }
 }
 
 pub(crate) struct Owner {
@@ -143,5 +143,5 @@ impl Owner {
 }
 
 fn replica() -> Replica {
-    Replica::new(Nonce([7; 32]), Limits { value_bytes_max: 1 << 10 })
+    Replica::new(Nonce([7; 32]), Limits::new(1 << 10))
 }

@@ -81,7 +81,7 @@ impl Bench {
 /// The context of an answer that shows so many writes.
 fn context(writes: u64) -> bytes::Bytes {
     let context = [Dot { actor: Actor(9), seq: writes }].into_iter().collect();
-    seal(&TokenKey([1; 32]), &StoreKey::of(b"b", b"k"), &ReadContext { context, spent: Vec::new() })
+    seal(&TokenKey([1; 32]), &StoreKey::of(b"b", b"k"), &ReadContext { context, spent: Vec::new(), guard: None })
 }
 
 fn found(writes: u64) -> Outcome {

@@ -5,11 +5,14 @@ use dynamo::{
     ident::{NodeId, OpId},
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
-    version::{Actor, Content, Dot, Object, Version},
+    version::{Actor, Content, Dot, Version},
 };
 
 use super::{Agreement, Held, Inspection, KeyInspection, NodeInspection, NodeReply};
-use crate::client::{Error, Hint};
+use crate::{
+    client::Object,
+    client::{Error, Hint},
+};
 
 const NOW: u64 = 1_000 << 16;
 

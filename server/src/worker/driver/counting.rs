@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use dynamo::{
+    command::Command,
     coordinator::Coordinator,
-    operation::{Action, ErrorCode, Failure, Operation, Outcome},
+    operation::{Action, ErrorCode, Failure, Outcome},
 };
 
 use super::Driver;
@@ -76,6 +77,8 @@ impl Driver {
         counters.forwards.set(counted.forwarded);
         counters.slow_disk_avoided.set(counted.slow_disk_avoided);
         counters.repairs.set(counted.repairs);
+        counters.late_attempts.set(counted.late_attempts);
+        counters.pin_overflows.set(counted.pin_overflows);
         counters.puts_levelled.set(counted.caught_up);
         counters.read_fetches.set(counted.fetches);
         counters.read_hedges.set(counted.hedges);
@@ -92,7 +95,7 @@ impl Driver {
 }
 
 /// The kind of an operation, or of one that could not be decoded.
-pub(super) fn kind(operation: &Result<Operation, Failure>) -> Kind {
+pub(super) fn kind(operation: &Result<Command, Failure>) -> Kind {
     match operation {
         Err(_) => Kind::Invalid,
         Ok(operation) => {

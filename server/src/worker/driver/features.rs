@@ -1,6 +1,7 @@
 //! Refuses the operations that the cluster version does not have yet, before any other node hears of them.
 
 use dynamo::{
+    command::Command,
     condition::Condition,
     operation::{Failure, Operation},
     upgrade::Feature,
@@ -10,7 +11,7 @@ use super::Driver;
 
 impl Driver {
     /// Passes an operation on if the cluster has the feature that it needs.
-    pub(super) fn enabled(&self, operation: Operation) -> Result<Operation, Failure> {
+    pub(super) fn enabled(&self, operation: Command) -> Result<Command, Failure> {
         // The version never falls, so the lock that all workers share is not taken again.
         if let Some(feature) = needed_feature(&operation).filter(|feature| feature.since() > self.version.get()) {
             self.node.membership.check_enabled(feature)?;

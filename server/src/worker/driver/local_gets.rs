@@ -2,7 +2,10 @@
 
 use std::time::Instant;
 
-use dynamo::operation::{Failure, Operation, Reply};
+use dynamo::{
+    command::Command,
+    operation::{Failure, Reply},
+};
 
 use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
 use crate::{clock::wall_ms, maintenance::read_all};
@@ -11,7 +14,7 @@ impl Driver {
     /// The replies to a whole batch, or `None` if any operation must take the ordinary path.
     pub(super) fn answer_locally(
         &self,
-        operations: &[Result<Operation, Failure>],
+        operations: &[Result<Command, Failure>],
         terms: Terms,
         client: &mut Client,
     ) -> Option<Vec<Reply>> {

@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::operation::{Action, Failure, Operation};
+use dynamo::{
+    command::Command,
+    operation::{Action, Failure},
+};
 use tokio::{
     task::{spawn_local, yield_now},
     time::sleep_until,
@@ -29,7 +32,7 @@ const PAUSES_MAX: Duration = Duration::from_secs(1);
 /// A write counts once more for so many bytes of its value: they cost at least as much as a short one.
 const WRITE_BYTES: usize = 16 << 10;
 
-type Decoded = Result<Operation, Failure>;
+type Decoded = Result<Command, Failure>;
 
 impl Driver {
     /// Starts the operations of a call, as far as possible at once.
@@ -127,7 +130,7 @@ mod tests {
     fn a_long_call_begins_with_some_writes_and_reads_begin_together() {
         let operation = |action| {
             let address = Address::new(Bytes::from_static(b"b"), Bytes::from_static(b"k"));
-            Ok::<_, Failure>(Operation { address, consistency: Consistency::default(), action })
+            Ok::<_, Failure>(Operation { address, consistency: Consistency::default(), action }.into())
         };
         let get = || operation(Action::Get { without_values: false });
         let delete = || operation(Action::Delete { basis: Basis::Local, op_id: Default::default(), seen_clock: 0 });

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
 use dynamo::{
+    command::Command,
     coordinator::stale_stamp,
     hlc,
     layout::Layout,
@@ -16,7 +17,7 @@ use super::{Client, Driver, Results, Terms, Ticket, TracedWrites};
 use crate::clock::wall_ms;
 
 /// Writes for other workers, by worker.
-pub(super) type ForOthers = BTreeMap<usize, (Vec<Ticket>, Vec<Operation>)>;
+pub(super) type ForOthers = BTreeMap<usize, (Vec<Ticket>, Vec<Command>)>;
 
 impl Driver {
     pub(super) fn has_stamps(&self) -> bool {
@@ -51,7 +52,7 @@ impl Driver {
         }
     }
 
-    fn propose_for_other(self: &Rc<Self>, operations: Vec<Operation>, terms: Terms) -> Results<super::Reply> {
+    fn propose_for_other(self: &Rc<Self>, operations: Vec<Command>, terms: Terms) -> Results<super::Reply> {
         self.catch_up();
         let operations: Vec<_> = operations.into_iter().map(Ok).collect();
         let client = Client {
@@ -71,14 +72,14 @@ impl Driver {
 
     /// Refuses the writes that a client has stamped because its newer layout shows their bucket as strong. This node missed that change,
     /// and would apply them under the previous rule.
-    pub(crate) fn refuse_unknown_strong(&self, operations: &mut [Result<Operation, Failure>], client_epoch: u64) {
+    pub(crate) fn refuse_unknown_strong(&self, operations: &mut [Result<Command, Failure>], client_epoch: u64) {
         let known = self.ring_snapshot();
         if client_epoch <= known.ring.epoch() {
             return;
         }
         for operation in operations {
             if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
-                &*operation
+                operation.as_deref()
                 && op_id.is_stamped()
                 && !is_strong_write(write, known.layout())
             {
@@ -90,14 +91,14 @@ impl Driver {
     }
 
     /// Refuses the writes that a client would have stamped if its layout had shown their bucket as strong.
-    pub(crate) fn ask_for_stamps(&self, operations: &mut [Result<Operation, Failure>], client_epoch: u64) {
+    pub(crate) fn ask_for_stamps(&self, operations: &mut [Result<Command, Failure>], client_epoch: u64) {
         let known = self.ring_snapshot();
         if client_epoch >= known.ring.epoch() || !self.has_stamps() {
             return;
         }
         for operation in operations {
             if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
-                &*operation
+                operation.as_deref()
                 && !op_id.is_stamped()
                 && is_strong_write(write, known.layout())
             {

@@ -3,13 +3,16 @@
 
 use std::{rc::Rc, time::Instant};
 
-use dynamo::operation::{Action, Failure, Operation, Reply};
+use dynamo::{
+    command::Command,
+    operation::{Action, Failure, Reply},
+};
 use tokio::{sync::oneshot, task::spawn_local};
 
 use super::{Admitted, Driver, Results, Terms};
 use crate::worker::sharing::SHARED_READS_MIN;
 
-type Operations = Vec<Result<Operation, Failure>>;
+type Operations = Vec<Result<Command, Failure>>;
 
 impl Driver {
     /// Starts a client's operations, at least one, here or at another worker, and returns their replies now or later. An operation that could
@@ -18,7 +21,7 @@ impl Driver {
         let began = Instant::now();
         let tick = self.node.clock.tick_of(began);
         self.node.last_calls.note(self.number, tick);
-        let is_read = |operation: &Operation| matches!(operation.action, Action::Get { .. });
+        let is_read = |operation: &Command| matches!(operation.action, Action::Get { .. });
         if operations.len() < SHARED_READS_MIN || !operations.iter().flatten().all(is_read) {
             return self.execute_here(operations, terms, began, Some(admitted));
         }

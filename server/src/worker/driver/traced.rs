@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use dynamo::{
+    command::Command,
     coordinator::CallId,
     operation::{Failure, Operation},
 };
@@ -25,7 +26,7 @@ pub(super) struct TracedWrites {
 impl Driver {
     /// The part of a trace that a client's call is, if it belongs to a trace or begins one. What other nodes forward begins none: the node
     /// that took it from the client has decided that.
-    pub(super) fn span(&self, operations: &[Result<Operation, Failure>], terms: Terms) -> Option<TraceSpan> {
+    pub(super) fn span(&self, operations: &[Result<Command, Failure>], terms: Terms) -> Option<TraceSpan> {
         let traces = &self.connector().traces;
         if !traces.is_on() || terms.trace.is_none() && terms.hops > 0 {
             return None;
@@ -38,7 +39,7 @@ impl Driver {
         if operations.len() > 1 {
             span.note("db.operation.batch.size", operations.len() as i64);
         }
-        if let Ok(Operation { address, .. }) = first {
+        if let Ok(Operation { address, .. }) = first.as_deref() {
             span.describe("db.collection.name", String::from_utf8_lossy(address.bucket_name()).into_owned());
         }
         Some(span)

@@ -124,7 +124,7 @@ impl Scan<'_> {
                 }
             }
             previous = Some(key);
-            if let Some(clock) = record::dead_since(bytes) {
+            if let Some(clock) = record::due_since(bytes) {
                 shard.dead.note(range, clock);
                 if self.keys.contains(&key) && self.after != Some(key) {
                     self.page.candidates.extend(self.filter.select(&key, bytes));

@@ -91,7 +91,7 @@ impl Hints {
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce)
             .map_err(|error| OpenError::Configuration(format!("cannot get random bytes: {error}")))?;
-        let hint_table = HintTable::new(Nonce(nonce), Limits { value_bytes_max: config.value_bytes_max }, bounds);
+        let hint_table = HintTable::new(Nonce(nonce), Limits::new(config.value_bytes_max), bounds);
         let writer = HintWriter { shared: Arc::clone(&shared), hint_table, log, space, ballast };
         let run = move || writer.run_guarded();
         let started = thread::Builder::new().name("store-hints".to_owned()).spawn(run);

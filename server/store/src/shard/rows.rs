@@ -267,7 +267,7 @@ impl Rows for ShardRows<'_> {
 
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), RowsError> {
         self.resize(key, Some(&record))?;
-        self.dying.extend(record::dead_since(&record).map(|clock| (DeadIndex::range_of(key), clock)));
+        self.dying.extend(record::due_since(&record).map(|clock| (DeadIndex::range_of(key), clock)));
         self.edit.put(RECORDS, &key.0, record);
         Ok(())
     }

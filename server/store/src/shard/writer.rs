@@ -342,6 +342,7 @@ mod tests {
                 expires: 0,
                 rule: Default::default(),
                 update: None,
+                fencing: Default::default(),
             };
             WriteOperation::Mint { view, address: address.clone(), write }
         };

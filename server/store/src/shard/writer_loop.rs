@@ -62,7 +62,7 @@ pub(crate) fn start(
     let mut nonce = [0; 32];
     getrandom::fill(&mut nonce)
         .map_err(|error| OpenError::Configuration(format!("cannot get random bytes: {error}")))?;
-    let replica = Replica::new(Nonce(nonce), Limits { value_bytes_max: config.value_bytes_max });
+    let replica = Replica::new(Nonce(nonce), Limits::new(config.value_bytes_max));
     let space = Space::new(Arc::clone(&shard.tables.current().file), config.budget_bytes(count), count);
     let log = CommitLog::new(shard_name(shard.number), Arc::clone(&shard.tables), journal);
     let log = log.map(|log| log.with_memory(config.overlay_bytes_max / u64::from(count)));

@@ -33,6 +33,7 @@ fn write(bucket: &str, key: u32, content: Content) -> WriteOperation {
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     WriteOperation::Mint { view: view_of(&address.store_key), address, write }
 }

@@ -52,6 +52,7 @@ pub(crate) fn mint(target: NodeId, key: &str, bytes: impl Into<Bytes>) -> HintOp
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     HintOperation::Mint { view: view_of(&address.store_key), target, address, write }
 }

@@ -73,6 +73,7 @@ pub(crate) fn mint(key: &str, content: Content, basis: MintBasis) -> WriteOperat
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     WriteOperation::Mint { view, address, write }
 }

@@ -329,7 +329,7 @@ impl World {
                 batch_bytes_max: 4 << 20,
                 calls_in_flight_max: 16,
             };
-            self.clients[client].machine.connected(now, id, &limits);
+            self.clients[client].machine.connected(now, id, &limits, self.nodes[node].wall_ms(self.now_us));
         } else {
             self.clients[client].machine.unreachable(now, id);
         }
@@ -339,8 +339,8 @@ impl World {
     pub(super) fn client_hears(&mut self, client: usize, node: Party, body: Body) {
         let now = self.now();
         match body {
-            Body::Replies { call, replies, epoch } => {
-                let header = ReplyHeader { epoch, ..ReplyHeader::default() };
+            Body::Replies { call, replies, epoch, wall_ms } => {
+                let header = ReplyHeader { epoch, wall_ms, ..ReplyHeader::default() };
                 self.clients[client].machine.answered(now, call, &header, replies);
             }
             Body::AnswerList { began_us, list } => self.hear_list(client, began_us, list),

@@ -244,6 +244,7 @@ impl World {
             Body::Answer { call, result } if self.is_process(to, incarnation) => {
                 self.hear_answer(to, from, call, result)
             }
+            Body::Bypassed => self.hear_bypassed(to, from),
             Body::Forward { call, operation, budget_ms } if is_up => {
                 self.serve_forwarded(to, (from, incarnation, call), *operation, budget_ms);
             }

@@ -193,7 +193,7 @@ impl World {
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))
         };
         let acceptor = self.restored_acceptor(node);
-        let values = Limits { value_bytes_max: limits.value_bytes_max };
+        let values = Limits::new(limits.value_bytes_max);
         let replica = Replica::new(self.nonce(), values);
         let total_bytes_max = 3 * limits.hint_bytes_max;
         let bounds = HintBounds { target_bytes_max: limits.hint_bytes_max, total_bytes_max };
@@ -245,7 +245,7 @@ impl World {
             // A founder starts with an empty directory: it owns what the layout says, and has no data.
             self.follow(node);
         }
-        self.arm(node);
+        self.heartbeat(node);
     }
 
     fn nonce(&mut self) -> Nonce {

@@ -4,11 +4,12 @@
 use std::collections::VecDeque;
 
 use dynamo::{
-    coordinator::{CallId, ForwardFailed, Input, PeerCallResult},
+    command::Command,
+    coordinator::{CallId, ForwardFailed, HEARTBEAT_MS, Input, PeerCallResult},
     hint::HintOperation,
     layout::MemberState,
     maintenance,
-    operation::{Operation, Reply},
+    operation::Reply,
     peer_health::{Breaker, Settings},
     reap,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -42,6 +43,25 @@ impl Default for Peer {
 }
 
 impl World {
+    pub(super) fn heartbeat(&mut self, node: usize) {
+        let tick = self.nodes[node].tick(self.now_us);
+        let Some(process) = self.nodes[node].process.as_mut() else { return };
+        let (beat, incarnation) = (process.coordinator.heartbeat(tick, false), process.incarnation);
+        process.coordinator.note_synced(&process.scheduler.catch_up(tick, beat.behind));
+        for peer in beat.bypassed {
+            self.number_at(node, peer).into_iter().for_each(|to| self.send(node, to, incarnation, Body::Bypassed));
+        }
+        self.arm(node);
+        self.queue.push(self.now_us + HEARTBEAT_MS * 1_000, Event::Heartbeat { node, incarnation });
+    }
+
+    pub(super) fn hear_bypassed(&mut self, node: usize, from: usize) {
+        let (tick, peer) = (self.nodes[node].tick(self.now_us), self.position(node, from));
+        if let Some((process, peer)) = self.nodes[node].process.as_mut().zip(peer) {
+            process.coordinator.note_missed(tick, peer);
+        }
+    }
+
     /// A peer sends a request to this node's replica.
     pub(super) fn serve_peer(
         &mut self,
@@ -223,7 +243,7 @@ impl World {
         self.send(node, peer, incarnation, Body::Ask { call: call.map(Caller::Coordinator), operation });
     }
 
-    pub(super) fn forward(&mut self, node: usize, to: usize, call: CallId, operation: Box<Operation>, deadline: Tick) {
+    pub(super) fn forward(&mut self, node: usize, to: usize, call: CallId, operation: Box<Command>, deadline: Tick) {
         let budget_ms = deadline.since(self.nodes[node].tick(self.now_us));
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let incarnation = process.incarnation;

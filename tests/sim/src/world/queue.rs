@@ -4,10 +4,11 @@ use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use dynamo::{
     acceptor::{AcceptorReply, Ballot},
+    command::Command,
     coordinator::{CallId, ForwardFailed, PeerCallResult},
     group::{OwnerList, Query},
     layout::Layout,
-    operation::{Operation, Reply},
+    operation::Reply,
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
     reap::{self, Mark},
     replica::ReplicaRequest,
@@ -29,33 +30,83 @@ pub(super) enum Event {
     /// A client's engine is woken.
     WakeClient(usize),
     /// A client's attempt to connect ends.
-    Dialled { client: usize, node: usize },
+    Dialled {
+        client: usize,
+        node: usize,
+    },
     /// A client's connection is closed.
-    Broken { client: usize, node: usize },
+    Broken {
+        client: usize,
+        node: usize,
+    },
     /// A node's coordinator or maintenance is woken.
-    WakeNode { node: usize, incarnation: u64 },
+    WakeNode {
+        node: usize,
+        incarnation: u64,
+    },
     /// A node's writer handles its queue.
-    Write { node: usize, incarnation: u64 },
+    Write {
+        node: usize,
+        incarnation: u64,
+    },
     /// The commit of a node's transaction returns.
-    Commit { node: usize, incarnation: u64 },
+    Commit {
+        node: usize,
+        incarnation: u64,
+    },
     /// The writer of its hints handles its queue.
-    WriteHints { node: usize, incarnation: u64 },
+    WriteHints {
+        node: usize,
+        incarnation: u64,
+    },
     /// The commit of its hints returns.
-    CommitHints { node: usize, incarnation: u64 },
+    CommitHints {
+        node: usize,
+        incarnation: u64,
+    },
     /// Unreadable records are reported to a node's maintenance.
-    Report { node: usize, incarnation: u64 },
+    Report {
+        node: usize,
+        incarnation: u64,
+    },
     /// A node scrubs all its records.
-    Scrub { node: usize, incarnation: u64 },
+    Scrub {
+        node: usize,
+        incarnation: u64,
+    },
+    Heartbeat {
+        node: usize,
+        incarnation: u64,
+    },
     /// A call to a peer has timed out.
-    Overdue { node: usize, incarnation: u64, call: Caller },
+    Overdue {
+        node: usize,
+        incarnation: u64,
+        call: Caller,
+    },
     /// A node checks whether a peer that counts as away can be reached.
-    Probe { node: usize, incarnation: u64, peer: usize },
+    Probe {
+        node: usize,
+        incarnation: u64,
+        peer: usize,
+    },
     /// A node sends the epoch of its layout to another.
-    Gossip { node: usize, incarnation: u64 },
+    Gossip {
+        node: usize,
+        incarnation: u64,
+    },
     /// A node needs a layout.
-    WantLayout { node: usize, incarnation: u64, epoch: u64 },
+    WantLayout {
+        node: usize,
+        incarnation: u64,
+        epoch: u64,
+    },
     /// A message that had to wait is handled again.
-    ServeAgain { node: usize, incarnation: u64, message: Box<Message> },
+    ServeAgain {
+        node: usize,
+        incarnation: u64,
+        message: Box<Message>,
+    },
     /// A node's process starts.
     Start(usize),
     /// An operator requests a reaping audit.
@@ -63,7 +114,11 @@ pub(super) enum Event {
     /// Every node runs a round of its autopilot.
     AutopilotRound,
     /// A node's reaper is woken.
-    WakeReaper { node: usize, incarnation: u64, wake: Wake },
+    WakeReaper {
+        node: usize,
+        incarnation: u64,
+        wake: Wake,
+    },
     /// A fault strikes, and will strike again.
     Strike(Fault),
     /// A fault ends.
@@ -106,9 +161,11 @@ pub(super) struct Connection {
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     /// A client's call.
-    Call { call: u64, operations: Vec<Operation>, budget_ms: u64 },
+    Call { call: u64, operations: Vec<Command>, budget_ms: u64 },
     /// The answer to one.
-    Replies { call: u64, replies: Vec<Reply>, epoch: u64 },
+    Replies { call: u64, replies: Vec<Reply>, epoch: u64, wall_ms: u64 },
+    /// The sender has coordinated a write that did not reach the receiver.
+    Bypassed,
     /// A client's request for an owner's list of a group, for the page that began then.
     AskList { began_us: u64, epoch: u64, query: Query },
     /// The list.
@@ -142,7 +199,7 @@ pub(super) enum Body {
     /// Its answer.
     BallotAnswer { proposing: u64, ballot: Ballot, answer: AcceptorReply },
     /// An operation forwarded by a node that does not own its key.
-    Forward { call: CallId, operation: Box<Operation>, budget_ms: u64 },
+    Forward { call: CallId, operation: Box<Command>, budget_ms: u64 },
     /// Its result.
     Forwarded { call: CallId, result: Box<Result<Reply, ForwardFailed>> },
 }
@@ -212,6 +269,7 @@ impl Event {
             Self::CommitHints { node, .. } => (32, *node as u64),
             Self::Report { node, .. } => (33, *node as u64),
             Self::Scrub { node, .. } => (34, *node as u64),
+            Self::Heartbeat { node, .. } => (61, *node as u64),
             Self::Overdue { node, .. } => (26, *node as u64),
             Self::Gossip { node, .. } => (39, *node as u64),
             Self::WantLayout { node, epoch, .. } => (41, epoch << 8 | *node as u64),
@@ -238,6 +296,7 @@ impl Event {
             | Self::CommitHints { node, .. }
             | Self::Report { node, .. }
             | Self::Scrub { node, .. }
+            | Self::Heartbeat { node, .. }
             | Self::Overdue { node, .. }
             | Self::Probe { node, .. }
             | Self::WakeReaper { node, .. }
@@ -272,6 +331,7 @@ impl Body {
             Self::AnswerReap { .. } => 17,
             Self::AskList { .. } => 50,
             Self::AnswerList { .. } => 51,
+            Self::Bypassed => 60,
         }
     }
 }

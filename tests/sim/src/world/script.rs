@@ -71,6 +71,7 @@ impl World {
             expires: 0,
             rule: Default::default(),
             update: None,
+            fencing: Default::default(),
         };
         self.submit(node, Origin::Here(None), WriteOperation::Mint { view, address, write });
     }

@@ -2,6 +2,7 @@
 //! before it is sent.
 
 use dynamo::{
+    command::Command,
     coordinator::{CallId, Input, RequestId},
     layout::NodeIndex,
     operation::{Action, Operation, Outcome, Reply},
@@ -44,7 +45,7 @@ impl World {
         node: usize,
         client: Party,
         call: u64,
-        operations: Vec<Operation>,
+        operations: Vec<Command>,
         budget_ms: u64,
     ) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
@@ -61,19 +62,19 @@ impl World {
         &mut self,
         node: usize,
         (from, incarnation, call): (Party, u64, CallId),
-        operation: Operation,
+        operation: Command,
         budget_ms: u64,
     ) {
         self.request(node, Asker::Forwarder { node: from, incarnation, call }, operation, 1, budget_ms);
     }
 
-    pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Operation, hops: u8, budget_ms: u64) {
+    pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, budget_ms: u64) {
         let (tick, wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
         let deadline = tick.after(budget_ms.max(1));
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let request = RequestId(process.next_request);
         process.next_request += 1;
-        let judged = Request { operation: operation.clone(), arrived_us: self.now_us, wall_ms };
+        let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };
         self.oracle.arrived(&judged, self.plan.faults.rate(Fault::ClockJump) == 0);
         let pending = Pending { asker, request: judged, deadline };
         process.requests.insert(request, pending);
@@ -164,8 +165,13 @@ impl World {
             return;
         }
         let Some(Batch { client, call, replies, .. }) = process.batches.remove(&batch) else { return };
-        let epoch = self.nodes[node].ring.epoch();
-        self.send(node, client, 0, Body::Replies { call, replies: replies.into_iter().flatten().collect(), epoch });
+        let (epoch, wall_ms) = (self.nodes[node].ring.epoch(), self.nodes[node].wall_ms(self.now_us));
+        self.send(
+            node,
+            client,
+            0,
+            Body::Replies { call, replies: replies.into_iter().flatten().collect(), epoch, wall_ms },
+        );
     }
 }
 

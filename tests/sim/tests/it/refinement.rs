@@ -40,7 +40,7 @@ fn view(prefix: u32) -> View {
 }
 
 fn replica(nonce: u8) -> Replica {
-    Replica::new(Nonce([nonce; 32]), Limits { value_bytes_max: 1 << 20 })
+    Replica::new(Nonce([nonce; 32]), Limits::new(1 << 20))
 }
 
 /// A replica over a simulated disk.
@@ -155,6 +155,7 @@ fn minted_elsewhere(random: &mut Random, source: &mut [Simulated], address: &Add
         expires: 0,
         rule: Default::default(),
         update: None,
+        fencing: Default::default(),
     };
     let operation = WriteOperation::Mint { view, address: address.clone(), write };
     match source[at].run(&[operation]).remove(0) {

@@ -199,7 +199,7 @@ impl kv::Server for Service {
         let request = params.get()?.get_request()?;
         let budget_ms = RequestHeader::decode(request.get_header()).unwrap().budget_ms;
         let decoded = convert::decode_operations(request.get_operations()?, 1 << 20).unwrap();
-        let operations: Vec<Operation> = decoded.into_iter().map(|operation| operation.unwrap()).collect();
+        let operations: Vec<Operation> = decoded.into_iter().map(|command| command.unwrap().operation).collect();
         {
             let mut seen = self.control.seen.lock().unwrap();
             let (call, at) = (seen.last().map_or(0, |seen| seen.call + 1), Instant::now());

@@ -20,7 +20,7 @@ const CLOCK: u64 = 4_102_444_800_000 << 16;
 
 fn context(dots: &[(u64, u64)]) -> bytes::Bytes {
     let context = dots.iter().map(|&(actor, seq)| Dot { actor: Actor(actor), seq }).collect();
-    seal(&TokenKey([1; 32]), &StoreKey::of(b"b", b"k"), &ReadContext { context, spent: Vec::new() })
+    seal(&TokenKey([1; 32]), &StoreKey::of(b"b", b"k"), &ReadContext { context, spent: Vec::new(), guard: None })
 }
 
 fn found(dots: &[(u64, u64)]) -> Outcome {

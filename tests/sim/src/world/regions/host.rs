@@ -92,7 +92,7 @@ impl SimHost {
 
     pub(super) fn request(&self, operation: Operation, budget_ms: u64) -> Promise<Reply> {
         let reply = Promise::new();
-        self.world().request(self.place.node, Asker::Task(reply.clone()), operation, 0, budget_ms);
+        self.world().request(self.place.node, Asker::Task(reply.clone()), operation.into(), 0, budget_ms);
         reply
     }
 

@@ -1,0 +1,122 @@
+//! What a node executes: one attempt of an operation (`docs/concepts/protocol.md`, "Late attempts").
+//!
+//! The Rust client exports [`Operation`] with public fields, so it can't get new ones. They go into [`Command`].
+
+use core::ops::Deref;
+
+use crate::{
+    bug::{self, Bug},
+    condition::Condition,
+    hlc,
+    layout::{ConflictRule, Layout},
+    operation::{Action, Address, Failure, Operation, StaleStamp},
+};
+
+/// How long an attempt may take to reach its coordinator's replica, not counting known delays. With less, clocks that
+/// are ahead by an accepted amount would cause refusals. With more, fences would lie further in the future.
+pub const MARGIN_MS: u64 = hlc::AHEAD_MS_MAX;
+
+/// How far a limit exceeds a fence that is in the future: about as far as other retries raise it in a round trip.
+const SLACK_MS: u64 = 8;
+
+/// Margins stop doubling at about a minute, the longest that a node works on an operation.
+const DOUBLINGS_MAX: u8 = 7;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Command {
+    pub operation: Operation,
+    pub attempt: Attempt,
+}
+
+/// What distinguishes the attempts of a plain put or delete. Clients before 0.3.0 send the default.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attempt {
+    /// The highest clock that its version may get; 0 for no limit.
+    pub limit: u64,
+    /// The highest limit of the earlier attempts that are in doubt; 0 if there are none.
+    pub after: u64,
+    /// Whether the key's first owner has recently missed a write of this caller.
+    pub catches_up: bool,
+}
+
+/// Chooses the limits of one write. Only the caller that waits for the write may do that: a late attempt has no such
+/// caller, and so can't get past a fence.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Attempts {
+    last: Attempt,
+    refusal: Option<StaleStamp>,
+    refusals: u8,
+    /// Refusals because of the time, not because of a fence.
+    delays: u8,
+}
+
+impl From<Operation> for Command {
+    fn from(operation: Operation) -> Self {
+        Self { operation, attempt: Attempt::default() }
+    }
+}
+
+impl Deref for Command {
+    type Target = Operation;
+
+    fn deref(&self) -> &Operation {
+        &self.operation
+    }
+}
+
+impl Attempt {
+    /// Whether an action can have a limit, outside strong buckets.
+    pub fn applies_to(action: &Action) -> bool {
+        match action {
+            Action::Get { .. } => false,
+            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => {
+                !op_id.is_none() && Condition::of(action).is_none()
+            }
+        }
+    }
+
+    pub fn has_limit(&self) -> bool {
+        self.limit != 0
+    }
+
+    pub fn is_retry(&self) -> bool {
+        self.after != 0
+    }
+}
+
+impl Attempts {
+    /// The next attempt, for a node whose time is `wall_ms`.
+    pub fn next(&mut self, wall_ms: u64, margin_ms: u64) -> Attempt {
+        let StaleStamp { now, least } = self.refusal.unwrap_or(StaleStamp { now: 0, least: 0 });
+        let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms << self.delays));
+        let above_fence = least.max(self.last.after).saturating_add(hlc::clock_of(SLACK_MS << self.refusals));
+        self.last.limit = in_time.max(above_fence);
+        self.last
+    }
+
+    /// The last attempt may have been applied, or may still be.
+    pub fn note_doubt(&mut self) {
+        if !bug::is_on(Bug::RetrySetsNoFence) {
+            self.last.after = self.last.after.max(self.last.limit);
+        }
+    }
+
+    /// Returns whether the last attempt failed only because of its limit. The write is then sent again at once.
+    pub fn note_refusal(&mut self, failure: &Failure) -> bool {
+        let is_for_limit = |stale: &&StaleStamp| self.last.has_limit() && stale.least > self.last.limit;
+        let Some(&stale) = failure.stale_stamp.as_deref().filter(is_for_limit) else { return false };
+        self.refusal = Some(stale);
+        self.refusals = (self.refusals + 1).min(DOUBLINGS_MAX);
+        self.delays = (self.delays + u8::from(stale.now > self.last.limit)).min(DOUBLINGS_MAX);
+        true
+    }
+
+    /// How long a retry waits where the last writer wins. Its clock is above its fence, and a clock in the future would
+    /// beat later writes. It does not wait for a fence that comes from a wrong clock.
+    pub fn wait_ms(&self, address: &Address, layout: &Layout, wall_ms: u64) -> u64 {
+        let wait_ms = hlc::wall_ms_of(self.last.after).saturating_sub(wall_ms);
+        let is_lww = |name| layout.bucket(name).conflict_rule == ConflictRule::LastWriterWins;
+        let waits = (1..=2 * MARGIN_MS).contains(&wait_ms) && str::from_utf8(&address.bucket).is_ok_and(is_lww);
+        if waits { wait_ms } else { 0 }
+    }
+}

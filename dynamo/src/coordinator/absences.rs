@@ -1,0 +1,157 @@
+//! Tracks whether this node may have missed writes because it was stopped, stalled or cut off. Until it has synced with
+//! the other owners, a put without a context reads from them first, or the old value would remain as a sibling.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use core::mem;
+
+use super::{
+    Coordinator,
+    context::{OperationState, Shared},
+};
+use crate::{
+    bug::{self, Bug},
+    layout::NodeIndex,
+    operation::Address,
+    quorum::ReplicaSet,
+    tick::Tick,
+};
+
+/// The interval of [`Coordinator::heartbeat`].
+pub const HEARTBEAT_MS: u64 = 200;
+
+/// A longer time without any input is a stall. It is below the default timeout of a client's attempt.
+const STALL_MS: u64 = 450;
+
+/// For this long after a stall, a request may have been waiting in a socket since the stall began.
+const BACKLOG_MS: u64 = 250;
+
+/// What the driver does after a heartbeat.
+#[derive(Debug)]
+pub struct Heartbeat {
+    /// Peers that may have writes from before these times which this node lacks. They go to
+    /// [`catch_up`](crate::maintenance::MaintenanceScheduler::catch_up), and its result to [`Coordinator::note_synced`].
+    pub behind: Vec<(NodeIndex, Tick)>,
+    /// Peers that are reachable again and must be told to call [`Coordinator::note_missed`].
+    pub bypassed: Vec<NodeIndex>,
+    /// A key whose pins have overflowed, for a warning.
+    pub overflowed: Option<Address>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Absences {
+    /// The time of the last input; `None` before the first heartbeat.
+    awake: Option<Tick>,
+    /// The start and the end of the last stall.
+    stall: Option<(Tick, Tick)>,
+    behind: BTreeMap<NodeIndex, Tick>,
+    /// First owners that have missed a write which this node coordinated.
+    bypassed: BTreeSet<NodeIndex>,
+}
+
+impl Coordinator {
+    /// To be called at the start, and then every [`HEARTBEAT_MS`].
+    pub fn heartbeat(&mut self, now: Tick, suspects_region: bool) -> Heartbeat {
+        let shared = &mut self.shared;
+        shared.set_time(now);
+        shared.suspects_region = suspects_region;
+        if shared.absences.awake.replace(now).is_none() {
+            shared.fall_behind_all();
+        }
+        let (waiting, bypassed): (Vec<_>, _) =
+            mem::take(&mut shared.absences.bypassed).into_iter().partition(|node| shared.is_unreachable(*node));
+        shared.absences.bypassed.extend(waiting);
+        let behind = shared.absences.behind.iter().filter(|(node, _)| !shared.is_unreachable(**node));
+        let behind = behind.map(|(node, since)| (*node, *since)).collect();
+        Heartbeat { behind, bypassed, overflowed: shared.overflowed.take() }
+    }
+
+    /// A peer has coordinated a write that did not reach this node.
+    pub fn note_missed(&mut self, now: Tick, node: NodeIndex) {
+        self.shared.absences.fall_behind(node, now);
+    }
+
+    /// A peer in [`Heartbeat::bypassed`] could not be told.
+    pub fn note_bypassed(&mut self, node: NodeIndex) {
+        self.shared.absences.bypassed.insert(node);
+    }
+
+    /// This node has everything that these peers had at these times.
+    pub fn note_synced(&mut self, synced: &[(NodeIndex, Tick)]) {
+        let behind = &mut self.shared.absences.behind;
+        for (node, since) in synced {
+            if behind.get(node) == Some(since) {
+                behind.remove(node);
+            }
+        }
+    }
+
+    /// How long a request that is read now may have waited because this node was stalled.
+    pub fn backlog_ms(&mut self, now: Tick) -> u64 {
+        self.shared.set_time(now);
+        self.shared.absences.backlog_ms(now)
+    }
+}
+
+impl Absences {
+    pub(super) fn fall_behind(&mut self, node: NodeIndex, now: Tick) {
+        self.behind.insert(node, now);
+    }
+
+    pub(super) fn backlog_ms(&self, now: Tick) -> u64 {
+        self.stall.filter(|(_, end)| now.since(*end) < BACKLOG_MS).map_or(0, |(start, _)| now.since(start))
+    }
+}
+
+impl Shared {
+    pub(super) fn set_time(&mut self, now: Tick) {
+        self.now = now;
+        let before = self.absences.awake.as_mut().map_or(now, |awake| mem::replace(awake, now));
+        if now.since(before) > STALL_MS {
+            self.absences.stall = Some((before, now));
+            self.fall_behind_all();
+        }
+    }
+
+    fn fall_behind_all(&mut self) {
+        let members = (0..).map(NodeIndex).take(self.layout().members.len());
+        self.absences.behind.extend(members.filter(|node| Some(*node) != self.config.me).map(|node| (node, self.now)));
+    }
+
+    /// Whether another node may have coordinated a write of the key that has not reached this one.
+    pub(super) fn may_have_missed_writes(&self, state: &OperationState) -> bool {
+        let is_stand_in = self.usual_coordinator(state).is_some() && !bug::is_on(Bug::StandInTrustsItself);
+        let is_behind = |node: NodeIndex| self.absences.behind.contains_key(&node);
+        let was_away = state.attempt.catches_up
+            || !self.absences.behind.is_empty()
+                && state.route.owners().iter().any(|at| is_behind(state.route.node(at)));
+        is_stand_in || was_away && !bug::is_on(Bug::ReturnedOwnerTrustsItself) || self.disks.was_avoided(self.now)
+    }
+
+    /// Whether a write whose client does not say so may be a retry.
+    pub(super) fn may_be_retry(&self, state: &OperationState) -> bool {
+        state.maybe_applied
+            || self.suspects_region
+            || self.usual_coordinator(state).is_some()
+            || !self.unreachable(&state.route).is_empty()
+    }
+
+    /// Notes that these replicas did not get a write.
+    pub(super) fn note_undelivered(&mut self, replicas: ReplicaSet, state: &OperationState) {
+        if !replicas.is_empty()
+            && let Some(usual) = self.usual_coordinator(state)
+            && state.route.find(usual).is_some_and(|replica| replicas.contains(replica))
+        {
+            self.absences.bypassed.insert(usual);
+        }
+    }
+
+    /// The key's first owner, unless that is this node.
+    fn usual_coordinator(&self, state: &OperationState) -> Option<NodeIndex> {
+        let layout = self.layout();
+        let first = layout.owners(layout.partition(&state.operation.address.store_key.id())).next();
+        first.filter(|_| first != self.config.me)
+    }
+}

@@ -1,0 +1,328 @@
+//! Late attempts and absences, with three owners of one key. Their clocks stand still, so only fences show a delay.
+
+use super::*;
+use crate::{
+    bug::{Bug, assert_noticed},
+    command::{Attempt, Attempts, Command, MARGIN_MS},
+    hlc,
+    layout::ConflictRule,
+    reap::{Filter, Horizon, Purpose, Scope, confirms},
+    replica::{Actors, Limits, Minter, Minting, Nonce, StoredRecord, mint},
+    version::{SPENT_RECENT_MAX, guard::PINS_MAX, register::Floor},
+};
+
+struct Owners {
+    nodes: [(TestCoordinator, Actors, Object); 3],
+    floor: Floor,
+    level: Level,
+    sequence: u64,
+}
+
+/// A write as its caller keeps it.
+struct Call(Action, Attempts);
+
+impl Call {
+    /// An attempt whose result the caller will not learn.
+    fn doubtful(&mut self) -> (Action, Attempt) {
+        let attempt = self.1.next(WALL_MS, MARGIN_MS);
+        self.1.note_doubt();
+        (self.0.clone(), attempt)
+    }
+}
+
+impl Owners {
+    fn new(level: Level) -> Self {
+        let node = |me: u8| {
+            let desk = TestCoordinator::with(3, 3, |it| (it.me, it.has_fences) = (Some(NodeIndex(me.into())), true));
+            (desk, Actors::new(Nonce([me; 32])), Object::new())
+        };
+        Self { nodes: [0, 1, 2].map(node), floor: Floor::default(), level, sequence: 0 }
+    }
+
+    /// A put, or without text a delete.
+    fn call(&mut self, text: &'static str, basis: Basis) -> Call {
+        self.sequence += 1;
+        let (op_id, seen_clock) = (OpId { client: 1, sequence: self.sequence }, 0);
+        let action = match text {
+            "" => Action::Delete { basis, op_id, seen_clock },
+            _ => Action::Put { value: text.into(), hash: None, basis, op_id, seen_clock, ttl_ms: 0 },
+        };
+        Call(action, Attempts::default())
+    }
+
+    /// The first of `nodes` coordinates, and reaches only the others.
+    fn run(&mut self, nodes: &[usize], (action, attempt): (Action, Attempt)) -> Outcome {
+        let (me, mut outcome) = (nodes[0], None);
+        let operation =
+            Command { operation: Operation { address: address(), consistency: at(self.level), action }, attempt };
+        let (request, deadline) = (RequestId(1), self.nodes[me].0.now.after(MARGIN_MS));
+        self.nodes[me].0.step(Input::Client { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+        while !self.nodes[me].0.effects.is_empty() {
+            let input = match self.nodes[me].0.effects.remove(0) {
+                Effect::LocalRead { call, operation } => {
+                    Input::LocalRead { call, result: self.serve(me, operation.action) }
+                }
+                Effect::LocalWrite { call: Some(call), operation: WriteOperation::Merge { record, .. } } => {
+                    Input::LocalWrite { call, outcome: self.serve(me, ReplicaAction::Merge(record)) }
+                }
+                Effect::LocalWrite { call: Some(call), operation: WriteOperation::Mint { write, .. } } => {
+                    Input::LocalWrite { call, outcome: self.mint(me, write) }
+                }
+                Effect::Peer { to, call: Some(call), operation } => {
+                    let reply = nodes.contains(&to.0.into()).then(|| self.serve(to.0.into(), operation.action));
+                    Input::Peer { call, result: reply.map_or(PeerCallResult::NotSent, PeerCallResult::Answered) }
+                }
+                Effect::Reply { reply, .. } => {
+                    outcome = Some(reply.outcome);
+                    continue;
+                }
+                _ => continue,
+            };
+            self.nodes[me].0.step(input);
+        }
+        outcome.unwrap()
+    }
+
+    fn serve(&mut self, node: usize, action: ReplicaAction) -> ReplicaReply {
+        let object = &mut self.nodes[node].2;
+        match action {
+            ReplicaAction::Merge(record) => {
+                object.merge(&record::decode_of(&address(), &record).unwrap());
+                ReplicaReply::Stored
+            }
+            ReplicaAction::Digest => ReplicaReply::Digest(digest_of(object)),
+            _ => ReplicaReply::Record(record_of(object)),
+        }
+    }
+
+    fn mint(&mut self, node: usize, write: Write) -> ReplicaReply {
+        let (_, actors, held) = &mut self.nodes[node];
+        let stored = StoredRecord::read(&address().store_key, record_of(held)).unwrap();
+        let minter = Minter { actors, partition: (0, 0), writer: None, floor: self.floor.clock };
+        match mint(minter, &Limits::new(1 << 20), Some(stored), &address(), write) {
+            Minting::Ended(reply) => reply,
+            Minting::New { object, minted } => {
+                *held = object;
+                ReplicaReply::Minted(minted)
+            }
+        }
+    }
+
+    /// Runs a call until it is acknowledged, which may take one refusal.
+    fn finish(&mut self, nodes: &[usize], Call(action, mut attempts): Call) {
+        for _ in 0..2 {
+            let Outcome::Failed(failure) = self.run(nodes, (action.clone(), attempts.next(WALL_MS, MARGIN_MS))) else {
+                return;
+            };
+            assert!(attempts.note_refusal(&failure), "{failure:?}");
+        }
+        panic!("refused twice");
+    }
+
+    fn put(&mut self, nodes: &[usize], text: &'static str) {
+        let call = self.call(text, Basis::Local);
+        self.finish(nodes, call);
+    }
+
+    /// Writes until every unpinned operation is forgotten.
+    fn bury(&mut self, nodes: &[usize], text: &'static str) {
+        (0..SPENT_RECENT_MAX + 2).for_each(|_| self.put(nodes, text));
+    }
+
+    /// Has nodes 1 and 2 acknowledge a retry, and returns the first attempt.
+    fn retry(&mut self, text: &'static str) -> (Action, Attempt) {
+        let mut call = self.call(text, Basis::Local);
+        let first = call.doubtful();
+        self.finish(&[1, 2], call);
+        first
+    }
+
+    /// Has a node mint an attempt that no other node hears of.
+    fn strand(&mut self, node: usize, attempt: (Action, Attempt)) {
+        let level = core::mem::replace(&mut self.level, Level::One);
+        assert!(matches!(self.run(&[node], attempt), Outcome::Stored { .. }));
+        self.level = level;
+    }
+
+    fn sync(&mut self, rule: ConflictRule) -> Vec<Bytes> {
+        let mut all = Object::new();
+        self.nodes.iter().for_each(|node| all.merge(&node.2));
+        self.nodes.iter_mut().for_each(|node| node.2.merge(&all));
+        all.present(rule, 1).filter_map(|version| version.content.bytes().cloned()).collect()
+    }
+
+    fn values(&mut self) -> Vec<Bytes> {
+        self.sync(ConflictRule::Siblings)
+    }
+
+    fn fill_pins(&mut self, count: usize) {
+        for (_, _, object) in &mut self.nodes {
+            (1..=count as u64).for_each(|at| object.pin(&OpId { client: 2, sequence: at }, &value("x"), at, true));
+        }
+    }
+}
+
+#[test]
+fn a_fence_stops_a_late_put_or_delete_although_no_pin_is_left() {
+    fn rule() {
+        for text in ["old", ""] {
+            let mut owners = Owners::new(Level::Quorum);
+            owners.fill_pins(PINS_MAX);
+            let late = owners.retry(text);
+            owners.bury(&[1, 2], "new");
+            let refused = owners.run(&[0, 1, 2], late);
+            assert!(matches!(refused, Outcome::Failed(Failure { stale_stamp: Some(_), maybe_applied: false, .. })));
+            assert_eq!(owners.values(), ["new"]);
+        }
+    }
+    for bug in [Bug::LateAttemptMinted, Bug::RetrySetsNoFence, Bug::FenceNotMerged, Bug::DeleteDropsFence] {
+        assert_noticed(bug, rule);
+    }
+}
+
+#[test]
+fn a_pin_removes_a_twin_and_past_the_bound_the_twin_is_a_reported_sibling() {
+    fn rule() {
+        for (pins, siblings) in [(PINS_MAX - 1, 1), (PINS_MAX, 2)] {
+            let mut owners = Owners::new(Level::Quorum);
+            owners.fill_pins(pins);
+            let (mut twin, attempt) = owners.retry("old");
+            if let Action::Put { seen_clock, .. } = &mut twin {
+                *seen_clock = attempt.limit - 1;
+            }
+            owners.strand(0, (twin, attempt));
+            owners.bury(&[1, 2], "new");
+            assert_eq!(owners.values().len(), siblings);
+            assert_eq!(owners.sync(ConflictRule::LastWriterWins), ["new"]);
+            assert_eq!(owners.nodes[1].0.coordinator.heartbeat(Tick(1_000), false).overflowed.is_some(), siblings > 1);
+        }
+    }
+    assert_noticed(Bug::RetryNotPinned, rule);
+    assert_noticed(Bug::ClockBelowFence, rule);
+}
+
+#[test]
+fn a_recognized_retry_fences_off_the_attempts_between() {
+    assert_noticed(Bug::RecognizedRetrySetsNoFence, || {
+        let mut owners = Owners::new(Level::Quorum);
+        let mut call = owners.call("old", Basis::Local);
+        owners.run(&[1, 2], call.doubtful());
+        let late = call.doubtful();
+        owners.finish(&[1, 2], call);
+        owners.bury(&[1, 2], "new");
+        owners.run(&[0, 1, 2], late);
+        assert_eq!(owners.values(), ["new"]);
+    });
+}
+
+#[test]
+fn a_context_brings_the_fence_to_a_stale_coordinator() {
+    assert_noticed(Bug::ContextSkipsGuard, || {
+        let mut owners = Owners::new(Level::Available);
+        let late = owners.retry("old");
+        owners.bury(&[1, 2], "newer");
+        let context = token::seal_object(&TOKEN_KEY, &address().store_key, &owners.nodes[1].2);
+        let call = owners.call("newest", Basis::Context(context));
+        owners.finish(&[0, 1], call);
+        owners.run(&[0], late);
+        assert_eq!(owners.values(), ["newest"]);
+    });
+}
+
+#[test]
+fn two_retried_puts_that_overwrite_each_other_leave_a_value() {
+    assert_noticed(Bug::TwinsCancelEachOther, || {
+        let mut owners = Owners::new(Level::Quorum);
+        let [mut first, mut second] = ["x", "y"].map(|text| owners.call(text, Basis::Local));
+        owners.strand(0, first.doubtful());
+        owners.strand(0, second.doubtful());
+        owners.finish(&[1, 2], second);
+        owners.finish(&[1, 2], first);
+        assert_eq!(owners.values(), ["x"]);
+    });
+}
+
+#[test]
+fn the_fence_of_a_reaped_record_stays_in_the_floor() {
+    assert_noticed(Bug::ReapForgetsFence, || {
+        let mut owners = Owners::new(Level::Quorum);
+        let late = owners.retry("old");
+        owners.put(&[0, 1, 2], "");
+        owners.nodes.iter_mut().for_each(|node| owners.floor.raise(&core::mem::take(&mut node.2)));
+        owners.run(&[0, 1, 2], late);
+        assert!(owners.values().is_empty());
+    });
+}
+
+#[test]
+fn pins_of_a_hot_key_are_released_once_no_owner_has_a_twin_and_do_not_return() {
+    let (mut owners, key) = (Owners::new(Level::Quorum), address().store_key);
+    owners.fill_pins(PINS_MAX);
+    let twin = owners.retry("old");
+    owners.strand(0, twin);
+    owners.bury(&[1, 2], "new");
+    let horizon = Horizon::agreed(vec![WALL_MS + 60_000], 1);
+    let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Remove };
+    let digest = filter.select(&key, &record_of(&owners.nodes[1].2)).unwrap().digest;
+    assert!(!confirms(&key, digest, &owners.serve(0, ReplicaAction::Read)));
+    owners.put(&[0, 1, 2], "newer");
+    assert!((0..3).all(|node| confirms(&key, digest, &owners.serve(node, ReplicaAction::Read))));
+    owners.nodes[0].2.release_pins(digest);
+    assert_eq!(owners.values(), ["newer"]);
+    for (_, _, object) in &owners.nodes {
+        assert!(object.guard_summary().is_none() && object.fence() > hlc::clock_of(WALL_MS));
+        assert_eq!(record::due_since(&record_of(object)), None);
+    }
+}
+
+#[test]
+fn an_older_clients_write_is_pinned_by_a_stand_in_and_refused_after_a_stall() {
+    let mut owners = Owners::new(Level::Quorum);
+    let write = (owners.call("old", Basis::Local).0, Attempt::default());
+    owners.run(&[1, 2], write.clone());
+    owners.bury(&[1, 2], "new");
+    owners.nodes[0].0.coordinator.heartbeat(Tick(1_000), false);
+    owners.nodes[0].0.pass(MARGIN_MS);
+    assert!(matches!(owners.run(&[0, 1], write.clone()), Outcome::Failed(Failure { retryable: true, .. })));
+    owners.nodes[0].0.pass(300);
+    assert!(matches!(owners.run(&[0, 1], write), Outcome::Stored { .. }));
+    assert_eq!(owners.values(), ["new"]);
+}
+
+#[test]
+fn healthy_writes_and_those_before_finalization_keep_the_old_record_format() {
+    let mut owners = Owners::new(Level::Quorum);
+    owners.put(&[0, 1, 2], "first");
+    owners.nodes[1].0.coordinator.set_version(crate::upgrade::ClusterVersion::SETTINGS);
+    owners.retry("second");
+    assert!(owners.nodes.iter().all(|node| node.2.guard.is_none()));
+}
+
+#[test]
+fn an_owner_that_may_have_missed_a_put_replaces_it() {
+    fn rule() {
+        let absences: [fn(&mut TestCoordinator); 3] = [
+            |desk| desk.pass(MARGIN_MS),
+            |desk| desk.cut_off(2),
+            |desk| desk.coordinator.note_missed(desk.now, NodeIndex(1)),
+        ];
+        let mut owners = Owners::new(Level::Available);
+        for absence in absences {
+            let desk = &mut owners.nodes[0].0;
+            desk.step(Input::PeerState { node: NodeIndex(2), reachable: true });
+            let behind = desk.coordinator.heartbeat(desk.now, false).behind;
+            desk.coordinator.note_synced(&behind);
+            assert!(!behind.is_empty() && desk.coordinator.heartbeat(desk.now, false).behind.is_empty());
+            absence(desk);
+            owners.put(&[1, 2], "first");
+            assert_eq!(owners.nodes[1].0.coordinator.heartbeat(Tick(1_000), false).bypassed, [NodeIndex(0)]);
+            owners.put(&[0, 1], "second");
+            owners.put(&[2, 1], "third");
+            assert_eq!(owners.nodes[0].2.versions.len(), 1);
+            assert_eq!(owners.values(), ["third"]);
+        }
+        assert_eq!(owners.nodes[0].0.coordinator.counters().caught_up, 3);
+    }
+    assert_noticed(Bug::ReturnedOwnerTrustsItself, rule);
+    assert_noticed(Bug::StandInTrustsItself, rule);
+}

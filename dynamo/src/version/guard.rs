@@ -1,0 +1,235 @@
+//! What an object remembers of retried writes, so that their earlier attempts can't undo later writes.
+//!
+//! The *fence* stops attempts that have not run yet. It is one number, so it can't overflow. *Pins* identify the twins
+//! that such attempts have already minted somewhere. Unlike overwritten operations, they stay until an audit has shown
+//! that no twin is left. If they overflow, a twin can return as a sibling, but replaces nothing.
+
+use alloc::vec::Vec;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Content, Object, SPENT_RECENT_MAX, Version, fingerprint, stripped_fingerprint};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    ident::OpId,
+};
+
+/// Most pins of each kind, in 17 KiB: enough for a thousand writers of one key that retry at once.
+pub const PINS_MAX: usize = 1_024;
+
+/// The bits of a pin's hash that depend on the content. The others also match a stripped version.
+const CONTENT_BITS: u64 = 0xffff;
+
+/// The bounds of what an object remembers. Simulations lower them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Memory {
+    pub spent_max: usize,
+    pub pins_max: usize,
+}
+
+/// Invariants: `pins` ascend by hash, with each hash once; their clocks, and `overflow` unless it is 0, exceed `released`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Guard {
+    /// Every new version gets a higher clock, so an attempt whose limit is not higher is refused.
+    pub fence: u64,
+    /// An audit has released the pins up to this clock.
+    pub released: u64,
+    /// The highest clock of a fenced pin that did not fit; 0 if all did.
+    pub overflow: u64,
+    pub pins: Vec<Pin>,
+}
+
+/// A write that may have twins. Of two pins with the same hash, a merge keeps the greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Pin {
+    pub hash: u64,
+    /// Above the clocks of the pins before it.
+    pub clock: u64,
+    /// Whether its attempts had limits. Then `clock` is the fence that it set, and no earlier attempt is above that.
+    pub is_fenced: bool,
+    /// Whether it was overwritten.
+    pub is_spent: bool,
+}
+
+/// What a context token says about the guard that was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GuardSummary {
+    pub fence: u64,
+    pub digest: u64,
+}
+
+impl Memory {
+    pub const DEFAULT: Self = Self { spent_max: SPENT_RECENT_MAX, pins_max: PINS_MAX };
+}
+
+impl Object {
+    pub fn fence(&self) -> u64 {
+        self.guard.as_ref().map_or(0, |guard| guard.fence)
+    }
+
+    pub fn has_overflowed(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.overflow != 0)
+    }
+
+    /// The clock of a new version. The fence counts however far ahead it is.
+    pub fn next_clock(&self, wall_ms: u64, seen_clock: u64) -> u64 {
+        let fence = if bug::is_on(Bug::ClockBelowFence) { 0 } else { self.fence() };
+        let known = self.versions.iter().map(|version| version.clock).chain([seen_clock, fence]);
+        hlc::next(wall_ms.max(hlc::wall_ms_of(fence)), known)
+    }
+
+    pub(crate) fn raise_fence(&mut self, fence: u64) {
+        if fence > self.fence() {
+            self.guard.get_or_insert_default().fence = fence;
+        }
+    }
+
+    /// The clock of a new pin: above `least`, and above everything that an audit may be about to release.
+    pub(crate) fn next_pin_clock(&self, least: u64) -> u64 {
+        let Some(guard) = &self.guard else { return least.saturating_add(1) };
+        let clocks = guard.pins.iter().map(|pin| pin.clock).chain([guard.fence, guard.released]);
+        clocks.fold(least, u64::max).saturating_add(1)
+    }
+
+    /// Pins a write that this object has, or has overwritten.
+    pub(crate) fn pin(&mut self, op_id: &OpId, content: &Content, clock: u64, is_fenced: bool) {
+        let Some(hash) = pin_hash(op_id, content).filter(|_| !bug::is_on(Bug::RetryNotPinned)) else { return };
+        let is_spent = !self.versions.iter().any(|version| version.op_id == *op_id);
+        self.guard.get_or_insert_default().insert(Pin { hash, clock, is_fenced, is_spent });
+    }
+
+    pub(super) fn is_pinned(&self, op_id: &OpId, content: &Content) -> bool {
+        self.guard.as_ref().is_some_and(|guard| pin_hash(op_id, content).is_some_and(|hash| guard.find(hash).is_ok()))
+    }
+
+    pub(super) fn pin_of(&self, version: &Version) -> Option<&Pin> {
+        let (pins, hash) = (&self.guard.as_ref()?.pins, pin_hash(&version.op_id, &version.content)?);
+        let ignored = if version.is_stripped() { CONTENT_BITS } else { 0 };
+        pins.get(pins.partition_point(|pin| pin.hash < hash & !ignored)).filter(|pin| pin.hash ^ hash <= ignored)
+    }
+
+    /// Marks the pins that have no version left.
+    pub(super) fn spend_pins(&mut self) {
+        let live: Vec<u64> = self.versions.iter().filter_map(|version| Some(self.pin_of(version)?.hash)).collect();
+        for pin in self.guard.iter_mut().flat_map(|guard| &mut guard.pins).filter(|pin| !pin.is_spent) {
+            pin.is_spent = !live.contains(&pin.hash);
+        }
+    }
+
+    pub(super) fn join_guard(&mut self, other: &Self) {
+        let Some(theirs) = other.guard.as_ref().filter(|_| self.guard != other.guard) else { return };
+        let ours = self.guard.get_or_insert_default();
+        if !bug::is_on(Bug::FenceNotMerged) {
+            ours.fence = ours.fence.max(theirs.fence);
+        }
+        ours.overflow = ours.overflow.max(theirs.overflow);
+        theirs.pins.iter().for_each(|pin| ours.insert(*pin));
+        ours.release(theirs.released);
+    }
+
+    /// Applies bounds. The oldest pins stay: a twin usually dates from the start of an outage. Each kind has its own
+    /// bound, so that older clients, which pin far more, can't crowd out the others.
+    pub fn forget(&mut self, memory: Memory) {
+        self.spent.truncate(memory.spent_max);
+        let Some(guard) = self.guard.as_mut().filter(|guard| guard.pins.len() > memory.pins_max) else { return };
+        for is_fenced in [false, true] {
+            let of_kind = guard.pins.iter().filter(|pin| pin.is_fenced == is_fenced);
+            let mut ages: Vec<(u64, u64)> = of_kind.map(|pin| (pin.clock, pin.hash)).collect();
+            if ages.len() <= memory.pins_max {
+                continue;
+            }
+            let first_dropped = *ages.select_nth_unstable(memory.pins_max).1;
+            guard.pins.retain(|pin| pin.is_fenced != is_fenced || (pin.clock, pin.hash) < first_dropped);
+            if is_fenced {
+                guard.overflow = ages.iter().map(|(clock, _)| *clock).fold(guard.overflow, u64::max);
+            }
+        }
+    }
+
+    /// What a write that is based on a read of this object needs its replica to have. `None` if there is nothing: once
+    /// the pins are released, every owner has the fence.
+    pub(crate) fn guard_summary(&self) -> Option<GuardSummary> {
+        let pins = self.guard.as_ref().map_or(&[][..], |guard| &guard.pins);
+        // A write over a counter, set or map records what it removes, so it needs the state itself.
+        let needs_versions = self.has_overflowed() || self.has_state();
+        let mut digest = pins.iter().fold(self.fence(), Pin::digest);
+        if needs_versions {
+            digest = self.context.iter().fold(digest, |digest, (actor, seq)| mix(digest, actor.0, seq));
+        }
+        (needs_versions || !pins.is_empty()).then_some(GuardSummary { fence: self.fence(), digest })
+    }
+
+    /// What owners compare before they release the pins up to `horizon`: the last clock among those pins, then a hash
+    /// of the pins and of all versions that could be their twins. Unlike the record's digest, it does not change with
+    /// each write of a hot key. `None` if no pin is that old.
+    pub fn pins_digest(&self, horizon: u64) -> Option<u128> {
+        let guard = self.guard.as_ref()?;
+        let last = guard.clocks().filter(|clock| *clock <= horizon).max()?;
+        let is_old = |pin: &Pin| pin.clock <= last;
+        let pins = guard.pins.iter().filter(|pin| is_old(pin)).fold(0, Pin::digest);
+        let twins = self.versions.iter().filter(|it| it.clock <= last || self.pin_of(it).is_some_and(is_old));
+        let hash = twins.fold(pins, |digest, version| mix(digest, version.dot.actor.0, version.dot.seq));
+        Some(u128::from(last) << 64 | u128::from(hash))
+    }
+
+    /// Whether this is one of its [`Self::pins_digest`]s.
+    pub(crate) fn has_pins(&self, digest: u128) -> bool {
+        self.pins_digest((digest >> 64) as u64) == Some(digest)
+    }
+
+    pub(crate) fn release_pins(&mut self, digest: u128) {
+        self.guard.iter_mut().for_each(|guard| guard.release((digest >> 64) as u64));
+    }
+}
+
+impl Guard {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.pins.is_sorted_by(|left, right| left.hash < right.hash) && self.clocks().all(|clock| clock > self.released)
+    }
+
+    /// The clocks of everything that an audit has yet to release.
+    fn clocks(&self) -> impl Iterator<Item = u64> {
+        self.pins.iter().map(|pin| pin.clock).chain(Some(self.overflow).filter(|clock| *clock != 0))
+    }
+
+    fn find(&self, hash: u64) -> Result<usize, usize> {
+        self.pins.binary_search_by_key(&hash, |pin| pin.hash)
+    }
+
+    fn insert(&mut self, pin: Pin) {
+        match self.find(pin.hash) {
+            Ok(at) => {
+                let known = &mut self.pins[at];
+                // Without limits, the later pin may well be that of the earlier attempt.
+                let stays_spent = !pin.is_fenced && !known.is_fenced && (pin.is_spent || known.is_spent);
+                *known = pin.max(*known);
+                known.is_spent |= stays_spent;
+            }
+            Err(at) if pin.clock > self.released => self.pins.insert(at, pin),
+            Err(_) => {}
+        }
+    }
+
+    fn release(&mut self, clock: u64) {
+        self.released = self.released.max(clock);
+        self.pins.retain(|pin| pin.clock > self.released);
+        if self.overflow <= self.released {
+            self.overflow = 0;
+        }
+    }
+}
+
+impl Pin {
+    fn digest(before: u64, pin: &Self) -> u64 {
+        mix(before ^ u64::from(pin.is_spent), pin.hash, pin.clock)
+    }
+}
+
+fn pin_hash(op_id: &OpId, content: &Content) -> Option<u64> {
+    Some(stripped_fingerprint(op_id)? & !CONTENT_BITS | fingerprint(op_id, content)? & CONTENT_BITS)
+}
+
+fn mix(digest: u64, first: u64, second: u64) -> u64 {
+    xxh3_64_with_seed(&(u128::from(first) << 64 | u128::from(second)).to_le_bytes(), digest)
+}

@@ -1,0 +1,103 @@
+//! The client's part in keeping plain writes in order: it gives each attempt a limit ([`dynamo::command`]), and tells a
+//! key's first owner when that has missed a write.
+
+use std::time::{Duration, Instant};
+
+use dynamo::{
+    bug::{self, Bug},
+    command::{Attempt, MARGIN_MS},
+    layout::NodeIndex,
+    operation::Receipt,
+};
+
+use super::{
+    Engine,
+    link::LinkId,
+    table::{Entry, OperationTicket, Stage},
+};
+
+/// How long a first owner that is back is told to catch up. By then its peers have reconnected and told it too.
+const CATCH_UP_FOR: Duration = Duration::from_secs(10);
+
+impl Engine {
+    /// Gives limits to the plain writes of a call that takes `transfer` to send, and times out after `budget`.
+    pub(super) fn set_limits(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        tickets: &[OperationTicket],
+        transfer: Duration,
+        budget: Duration,
+    ) {
+        let latency = Duration::from_micros(self.health_of(link).map_or(0, |health| health.latency_micros as u64));
+        let (margin, wall_ms) = (Duration::from_millis(MARGIN_MS), self.wall_ms(now, link));
+        let margin = (margin + transfer + 2 * latency.max(self.links[link.0].paced)).min(budget.max(margin));
+        self.bypassed.retain(|_, until| until.is_none_or(|until| now < until));
+        for &ticket in tickets {
+            let catches_up = !self.bypassed.is_empty()
+                && self.first_owner(ticket).is_some_and(|(_, first)| self.bypassed.contains_key(&first));
+            let Some(entry) = self.table.get_mut(ticket) else { continue };
+            let is_plain = entry.lane.is_none() && Attempt::applies_to(&entry.submission.operation.action);
+            entry.limited = entry.attempt;
+            entry.limits = match wall_ms.filter(|_| is_plain) {
+                Some(wall_ms) => Attempt { catches_up, ..entry.attempts.next(wall_ms, margin.as_millis() as u64) },
+                None => Attempt::default(),
+            };
+        }
+    }
+
+    /// Pauses a retry that should wait for its fence, if it has twice that time left.
+    pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
+        let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else { return false };
+        let Some(wall_ms) = entry.last.and_then(|last| self.wall_ms(now, last)) else { return false };
+        let wait_ms = entry.attempts.wait_ms(&entry.submission.operation.address, &self.layout, wall_ms);
+        let wait = Duration::from_millis(wait_ms);
+        let waits = wait_ms > 0 && now + 2 * wait < entry.submission.deadline;
+        if let Some(entry) = self.table.get_mut(ticket).filter(|_| waits) {
+            (entry.stage, entry.prefer, entry.due) = (Stage::Paused, Some(link), now + wait);
+            self.note(now + wait);
+        }
+        waits
+    }
+
+    /// An attempt was acknowledged too late to count. The following ones get the time that it needed, and as much again.
+    pub(super) fn extend_timeout(&mut self, now: Instant, sent_at: Instant, ticket: OperationTicket) {
+        let Some(entry) = self.table.get_mut(ticket) else { return };
+        entry.timeout_min = 2 * now.saturating_duration_since(sent_at);
+        if matches!(entry.stage, Stage::Sent { .. }) {
+            entry.due = entry.due.max(now + entry.timeout_min);
+        }
+    }
+
+    /// Notes whether the first owner of a key has taken part in a successful write.
+    pub(super) fn note_receipt(&mut self, now: Instant, ticket: OperationTicket, receipt: &Receipt) {
+        let Some(entry) = self.table.get(ticket).filter(|entry| entry.limits.has_limit()) else { return };
+        let Some((node, first)) = self.first_owner(ticket) else { return };
+        if entry.last != Some(first) && !receipt.answered.contains(&node) {
+            self.bypassed.insert(first, None);
+        } else if let Some(until) = self.bypassed.get_mut(&first) {
+            until.get_or_insert(now + CATCH_UP_FOR);
+        }
+    }
+
+    fn first_owner(&self, ticket: OperationTicket) -> Option<(NodeIndex, LinkId)> {
+        let id = self.table.get(ticket)?.submission.operation.address.store_key.id();
+        let node = self.layout.owners(self.layout.partition(&id)).next()?;
+        Some((node, *self.of_member.get(usize::from(node.0))?))
+    }
+
+    /// A node's time, if it supports limits. The client's own clock is not used, so it may be wrong.
+    fn wall_ms(&self, now: Instant, link: LinkId) -> Option<u64> {
+        let (reported_at, wall_ms) = self.links[link.0].clock;
+        let elapsed_ms = now.saturating_duration_since(reported_at).as_millis() as u64;
+        (wall_ms != 0 && self.settings.wall.is_some()).then(|| wall_ms.saturating_add(elapsed_ms))
+    }
+}
+
+impl Entry {
+    /// Whether an attempt with a limit was sent after this one. Only the last attempt fences off all others, so only its
+    /// acknowledgement counts.
+    pub(super) fn has_superseded(&self, ticket: OperationTicket) -> bool {
+        self.limits.has_limit() && ticket.attempt < self.limited && !bug::is_on(Bug::EarlierAttemptAcknowledged)
+    }
+}
