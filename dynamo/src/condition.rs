@@ -86,6 +86,15 @@ impl Condition {
         }
     }
 
+    /// Refuses a caller's context that would select another operation. No read returns one.
+    pub fn check_context(context: &[u8]) -> Result<(), Failure> {
+        if matches!(Self::parse(context), None | Some(Self::Absent(None))) {
+            return Ok(());
+        }
+        let message = "invalid context; nothing was done. Send the context returned by a read of this key";
+        Err(Failure::new(ErrorCode::InvalidRequest, message))
+    }
+
     /// Whether an action updates a counter, set or map.
     pub fn is_update(action: &Action) -> bool {
         matches!(Self::of(action), Some(Self::Update { .. }))

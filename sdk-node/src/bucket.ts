@@ -7,6 +7,7 @@ import { inspect, types } from 'node:util';
 
 import { ask } from './ask.js';
 import type { Bridge, Read } from './bridge.js';
+import { Context } from './context.js';
 import { Counter, ReplicatedMap, ReplicatedSet, TypedKey } from './data-types.js';
 import type { QuorateError } from './errors.js';
 import { Format, toBuffer } from './format.js';
@@ -199,7 +200,7 @@ export abstract class Keyspace<T = Buffer> {
     const read = (): Put[] => {
       const ttlMs = milliseconds('ttlMs', options?.ttlMs) || this.defaults.ttlMs;
       return itemsOf<readonly [Key, Input<T>] | PutEntry<T>, Put>('entries', entries, (entry) => {
-        if (typeof entry !== 'object' || entry === null) {
+        if (typeof entry !== 'object' || entry === null || (Array.isArray(entry) && entry.slice(2).some(isPutOption))) {
           throw wrongType('entry', 'a [key, value] pair or a { key, value } object', entry);
         }
         const { key, value, ...rest } = Array.isArray(entry) ? { key: entry[0], value: entry[1] } : (entry as PutEntry<T>);
@@ -219,6 +220,7 @@ export abstract class Keyspace<T = Buffer> {
       itemsOf('keys', keys, (entry) => {
         const isKey = typeof entry === 'string' || types.isUint8Array(entry);
         const { key, context } = deleteOf(isKey ? entry : entry?.key, isKey ? undefined : entry);
+        names.DELETE_ENTRY.check(isKey ? undefined : entry);
         return { key: kept(key), context };
       });
     return ask(this, Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
@@ -342,6 +344,7 @@ export abstract class Keyspace<T = Buffer> {
 
   /** Returns a handle to the counter at `key`. Counters, sets and maps need a bucket with siblings, which is the default. */
   counter(key: Key): Counter {
+    refuseField('counter', arguments[1]);
     return new Counter(new TypedKey(this, key, 'Counter'));
   }
 
@@ -356,6 +359,7 @@ export abstract class Keyspace<T = Buffer> {
 
   /** Returns a handle to the map at `key`. */
   map<V = Json>(key: Key): ReplicatedMap<V> {
+    refuseField('map', arguments[1]);
     return new ReplicatedMap(new TypedKey(this, key, 'Map'));
   }
 
@@ -499,6 +503,18 @@ export class Group<T = Buffer> extends Keyspace<T> {
     };
     return ask(this, Ask.List, names.LIST_OPTIONS, options, (reply) => readPage(reply, this.bridge, this.format), wanted, write, flags);
   }
+}
+
+/** `map(key, field).delete()` must not delete the whole map. A number is the index that `keys.map(...)` passes. */
+function refuseField(method: string, extra: unknown): void {
+  if (extra !== undefined && typeof extra !== 'number') {
+    throw new TypeError(`${method}(key) returns a handle to the whole key and takes no other argument`);
+  }
+}
+
+/** Whether a further element of a `[key, value]` pair is meant to change the put. */
+function isPutOption(extra: unknown): boolean {
+  return extra instanceof Context || (extra instanceof Object && ('context' in extra || 'ttlMs' in extra));
 }
 
 function writeKeyAndTime(request: RequestWriter, [key, time]: [Key, number]): void {

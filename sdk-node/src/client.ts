@@ -28,7 +28,7 @@ import type {
 import type { ScanPosition } from './page.js';
 import { Kind, readValues } from './reply.js';
 import { Ask, ScanFlag, settingsOf } from './request.js';
-import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
+import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, EMPTY_BUCKET_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
@@ -189,13 +189,13 @@ export class Client extends Bucket {
    * written meanwhile may remain.
    */
   async emptyBucket(name: string, options?: WaitOptions): Promise<number> {
-    const [keys] = await this.#manage(Ask.EmptyBucket, name, options);
+    const [keys] = await this.#manage(Ask.EmptyBucket, name, options, EMPTY_BUCKET_OPTIONS);
     return Number(String(keys));
   }
 
   /** Empties a bucket and resets its properties. A strong bucket stays strong. Needs the `owner` permission. */
   async dropBucket(name: string, options?: WaitOptions): Promise<void> {
-    await this.#manage(Ask.DropBucket, name, options);
+    await this.#manage(Ask.DropBucket, name, options, EMPTY_BUCKET_OPTIONS);
   }
 
   /** Iterates over the keys of all buckets and the items of their groups, in no particular order. */
@@ -273,8 +273,8 @@ export class Client extends Bucket {
     return this.#events.listenerCount(event);
   }
 
-  #manage(ask: Ask, name: string, options: WaitOptions | undefined): Promise<Buffer[]> {
-    WAIT_OPTIONS.check(options);
+  #manage(ask: Ask, name: string, options: WaitOptions | undefined, known = WAIT_OPTIONS): Promise<Buffer[]> {
+    known.check(options);
     const { defaults } = new Bucket(this.bridge, name, { timeoutMs: options?.timeoutMs });
     return this.bridge.ask(ask, settingsOf(defaults, undefined), readValues, options?.signal);
   }

@@ -13,7 +13,7 @@ import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { Ask, itemsOf, kept, type RequestWriter, textOf } from './request.js';
-import { CHANGE_OPTIONS, DELETE_MANY_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
+import { CHANGE_OPTIONS, CLEAR_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
 /** The content of a counter, a set or a map. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
 export type Content = number | bigint | Set<string> | Map<string, Json | bigint>;
@@ -185,7 +185,7 @@ export class TypedKey {
   }
 
   clear(options: WriteOptions | undefined): Promise<Stored> {
-    return this.#edit(DELETE_MANY_OPTIONS, options, () => [[[Change.Clear]], 0]);
+    return this.#edit(CLEAR_OPTIONS, options, () => [[[Change.Clear]], 0]);
   }
 
   view<U>(options: ViewOptions | undefined, convert: (texts: Buffer[]) => U): Promise<U> {

@@ -14,6 +14,8 @@ interface Feature {
   readonly options: readonly string[];
   /** What to do where the method has none of these options. */
   readonly advice: string;
+  /** Recognizes the feature by its value, whatever its name. */
+  readonly matches?: (value: unknown) => boolean;
 }
 
 /** The most names that are warned about, since an application may generate them without end. */
@@ -38,7 +40,7 @@ export class OptionNames {
     if (options === undefined || options === null) {
       return;
     }
-    if (typeof options !== 'object' || options instanceof Context || types.isUint8Array(options)) {
+    if (typeof options !== 'object' || options instanceof Context || isData(options)) {
       throw wrongType('options', 'an object', options);
     }
     for (const name in options) {
@@ -54,9 +56,7 @@ export class OptionNames {
       return;
     }
     const plain = normalised(name);
-    const feature = this.features.find((each) =>
-      each === VERSIONS ? value instanceof Context : each.names.test(plain),
-    );
+    const feature = this.features.find((each) => each.matches?.(value) ?? each.names.test(plain));
     // A value such as `tls: false` asks for nothing, and `tls: true` beside `tlsCa` for nothing more.
     if (feature !== undefined && value) {
       const instead = feature.options.filter((option) => this.#known.has(option));
@@ -72,6 +72,26 @@ export class OptionNames {
       process.emitWarning(message, { code: 'QUORATE_UNKNOWN_OPTION' });
     }
   }
+}
+
+/** The options of a call that deletes a whole collection. An object without any option probably names what to delete. */
+class DeleteAllOptionNames extends OptionNames {
+  override check(options: unknown): void {
+    const names = typeof options === 'object' && options !== null && !isData(options) ? Object.keys(options) : [];
+    if (names.length > 0 && !`${CALL} ${BUCKET}`.split(' ').some((name) => names.includes(name))) {
+      throw new TypeError(`${names[0]}: unsupported option; ${SELECTION.advice}`);
+    }
+    super.check(options);
+  }
+}
+
+/** Whether an object is data that was passed in place of options, such as the members in `set.delete(['ann'])`. */
+function isData(value: object): boolean {
+  if (Object.getPrototypeOf(value) === Object.prototype) {
+    return Symbol.iterator in value;
+  }
+  const kinds = [types.isPromise, types.isRegExp, types.isDate, types.isAnyArrayBuffer];
+  return Symbol.iterator in value || Symbol.asyncIterator in value || kinds.some((isKind) => isKind(value));
 }
 
 /** A name without case, separators and a unit of time: `ttl` for `TTL_SECONDS`. */
@@ -90,12 +110,26 @@ const TTL = feature('ttls? timetolive', ['ttlMs'], 'set ttlMs on the bucket');
 const EXPIRY = feature('expir.* maxage [ep]x', ['ttlMs', 'expiresAt'], 'set ttlMs on the bucket');
 const LEVELS = feature('level consistency(level)?', ['level']);
 const CONDITION = feature(
-  'if(not)?(absent|exists|match) [nx]x assibling',
+  'if(not)?(absent|exists|match|value) [nx]x assibling',
   ['context'],
   'use put with a context, or compareAndSet',
 );
 /** Recognised by the class of its value, because applications have other things called `context`. */
-const VERSIONS = feature('', ['context'], 'only put, delete and the entries of batches take a context');
+const VERSIONS: Feature = {
+  ...feature('', ['context'], 'only put, delete and the entries of batches take a context'),
+  matches: (value) => value instanceof Context,
+};
+const EACH_QUORUM: Feature = {
+  ...feature('', [], 'set each_quorum on the client'),
+  matches: (value) => value === 'each_quorum',
+};
+const PART = feature('fields? members? dryrun', [], 'this call deletes the whole key');
+const SELECTION = feature(
+  'fields? members? keys? values? items? remove only except group (key)?prefix startswith start end match pattern ' +
+    'filter where limit segment before olderthan dryrun',
+  [],
+  'this call deletes everything; use remove for members and fields, or deleteMany for keys',
+);
 const PREFIX = feature('(key)?prefix startswith', ['prefix']);
 const VALUES = feature('(with|include)values', ['values']);
 
@@ -109,13 +143,18 @@ export const GET_OPTIONS = new OptionNames(`${CALL} renewMs`, [LEVELS]);
 export const VIEW_OPTIONS = new OptionNames(`${CALL} bigint`, [LEVELS]);
 export const WAIT_OPTIONS = new OptionNames('timeoutMs signal', []);
 export const PUT_OPTIONS = new OptionNames(`${CALL} context ttlMs expiresAt`, [...WRITE, ...EXPIRING]);
-export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, WRITE);
-export const DELETE_MANY_OPTIONS = new OptionNames(CALL, WRITE);
+export const DELETE_OPTIONS = new OptionNames(`${CALL} context`, [...WRITE, PART]);
+export const DELETE_MANY_OPTIONS = new OptionNames(CALL, [...WRITE, PART]);
+export const DELETE_ENTRY = new OptionNames('key context', [VERSIONS, EACH_QUORUM], false);
+/** For deleting a counter, set or map. */
+export const CLEAR_OPTIONS: OptionNames = new DeleteAllOptionNames(CALL, [...WRITE, SELECTION]);
+export const EMPTY_BUCKET_OPTIONS: OptionNames = new DeleteAllOptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
 /** Of `putMany`, `update`, `compareAndSet`, `increment`, and the changes of counters, sets and maps. */
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING]);
 /** Entries are often records of the application, with any other fields. */
-export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS], false);
+export const PUT_ENTRY = new OptionNames('key value context ttlMs', [TTL, VERSIONS, EACH_QUORUM], false);
 export const LOCK_OPTIONS = new OptionNames('ttlMs waitMs holder autoRenew timeoutMs signal', [
+  EACH_QUORUM,
   feature('wait', ['waitMs']),
   feature('(auto)?renew keepalive', ['autoRenew']),
 ]);

@@ -61,6 +61,26 @@ it('an option is refused if ignoring it would change the result', async () => {
   assert.equal(await db.get('refused'), null);
 });
 
+it('a delete refuses arguments that name a part of what it deletes', async () => {
+  const bucket = db.bucket('parts');
+  await Promise.all([bucket.set('s').add('tea'), bucket.map('m').put('tea', 1), bucket.counter('c').add(1)]);
+  const collections = [
+    ...[bucket.set('s'), bucket.map('m'), bucket.counter('c')].map((handle) => handle.delete.bind(handle)),
+    (part: never) => db.emptyBucket('parts', part),
+    (part: never) => db.dropBucket('parts', part),
+  ];
+  const parts = [['tea'], [], new Set(['tea']), ['tea'].values(), /tea/, Promise.resolve('tea'), { fields: ['tea'] }];
+  for (const part of [...parts, { tea: true }, { prefix: 't', timeoutMs: 60_000 }]) {
+    for (const run of collections) await assert.rejects(run(wrong(part)), TypeError);
+  }
+  for (const part of parts) await assert.rejects(bucket.delete('m', wrong(part)), TypeError);
+  await assert.rejects(bucket.deleteMany([wrong({ key: 'm', ctx: Context.EMPTY })]), TypeError);
+  await assert.rejects(bucket.putMany([wrong(['m', 'v', Context.ABSENT])]), TypeError);
+  await assert.rejects(db.emptyBucket('parts', wrong({ level: 'each_quorum' })), TypeError);
+  assert.throws(() => Reflect.apply(bucket.map, bucket, ['m', 'tea']), TypeError);
+  assert.equal(await db.emptyBucket('parts', { timeoutMs: 60_000 }), 3);
+});
+
 it('other unknown options cause one warning each, for at most 100 names', async () => {
   const warned: string[] = [];
   const { emitWarning } = process;

@@ -6,9 +6,10 @@ use std::{
 };
 
 use dynamo::{
+    condition::Condition,
     ident::OpId,
     layout::{Layout, NodeIndex},
-    operation::{Consistency, Operation, Reply},
+    operation::{Action, Basis, Consistency, Operation, Reply},
 };
 use schema::convert::Status;
 
@@ -224,6 +225,9 @@ impl Client {
         token: u64,
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
+        if let Action::Put { basis: Basis::Context(context), .. } = &operation.action {
+            Condition::check_context(context).map_err(Error::from_failure)?;
+        }
         self.bucket.handle().submit_with_level(Consistency::default(), operation, (deadline, None), token, completer)
     }
 

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
+    condition::Condition,
     hlc,
     ident::OpId,
     layout::Level,
@@ -396,6 +397,7 @@ pub(crate) fn is_found(reply: Reply) -> Result<bool, Error> {
 
 /// Makes a write replace exactly the versions that `context` covers.
 pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), Error> {
+    Condition::check_context(context.as_bytes()).map_err(Error::from_failure)?;
     let under = |context: Context| match context.is_empty() {
         true => Basis::Beside,
         false => Basis::Context(context.into_bytes()),

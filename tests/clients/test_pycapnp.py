@@ -61,6 +61,15 @@ def values(result):
     return sorted(sibling.value for sibling in result.found.siblings)
 
 
+def test_a_context_cannot_select_another_operation(cluster):
+    async def scenario(kv, *_):
+        for context in (b"\0\1" + bytes(16), b"\0\2" + bytes(17), b"\0\3", b"\0\4", b"\0\5"):
+            result = (await kv.put({"put": {"key": b"crafted", "value": b"v", "context": context}})).reply.result
+            assert result.which() == "error" and "invalid context" in result.error.message, result
+
+    against(cluster, scenario)
+
+
 def test_a_value_put_through_any_node_is_read_through_every_node(cluster):
     async def scenario(*kvs):
         for at, kv in enumerate(kvs):

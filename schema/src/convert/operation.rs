@@ -433,7 +433,11 @@ impl Reading {
     fn context(&mut self, context: capnp::Result<&[u8]>) -> Result<Option<Span>, Refusal> {
         match context {
             Ok([]) => Ok(None),
-            context => self.bytes("context", context, CONTEXT_BYTES_MAX).map(Some),
+            context => {
+                let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
+                Condition::check_context(self.gather.get(context))?;
+                Ok(Some(context))
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::task::yield_now;
 use super::{
     conditions::context_text,
     execution::{self, Executed, Execution},
+    keys::refuse_conditions,
     memory::{exact_bytes, responses_exhausted},
     parameters::{Parameters, bucket_of, user_session},
     problem::Problem,
@@ -89,6 +90,7 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
             "Quorate-Session: batches do not support sessions; nothing was done. Send individual requests",
         ));
     }
+    refuse_conditions(&head.headers)?;
     let token = connection.authenticate(&head.headers)?;
     let bytes_max = BODY_BYTES.max(2 * connection.gateway.node.config().value_bytes_max as usize);
     let too_large = || {

@@ -196,11 +196,10 @@ fn basis(context: Option<&Context>) -> Result<Basis, Problem> {
     match context.map(Context::as_bytes) {
         None => Ok(Basis::Local),
         Some([]) => Ok(Basis::Beside),
-        // Increments and lock queues travel as contexts, and their replies have no representation here.
-        Some(context) if context != ABSENT && Condition::parse(context).is_some() => {
-            Err(Problem::invalid("invalid context; nothing was done. Send the context returned by a read of this key"))
+        Some(context) => {
+            Condition::check_context(context)?;
+            Ok(Basis::Context(Bytes::copy_from_slice(context)))
         }
-        Some(context) => Ok(Basis::Context(Bytes::copy_from_slice(context))),
     }
 }
 

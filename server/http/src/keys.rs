@@ -200,7 +200,7 @@ pub(super) async fn put(
 
 pub(super) async fn delete(
     connection: &Connection,
-    head: &Parts,
+    (head, body): (&Parts, Body),
     path: &KeyPath,
     user: Option<&UserSession>,
 ) -> Result<Response<Body>, Problem> {
@@ -209,6 +209,7 @@ pub(super) async fn delete(
     let parameters = Parameters::of(uri, &["level", "w", "n", "timeout"])?.traced(headers).for_user(user);
     let context = context(headers)?;
     let token = connection.authenticate(headers)?;
+    refuse_body(connection, headers, body).await?;
     let condition = condition(connection, head, path, context.as_ref())?;
     let execution = Execution { connection, headers, token: &token, parameters: &parameters };
     let stored = write(&execution, path, condition, context, execution::delete).await?;
@@ -256,7 +257,7 @@ pub(super) async fn increment(
 }
 
 /// For requests whose arguments are in the query: those in a body would be ignored.
-async fn refuse_body(connection: &Connection, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
+pub(super) async fn refuse_body(connection: &Connection, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
     let unexpected = || Problem::invalid("this request takes query parameters, not a body; nothing was done");
     read_body(&connection.gateway.memory, headers, body, 0, unexpected).await.map(drop)
 }

@@ -1,7 +1,10 @@
 //! What a request says besides its body: the key in its path, and the parameters behind the question mark. Unknown parameters are refused:
 //! one that is misspelt would change nothing, and nobody would notice.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
 
 use axum::http::{HeaderMap, HeaderName, Uri};
 use bytes::Bytes;
@@ -67,15 +70,18 @@ pub(super) const WRITE: &[&str] = &["level", "w", "n", "timeout", "ttl", "expire
 impl Parameters {
     /// Reads the parameters of a request; `known` are those of its route.
     pub(super) fn of(uri: &Uri, known: &[&str]) -> Result<Self, Problem> {
-        let mut read = Self::default();
+        let (mut read, mut values) = (Self::default(), BTreeMap::new());
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = &*text(name)?;
-            if !known.contains(&name) {
+            let Some(name) = known.iter().find(|known| **known == name) else {
                 let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
                 return Err(Problem::invalid(format!(
                     "{name}: no such parameter (supported here: {known}); nothing was done"
                 )));
+            };
+            if values.insert(name, value).is_some_and(|earlier| earlier != value) {
+                return Err(Problem::invalid(format!("{name}: given twice with different values; nothing was done")));
             }
             read.set(name, value).map_err(|why| Problem::invalid(format!("{name}: {why}; nothing was done")))?;
         }

@@ -78,7 +78,9 @@ impl Resource {
             (Self::Key, &Method::GET | &Method::HEAD, Ok(path)) => keys::get(connection, head, &path, user).await,
             // Boxed, like all that a usual read does not wait for: the state of a request is copied several times, with space for all of it.
             (Self::Key, &Method::PUT, Ok(path)) => Box::pin(keys::put(connection, (head, body), &path, user)).await,
-            (Self::Key, &Method::DELETE, Ok(path)) => Box::pin(keys::delete(connection, head, &path, user)).await,
+            (Self::Key, &Method::DELETE, Ok(path)) => {
+                Box::pin(keys::delete(connection, (head, body), &path, user)).await
+            }
             (Self::Typed(kind), &Method::GET | &Method::HEAD, Ok(path)) => {
                 Box::pin(types::get(connection, head, &path, kind, user)).await
             }

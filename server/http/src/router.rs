@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tower_service::Service;
 
 use super::{
-    Gateway, batch, changes, console, health, listing,
+    Gateway, batch, changes, console, health, keys, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics,
     operators::{self, autopilot, backups, bucket_settings, load, regions, upgrade, users},
@@ -241,7 +241,7 @@ fn strip_body(response: &mut Response<Body>) {
 }
 
 /// Answers a request that is not for a single key. Its sender is identified and audited here, where its own address is known.
-async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Result<Response<Body>, Problem> {
+async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> Result<Response<Body>, Problem> {
     let (Parts { method, uri, headers, .. }, caller) = (head, &connection.caller);
     let (path, is_read) = (uri.path(), matches!(*method, Method::GET | Method::HEAD));
     let only = |allowed| method_not_allowed(method, uri).with_header(header::ALLOW, HeaderValue::from_static(allowed));
@@ -270,6 +270,10 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Resu
         let is_whole = response.body().size_hint().exact().is_some();
         return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
     }
+    if changes_without_body(method, path) {
+        keys::refuse_conditions(headers)?;
+        keys::refuse_body(connection, headers, std::mem::take(&mut body)).await?;
+    }
     let request = format!("{method} {path}");
     if !is_read && caller.may(token.as_bytes(), Role::Operator, "*") {
         caller.audit(token.as_bytes(), &request)?;
@@ -280,6 +284,16 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, body: Body) -> Resu
     }
     // What has changed something is answered in any case.
     if is_read { count(connection, head, response).await } else { Ok(response) }
+}
+
+/// Whether a route changes something and would ignore a body or a condition that is meant to limit the change.
+fn changes_without_body(method: &Method, path: &str) -> bool {
+    match *method {
+        Method::DELETE => true,
+        Method::PUT => path == "/v1/autopilot/pause" || path.starts_with("/v1/nodes/"),
+        Method::POST => path == "/v1/upgrade/finalize",
+        _ => false,
+    }
 }
 
 /// The path of a list or a watch.

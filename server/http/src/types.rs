@@ -101,6 +101,11 @@ pub(super) async fn update(
         Problem::new("too_large", format!("{limits}; nothing was done. Split it into several requests"))
     };
     let (body, _upload) = read_body(&connection.gateway.memory, headers, body, bytes_max, too_large).await?;
+    if is_delete && !body.is_empty() {
+        return Err(Problem::invalid(format!(
+            "DELETE deletes the whole {kind} and takes no body; nothing was done. Use POST to change a part of it"
+        )));
+    }
     let changes = if is_delete { vec![Change::Clear] } else { changes(kind, &body)? };
     if changes.len() > CHANGES_MAX {
         return Err(too_large());

@@ -57,6 +57,21 @@ def test_a_partial_put_is_refused(node: Node) -> None:
     assert ask(node, "GET", f"{KEYS}/whole").body == b"0123456789"
 
 
+def test_a_change_is_refused_if_a_part_of_the_request_would_be_ignored(node: Node) -> None:
+    bucket, part = "/v1/buckets/parts", b'{"remove":["ann"]}'
+    ask(node, "POST", f"{bucket}/sets/k", b'{"add":["ann","bob"]}')
+    for path in (f"{bucket}/sets/k", f"{bucket}/keys/k", f"{bucket}?confirm=parts", "/v1/ring/changes"):
+        assert ask(node, "DELETE", path, part).status == 400, path
+        assert ask(node, "DELETE", path, b"1\r\nx\r\n0\r\n\r\n", {"Transfer-Encoding": "chunked"}).status == 400, path
+    assert ask(node, "PUT", "/v1/autopilot/pause", b'{"paused":false}').status == 400
+    assert ask(node, "DELETE", f"{bucket}/keys/k?level=all&level=one").status == 400
+    assert ask(node, "PUT", f"{bucket}/keys/k", b"v", {"Quorate-Context": "AAU"}).status == 400
+    line = b'{"op":"delete","bucket":"parts","key":"k"}'
+    assert ask(node, "POST", "/v1/batch", line, {"If-Match": '"other"'}).status == 400
+    assert json.loads(ask(node, "GET", f"{bucket}/sets/k").body) == {"set": ["ann", "bob"]}
+    assert ask(node, "DELETE", f"{bucket}/sets/k", b"").status == 204
+
+
 def test_an_etag_does_not_survive_expiry(node: Node) -> None:
     ask(node, "PUT", f"{KEYS}/cart", b"stays")
     ask(node, "PUT", f"{KEYS}/cart?as_sibling&ttl=1s", b"expires")
