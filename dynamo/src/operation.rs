@@ -88,7 +88,15 @@ const R_SETTLING: u8 = u8::MAX - 1;
 /// every region before the reply. Reads treat it as `quorum`.
 pub const W_EACH_QUORUM: u8 = u8::MAX;
 
+/// The highest count that a majority satisfies for every N. `atomic` and `each_quorum` leave no room for a count, so with
+/// a higher one their level is `all`: they also wait for every owner in the local region.
+const COUNT_IN_MAJORITY_MAX: u8 = 2;
+
 impl Consistency {
+    /// The highest `r` or `w` that is a count and not a level. It exceeds every N, so nodes refuse it.
+    #[doc(hidden)]
+    pub const COUNT_MAX: u8 = R_SETTLING - 1;
+
     /// The level `atomic`.
     pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: R_ATOMIC, w: 0, n: 0 };
 
@@ -126,20 +134,61 @@ impl Consistency {
 
     /// Changes the level to `each_quorum`.
     pub fn set_each_quorum(&mut self) {
-        (self.level, self.w) = (Self::EACH_QUORUM.level, Self::EACH_QUORUM.w);
+        if !self.is_each_quorum() {
+            self.require_majority_and(self.w);
+            self.w = W_EACH_QUORUM;
+        }
     }
 
     /// Changes the level to `atomic`.
     pub fn set_atomic(&mut self) {
-        (self.level, self.r) = (Self::ATOMIC.level, Self::ATOMIC.r);
+        if !self.is_atomic() {
+            self.require_majority_and(self.r);
+            self.r = R_ATOMIC;
+        }
+    }
+
+    /// Sets how many replicas must answer a read. No count turns `atomic` on or off.
+    pub fn set_r(&mut self, count: u8) {
+        if self.is_atomic() { self.require_majority_and(count) } else { self.r = count.min(Self::COUNT_MAX) }
+    }
+
+    /// Sets how many replicas must store a write. No count turns `each_quorum` on or off.
+    pub fn set_w(&mut self, count: u8) {
+        if self.is_each_quorum() { self.require_majority_and(count) } else { self.w = count.min(Self::COUNT_MAX) }
+    }
+
+    /// Applies the level, `r` and `w` of `other`, where it has them.
+    #[doc(hidden)]
+    pub fn override_with(&mut self, other: Self) {
+        other.level.into_iter().for_each(|level| self.set_level(level));
+        match other.r {
+            0 => {}
+            R_ATOMIC => self.r = R_ATOMIC,
+            count => self.set_r(count),
+        }
+        match other.w {
+            0 => {}
+            W_EACH_QUORUM => self.w = W_EACH_QUORUM,
+            count => self.set_w(count),
+        }
+    }
+
+    fn require_majority_and(&mut self, count: u8) {
+        let is_raised = (self.is_atomic() || self.is_each_quorum()) && self.level == Some(Level::All);
+        self.level = Some(if is_raised || count > COUNT_IN_MAJORITY_MAX { Level::All } else { Level::Quorum });
     }
 
     /// What a task that covers many buckets asks for in this one: strong buckets decide by majorities alone, and refuse
-    /// anything else.
+    /// anything else but `each_quorum`.
     #[must_use]
     pub fn in_bucket(self, name: &[u8], layout: &Layout) -> Self {
         let is_strong = core::str::from_utf8(name).is_ok_and(|name| layout.is_strong(name));
-        if is_strong { Self::default() } else { self }
+        match (is_strong, self.is_each_quorum()) {
+            (true, true) => Self::EACH_QUORUM,
+            (true, false) => Self::default(),
+            (false, _) => self,
+        }
     }
 }
 

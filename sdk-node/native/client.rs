@@ -15,7 +15,7 @@ use napi::{
 };
 use napi_derive::napi;
 use quorate::{
-    Bucket, Error,
+    Bucket, Consistency, Error,
     bridge::{
         self, Answer, Ask, CallOptions, Ended, Lease, LockCall, LockHandle, Outbox, Request, ScanPages, Sink, Ticket,
         Update,
@@ -275,6 +275,7 @@ impl Native {
         let RequestKind::Lock { entry, wait, auto_renew } = request.want else { return Err(misused()) };
         let bucket = self.connected()?.bucket(&request.target)?.clone();
         let bucket = request.options.timeout.into_iter().fold(bucket, Bucket::timeout);
+        let bucket = if request.options.w == Consistency::EACH_QUORUM.w { bucket.each_quorum() } else { bucket };
         let lock = bucket.lock(entry.key, entry.ttl.unwrap_or_default()).holder(entry.value);
         Ok(NativeLock(lock.wait(wait).auto_renew(auto_renew).begin()))
     }

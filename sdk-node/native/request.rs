@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::{Buf, Bytes};
 use quorate::{
-    Context, Error, Level, Segment,
+    Consistency, Context, Error, Level, Segment,
     bridge::{
         self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, PutEntry, Request as Call, ScanOptions,
         ScanRange, WatchOptions,
@@ -129,6 +129,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         .map(|at| LEVELS.get(usize::from(at)).copied().ok_or(Malformed))
         .transpose()?;
     let (r, w, n) = (rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?);
+    let [r, w] = [r, w].map(|count| count.min(Consistency::COUNT_MAX));
     let [flags, belongs] = rest.try_get_u16_le()?.to_le_bytes();
     let options = CallOptions { level, r, w, n, timeout: milliseconds(rest.try_get_f64_le()?) };
     let options = if is_atomic { options.atomic() } else { options };

@@ -112,7 +112,9 @@ pub(crate) fn replicas(count: Optional<'_, '_>, what: &str) -> PyResult<u8> {
     let Some(count) = count else { return Ok(0) };
     let wide = integer(count, what)?;
     u8::try_from(wide)
-        .map_err(|_| error::invalid(count.py(), &format!("{what}: {wide} is not a valid number of replicas")))
+        .ok()
+        .filter(|count| *count <= Consistency::COUNT_MAX)
+        .ok_or_else(|| error::invalid(count.py(), &format!("{what}: {wide} is not a valid number of replicas")))
 }
 
 /// A pair of an index and a total; the whole key space by default.

@@ -55,7 +55,7 @@ use bytes::Bytes;
 use dynamo::layout::{Level, NodeIndex};
 
 use crate::{
-    Client, Completer, Error, Explanation, Lookup, Scanned, Stats, Stored,
+    Client, Completer, Consistency, Error, Explanation, Lookup, Scanned, Stats, Stored,
     types::{self, Kind},
 };
 
@@ -113,15 +113,23 @@ impl CallOptions {
     /// Sets the consistency level to `atomic`. See [`Get::atomic`](crate::Get::atomic).
     #[must_use]
     pub fn atomic(self) -> Self {
-        let dynamo::operation::Consistency { level, r, .. } = dynamo::operation::Consistency::ATOMIC;
-        Self { level, r, ..self }
+        self.with(Consistency::set_atomic)
     }
 
     /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).
     #[must_use]
     pub fn each_quorum(self) -> Self {
-        let dynamo::operation::Consistency { level, w, .. } = dynamo::operation::Consistency::EACH_QUORUM;
-        Self { level, w, ..self }
+        self.with(Consistency::set_each_quorum)
+    }
+
+    fn consistency(&self) -> Consistency {
+        Consistency { level: self.level, r: self.r, w: self.w, n: self.n }
+    }
+
+    fn with(self, change: fn(&mut Consistency)) -> Self {
+        let mut consistency = self.consistency();
+        change(&mut consistency);
+        Self { level: consistency.level, r: consistency.r, w: consistency.w, ..self }
     }
 }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dynamo::{
     ident::{BUCKET_DEFAULT, item_key, items_name},
     layout::{Level, bucket_of_str},
-    operation::{Action, Address, Basis, Operation, Reply},
+    operation::{Action, Address, Basis, Consistency, Operation, Reply},
 };
 use schema::convert::TraceContext;
 
@@ -39,8 +39,9 @@ impl Bucket {
 
     /// For calls that only strong buckets take, which the client may not know to be strong yet. They accept `quorum`.
     pub(crate) fn without_client_level(&self) -> Self {
+        let client = self.handle.shared.config.level;
         let is_left_to_client =
-            self.defaults.consistency.level.is_none() && self.handle.shared.config.level.level.is_some();
+            self.defaults.consistency.level.is_none() && client.level.is_some() && !client.is_each_quorum();
         if is_left_to_client { self.clone().level(Level::Quorum) } else { self.clone() }
     }
 
@@ -100,10 +101,16 @@ impl Bucket {
     /// Sets how many replicas reads (`r`) and writes (`w`) wait for. 0 uses the consistency level's count.
     #[must_use]
     pub fn replicas(mut self, r: u8, w: u8) -> Self {
-        self.defaults.consistency.r = r;
-        if w > 0 || !self.defaults.consistency.is_each_quorum() {
-            self.defaults.consistency.w = w;
-        }
+        self.defaults.consistency.set_r(r);
+        self.defaults.consistency.set_w(w);
+        self
+    }
+
+    /// Applies the level, `r` and `w` of a consistency. For the `quorate` command and the bindings.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.defaults.consistency.override_with(consistency);
         self
     }
 

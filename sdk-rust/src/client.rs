@@ -228,7 +228,9 @@ impl Client {
         if let Action::Put { basis: Basis::Context(context), .. } = &operation.action {
             Condition::check_context(context).map_err(Error::from_failure)?;
         }
-        self.bucket.handle().submit_with_level(Consistency::default(), operation, (deadline, None), token, completer)
+        // The bucket's level applies instead of the client's, but no bucket can provide these two.
+        let level = Some(self.shared().config.level).filter(|level| level.is_atomic() || level.is_each_quorum());
+        self.bucket.handle().submit_with_level(level.unwrap_or_default(), operation, (deadline, None), token, completer)
     }
 
     /// Like [`Client::submit`], as a future with the client's timeout. For load generators.

@@ -1,15 +1,47 @@
 //! The client's default consistency level, which yields to the levels of requests, handles and buckets. It is applied
 //! when an operation is submitted, because a lazy client has no layout before then.
+//!
+//! No bucket's level implies `atomic` or `each_quorum`, so these two add to it instead of yielding.
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, bucket_of},
     operation::Consistency,
 };
 
-/// The consistency of a request in one bucket.
-pub(crate) fn in_bucket(asked: Consistency, client: Consistency, layout: &Layout, bucket: &[u8]) -> Consistency {
-    let properties = str::from_utf8(bucket_of(bucket)).ok().and_then(|name| layout.buckets.get(name));
-    if properties.is_none_or(|properties| leaves_level_to(properties, client)) { filled(asked, client) } else { asked }
+/// The consistency of a read in one bucket.
+pub(crate) fn of_read(asked: Consistency, client: Consistency, layout: &Layout, bucket: &[u8]) -> Consistency {
+    match overriding_bucket(client, layout, bucket) {
+        None => filled(asked, client),
+        Some(bucket) if client.is_atomic() && bucket.conflict_rule != ConflictRule::Strong => {
+            filled(asked, Consistency { level: Some(covering_level(bucket.level, bucket.r, layout)), ..client })
+        }
+        Some(_) => asked,
+    }
+}
+
+/// The consistency of a write in one bucket.
+pub(crate) fn of_write(
+    asked: Consistency,
+    client: Consistency,
+    layout: &Layout,
+    bucket: &[u8],
+    has_regions: impl FnOnce() -> bool,
+) -> Consistency {
+    match overriding_bucket(client, layout, bucket) {
+        None => filled(asked, client),
+        Some(_) if !client.is_each_quorum() => asked,
+        // Nodes before version 0.3 refuse `each_quorum` in strong buckets, even where it would change nothing.
+        Some(bucket) if bucket.conflict_rule == ConflictRule::Strong => {
+            if has_regions() {
+                filled(asked, client)
+            } else {
+                asked
+            }
+        }
+        Some(bucket) => {
+            filled(asked, Consistency { level: Some(covering_level(bucket.level, bucket.w, layout)), ..client })
+        }
+    }
 }
 
 /// The consistency of a scan of all buckets, which has one level for all: the client's, unless that weakens a bucket.
@@ -19,17 +51,24 @@ pub(crate) fn in_all_buckets(asked: Consistency, client: Consistency, layout: &L
     if applies { filled(asked, client) } else { asked }
 }
 
-fn filled(asked: Consistency, client: Consistency) -> Consistency {
-    match asked.level {
-        Some(_) => asked,
-        // `atomic` is `quorum` with a special `r`, and `each_quorum` with a special `w`.
-        None => Consistency {
-            level: client.level,
-            r: if asked.r == 0 { client.r } else { asked.r },
-            w: if asked.w == 0 { client.w } else { asked.w },
-            ..asked
-        },
+fn filled(asked: Consistency, mut client: Consistency) -> Consistency {
+    if asked.level.is_some() {
+        return asked;
     }
+    client.override_with(asked);
+    Consistency { n: asked.n, ..client }
+}
+
+/// The properties of a bucket, if they take precedence over the client's level.
+fn overriding_bucket<'l>(client: Consistency, layout: &'l Layout, bucket: &[u8]) -> Option<&'l BucketProperties> {
+    let properties = layout.buckets.get(str::from_utf8(bucket_of(bucket)).ok()?)?;
+    (!leaves_level_to(properties, client)).then_some(properties)
+}
+
+/// `quorum`, or `all` if a bucket's level or count needs more than a majority.
+fn covering_level(level: Level, count: u8, layout: &Layout) -> Level {
+    let needs_more = if count == 0 { level == Level::All } else { count > layout.replicas / 2 + 1 };
+    if needs_more { Level::All } else { Level::Quorum }
 }
 
 /// Whether a client's default level applies to a bucket that was created with these properties.

@@ -7,7 +7,7 @@ use std::{
 
 use dynamo::{
     ident::OpId,
-    operation::{Consistency, Operation},
+    operation::{Action, Consistency, Operation},
 };
 use tokio::sync::watch;
 
@@ -125,8 +125,13 @@ impl Route<'_> {
     ) -> Result<OpId, Error> {
         let Self { shared, session, max_staleness, level } = self;
         if level.level.is_some() && operation.consistency.level.is_none() {
-            operation.consistency =
-                client_level::in_bucket(operation.consistency, level, &shared.layout(), &operation.address.bucket);
+            let (asked, layout, bucket) = (operation.consistency, shared.layout(), &operation.address.bucket);
+            operation.consistency = match operation.action {
+                Action::Get { .. } => client_level::of_read(asked, level, &layout, bucket),
+                Action::Put { .. } | Action::Delete { .. } => {
+                    client_level::of_write(asked, level, &layout, bucket, || shared.layout_and_rules().1.is_linked)
+                }
+            };
         }
         if session.is_none() && !shared.has_recent_reads() {
             return shared.submit(operation, deadline, trace, token, completer);

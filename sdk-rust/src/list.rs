@@ -16,7 +16,7 @@ use dynamo::{
 use futures_util::future::BoxFuture;
 
 use crate::{
-    Bucket, Error, IntoBytes, Scanned, client_level, deadline,
+    Bucket, Consistency, Error, IntoBytes, Scanned, client_level, deadline,
     request::Defaults,
     scan::{
         check_bound,
@@ -137,7 +137,14 @@ impl List {
 
     /// Sets the number of owners to query for the list and for each read. Overrides the consistency level's count.
     pub fn r(mut self, replicas: u8) -> Self {
-        self.defaults.consistency.r = replicas;
+        self.defaults.consistency.set_r(replicas);
+        self
+    }
+
+    /// Applies the level, `r` and `w` of a consistency. For the `quorate` command and the bindings.
+    #[doc(hidden)]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.defaults.consistency.override_with(consistency);
         self
     }
 
@@ -154,7 +161,7 @@ impl List {
         let shared = &self.bucket.handle().shared;
         shared.ready(deadline).await?;
         let (asked, client) = (self.defaults.consistency, shared.config.level);
-        let consistency = client_level::in_bucket(asked, client, &shared.layout(), self.bucket.name_bytes());
+        let consistency = client_level::of_read(asked, client, &shared.layout(), self.bucket.name_bytes());
         let mut reading = Reading::new(self.bucket.clone(), only, self.options.values, consistency)?;
         let asked = query.clone();
         let merge = move |driver| async move {

@@ -83,12 +83,12 @@ impl<T> Batch<T> {
 
     /// Sets how many replicas must answer each read, overriding the consistency level's count.
     pub fn r(self, replicas: u8) -> Self {
-        self.with(|consistency| consistency.r = replicas)
+        self.with(|consistency| consistency.set_r(replicas))
     }
 
     /// Sets how many replicas must have each write on disk, overriding the consistency level's count.
     pub fn w(self, replicas: u8) -> Self {
-        self.with(|consistency| consistency.w = replicas)
+        self.with(|consistency| consistency.set_w(replicas))
     }
 
     /// Sets the consistency level to `each_quorum`. See [`Put::each_quorum`](crate::Put::each_quorum).

@@ -206,7 +206,7 @@ impl Drop for Request {
 }
 
 macro_rules! options {
-    ($($request:ident: $replicas:ident, $what:literal);* $(;)?) => {$(
+    ($($request:ident: $replicas:ident, $set:ident, $what:literal);* $(;)?) => {$(
         impl $request {
             /// The consistency level: how many replicas must answer.
             pub fn level(self, level: Level) -> Self {
@@ -215,7 +215,7 @@ macro_rules! options {
 
             #[doc = $what]
             pub fn $replicas(self, replicas: u8) -> Self {
-                Self(self.0.change(|operation| operation.consistency.$replicas = replicas))
+                Self(self.0.change(|operation| operation.consistency.$set(replicas)))
             }
 
             /// Uses only the first `replicas` owners of the key.
@@ -233,11 +233,11 @@ macro_rules! options {
 }
 
 options! {
-    Get: r, "Sets how many replicas must answer, overriding the consistency level's count.";
-    Exists: r, "Sets how many replicas must answer, overriding the consistency level's count.";
-    Put: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
-    Update: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
-    Delete: w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
+    Get: r, set_r, "Sets how many replicas must answer, overriding the consistency level's count.";
+    Exists: r, set_r, "Sets how many replicas must answer, overriding the consistency level's count.";
+    Put: w, set_w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
+    Update: w, set_w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
+    Delete: w, set_w, "Sets how many replicas must have the write on disk, overriding the consistency level's count.";
 }
 
 macro_rules! reads {
@@ -261,6 +261,7 @@ macro_rules! writes {
         impl $request {
             /// Waits until a majority of the owners in every region has the write, so that it survives the loss of a
             /// region. It fails while any region is unreachable. Without regions, this is the same as `quorum`.
+            /// With a `w` above 2, it also waits for every owner in the local region.
             pub fn each_quorum(self) -> Self {
                 Self(self.0.change(|operation| operation.consistency.set_each_quorum()))
             }

@@ -203,7 +203,14 @@ impl Scan {
 
     /// The number of owners to query for the key listing and for each read. Overrides the consistency level's count.
     pub fn r(mut self, replicas: u8) -> Self {
-        self.consistency.r = replicas;
+        self.consistency.set_r(replicas);
+        self
+    }
+
+    /// Applies the level, `r` and `w` of a consistency. For the `quorate` command and the bindings.
+    #[doc(hidden)]
+    pub fn consistency(mut self, consistency: Consistency) -> Self {
+        self.consistency.override_with(consistency);
         self
     }
 
@@ -227,7 +234,7 @@ impl Scan {
         let (asked, client, layout) = (self.consistency, shared.config.level, shared.layout());
         self.consistency = match self.all_buckets {
             true => client_level::in_all_buckets(asked, client, &layout),
-            false => client_level::in_bucket(asked, client, &layout, self.bucket.name_bytes()),
+            false => client_level::of_read(asked, client, &layout, self.bucket.name_bytes()),
         };
         Poll::Ready(Ok(()))
     }

@@ -64,11 +64,15 @@ impl ResolvedConsistency {
         if bucket.conflict_rule == ConflictRule::Strong {
             return Self::strong(asked);
         }
+        let majority_or_all =
+            if asked.level == Some(Level::All) { RequiredReplies::All } else { RequiredReplies::Majority };
         if asked.is_each_quorum() {
             if asked.n != 0 {
                 return Err(Failure::new(ErrorCode::InvalidRequest, "each_quorum cannot set n; nothing was done"));
             }
-            return Self::resolve(&Consistency { level: Some(Level::Quorum), w: 0, ..*asked }, bucket, replicas);
+            let level = if asked.is_atomic() { asked.level } else { Some(Level::Quorum) };
+            let local = Self::resolve(&Consistency { level, w: 0, ..*asked }, bucket, replicas)?;
+            return Ok(Self { write: majority_or_all, ..local });
         }
         let is_atomic = asked.is_atomic();
         let level = if is_atomic { Level::Quorum } else { asked.level.unwrap_or(bucket.level) };
@@ -87,7 +91,7 @@ impl ResolvedConsistency {
             (0, Some(_), _) | (0, None, 0) => usual,
         };
         let is_sloppy = level == Level::Available || bug::is_on(Bug::FallbackCountsForQuorum);
-        let read = if is_atomic { RequiredReplies::Majority } else { wanted(asked.r, bucket.r) };
+        let read = if is_atomic { majority_or_all } else { wanted(asked.r, bucket.r) };
         let write = wanted(asked.w, bucket.w);
         let owners = if n == replicas { usize::MAX } else { usize::from(n) };
         Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
@@ -105,7 +109,9 @@ impl ResolvedConsistency {
 
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
     fn strong(asked: &Consistency) -> Result<Self, Failure> {
-        let is_plain = (asked.r == 0 || asked.is_atomic() || asked.is_settling()) && (asked.w, asked.n) == (0, 0);
+        let is_plain = (asked.r == 0 || asked.is_atomic() || asked.is_settling())
+            && (asked.w == 0 || asked.is_each_quorum())
+            && asked.n == 0;
         if !matches!(asked.level, None | Some(Level::Quorum)) || !is_plain {
             let message = "the bucket is strong, so every operation uses a majority of the owners and cannot set another \
                  consistency level, r, w or n; nothing was done. Remove these options";

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    operation::{ErrorCode, Failure, Outcome, Receipt},
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -502,7 +502,13 @@ impl Deciding {
             receipt.durable = receipt.answered.len() as u8;
         }
         let outcome = replies::outcome(self.change.as_ref(), decided, value, state, shared);
-        state.reply(outcome, receipt, shared);
+        if state.writes_at_each_quorum() && !matches!(outcome, Outcome::Failed(_)) {
+            // A touch of a key that was never written has nothing to replicate.
+            let record = (!value.versions.is_empty()).then(|| record::encode(&state.operation.address, value).into());
+            state.acknowledge(Reply { outcome, receipt }, record.as_ref(), shared);
+        } else {
+            state.reply(outcome, receipt, shared);
+        }
         Transition::End
     }
 

@@ -45,11 +45,11 @@ impl Bucket {
             Ask::Exists { key } => call.exists(key, Action::Get { without_values: true }),
             Ask::Put(entry) => call.one(call.put(entry)?),
             Ask::Hold(entry, wait) => tasks::begin(&call.of_several(wait), move |bucket| async move {
-                bucket.timeout(defaults.timeout).hold(entry, wait).await.map(Answer::Stored)
+                defaults.for_strong(bucket).hold(entry, wait).await.map(Answer::Stored)
             }),
             Ask::CompareAndSet(entry, expected) => {
                 tasks::begin(&call.of_several(Duration::ZERO), move |bucket| async move {
-                    let bucket = bucket.without_client_level().timeout(defaults.timeout);
+                    let bucket = defaults.for_strong(bucket).without_client_level();
                     bucket.put_if_equal(entry, expected).await.map(Answer::Stored)
                 })
             }
@@ -169,9 +169,10 @@ impl Bucket {
             }
             Request::Increment { key, by, ttl_if_new, bucket_ttl, magnitude_max } => {
                 let call = builder().of_several(Duration::ZERO);
-                let timeout = call.defaults.timeout;
+                let defaults = call.defaults;
                 tasks::begin(&call, move |bucket| async move {
-                    let bucket = bucket_ttl.into_iter().fold(bucket.without_client_level().timeout(timeout), Self::ttl);
+                    let bucket =
+                        bucket_ttl.into_iter().fold(defaults.for_strong(bucket).without_client_level(), Self::ttl);
                     let total = bucket.add(key, by, ttl_if_new, magnitude_max).await?;
                     Ok(Answer::Values(vec![total.to_string().into()]))
                 })
@@ -257,16 +258,17 @@ impl Client {
 }
 
 impl Defaults {
+    /// Gives a handle the options that matter in a strong bucket.
+    fn for_strong(self, bucket: Bucket) -> Bucket {
+        let bucket = bucket.timeout(self.timeout);
+        if self.consistency.is_each_quorum() { bucket.each_quorum() } else { bucket }
+    }
+
     /// These defaults, overridden by the options of one call.
     fn with(mut self, options: &CallOptions) -> Self {
-        let consistency = &mut self.consistency;
-        options.level.into_iter().for_each(|level| consistency.set_level(level));
-        for (own, named) in
-            [(&mut consistency.r, options.r), (&mut consistency.w, options.w), (&mut consistency.n, options.n)]
-        {
-            if named > 0 {
-                *own = named;
-            }
+        self.consistency.override_with(options.consistency());
+        if options.n > 0 {
+            self.consistency.n = options.n;
         }
         self.timeout = options.timeout.unwrap_or(self.timeout);
         self

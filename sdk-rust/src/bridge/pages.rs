@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::Notify;
 
 use super::Answer;
-use crate::{Bucket, Change, Context, Error, Found, Page, Scan, Scanned, Segment, Watch, deadline};
+use crate::{Bucket, Change, Consistency, Context, Error, Found, Page, Scan, Scanned, Segment, Watch, deadline};
 
 /// Keys in a page at most: as many as a scan reads together.
 const PAGE_KEYS_MAX: usize = 256;
@@ -114,8 +114,7 @@ impl ScanPages {
         scan = if options.values { scan.values() } else { scan };
         scan = if options.all_buckets { scan.all_buckets() } else { scan };
         scan = if options.deleted { scan.deleted() } else { scan };
-        scan = options.level.into_iter().fold(scan, Scan::level);
-        scan = if options.r > 0 { scan.r(options.r) } else { scan };
+        scan = scan.consistency(Consistency { level: options.level, r: options.r, ..Consistency::default() });
         let timeout = if range.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
         scan = range
             .limit

@@ -83,7 +83,10 @@ impl Session {
                 What::Read { without_values, asked: asked(&operation.consistency), is_behind: false }
             }
             Action::Put { .. } | Action::Delete { .. } => {
-                if seen.is_full() && !is_safe(&operation.consistency, &bucket) {
+                if seen.is_full()
+                    && !operation.consistency.is_each_quorum()
+                    && !is_safe(&operation.consistency, &bucket)
+                {
                     operation.consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
                 }
                 let is_delete = matches!(operation.action, Action::Delete { .. });

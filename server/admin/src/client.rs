@@ -256,14 +256,14 @@ impl ClusterConnection {
         let bucket = self.client.bucket(key.bucket);
         let bucket = self.traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
         let bucket = self.user.iter().fold(bucket, |bucket, user| bucket.session(user));
-        consistency.level.into_iter().fold(bucket, Bucket::level).replicas(consistency.r, consistency.w)
+        bucket.consistency(consistency)
     }
 
     /// Lists the keys of a bucket, or of all, in the order of their store keys, partition by partition. Ends after the first
     /// failure.
     pub fn scan(&self, bucket: Option<&str>, consistency: Consistency) -> Scan {
         let scan = bucket.map_or_else(|| self.client.scan_all(), |bucket| self.client.bucket(bucket).scan());
-        consistency.level.into_iter().fold(scan.r(consistency.r), Scan::level)
+        scan.consistency(consistency)
     }
 
     /// The changes of a bucket, or of all.
@@ -273,8 +273,7 @@ impl ClusterConnection {
 
     /// A request for a page of a group.
     pub fn list(&self, bucket: &str, group: Bytes, consistency: Consistency) -> List {
-        let list = self.client.bucket(bucket).group(group).list().r(consistency.r);
-        consistency.level.into_iter().fold(list, List::level)
+        self.client.bucket(bucket).group(group).list().consistency(consistency)
     }
 
     pub async fn status(&self, nodes: &[NodeIndex]) -> Vec<NodeStatus> {

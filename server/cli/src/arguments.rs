@@ -172,8 +172,10 @@ pub fn bucket_level() -> impl TypedValueParser<Value = Level> {
 
 impl Replicas {
     pub fn consistency(&self) -> Consistency {
-        let level = self.level.map_or_else(Consistency::default, LevelName::consistency);
-        Consistency { r: self.r.unwrap_or(level.r), w: self.w.unwrap_or(level.w), n: self.n.unwrap_or(0), ..level }
+        let mut consistency = self.level.map_or_else(Consistency::default, LevelName::consistency);
+        consistency.set_r(self.r.unwrap_or(0));
+        consistency.set_w(self.w.unwrap_or(0));
+        Consistency { n: self.n.unwrap_or(0), ..consistency }
     }
 }
 

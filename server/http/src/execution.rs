@@ -161,8 +161,7 @@ impl Execution<'_> {
         caller.check(self.token.as_bytes(), role, address.name().bucket)?;
         let session = gateway.session(origin, self.headers).await?;
         let Parameters { consistency, traceparent, user, .. } = self.parameters;
-        let bucket = consistency.level.into_iter().fold(session.whole_bucket(&name), Bucket::level);
-        let bucket = bucket.replicas(consistency.r, consistency.w);
+        let bucket = session.whole_bucket(&name).consistency(*consistency);
         let bucket = traceparent.iter().fold(bucket, |bucket, trace| bucket.traceparent(trace));
         let bucket = user.iter().fold(bucket, |bucket, user| bucket.session(user));
         Ok(work(bucket.timeout(timeout.saturating_sub(began.elapsed()))).await?)

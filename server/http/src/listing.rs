@@ -21,7 +21,7 @@ use super::{
     streaming::{error_line, lines_response},
 };
 use admin::{
-    client::{Bucket, ClusterConnection, Error, Group, List, Page, Scan, Scanned},
+    client::{Bucket, ClusterConnection, Error, Group, List, Page, Scanned},
     kv::{item_as_json, scanned_as_json},
 };
 
@@ -42,7 +42,7 @@ pub(super) async fn list(
     let name = Scope::routed(&uri)?.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout);
-    let scan = consistency.level.into_iter().fold(bucket.scan().r(consistency.r), Scan::level);
+    let scan = bucket.scan().consistency(consistency);
     let limit = limit.unwrap_or(usize::MAX);
     // One more key shows whether the list goes on.
     let scan = scan.prefix(prefix).segment(segment).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));
@@ -69,8 +69,8 @@ pub(super) async fn list_group(
     let scope = Scope::routed(&uri)?;
     let name = scope.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
-    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).replicas(consistency.r, 0);
-    let group = consistency.level.into_iter().fold(bucket, Bucket::level).group(scope.group().unwrap_or_default());
+    let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).consistency(consistency);
+    let group = bucket.group(scope.group().unwrap_or_default());
     let list = group.list().prefix(prefix).start(start).end(end).after(&after.unwrap_or_default());
     let Page { items, next, .. } =
         limit.into_iter().fold(if reverse { list.reverse() } else { list }, List::limit).await?;

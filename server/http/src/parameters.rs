@@ -112,8 +112,8 @@ impl Parameters {
                 self.consistency.set_each_quorum()
             }
             "level" => self.consistency.level = Some(level(text)?),
-            "r" => self.consistency.r = replicas(text)?,
-            "w" => self.consistency.w = replicas(text)?,
+            "r" => self.consistency.set_r(replicas(text)?),
+            "w" => self.consistency.set_w(replicas(text)?),
             "n" => self.consistency.n = replicas(text)?,
             "timeout" => self.timeout = time(text)?,
             "ttl" => self.ttl = time(text)?,

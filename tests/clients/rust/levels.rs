@@ -22,5 +22,10 @@ fn the_level_of_a_client_yields_to_that_of_a_bucket() {
         assert_eq!(needs(builder().level(Level::One)).await, [1, 2, 1, 3, 2, 3]);
         assert_eq!(needs(builder().level(Level::All)).await, [3, 2, 1, 3, 3, 3]);
         assert_eq!(needs(builder().atomic()).await, [2, 2, 1, 3, 2, 3]);
+        assert_eq!(needs(builder().each_quorum()).await, [2, 2, 2, 3, 2, 3]);
+        let atomic = builder().atomic().connect().await.expect("a client");
+        for get in [atomic.bucket("fast").get("key"), atomic.get("key").r(1)] {
+            assert_eq!(get.lookup().await.expect("it is read").receipt().need, 2);
+        }
     });
 }
