@@ -52,11 +52,27 @@ pub struct Usage {
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]
-pub struct DropRequest {
+pub struct DropKeys {
     pub bucket: String,
     /// Whether reads and deletes wait for all owners instead of a majority.
     pub needs_all: bool,
+    /// Whether deletes wait for every region.
+    #[serde(default)]
+    pub is_each_quorum: bool,
     pub cursor: Cursor,
+}
+
+/// A request of `dropBucket`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(untagged)]
+pub enum DropRequest {
+    /// Discards the values that lost to a later write in the `lww` bucket `prune`. It must have no field `bucket`:
+    /// nodes before version 0.3 would delete the keys instead of refusing it.
+    Losers {
+        prune: String,
+        cursor: Cursor,
+    },
+    Keys(DropKeys),
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize)]

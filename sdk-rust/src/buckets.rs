@@ -22,7 +22,7 @@ use crate::{Bucket, Client, Error, deadline};
 
 pub use empty::{count_all_keys, empty, remove};
 pub(crate) use ensure::{Wanted, ensure};
-pub use properties::{effective, level_name, parse_conflict_rule, rule_name, set_properties};
+pub use properties::{effective, level_name, parse_conflict_rule, prepare_change, rule_name, set_properties};
 pub use schema::bucket_report::Usage;
 pub use survey::{Survey, overlapping_level};
 pub use usage::{Contents, count};

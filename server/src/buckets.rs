@@ -2,6 +2,8 @@
 //! a time. The caller asks enough owners of each partition to cover every acknowledged write, so nodes need not exchange
 //! lists of keys.
 
+mod prune;
+
 use std::{
     collections::BTreeMap,
     ops::ControlFlow,
@@ -16,11 +18,11 @@ use dynamo::{
     command::Command,
     hlc,
     ident::{OpId, StoreKey, is_bucket_name},
-    layout::{Level, bucket_of},
+    layout::{ConflictRule, Level, bucket_of},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome},
     record::{self, Record},
 };
-use schema::bucket_report::{Cursor, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
+use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
 use store::Store;
 use tokio::sync::Mutex;
 
@@ -97,9 +99,16 @@ impl BucketPages {
         Ok(UsagePage { buckets: buckets.into_iter().collect(), is_restricted, next })
     }
 
-    /// Deletes the keys of a page that have a value here. Like a scan followed by deletes, it needs both rights.
     pub(crate) async fn delete(&self, request: DropRequest) -> Result<DropPage, Failure> {
-        let DropRequest { bucket, needs_all, cursor } = request;
+        match request {
+            DropRequest::Keys(request) => self.delete_keys(request).await,
+            DropRequest::Losers { prune, cursor } => self.prune(prune, &cursor).await,
+        }
+    }
+
+    /// Deletes the keys of a page that have a value here. Like a scan followed by deletes, it needs both rights.
+    async fn delete_keys(&self, request: DropKeys) -> Result<DropPage, Failure> {
+        let DropKeys { bucket, needs_all, is_each_quorum, cursor } = request;
         self.check(Role::Read, &bucket)?;
         self.check(Role::Write, &bucket)?;
         self.driver.node.membership.check_listable(&bucket)?;
@@ -111,10 +120,15 @@ impl BucketPages {
         }
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
         let level = Some(if needs_all { Level::All } else { Level::Quorum });
-        let consistency = Consistency { level, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);
+        let is_each_quorum = is_each_quorum && self.driver.node.membership.regions.role().is_linked;
+        let w = if is_each_quorum { Consistency::EACH_QUORUM.w } else { 0 };
+        // A key that a read does not find may still have a value: behind a later write, or in another region.
+        let deletes_absent = is_each_quorum || layout.bucket(&bucket).conflict_rule == ConflictRule::LastWriterWins;
+        let consistency = Consistency { level, w, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);
         let bucket = Bytes::from(bucket);
         let list = move |deletes: &mut Vec<Result<Operation, Failure>>, _: u32, record: Record, _: &Bytes| {
-            if bucket_of(&record.bucket) == bucket && record.object.live().any(|version| !version.is_expired(now)) {
+            let has_value = record.object.live().any(|version| !version.is_expired(now));
+            if bucket_of(&record.bucket) == bucket && (has_value || is_each_quorum) {
                 // Copies, so that the value is not kept in memory.
                 let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
                 deletes.push(Ok(Operation { address, consistency, action: DELETE }));
@@ -132,9 +146,10 @@ impl BucketPages {
         let reads =
             deletes.into_iter().map(|delete| Operation { action: Action::Get { without_values: true }, ..delete });
         let outcomes = self.operations.execute(reads.collect()).await?;
-        let found = outcomes.into_iter().filter(|(_, outcome)| matches!(outcome, Outcome::Found { .. }));
-        let deletes = found.map(|(read, _)| Operation { action: DELETE, ..read });
-        let deleted = self.operations.execute(deletes.collect()).await?.len() as u64;
+        let is_found = |outcome: &Outcome| matches!(outcome, Outcome::Found { .. });
+        let deleted = outcomes.iter().filter(|(_, outcome)| is_found(outcome)).count() as u64;
+        let due = outcomes.into_iter().filter(|(_, outcome)| deletes_absent || is_found(outcome));
+        self.operations.execute(due.map(|(read, _)| Operation { action: DELETE, ..read }).collect()).await?;
         Ok(DropPage { deleted, pause_ms: 0, next })
     }
 

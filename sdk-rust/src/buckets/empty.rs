@@ -11,13 +11,15 @@ use dynamo::{
 };
 use futures_util::TryStreamExt;
 use schema::{
-    bucket_report::{Cursor, DropPage, DropRequest},
+    bucket_report::{Cursor, DropKeys, DropPage},
     convert::JsonMethod,
 };
 use tokio::time::sleep;
 
 use super::{
-    NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level, retrying, set_properties, timeout,
+    NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level,
+    properties::{Keys, commit_properties},
+    retrying, timeout,
     tour::{Concurrency, Required, Tour},
     usage::count_on,
 };
@@ -86,7 +88,7 @@ async fn change_properties(
     name: &str,
     change: fn(BucketProperties) -> Result<BucketProperties, Error>,
 ) -> Result<(), Error> {
-    match set_properties(client, name, change).await {
+    match commit_properties(client, name, change, Keys::Deleted).await {
         // It stays strong either way, and deleting its keys needs only a majority, not every node's confirmation.
         Err(error) if error.maybe_applied() && client.cached_ring().is_strong(name) => Ok(()),
         set => set.map(drop),
@@ -102,6 +104,7 @@ async fn delete_keys(
     on_progress: impl FnMut(u32, u64),
 ) -> Result<u64, Error> {
     let client = tour.client;
+    let is_each_quorum = client.shared().config.level.is_each_quorum();
     let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
     let report = |keys: u64| {
         deleted.set(deleted.get() + keys);
@@ -110,7 +113,7 @@ async fn delete_keys(
     let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
         let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
         while let Some(cursor) = next {
-            let request = DropRequest { bucket: name.to_owned(), needs_all: level == Level::All, cursor };
+            let request = DropKeys { bucket: name.to_owned(), needs_all: level == Level::All, is_each_quorum, cursor };
             let page: DropPage = node.call_serialized(JsonMethod::DropBucket, &request).await?;
             report(page.deleted);
             if page.pause_ms > 0 {

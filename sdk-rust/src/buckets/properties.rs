@@ -1,13 +1,28 @@
 //! The properties of a bucket: their names, and changing them. A change is a layout that is committed by itself.
 
-use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level};
-use schema::convert::{CommitResult, SetBucket};
+use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex};
+use schema::{
+    bucket_report::{Cursor, DropPage, DropRequest},
+    convert::{CommitResult, JsonMethod, SetBucket},
+};
 
-use super::{NODE_TIMEOUT_MIN, Survey, survey::fetch_layout, timeout};
+use super::{
+    NODE_TIMEOUT_MIN, Survey, retrying,
+    survey::fetch_layout,
+    timeout,
+    tour::{Concurrency, Required, Tour},
+};
 use crate::{Client, Error};
 
 /// How often a change is attempted. Each time, another client has changed the same bucket first.
 const ATTEMPTS: u32 = 10;
+
+/// Whether a bucket has keys that must read the same after a change of its properties.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keys {
+    Kept,
+    Deleted,
+}
 
 /// Commits the properties that `change` derives from the bucket's current ones.
 pub async fn set_properties<E: From<Error>>(
@@ -15,11 +30,53 @@ pub async fn set_properties<E: From<Error>>(
     name: &str,
     change: impl Fn(BucketProperties) -> Result<BucketProperties, E>,
 ) -> Result<CommitResult, E> {
+    commit_properties(client, name, change, Keys::Kept).await
+}
+
+/// Must precede a change of a bucket's properties. An `lww` bucket stores deleted and overwritten values that the rule
+/// `siblings` would show, and this discards them. It needs every owner, since only one may know that a value has lost.
+pub async fn prepare_change(client: &Client, name: &str, after: &BucketProperties) -> Result<(), Error> {
+    let rules = (client.cached_ring().bucket(name).conflict_rule, after.conflict_rule);
+    if rules != (ConflictRule::LastWriterWins, ConflictRule::Siblings) {
+        return Ok(());
+    }
+    let check = async || {
+        let (survey, layout) = (Survey::with_newest_layout(client).await?, client.cached_ring());
+        survey.check_owners(&layout, Level::All)?;
+        survey.check_hints(&layout, Some(name), Level::Quorum)
+    };
+    let visit = async |owner: NodeIndex, start: Cursor| -> Result<(), Error> {
+        let (node, mut next) = (client.node(owner).timeout(timeout(client).max(NODE_TIMEOUT_MIN)), Some(start));
+        while let Some(cursor) = next {
+            let call = DropRequest::Losers { prune: name.to_owned(), cursor };
+            next = node.call_serialized::<DropPage>(JsonMethod::DropBucket, &call).await?.next;
+        }
+        Ok(())
+    };
+    let unchanged = |error: Error| {
+        error.in_context(&format!(
+            "{name} keeps its conflict rule; to discard its hidden values, every node must be up and run version 0.3 or later"
+        ))
+    };
+    retrying(client, check).await.map_err(unchanged)?;
+    let concurrency = Concurrency { groups: client.cached_ring().members.len(), owners: 1 };
+    Tour::new(client, Required::All).run(concurrency, visit, drop, drop).await.map_err(unchanged)
+}
+
+pub(super) async fn commit_properties<E: From<Error>>(
+    client: &Client,
+    name: &str,
+    change: impl Fn(BucketProperties) -> Result<BucketProperties, E>,
+    keys: Keys,
+) -> Result<CommitResult, E> {
     let mut attempts = 1;
     loop {
         let survey = Survey::with_newest_layout(client).await?;
         let before = client.cached_ring().bucket(name);
         let wanted = SetBucket { bucket: name.to_owned(), properties: change(before.clone())?, before };
+        if keys == Keys::Kept {
+            prepare_change(client, name, &wanted.properties).await?;
+        }
         match propose(client, &survey, &wanted).await {
             Err(Error::Conflict(_)) if attempts < ATTEMPTS => attempts += 1,
             result => return Ok(result?),

@@ -1,5 +1,7 @@
 //! Commits the plan of the staged changes, and lists the commits so far.
 
+use dynamo::{layout::ConflictRule, staging::Change};
+use quorate::buckets::prepare_change;
 use serde_json::{Value, json};
 
 use super::staged_plan::hash_text;
@@ -10,6 +12,18 @@ use crate::{
 
 /// Proposes a plan, and returns what was decided for its epoch. That may be another plan: see [`conflict`].
 pub async fn propose(connection: &ClusterConnection, commit: CommitRequest) -> Result<CommitResult, AdminError> {
+    let layout = connection.layout_since(commit.epoch.saturating_sub(1)).await;
+    if layout.epoch < commit.epoch
+        && layout.buckets.values().any(|bucket| bucket.conflict_rule == ConflictRule::LastWriterWins)
+    {
+        let staging = connection.staging().await?;
+        let is_planned = staging.plan.is_some_and(|plan| plan.hash == commit.plan);
+        for change in staging.staged.into_iter().filter(|_| is_planned) {
+            if let Change::Bucket { name, properties } = change {
+                prepare_change(connection.client(), &name, &properties).await?;
+            }
+        }
+    }
     connection.ask_in_turn(async |node| node.commit(commit).await).await.map_err(undecided)
 }
 

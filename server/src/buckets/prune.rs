@@ -1,0 +1,93 @@
+//! Discards the values that lost to a later write in an `lww` bucket, so that the rule `siblings` can't show them.
+//!
+//! No version is written, so concurrent writes are unaffected. As in [`dynamo::version::prune`], the record's context
+//! still covers the losers, and every replica that merges the record drops them.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dynamo::{
+    access::Role,
+    condition::Condition,
+    crdt::codec::is_state,
+    ident::OpId,
+    layout::{ConflictRule, bucket_of},
+    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
+    record::{self, Record},
+    replica::{ReplicaReply, WriteOperation},
+    version::{Object, Version},
+};
+use schema::bucket_report::{Cursor, DropPage};
+
+use super::{BucketPages, PAGE_DELETES_MAX, continue_if};
+
+/// A page ends once its records have the size of a client's largest batch.
+const PAGE_BYTES: usize = schema::convert::BATCH_BYTES_MAX;
+
+#[derive(Default)]
+struct Page {
+    merges: Vec<WriteOperation>,
+    addresses: Vec<Address>,
+    bytes: usize,
+}
+
+impl BucketPages {
+    /// Prunes the records of a page, here and on a majority of the owners in every region.
+    pub(super) async fn prune(&self, bucket: String, cursor: &Cursor) -> Result<DropPage, Failure> {
+        self.check(Role::Owner, &bucket)?;
+        let (_turn, node) = (self.turn.lock().await, &self.driver.node);
+        let layout = node.membership.layout();
+        let stale = || Failure::new(ErrorCode::StaleView, "the ring or the bucket is changing; try again");
+        if layout.bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
+            return Err(stale());
+        }
+        let store = Arc::clone(&node.store);
+        let collect = move |page: &mut Page, partition: u32, mut record: Record, _: &Bytes| {
+            if bucket_of(&record.bucket) == bucket.as_bytes() && discard_losers(&mut record.object) {
+                let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+                let record = Bytes::from(record::encode(&address, &record.object));
+                // The replica's view is newer than the layout's once a move has finished.
+                let status = store.partition_status(layout.partition_bits, partition);
+                let view = status.map_or_else(|| layout.view(partition), |status| status.view);
+                page.bytes += record.len();
+                page.merges.push(WriteOperation::Merge { view, store_key: address.store_key, record });
+                page.addresses.push(address);
+            }
+            continue_if(page.merges.len() < PAGE_DELETES_MAX && page.bytes < PAGE_BYTES)
+        };
+        let (page, next) = self.read_page(cursor, collect).await?;
+        for reply in node.store.write_all(page.merges).await {
+            match reply? {
+                ReplicaReply::Stored => {}
+                ReplicaReply::Failed(failure) => return Err(failure),
+                _ => return Err(stale()),
+            }
+        }
+        let has_regions = node.membership.regions.role().is_linked;
+        let copies = page.addresses.into_iter().map(|address| replication(address, has_regions));
+        self.operations.execute(copies.collect()).await?;
+        Ok(DropPage { deleted: 0, pause_ms: 0, next })
+    }
+}
+
+/// Returns whether there were any. States of a counter, set or map merge with the winning state, and so are no losers.
+fn discard_losers(object: &mut Object) -> bool {
+    let has_state = |version: &Version| version.content.bytes().is_some_and(|bytes| is_state(bytes));
+    let Some(winner) = object.versions.iter().max_by_key(|version| (version.clock, version.dot)) else { return false };
+    let (winner, merges, count) = (winner.dot, has_state(winner), object.versions.len());
+    object
+        .versions
+        .retain(|version| version.dot == winner || version.content.bytes().is_none() || merges && has_state(version));
+    object.versions.len() < count
+}
+
+/// An operation that copies a record to a majority without changing it: an atomic read, or, to reach other regions, a
+/// touch with an expiry in the past.
+fn replication(address: Address, has_regions: bool) -> Operation {
+    if !has_regions {
+        return Operation { address, consistency: Consistency::ATOMIC, action: Action::Get { without_values: true } };
+    }
+    let (basis, ttl_ms) = (Basis::Context(Condition::Touch.context()), TTL_IS_CLOCK_FROM);
+    let action = Action::Put { value: Bytes::new(), hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
+    Operation { address, consistency: Consistency::EACH_QUORUM, action }
+}

@@ -1,0 +1,68 @@
+"""Values that lost to a later write in an `lww` bucket stay gone when the bucket gets another conflict rule."""
+
+import json
+from collections.abc import Iterator
+from datetime import UTC, datetime
+
+import pytest
+from region_clusters import Region, Regions, wait_for
+
+from quorate import Context
+
+KEYS = ("deleted", "expired", "overwritten")
+
+
+@pytest.fixture(scope="module")
+def ring() -> Iterator[Region]:
+    with Regions() as regions:
+        yield regions.start("eu", 3)
+
+
+def hide_values(ring: Region, name: str) -> None:
+    ring.db.ensure_bucket(name, conflict_rule="lww")
+    bucket = ring.db.bucket(name, level="each_quorum")
+    for keys in (bucket, bucket.group("g")):
+        context = keys.put("deleted", "first").context
+        keys.put_many(dict.fromkeys(KEYS, "hidden"))
+        keys.delete("deleted", context=context)
+        keys.put("expired", "old", context=Context.EMPTY, expires_at=datetime(2020, 1, 1, tzinfo=UTC))
+        keys.put("overwritten", "winner", context=Context.EMPTY)
+    assert values(ring, name) == [b"winner"] * 2
+
+
+def values(ring: Region, name: str) -> list[bytes]:
+    bucket = ring.db.bucket(name)
+    results = [keys.get(key) for keys in (bucket, bucket.group("g")) for key in KEYS]
+    return [value for found in results if found for value in found.values]
+
+
+def wait_for_rule_change(ring: Region, name: str) -> None:
+    wait_for(lambda: json.loads(ring.run(f"bucket describe {name} --output json"))["conflict_rule"] != "lww")
+
+
+@pytest.mark.parametrize(
+    ("name", "command", "winners"),
+    [
+        ("dropped", "bucket drop dropped --yes", 0),
+        ("siblings", "bucket set siblings --conflict-rule siblings", 2),
+        ("strong", "bucket set strong --conflict-rule strong --yes", 2),
+        ("staged", "ring stage bucket staged --conflict-rule siblings", 2),
+    ],
+)
+def test_hidden_values_do_not_return(ring: Region, name: str, command: str, winners: int) -> None:
+    hide_values(ring, name)
+    ring.run(command)
+    if name == "staged":
+        ring.run("ring commit" + ring.run("ring plan").split("ring commit")[-1].splitlines()[0])
+    wait_for_rule_change(ring, name)
+    assert values(ring, name) == [b"winner"] * winners
+
+
+@pytest.mark.long
+def test_hidden_values_do_not_return_in_another_region() -> None:
+    with Regions() as regions:
+        eu, us = regions.linked({"buckets.b.conflict_rule": "lww"}, eu=1, us=1)
+        hide_values(eu, "b")
+        eu.run("bucket set b --conflict-rule siblings")
+        wait_for_rule_change(us, "b")
+        assert values(us, "b") == [b"winner"] * 2
