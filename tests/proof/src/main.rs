@@ -25,7 +25,7 @@ struct Arguments {
     /// Multiplies every count; long runs take the same command with a larger number.
     #[arg(long, env = "QUORATE_PROOF", default_value_t = 1.0)]
     times: f64,
-    /// Seconds of the row "availability", in place of five minutes times --times.
+    /// Seconds of the rows "availability", "fallbacks" and "hot-keys", in place of five minutes times --times.
     #[arg(long)]
     seconds: Option<u64>,
     /// Calls of each client in the row "client-memory", in place of a million times --times.
@@ -68,6 +68,9 @@ const RECONFIGURE_KILLS: u64 = 6;
 
 /// How often two administrators commit at once in the row "reshape" at scale 1.
 const CONTESTS: u64 = 3;
+
+/// Clients in the row "hot-keys" at any scale.
+const HOT_KEY_CLIENTS: u64 = 200;
 
 /// Clients in the row "refresh-storm" at scale 1.
 const CROWD: u64 = 1_000;
@@ -170,6 +173,15 @@ fn scenarios(settings: &Settings, calls: u64) -> Vec<Scenario> {
                 settings.seconds
             ),
             with(|settings, _| scenario::fallbacks(settings), 0),
+        ),
+        (
+            "hot-keys",
+            format!(
+                "{} s, {HOT_KEY_CLIENTS} clients write 6 keys at `quorum` through freezes, kills and cuts: no read misses an \
+                 acknowledged write, no overwritten value returns",
+                settings.seconds
+            ),
+            with(scenario::hot_keys, HOT_KEY_CLIENTS),
         ),
         (
             "debian",

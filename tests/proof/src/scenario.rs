@@ -7,6 +7,7 @@ mod corruptions;
 mod debian;
 mod harms;
 mod hostile;
+mod hot_keys;
 mod kills;
 mod month;
 mod power;
@@ -19,7 +20,7 @@ mod simulation;
 mod stability;
 mod storm;
 
-use std::{fs, future::Future, path::PathBuf, sync::Arc};
+use std::{fs, future::Future, path::PathBuf, sync::Arc, time::Duration};
 
 use quorate::{Client, Layout, Level};
 use quorate_history::{Event, Report, Rules, check, print};
@@ -39,6 +40,7 @@ pub use self::{
     debian::debian,
     harms::harms,
     hostile::hostile,
+    hot_keys::hot_keys,
     kills::kills,
     month::month,
     power::power,
@@ -73,7 +75,7 @@ impl Settings {
     pub fn run<T>(&self, scenario: impl Future<Output = T>) -> T {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         runtime.expect("a runtime").block_on(async {
-            let limit = TEST_TIMEOUT.mul_f64(20.0 * self.times.max(1.0));
+            let limit = TEST_TIMEOUT.mul_f64(20.0 * self.times.max(1.0)) + Duration::from_secs(self.seconds);
             tokio::time::timeout(limit, scenario).await.expect("the scenario hangs")
         })
     }

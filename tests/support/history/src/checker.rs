@@ -6,6 +6,7 @@
 //! follows from contexts alone: a write with a context replaces the values that were returned with that context, and a
 //! write without one any write that had started before it ended.
 
+mod hot_key;
 mod key;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use std::{
 
 use crate::{Event, Kind, Stage};
 
+pub use hot_key::{Resolution, check_hot_keys};
 use key::{KeyHistory, Read, Replaces, Write};
 
 #[derive(Clone, Copy, Debug)]
@@ -72,13 +74,7 @@ pub enum ViolationKind {
 /// Checks a history. Its lines may be in any order.
 pub fn check(history: &[Event], rules: &Rules) -> Report {
     let mut report = Report::default();
-    let mut sorted: Vec<&Event> = history.iter().collect();
-    // At the same instant an operation starts before another ends: they overlap, which guarantees less.
-    sorted.sort_by_key(|event| (event.time_us, event.stage != Stage::Invoke));
-    let mut keys: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
-    for event in sorted {
-        keys.entry(&event.key).or_default().push(event);
-    }
+    let keys = by_key(history);
     report.keys = keys.len() as u64;
     let mut ids = BTreeMap::new();
     for (name, events) in keys {
@@ -96,8 +92,19 @@ pub fn check(history: &[Event], rules: &Rules) -> Report {
     report
 }
 
-/// Checks answered reads: every value was written, and strict reads miss no write and return no replaced one.
-fn check_reads(key: &KeyHistory<'_>, report: &mut Report) {
+/// The events of each key, ordered by time.
+fn by_key(history: &[Event]) -> BTreeMap<&str, Vec<&Event>> {
+    let mut sorted: Vec<&Event> = history.iter().collect();
+    // At the same instant an operation starts before another ends: they overlap, which guarantees less.
+    sorted.sort_by_key(|event| (event.time_us, event.stage != Stage::Invoke));
+    let mut keys: BTreeMap<&str, Vec<&Event>> = BTreeMap::new();
+    for event in sorted {
+        keys.entry(&event.key).or_default().push(event);
+    }
+    keys
+}
+
+fn check_inventions(key: &KeyHistory<'_>, report: &mut Report) {
     for read in &key.reads {
         for id in &read.values {
             if let Some(why) = key.invention(*id, read.ended) {
@@ -105,6 +112,11 @@ fn check_reads(key: &KeyHistory<'_>, report: &mut Report) {
             }
         }
     }
+}
+
+/// Checks answered reads: every value was written, and strict reads miss no write and return no replaced one.
+fn check_reads(key: &KeyHistory<'_>, report: &mut Report) {
+    check_inventions(key, report);
     // Strict reads in the order of their starts, so that the set of acknowledged writes only grows.
     let mut reads: Vec<&Read> = key.reads.iter().filter(|read| read.strict).collect();
     reads.sort_by_key(|read| read.began);

@@ -10,7 +10,7 @@ mod checker;
 
 use serde::{Deserialize, Serialize};
 
-pub use checker::{Report, Rules, Violation, ViolationKind, check};
+pub use checker::{Report, Resolution, Rules, Violation, ViolationKind, check, check_hot_keys};
 
 /// One line of a history: an operation starts or ends, or a replica is read at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,7 +15,7 @@ pub(super) struct KeyHistory<'h> {
     pub(super) reads: Vec<Read>,
     pub(super) replicas: Vec<&'h Event>,
     /// For each write, the writes with a context that replaced it.
-    replaced_by: BTreeMap<u64, Vec<u64>>,
+    pub(super) replaced_by: BTreeMap<u64, Vec<u64>>,
     blind: Vec<u64>,
 }
 
@@ -25,6 +25,10 @@ pub(super) struct Write {
     pub(super) began: u64,
     /// When it was acknowledged or rejected. `None`: unclear, so it may be applied at any later time.
     pub(super) ended: Option<u64>,
+    /// When the call returned, even if unclear; `u64::MAX` if it never did.
+    pub(super) returned: u64,
+    /// When the call that returned its context began; without a context, `began`.
+    pub(super) basis_at: u64,
     pub(super) outcome: Stage,
     pub(super) strict: bool,
     pub(super) is_delete: bool,
@@ -60,8 +64,8 @@ impl<'h> KeyHistory<'h> {
             blind: Vec::new(),
         };
         let mut open: BTreeMap<u32, &Event> = BTreeMap::new();
-        // The values that each process received with each context.
-        let mut shown: BTreeMap<(u32, &str), BTreeSet<u64>> = BTreeMap::new();
+        // The values that each process received with each context, and when it asked.
+        let mut shown: BTreeMap<(u32, &str), (BTreeSet<u64>, u64)> = BTreeMap::new();
         for &event in events {
             report.count(event.op, event.stage);
             match event.stage {
@@ -75,7 +79,7 @@ impl<'h> KeyHistory<'h> {
                     Some(began) if began.op == event.op && began.id == event.id => {
                         if let (Stage::Ok, Some(context)) = (event.stage, &event.context) {
                             let values = event.values.iter().copied().chain(event.id).collect();
-                            shown.insert((event.process, context), values);
+                            shown.insert((event.process, context), (values, began.time_us));
                         }
                         key.end(began, event);
                     }
@@ -87,18 +91,18 @@ impl<'h> KeyHistory<'h> {
         key
     }
 
-    fn begin(&mut self, event: &Event, shown: &BTreeMap<(u32, &str), BTreeSet<u64>>, report: &mut Report) {
+    fn begin(&mut self, event: &Event, shown: &BTreeMap<(u32, &str), (BTreeSet<u64>, u64)>, report: &mut Report) {
         if event.op == Kind::Get {
             return;
         }
         let Some(id) = event.id else {
             return self.accuse(report, ViolationKind::Malformed, format!("a write without an id: {event:?}"));
         };
-        let replaces = match &event.basis {
-            Some(Basis::Beside) => Replaces::Known(BTreeSet::new()),
-            Some(Basis::Local) | None => Replaces::Anything,
+        let (replaces, basis_at) = match &event.basis {
+            Some(Basis::Beside) => (Replaces::Known(BTreeSet::new()), 0),
+            Some(Basis::Local) | None => (Replaces::Anything, event.time_us),
             Some(Basis::Context(context)) => match shown.get(&(event.process, &**context)) {
-                Some(values) => Replaces::Known(values.clone()),
+                Some((values, asked)) => (Replaces::Known(values.clone()), *asked),
                 None => {
                     let detail = format!("write {id} has a context that its process was not given");
                     return self.accuse(report, ViolationKind::Malformed, detail);
@@ -109,6 +113,8 @@ impl<'h> KeyHistory<'h> {
             process: event.process,
             began: event.time_us,
             ended: None,
+            returned: u64::MAX,
+            basis_at,
             outcome: Stage::Unclear,
             strict: event.strict,
             is_delete: event.op == Kind::Delete,
@@ -129,7 +135,7 @@ impl<'h> KeyHistory<'h> {
             return;
         }
         let Some(write) = event.id.and_then(|id| self.writes.get_mut(&id)) else { return };
-        write.outcome = event.stage;
+        (write.outcome, write.returned) = (event.stage, event.time_us);
         write.ended = (event.stage != Stage::Unclear).then_some(event.time_us);
     }
 
