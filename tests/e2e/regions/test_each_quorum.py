@@ -54,5 +54,5 @@ def test_strong_writes_survive_the_loss_of_the_primary(world: Regions) -> None:
     for region in (us, eu):
         region.db.bucket("strong", level="each_quorum").increment("n")
     eu.kill()
-    us.run("region remove eu --force --yes")
+    us.run("region remove eu --allow-data-loss --yes")
     assert us.db.bucket("strong").get_value("n") == b"2"
