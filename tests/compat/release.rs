@@ -2,6 +2,7 @@
 //! in a file of its own beside this one, in the words of that time. Where a word has changed since, the older one is an alias; a failure here
 //! means that one is missing, or that something else is meant by it.
 
+mod api;
 mod program;
 mod schema;
 
