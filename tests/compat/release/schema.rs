@@ -1,4 +1,4 @@
-//! The Cap'n Proto schema as the first release had it, item by item: `schema.txt` beside this file has for each struct, enum and interface
+//! The Cap'n Proto schema as the releases had it, item by item: `schema.txt` beside this file has for each struct, enum and interface
 //! its id, and below it the ordinals with their types. Names may change, and items may be added; none may go or change its type, for a
 //! client that was generated from the released schema would read something else.
 
