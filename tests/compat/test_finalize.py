@@ -4,10 +4,11 @@ cluster version of c68df649, as after a rolling restart; `test_releases.py` has 
 import json
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from cluster import Cluster
-from upgrades import EXIT_MAYBE_APPLIED, EXIT_UNAVAILABLE, Operator, fetch, finish, format_of, until
+from upgrades import EXIT_MAYBE_APPLIED, EXIT_REFUSED, EXIT_UNAVAILABLE, Operator, fetch, finish, format_of, until
 
 
 @pytest.fixture
@@ -85,6 +86,29 @@ def test_a_member_that_is_gone_blocks_until_it_is_removed(operator):
     operator.run("upgrade", "finalize")
     assert operator.state() == ("complete", 4)
     operator.verify()
+
+
+def test_a_newcomer_is_prepared_only_for_the_version_of_its_ring() -> None:
+    with Cluster(nodes=1, settings={"cluster.version": 3}) as cluster:
+        operator = Operator(cluster)
+        cluster.add_node()
+        operator.commit_ring()
+        assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("pending", 3), [6, 6])
+        assert "can still roll back to 0.2.0" in operator.run("upgrade", "status")
+
+
+def test_a_backup_is_not_restored_into_a_lower_version(tmp_path: Path) -> None:
+    with Cluster(nodes=1) as new, Cluster(nodes=1, settings={"cluster.version": 3}) as old:
+        source, target = Operator(new), Operator(old)
+        source.load()
+        source.run("backup", "create", str(tmp_path))
+        for selection in ([], ["--bucket", "default"]):
+            message = target.run("backup", "restore", str(tmp_path), *selection, code=EXIT_REFUSED)
+            assert "the backup needs cluster version 4, but this cluster has 3" in message
+        assert target.run("kv", "scan") == ""
+        target.run("upgrade", "finalize")
+        target.run("backup", "restore", str(tmp_path))
+        assert target.run("kv", "get", "key 1") == "value 1"
 
 
 def metrics(node):
