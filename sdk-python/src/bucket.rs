@@ -21,6 +21,7 @@ use crate::{
     log,
     scanned::{ScanPages, Update},
     session::Session,
+    thread_exit::ExitGuard,
     values,
 };
 
@@ -86,6 +87,7 @@ macro_rules! methods {
                 call: BucketCall,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 error::guarded(this.py(), || Self::call(this, Request::Bucket(call), &options, Shape::Plain))
             }
@@ -114,6 +116,7 @@ macro_rules! methods {
                 session: Option<&Bound<'_, Session>>,
                 max_staleness: Optional<'_, '_>,
             ) -> PyResult<Self> {
+                let _guard = ExitGuard::new();
                 let defaults = Defaults {
                     level: level.map(argument::level_by_name).transpose()?,
                     r: argument::replicas(r, "r")?,
@@ -159,6 +162,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let ask = match argument::duration(renew, "renew")? {
@@ -177,6 +181,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let key = argument::data(key, "key")?;
                 let ask = Ask::Get { key: key.clone(), without_values: false };
@@ -192,6 +197,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let ask = Ask::Exists { key: argument::data(key, "key")? };
                 error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
@@ -211,6 +217,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let entry = PutEntry {
                     key: argument::data(key, "key")?,
@@ -235,6 +242,7 @@ macro_rules! methods {
                 ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let entry = PutEntry {
                     key: argument::data(key, "key")?,
@@ -254,6 +262,7 @@ macro_rules! methods {
                 ttl: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let request = Request::Increment {
                     key: argument::data(key, "key")?,
@@ -274,6 +283,7 @@ macro_rules! methods {
                 holder: Optional<'_, '_>,
                 auto_renew: bool,
             ) -> PyResult<LockHandle> {
+                let _guard = ExitGuard::new();
                 let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
                 let wait = argument::duration(Some(wait), "wait")?.unwrap_or_default();
                 let holder = holder.map(|holder| argument::data(holder, "holder")).transpose()?;
@@ -316,6 +326,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let (key, context) = (argument::data(key, "key")?, argument::context(context)?);
                 let ask = Ask::Delete(DeleteEntry { key, context });
@@ -331,6 +342,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, n, timeout)?;
                 let keys = argument::keys(keys)?;
                 let ask = Ask::GetMany { keys: keys.clone() };
@@ -347,6 +359,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let ask = Ask::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
@@ -362,6 +375,7 @@ macro_rules! methods {
                 n: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, w, n, timeout)?;
                 let ask = Ask::DeleteMany { entries: argument::delete_entries(keys)? };
                 error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
@@ -379,6 +393,7 @@ macro_rules! methods {
                 n: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<Update> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, w, n, timeout)?;
                 let ttl = argument::duration(ttl, "ttl")?;
                 let bucket = ttl.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::ttl);
@@ -419,6 +434,7 @@ macro_rules! methods {
                 n: Optional<'_, '_>,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
+                let _guard = ExitGuard::new();
                 let CallOptions { level, r, n, timeout, .. } = argument::options(level, r, None, n, timeout)?;
                 let options = ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() };
                 let mut range = ScanRange::default();
@@ -439,6 +455,7 @@ macro_rules! methods {
                 all_buckets: bool,
                 timeout: Optional<'_, '_>,
             ) -> PyResult<ScanPages> {
+                let _guard = ExitGuard::new();
                 let prefix = argument::data_or_empty(prefix, "prefix")?;
                 let since = argument::text_or_empty(since, "since")?;
                 let options = WatchOptions { prefix, since, all_buckets };
@@ -468,6 +485,7 @@ macro_rules! methods {
                 r: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, r, None, None, timeout)?;
                 let mut list = ListOptions::default();
                 list.prefix = argument::data_or_empty(prefix, "prefix")?;
@@ -485,6 +503,7 @@ macro_rules! methods {
                 ttl: &Bound<'py, PyAny>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(None, None, None, None, timeout)?;
                 let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
                 let request = Request::Touch(argument::data(key, "key")?, ttl);
@@ -501,6 +520,7 @@ macro_rules! methods {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let (key, kind) = (argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
                 let (edits, ttl) = (datatypes::edits(kind, edits)?, argument::duration(ttl, "ttl")?);
@@ -516,6 +536,7 @@ macro_rules! methods {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::View(argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
@@ -529,6 +550,7 @@ macro_rules! methods {
                 level: Optional<'_, 'py>,
                 timeout: Optional<'_, 'py>,
             ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
                 let options = argument::options(level, None, None, None, timeout)?;
                 let request = Request::Top(argument::data(key, "key")?, argument::size(count, "count")?);
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))

@@ -16,6 +16,7 @@ use crate::{
     bucket::{AsyncBucket, Bucket},
     client_bucket::ClientBucket,
     error, log,
+    thread_exit::ExitGuard,
 };
 
 /// The default name by which the nodes log this client.
@@ -52,6 +53,7 @@ pub(crate) fn lazy_async(py: Python<'_>, options: &Bound<'_, PyDict>) -> PyResul
 }
 
 fn builder(options: &Bound<'_, PyDict>) -> PyResult<Builder> {
+    let _guard = ExitGuard::new();
     let builder = match options.get_item("endpoints")? {
         Some(endpoints) => Client::builder().endpoints(&argument::endpoints(&endpoints)?),
         None => Builder::from_env(),

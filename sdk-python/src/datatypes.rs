@@ -10,7 +10,7 @@ use quorate::{
     types::{Edit, Kind},
 };
 
-use crate::{argument, error};
+use crate::{argument, error, thread_exit::ExitGuard};
 
 /// The type and the texts of a stored counter, set or map. `None` for any other value.
 #[pyfunction]
@@ -27,6 +27,7 @@ pub(crate) fn kind(py: Python<'_>, name: &str) -> PyResult<Kind> {
 
 /// Edits from tuples of a verb, a member or field, and an operand.
 pub(crate) fn edits(kind: Kind, edits: &Bound<'_, PyAny>) -> PyResult<Vec<Edit>> {
+    let _guard = ExitGuard::new();
     let what = if kind == Kind::Set { "member" } else { "field" };
     let edit = |edit: PyResult<Bound<'_, PyAny>>| {
         let (verb, name, operand): (String, Bound<'_, PyAny>, Bound<'_, PyAny>) = edit?.extract()?;

@@ -13,6 +13,8 @@ use pyo3::{
 };
 use quorate::Error;
 
+use crate::thread_exit::ExitGuard;
+
 /// The exception for an error.
 pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let (need, got) = error.need_and_got().unzip();
@@ -63,6 +65,7 @@ pub(crate) fn unforeseen(py: Python<'_>, message: &str) -> PyErr {
 
 /// Runs `work`, and converts a panic into `InternalError`; otherwise it would pass every `except Exception`.
 pub(crate) fn guarded<T>(py: Python<'_>, work: impl FnOnce() -> PyResult<T>) -> PyResult<T> {
+    let _guard = ExitGuard::new();
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = format!("a bug in the client: {}; the call may have been applied", text_of(&*panic));
         let parts = ("Internal", format!("internal: {message}"), "internal", message, false, true);
@@ -79,6 +82,7 @@ fn built<'py>(
     parts: impl pyo3::IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>, Error = PyErr>,
 ) -> PyResult<Bound<'py, PyAny>> {
     static BUILD: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let _guard = ExitGuard::new();
     let build = BUILD.import(py, "quorate.errors", "_build")?;
     build.call1(parts.into_pyobject(py)?)
 }

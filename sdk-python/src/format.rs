@@ -11,7 +11,10 @@ use pyo3::{
     types::{PyAnyMethods, PyBytes, PyType},
 };
 
-use crate::argument::{self, Optional};
+use crate::{
+    argument::{self, Optional},
+    thread_exit::ExitGuard,
+};
 
 /// The application's functions for a bucket's values. Without a codec, values are bytes.
 #[derive(Default)]
@@ -29,6 +32,7 @@ pub(crate) struct Origin {
 
 impl Format {
     pub(crate) fn new(codec: Optional<'_, '_>, resolver: Optional<'_, '_>) -> PyResult<Self> {
+        let _guard = ExitGuard::new();
         if let Some(codec) = codec
             && (codec.is_instance_of::<PyType>() || !codec.hasattr("encode")? || !codec.hasattr("decode")?)
         {
@@ -71,6 +75,7 @@ impl Origin {
         static ERROR: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         let py = data.py();
         let Some(codec) = codec else { return Ok(data.clone().into_any()) };
+        let _guard = ExitGuard::new();
         match codec.bind(py).call_method1(intern!(py, "decode"), (data,)) {
             Err(cause) if cause.is_instance_of::<PyException>(py) => {
                 let group = self.group.as_ref().map(|group| PyBytes::new(py, group));
@@ -87,6 +92,7 @@ pub(crate) fn encode(codec: Option<&Py<PyAny>>, value: &Bound<'_, PyAny>, what: 
     match codec {
         None => argument::data(value, what),
         Some(codec) => {
+            let _guard = ExitGuard::new();
             argument::data(&codec.bind(py).call_method1(intern!(py, "encode"), (value,))?, "the codec's result")
         }
     }

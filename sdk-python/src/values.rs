@@ -9,6 +9,8 @@ use pyo3::{
 };
 use quorate::{Explanation, Layout, MemberState, NodeIndex, NodeStats, Receipt, Sibling, Stats};
 
+use crate::thread_exit::ExitGuard;
+
 /// Hexadecimal digits of a hash or an identifier: 128 bits.
 const HEXADECIMAL_DIGITS: usize = 32;
 
@@ -122,5 +124,6 @@ where
     Parts: IntoPyObject<'py, Target = PyTuple, Output = Bound<'py, PyTuple>>,
     PyErr: From<Parts::Error>,
 {
+    let _guard = ExitGuard::new();
     class.import(py, "quorate.values", name)?.call1(parts.into_pyobject(py)?)
 }

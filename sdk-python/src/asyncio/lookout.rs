@@ -12,7 +12,7 @@ use pyo3::{Bound, PyAny, PyResult, intern, pyclass, pymethods, types::PyAnyMetho
 use quorate::bridge::Lease;
 
 use super::{Mailbox, running};
-use crate::{error, fork::ProcessBound, log};
+use crate::{error, fork::ProcessBound, log, thread_exit::ExitGuard};
 
 /// How long a loop polls: a few times what a nearby node takes.
 const LOOK: Duration = Duration::from_micros(200);
@@ -100,6 +100,7 @@ impl Lookout {
 #[pymethods]
 impl Lookout {
     fn __call__(this: &Bound<'_, Self>) -> PyResult<()> {
+        let _guard = ExitGuard::new();
         let (py, lookout) = (this.py(), this.get());
         let (has_lease, seen) = error::guarded(py, || Ok((lookout.poll(), lookout.mailbox.drain(py))))?;
         let calls = lookout.mailbox.calls().count();
