@@ -1,11 +1,14 @@
 """Builds the Python packages: the client's wheel and source distribution, and the server's wheel.
 
-The wheels are assembled here because maturin would compile the crates again for each of them.
+The wheels are assembled here because maturin would compile the crates again for each of them. It still
+writes the client's metadata, so that pyproject.toml is its only source.
 """
 
 import base64
 import hashlib
-import tarfile
+import sys
+import tempfile
+from pathlib import Path
 
 from . import licenses
 from .archives import Tree, executable, file, text, under, write_zip
@@ -15,20 +18,20 @@ from .tools import tool
 
 
 def build(release: Release) -> None:
-    # maturin derives the metadata, including the Python spelling of the version, from pyproject.toml.
-    run(tool("maturin"), "sdist", "--out", release.output, cwd=ROOT / "sdk-python", env={"CARGO_TERM_QUIET": "true"})
-    (sdist,) = release.output.glob("quorate-[0-9]*.tar.gz")
-    stem = sdist.name.removesuffix(".tar.gz")
-    version = stem.removeprefix("quorate-")
-    with tarfile.open(sdist) as archive:
-        member = archive.extractfile(f"{stem}/PKG-INFO")
-        assert member is not None
-        headers, _, readme = member.read().decode().partition("\n\n")
-    client(release, version, headers.splitlines(), readme)
+    source, quiet = ROOT / "sdk-python", {"CARGO_TERM_QUIET": "true"}
+    run(tool("maturin"), "sdist", "--out", release.output, cwd=source, env=quiet)
+    with tempfile.TemporaryDirectory() as directory:
+        options = ["--metadata-directory", directory, "--interpreter", sys.executable]
+        run(tool("maturin"), "pep517", "write-dist-info", *options, cwd=source, env=quiet)
+        (dist_info,) = Path(directory).glob("*.dist-info")
+        # The Python spelling of the version.
+        version = dist_info.stem.removeprefix("quorate-")
+        client(release, version, dist_info)
     server(release, version)
 
 
-def client(release: Release, version: str, headers: list[str], readme: str) -> None:
+def client(release: Release, version: str, dist_info: Path) -> None:
+    headers, _, readme = (dist_info / "METADATA").read_text(encoding="utf-8").partition("\n\n")
     source = ROOT / "sdk-python/python"
     paths = sorted(path for path in source.rglob("*") if path.suffix in (".py", ".pyi", ".typed"))
     files = {str(path.relative_to(source)): file(path) for path in paths}
@@ -36,7 +39,9 @@ def client(release: Release, version: str, headers: list[str], readme: str) -> N
     # The extra is not in pyproject.toml, where it would make an install from Git fetch that name from PyPI.
     extra = ["Provides-Extra: server", f"Requires-Dist: quorate-server=={version}; extra == 'server'"]
     notices = licenses.for_crate("quorate-python", release.platform)
-    write_wheel(release, f"quorate-{version}", "cp311-abi3", files, metadata(headers + extra, notices, readme))
+    generated = {path.name: file(path) for path in sorted(dist_info.iterdir()) if path.is_file()}
+    amended = metadata(headers.splitlines() + extra, notices, readme)
+    write_wheel(release, f"quorate-{version}", "cp311-abi3", files, generated | amended)
 
 
 def server(release: Release, version: str) -> None:
