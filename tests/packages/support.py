@@ -20,7 +20,8 @@ TIMEOUT_SECONDS = 120
 
 def clean_environment() -> dict[str, str]:
     """This process's environment without the variables that point tests at a development build."""
-    return {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "NAPI_"))}
+    prefixes = ("QUORATE_", "NAPI_", "PYTHONPATH")
+    return {name: value for name, value in os.environ.items() if not name.startswith(prefixes)}
 
 
 def run(
