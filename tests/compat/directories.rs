@@ -16,7 +16,11 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use quorate_tests::{TEST_TIMEOUT, command::quorate_at, is_in_own_network, repository};
+use quorate_tests::{
+    TEST_TIMEOUT,
+    command::{binary, quorate_at},
+    is_in_own_network, languages, repository,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use ruzstd::decoding::StreamingDecoder;
 use serde_json::Value;
@@ -240,4 +244,20 @@ fn a_directory_of_quorate_dev_serves_on() {
     });
     released.status();
     check_records(&released);
+}
+
+/// Its ports are among those that other tests reserve, so this test runs in a network namespace of its own.
+#[test]
+#[ignore = "long"]
+fn the_regions_and_backups_of_format_6_are_complete() {
+    let Some(python) = languages::python("the data of release 0.2.0") else { return };
+    if !is_in_own_network("true") {
+        return;
+    }
+    let source = repository::root().join("tests/compat/directories");
+    let folder = TempDir::with_prefix("quorate-released-").expect("a temporary folder");
+    extract(&source.join("format-6.tar.zst"), folder.path());
+    let mut pytest = Command::new(python);
+    pytest.args(["-m", "pytest", "-q", "-p", "no:cacheprovider"]).arg(source.join("format_6.py"));
+    assert!(pytest.current_dir(&folder).env("QUORATE_BINARY", binary()).status().expect("Python starts").success());
 }

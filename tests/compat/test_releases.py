@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from cluster import WAIT_SECONDS, Cluster, binary
+from region_clusters import Region, Regions, wait_for, wait_for_replication
 from upgrades import EXIT_REFUSED, Operator, fetch, format_of, until
 
 import quorate
@@ -15,7 +16,12 @@ pytestmark = pytest.mark.long
 
 HERE = Path(__file__).parent
 RELEASES = Path(binary()).resolve().parents[1] / "releases"
-FIRST, PREVIOUS = RELEASES / "42c0db0/quorate", RELEASES / "c68df649/quorate"
+FIRST, SECOND, THIRD = (RELEASES / commit / "quorate" for commit in ("42c0db0", "c68df649", "bab6b04b"))
+
+# The releases that nodes can roll back to, with their cluster versions.
+UPGRADES = pytest.mark.parametrize(("release", "version"), [(SECOND, 2), (THIRD, 3)], ids=["c68df649", "bab6b04b"])
+FORMATS = {2: 5, 3: 6}
+NAMES = {2: "0.1.0 (c68df649)", 3: "0.2.0"}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -30,11 +36,11 @@ def python(release, *arguments, **options):
 
 
 class Application:
-    def __init__(self, name, release, cluster, token):
+    def __init__(self, name, release, cluster, *arguments):
         self.name = name
         self._log = cluster.folder / f"{name}.rounds"
         with self._log.open("w") as log:
-            self.process = python(release, HERE / "workload.py", name, cluster.endpoints, token, stdout=log)
+            self.process = python(release, HERE / "workload.py", name, cluster.endpoints, *arguments, stdout=log)
 
     def rounds(self):
         assert self.process.poll() in (None, 0), f"an operation of the {self.name} client failed"
@@ -49,37 +55,39 @@ class Application:
         return self.rounds()
 
 
-def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized():
-    with Cluster(nodes=3, program=PREVIOUS) as cluster:
+@UPGRADES
+def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized(release, version):
+    with Cluster(nodes=3, program=release) as cluster:
         operator = Operator(cluster)
         operator.wait_until_connected()
         operator.load()
-        operator.run("bucket", "create", "carts", "--level", "quorum", program=PREVIOUS)
-        operator.run("bucket", "create", "strong", "--conflict-rule", "strong", program=PREVIOUS)
+        operator.run("bucket", "create", "carts", "--level", "quorum", program=release)
+        operator.run("bucket", "create", "strong", "--conflict-rule", "strong", program=release)
         operator.run("kv", "put", "under the lock", "0", "--bucket", "carts")
         operator.token = operator.ask("auth", "add", "root", "--operator")["token"]
         token = add_user(operator, "shop", "--write", "carts,strong", "--read", "carts,strong")
-        applications = [Application("old", PREVIOUS, cluster, token), Application("new", None, cluster, token)]
+        arguments = [cluster, token] + ["--data-types"] * (version >= 3)
+        applications = [Application("old", release, *arguments), Application("new", None, *arguments)]
         tokens = []
 
         def roll(program, end, name):
             for node in cluster.nodes:
                 operator.restart(node, program)
-                assert operator.state() == (end if node is cluster.nodes[-1] else "mixed", 2)
+                assert operator.state() == (end if node is cluster.nodes[-1] else "mixed", version)
                 # What a mixed cluster stores must survive the way back, too.
                 operator.run("bucket", "create", f"{name}-{node.name}", "--conflict-rule", "strong", via=node)
                 tokens.append(add_user(operator, f"{name}-{node.name}", "--read", "default"))
                 for application in applications:
                     application.wait_for_progress()
-            assert [format_of(node) for node in cluster.nodes] == [5] * 3
+            assert [format_of(node) for node in cluster.nodes] == [FORMATS[version]] * 3
 
         try:
             roll(None, "pending", "forward")
-            roll(PREVIOUS, "complete", "back")
+            roll(release, "complete", "back")
             roll(None, "pending", "again")
             operator.run("upgrade", "finalize")
-            assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("complete", 3), [6] * 3)
-            applications.append(Application("late", PREVIOUS, cluster, token))
+            assert (operator.state(), [format_of(node) for node in cluster.nodes]) == (("complete", 4), [7] * 3)
+            applications.append(Application("late", release, *arguments))
             for node in cluster.nodes:
                 operator.restart(node)
                 for application in applications:
@@ -91,9 +99,12 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized():
                 application.process.wait()
 
         operator.verify()
-        assert operator.run("status", program=PREVIOUS).startswith("OK")
+        assert operator.run("status", program=release).startswith("OK")
         with quorate.connect(cluster.endpoints, token=token, timeout=60, connect_timeout=30) as db:
             assert int(db.bucket("carts").get("under the lock").value) == sum(rounds.values())
+            if version >= 3:
+                assert db.bucket("carts").counter("counter").get() == sum(rounds.values())
+                assert db.bucket("carts").map("map").get() == rounds
             for name, count in rounds.items():
                 keys = [f"{name} {at}" for at in range(count)]
                 for bucket in ("carts", "strong"):
@@ -103,7 +114,7 @@ def test_a_loaded_cluster_rolls_forward_back_and_forward_and_is_finalized():
             assert operator.run("kv", "get", "key 1") == "value 1"
 
 
-@pytest.mark.parametrize("release", [FIRST, PREVIOUS], ids=["42c0db0", "c68df649"])
+@pytest.mark.parametrize("release", [FIRST, SECOND], ids=["42c0db0", "c68df649"])
 def test_groups_are_unsupported_until_finalization_and_old_clients_do_not_skip_their_items(release):
     with Cluster(nodes=3, program=release) as cluster:
         operator = Operator(cluster)
@@ -126,7 +137,7 @@ def test_groups_are_unsupported_until_finalization_and_old_clients_do_not_skip_t
         assert len(operator.run("kv", "scan", "--bucket", "default", program=release).splitlines()) == 200
 
 
-@pytest.mark.parametrize("release", [FIRST, PREVIOUS], ids=["42c0db0", "c68df649"])
+@pytest.mark.parametrize("release", [FIRST, SECOND], ids=["42c0db0", "c68df649"])
 def test_updates_and_touches_are_refused_until_finalization(release):
     commands = (["counter", "add"], ["set", "delete"], ["touch", "--ttl", "1h"])
     with Cluster(nodes=3, program=release) as cluster:
@@ -159,31 +170,33 @@ def add_user(operator, name, *rights):
     return token
 
 
-def test_an_old_node_blocks_finalization_and_is_refused_afterwards():
-    with Cluster(nodes=3, program=PREVIOUS) as cluster:
+@UPGRADES
+def test_an_old_node_blocks_finalization_and_is_refused_afterwards(release, version):
+    with Cluster(nodes=3, program=release) as cluster:
         operator, (n1, n2, n3) = Operator(cluster), cluster.nodes
         operator.wait_until_connected()
         operator.load()
-        assert "n1, n2 and n3 run 0.1.0 (c68df649)" in operator.run("upgrade", "finalize", code=EXIT_REFUSED)
+        if release == SECOND:
+            assert "n1, n2 and n3 run 0.1.0 (c68df649)" in operator.run("upgrade", "finalize", code=EXIT_REFUSED)
         operator.restart(n1)
         operator.restart(n2)
-        assert "but n3 runs 0.1.0 (c68df649)" in operator.run("upgrade", "finalize", via=n3, code=EXIT_REFUSED)
-        assert "upgrade: mixed versions: n1 and n2 run 0.2.0" in operator.run("status")
+        assert f"but n3 runs {NAMES[version]}" in operator.run("upgrade", "finalize", via=n3, code=EXIT_REFUSED)
+        assert f"upgrade: mixed versions: n1 and n2 run {quorate.__version__}" in operator.run("status")
         assert 'quorate_upgrade_state{state="mixed"} 1' in fetch(n1, "/metrics")
-        assert [format_of(node) for node in cluster.nodes] == [5] * 3
+        assert [format_of(node) for node in cluster.nodes] == [FORMATS[version]] * 3
 
         operator.restart(n3)
-        waiting = cluster.add_node(program=PREVIOUS)
+        waiting = cluster.add_node(program=release)
         until("n4 waits to join", lambda: operator.ask("status", "--summary")["waiting"] == ["n4"])
         operator.run("upgrade", "finalize")
-        assert "too old: it supports cluster version 2, and this cluster has version 3" in waiting.wait_for_exit()
-        assert "this release is too old for the cluster" in cluster.add_node(program=PREVIOUS).wait_for_exit()
+        assert f"it supports cluster version {version}, and this cluster has version 4" in waiting.wait_for_exit()
+        assert "this release is too old for the cluster" in cluster.add_node(program=release).wait_for_exit()
 
         n3.stop()
         before = {file: file.read_bytes() for file in (n3.data / "data").rglob("*") if file.is_file()}
-        n3.program = PREVIOUS
+        n3.program = release
         n3.start()
-        assert '"quorate data directory, format 6" where this version knows' in n3.wait_for_exit()
+        assert '"quorate data directory, format 7" where this version knows' in n3.wait_for_exit()
         assert all(file.read_bytes() == content for file, content in before.items())
 
         for node in (n3, waiting):
@@ -192,12 +205,45 @@ def test_an_old_node_blocks_finalization_and_is_refused_afterwards():
             node.wait_for_log("the cluster version has risen" if node is waiting else "serving")
         n3.wait()
         operator.commit_ring()
-        assert format_of(waiting) == 6
+        assert format_of(waiting) == 7
         operator.verify()
 
 
+def test_an_old_node_in_any_region_blocks_finalization() -> None:
+    with Regions() as world:
+        eu = world.start("eu", settings={"cluster.version": 3})
+        us = Region("us", world.enter_context(Cluster(nodes=3, program=THIRD)), world)
+        assert "cluster version" in world.start("ap").add(us, code=EXIT_REFUSED)
+        eu.add(us)
+        for node in us.nodes:
+            message = eu.run("upgrade finalize", code=EXIT_REFUSED)
+            assert "region us" in message and "0.2.0" in message
+            assert {format_of(each) for each in eu.nodes + us.nodes} == {6}
+            for region in (eu, us):
+                region.db.counter("count").add(1)
+            wait_for_replication(eu)
+            Operator(us.cluster).restart(node)
+        eu.run("upgrade finalize")
+        assert Operator(us.cluster).state() == ("complete", 4)
+        eu.db.counter("count").add(1)
+        wait_for(lambda: [region.db.counter("count").get() for region in (eu, us)] == [7, 7])
+
+
+def test_the_old_release_restores_a_backup_from_before_finalization(tmp_path: Path) -> None:
+    with Cluster(nodes=1, settings={"cluster.version": 3}) as new, Cluster(nodes=1, program=THIRD) as old:
+        source, target = Operator(new), Operator(old)
+        before, after = str(tmp_path / "before"), str(tmp_path / "after")
+        source.load()
+        source.run("backup", "create", before)
+        source.run("upgrade", "finalize")
+        source.run("backup", "create", after)
+        assert "needs cluster version 4" in target.run("backup", "restore", after, program=THIRD, code=None)
+        target.run("backup", "restore", before, program=THIRD)
+        assert target.run("kv", "get", "key 1") == "value 1"
+
+
 def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():
-    with Cluster(nodes=3, program=PREVIOUS) as cluster:
+    with Cluster(nodes=3, program=SECOND) as cluster:
         operator, (n1, n2, n3) = Operator(cluster), cluster.nodes
         operator.wait_until_connected()
         operator.load()
@@ -212,7 +258,7 @@ def test_a_replaced_node_of_the_old_release_hands_over_once_it_is_upgraded():
         n3.program = None
         n3.start()
         n3.wait_for_log("may be stopped")
-        assert format_of(n3) == 6
+        assert format_of(n3) == 7
         operator.verify()
 
 
@@ -222,7 +268,7 @@ def test_strong_buckets_and_users_wait_for_the_last_node_of_the_first_release():
         operator.wait_until_connected()
         operator.load()
         operator.restart(n1)
-        operator.restart(n2, PREVIOUS)
+        operator.restart(n2, SECOND)
         gated = [
             ("bucket", "create", "names", "--conflict-rule", "strong"),
             ("bucket", "set", "names", "--conflict-rule", "strong", "--yes"),
@@ -273,7 +319,7 @@ def test_a_cluster_that_got_users_too_early_warns_and_can_revoke_them():
     with Cluster(nodes=3, program=FIRST) as cluster:
         operator, (n1, n2, _) = Operator(cluster), cluster.nodes
         operator.wait_until_connected()
-        operator.restart(n1, PREVIOUS)
+        operator.restart(n1, SECOND)
         operator.token = operator.ask("auth", "add", "root", "--operator")["token"]
         operator.run("auth", "add", "ann", "--read", "default", via=n1)
         operator.restart(n1)

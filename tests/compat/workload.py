@@ -1,6 +1,6 @@
 """An application that works until its standard input closes, with whichever release of the client it is given.
 
-    workload.py NAME ENDPOINTS TOKEN
+    workload.py NAME ENDPOINTS TOKEN [--data-types]
 
 It prints a line after each round. Any failed operation or wrong answer ends it with an exception.
 """
@@ -12,7 +12,7 @@ import quorate
 
 
 def main() -> None:
-    name, endpoints, token = sys.argv[1:]
+    name, endpoints, token, *options = sys.argv[1:]
     with quorate.connect(endpoints, token=token, timeout=60, connect_timeout=30) as db:
         carts, strong = db.bucket("carts"), db.bucket("strong")
         rounds, fence = 0, 0
@@ -28,8 +28,26 @@ def main() -> None:
                 # Two holders would lose one of these updates.
                 found = carts.get("under the lock")
                 carts.put("under the lock", str(int(found.value) + 1), context=found.context)
+            if "--data-types" in options:
+                update_data_types(carts, name, rounds)
             rounds += 1
             print(rounds, flush=True)
+
+
+def update_data_types(bucket: quorate.Bucket, name: str, rounds: int) -> None:
+    """All applications share these keys, so each client reads what the other releases wrote."""
+    bucket.counter("counter").add(1)
+    assert bucket.counter("counter").get() > rounds
+    bucket.map("map").increment(name, 1)
+    assert bucket.map("map").get()[name] == rounds + 1
+    members = bucket.set("set")
+    members.add(f"{name} {rounds}")
+    members.remove(f"{name} {rounds - 1}")
+    bucket.touch("set", ttl=3600)
+    assert [member for member in members.get() if member.startswith(name)] == [f"{name} {rounds}"]
+    bucket.map(name).increment("count", 1)
+    assert bucket.map(name).get() == {"count": 1}
+    bucket.map(name).delete()
 
 
 main()
