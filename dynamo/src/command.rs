@@ -16,8 +16,9 @@ use crate::{
 /// are ahead by an accepted amount would cause refusals. With more, fences would lie further in the future.
 pub const MARGIN_MS: u64 = hlc::AHEAD_MS_MAX;
 
-/// How far a limit exceeds a fence that is in the future: about as far as other retries raise it in a round trip.
-const SLACK_MS: u64 = 8;
+/// How far a limit exceeds a fence that is in the future, in ticks of the clock's counter: room for other writes of the
+/// key. The limit may become the next fence, so with milliseconds, quick failures would outrun the wall clock.
+const SLACK: u64 = 256;
 
 /// Margins stop doubling at about a minute, the longest that a node works on an operation.
 const DOUBLINGS_MAX: u8 = 7;
@@ -89,7 +90,7 @@ impl Attempts {
     pub fn next(&mut self, wall_ms: u64, margin_ms: u64) -> Attempt {
         let StaleStamp { now, least } = self.refusal.unwrap_or(StaleStamp { now: 0, least: 0 });
         let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms << self.delays));
-        let above_fence = least.max(self.last.after).saturating_add(hlc::clock_of(SLACK_MS << self.refusals));
+        let above_fence = least.max(self.last.after).saturating_add(SLACK << (2 * self.refusals));
         self.last.limit = in_time.max(above_fence);
         self.last
     }

@@ -79,6 +79,8 @@ const COUNTED: &[(&str, &str, &str)] = &[
     ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
     ("writes_paced", "quorate_paced_writes", "Bulk writes delayed because other clients' single writes were slow"),
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
+    ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
+    ("pin_overflows", "quorate_pin_overflows", "Writes to keys with more retried writes than they can track"),
     ("forwards", "quorate_forwarded_operations", "Operations forwarded to an owner of the key"),
     ("repairs", "quorate_read_repairs", "Records sent to replicas by read repair"),
     ("repairs_dropped", "quorate_read_repairs_dropped", "Read repairs dropped because a queue was full"),

@@ -138,11 +138,12 @@ impl CatchingUp {
             self.read.ask(replica, Ask::Digest, state, shared);
         }
         let awaited = self.read.digests_pending.union(self.read.records_pending);
-        let patience_ms = (state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX);
+        let gives_up = state.begun.after((state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX));
         let is_futile = awaited.without(shared.unreachable(&state.route)).is_empty();
-        if is_optional && (is_futile || shared.now.since(state.begun) >= patience_ms) {
+        if is_optional && (is_futile || shared.now >= gives_up) {
             return self.merge_fetched(state, shared);
         }
+        state.wake_at = is_optional.then_some(gives_up);
         Transition::Wait
     }
 

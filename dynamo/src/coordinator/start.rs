@@ -288,7 +288,9 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
 /// put without a context replaces, an earlier attempt, or the guard that a context has seen.
 fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
     let lacks_history = state.lacks_guard || state.attempt.is_retry();
-    if (lacks_history || write.basis == MintBasis::Local)
+    // A new sibling has no context that would bring the fence, and a late attempt here could replace it.
+    let needs_fence = write.basis == MintBasis::Beside && state.attempt.has_limit();
+    if (lacks_history || needs_fence || write.basis == MintBasis::Local)
         && state.route.must_catch_up(&state.consistency, lacks_history || shared.may_have_missed_writes(state))
         && let Some(catching_up) = CatchingUp::begin(&write, state, shared)?
     {

@@ -55,6 +55,7 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
         Action::Put { basis: Basis::Context(token), .. } | Action::Delete { basis: Basis::Context(token), .. } => {
             token::unverified(token).is_ok_and(|seen| seen.guard.is_some())
         }
+        Action::Put { basis: Basis::Beside, .. } => state.attempt.has_limit(),
         action => matches!(action, Action::Put { basis: Basis::Local, .. }),
     };
     let reads_first = may_read && route.writes_to_majority(consistency) && !bug::is_on(Bug::WitnessSkipsCatchUp);

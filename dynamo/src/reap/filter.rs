@@ -16,6 +16,10 @@ use crate::{
 /// Shorter values are not stripped: rewriting their records would cost more than it frees.
 const STRIP_BYTES_MIN: u64 = 32;
 
+/// A record whose fence is further ahead stays. That fence comes from a wrong clock, and as the partition's floor it
+/// would cost every write there a resend.
+const FENCE_AHEAD_MAX: u64 = hlc::clock_of(60_000);
+
 /// The keys that an audit covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Scope {
@@ -97,7 +101,10 @@ impl Filter {
             return Some(Candidate { store_key: *store_key, digest, bytes: 0, is_live: true });
         }
         let (is_selected, bytes) = match self.purpose {
-            Purpose::Remove => (object.is_settled(), bytes.len() as u64),
+            Purpose::Remove => {
+                let is_fence_near = object.fence() <= self.horizon.expired.saturating_add(FENCE_AHEAD_MAX);
+                (object.is_settled() && is_fence_near, bytes.len() as u64)
+            }
             // The copies of a register are compared by ballot, so a stripped one would never converge with a full one.
             Purpose::Strip => {
                 let values = object.live().filter(|version| !version.is_emptied());

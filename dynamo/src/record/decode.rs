@@ -125,9 +125,10 @@ pub fn due_since(bytes: &[u8]) -> Option<u64> {
     dead_since(bytes).into_iter().chain(pinned).min()
 }
 
-/// Whether a record's pins have overflowed, without verifying it.
+/// Whether a record's pins have overflowed, or those of older clients have reached their bound. Does not verify it.
 pub fn has_overflowed(bytes: &[u8]) -> bool {
-    raw_guard(bytes).is_some_and(|guard| guard.overflow != 0)
+    let unfenced = |guard: RawGuard<'_>| guard.pins.iter().filter(|[.., flags]| flags & 1 == 0).count();
+    raw_guard(bytes).is_some_and(|guard| guard.overflow != 0 || unfenced(guard) >= PINS_MAX)
 }
 
 fn raw_guard(bytes: &[u8]) -> Option<RawGuard<'_>> {

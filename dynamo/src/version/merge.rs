@@ -3,10 +3,9 @@
 //! There are two operations, because they obey different laws. [`Object::join`] is the least upper bound of a lattice:
 //! commutative, associative and idempotent for all objects. [`Object::settle`] drops the versions whose operation is
 //! remembered as overwritten. That memory is bounded, so whether a twin is dropped can depend on the order of merges;
-//! [`Object::merge`], which does both, is therefore associative only as long as nothing was dropped from the memory.
-//! Beyond that, two orders may differ in a twin and in nothing else, and merging their results makes them equal again:
-//! a dot that is covered but has no version wins. A bounded memory that drops nothing by mistake can't do better:
-//! without the entry, a twin can't be told from a new write.
+//! [`Object::merge`], which does both, is therefore associative only as long as nothing was dropped from the memory
+//! and no twin had to stay. Beyond that, two orders may differ in a twin and in nothing else, and merging their results
+//! makes them equal again: a dot that is covered but has no version wins.
 
 use alloc::vec::Vec;
 use core::{cmp::Ordering, mem};
@@ -67,7 +66,7 @@ impl Object {
 
     /// Drops the versions whose operation was overwritten. Their dots remain covered, so other replicas drop them too.
     ///
-    /// Two retried writes can overwrite each other at different replicas, so the last versions are never dropped.
+    /// Two retried writes can overwrite each other at different replicas, so if all are twins, the newest stays.
     pub fn settle(&mut self) {
         if self.guard.is_some() {
             self.spend_pins();
@@ -77,9 +76,13 @@ impl Object {
             return;
         }
         let twins = self.versions.iter().filter(|version| self.is_spent_twin(version));
-        let twins: Vec<_> = twins.map(|version| version.dot).collect();
-        if !twins.is_empty() && (twins.len() < self.versions.len() || !keeps_last) {
-            self.versions.retain(|version| !twins.contains(&version.dot));
+        let mut twins: Vec<_> = twins.map(|version| (version.clock, version.dot)).collect();
+        if twins.len() == self.versions.len() && keeps_last {
+            twins.sort_unstable();
+            twins.pop();
+        }
+        if !twins.is_empty() {
+            self.versions.retain(|version| !twins.contains(&(version.clock, version.dot)));
             self.spend_pins();
         }
     }

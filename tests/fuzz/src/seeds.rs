@@ -20,7 +20,11 @@ use dynamo::{
     replica::{PartitionRow, ReplicaAction, ReplicaRequest},
     staging::{Change, StagedChanges},
     token,
-    version::{Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, Version, put::ReadContext},
+    version::{
+        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, Version,
+        guard::{Guard, Pin},
+        put::ReadContext,
+    },
 };
 use schema::{
     convert::{self, BallotRequest, HelloRequest, RequestHeader, Role},
@@ -216,7 +220,7 @@ pub fn tokens() -> Seeds {
     vec![("two-actors", sealed[..sealed.len() - 16].to_vec()), ("sealed", sealed.to_vec())]
 }
 
-/// Records: a value, siblings with a tombstone and an expiry.
+/// Records: a value, siblings with a tombstone and an expiry, and a retried write.
 pub fn records() -> Seeds {
     let version = |actor, content, expires| Version {
         dot: Dot { actor: Actor(actor), seq: 2 },
@@ -241,7 +245,12 @@ pub fn records() -> Seeds {
         vec![version(1, value(b"one"), 1), version(2, Content::Tombstone, 0), version(3, value(b""), 0)],
         vec![OverwrittenOperation { clock: 9, hash: 8 }],
     );
-    vec![("value", record::encode(&address(), &single)), ("siblings", record::encode(&address(), &siblings))]
+    let pins = [1, 2].map(|hash| Pin { hash, clock: 7, is_fenced: hash == 1, is_spent: hash == 2 }).to_vec();
+    let guarded =
+        Object { guard: Some(Box::new(Guard { fence: 9, released: 3, overflow: 8, pins })), ..single.clone() };
+    [("value", single), ("siblings", siblings), ("guarded", guarded)]
+        .map(|(name, object)| (name, record::encode(&address(), &object)))
+        .to_vec()
 }
 
 /// The data of a hints environment, and a partition's row.

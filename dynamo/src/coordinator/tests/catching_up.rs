@@ -71,6 +71,8 @@ fn a_put_for_one_owner_is_taken_where_others_can_not_be_asked() {
         desk.answer_local(local, ReplicaReply::Absent);
         if is_slow {
             desk.pass(100);
+            assert_eq!(desk.effects.iter().filter(|effect| asks_for_digest(effect)).count(), 2);
+            desk.pass(900);
             desk.effects.retain(|effect| !asks_for_digest(effect));
         }
         while let Some(at) = desk.effects.iter().position(asks_for_digest) {

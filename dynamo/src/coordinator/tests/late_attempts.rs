@@ -169,6 +169,8 @@ fn a_fence_stops_a_late_put_or_delete_although_no_pin_is_left() {
             let mut owners = Owners::new(Level::Quorum);
             owners.fill_pins(PINS_MAX);
             let late = owners.retry(text);
+            assert!(matches!(owners.run(&[0, 1], late.clone()), Outcome::Stored { .. }), "it is still recognized");
+            assert!(owners.nodes[0].2.fence() >= late.1.limit);
             owners.bury(&[1, 2], "new");
             let refused = owners.run(&[0, 1, 2], late);
             assert!(matches!(refused, Outcome::Failed(Failure { stale_stamp: Some(_), maybe_applied: false, .. })));
@@ -216,6 +218,16 @@ fn a_recognized_retry_fences_off_the_attempts_between() {
 }
 
 #[test]
+fn a_retried_blind_delete_spares_what_was_put_after_its_first_attempt() {
+    let mut owners = Owners::new(Level::Quorum);
+    let delete = (owners.call("", Basis::Local).0, Attempt::default());
+    owners.run(&[0, 1], delete.clone());
+    owners.put(&[0, 1], "new");
+    assert!(matches!(owners.run(&[2, 1], delete), Outcome::Stored { .. }));
+    assert_eq!(owners.values(), ["new"]);
+}
+
+#[test]
 fn a_context_brings_the_fence_to_a_stale_coordinator() {
     assert_noticed(Bug::ContextSkipsGuard, || {
         let mut owners = Owners::new(Level::Available);
@@ -227,6 +239,22 @@ fn a_context_brings_the_fence_to_a_stale_coordinator() {
         owners.run(&[0], late);
         assert_eq!(owners.values(), ["newest"]);
     });
+}
+
+#[test]
+fn a_put_as_a_sibling_fetches_the_fence() {
+    let mut owners = Owners::new(Level::Quorum);
+    let (late, sibling) = (owners.retry("old").1, owners.call("new", Basis::Beside));
+    owners.finish(&[0, 1], sibling);
+    assert!(owners.nodes[0].2.fence() >= late.limit);
+}
+
+#[test]
+fn quick_failures_do_not_push_the_fence_into_the_future() {
+    let mut owners = Owners::new(Level::Quorum);
+    let mut call = owners.call("old", Basis::Local);
+    (0..1_000).for_each(|_| drop(owners.run(&[0, 1], call.doubtful())));
+    assert!((MARGIN_MS..MARGIN_MS + 10).contains(&(hlc::wall_ms_of(owners.nodes[0].2.fence()) - WALL_MS)));
 }
 
 #[test]
@@ -248,6 +276,12 @@ fn the_fence_of_a_reaped_record_stays_in_the_floor() {
         let mut owners = Owners::new(Level::Quorum);
         let late = owners.retry("old");
         owners.put(&[0, 1, 2], "");
+        let is_reaped = |wall_ms| {
+            let filter =
+                Filter { scope: Scope::All, horizon: Horizon::agreed(vec![wall_ms], 0), purpose: Purpose::Remove };
+            filter.select(&address().store_key, &record_of(&owners.nodes[0].2)).is_some()
+        };
+        assert!(is_reaped(WALL_MS) && !is_reaped(WALL_MS - 60_000), "a fence far ahead stays with its key");
         owners.nodes.iter_mut().for_each(|node| owners.floor.raise(&core::mem::take(&mut node.2)));
         owners.run(&[0, 1, 2], late);
         assert!(owners.values().is_empty());
