@@ -1,7 +1,7 @@
 //! Accepts connections for HTTP and gives them to the workers of the node. Each is served there, with TLS if the node has it, until it ends or
 //! the node stops.
 
-use std::{convert::Infallible, io, net::SocketAddr, rc::Rc, sync::Arc, time::Duration};
+use std::{future::poll_fn, io, net::SocketAddr, pin::pin, rc::Rc, sync::Arc, task::Poll, time::Duration};
 
 use axum::{Router, http::Request};
 use hyper::{body::Incoming, rt::Executor, service::service_fn};
@@ -110,7 +110,17 @@ async fn serve(
     let served = Rc::clone(&connection);
     let service = service_fn(move |request: Request<Incoming>| {
         let served = Rc::clone(&served);
-        async move { Ok::<_, Infallible>(router::serve(&served, request).await) }
+        async move {
+            let may_write = !request.method().is_safe();
+            let mut response = pin!(router::serve(&served, request));
+            // The caller has probably written elsewhere since, and this write would undo that.
+            let is_abandoned = || may_write && served.caller.has_backlog() && served.socket.is_read_closed();
+            poll_fn(|context| match is_abandoned() {
+                true => Poll::Ready(Err("the client hung up while this node was stalled")),
+                false => response.as_mut().poll(context).map(Ok),
+            })
+            .await
+        }
     });
     let mut builder = Builder::new(LocalExecutor);
     // No `pipeline_flush`: it removes back pressure, and withholds a response while any input is buffered. With `half_close` a caller that

@@ -40,7 +40,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 const FORWARDED_ATTEMPTS_MAX: u32 = 2;
 
 /// After a stall, a write waits this long. If its caller has given up meanwhile, that is enough for the server to notice
-/// the closed connection and drop the request, which could otherwise undo the caller's later writes.
+/// the cancellation and drop the request, which could otherwise undo the caller's later writes.
 const HANG_UP_WAIT: Duration = Duration::from_millis(50);
 
 /// A worker, for what it serves besides RPC.
@@ -173,6 +173,11 @@ impl LocalCaller {
             let (client, what) = (self.interface, what.escape_debug());
             tracing::warn!(target: "audit", user, %from, client, suppressed, "audit: refused: {what}");
         }
+    }
+
+    /// Whether this worker has just resumed after a stall, during which the caller may have given up.
+    pub fn has_backlog(&self) -> bool {
+        self.driver.has_backlog()
     }
 
     /// Waits until an operator ends the connection.

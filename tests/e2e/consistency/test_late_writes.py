@@ -69,18 +69,19 @@ def test_sequential_puts_leave_no_sibling_after_an_absence(cluster, absence):
     with cluster.client(timeout=60) as db:
         leave(0)
         for value in ("older", "old"):
-            db.put_many(dict.fromkeys(keys, value), raise_errors=True)
+            db.put_many(dict.fromkeys(keys, value))
     come_back(0)
     # A new client does not avoid the node, and knows nothing of its absence.
     with cluster.client(timeout=60, attempt_timeout=10) as db:
-        db.put_many(dict.fromkeys(keys, "new"), raise_errors=True)
+        db.put_many(dict.fromkeys(keys, "new"))
         assert [values(db, key) for key in keys] == [["new"]] * len(keys)
 
 
 def test_an_http_write_that_was_abandoned_at_a_frozen_node_is_dropped():
     with Cluster(3) as cluster, quorate.connect(cluster.endpoints, level="quorum", timeout=60) as db:
         node = cluster.nodes[0]
-        request = b"PUT /v1/buckets/default/keys/k?level=quorum HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\nold"
+        request = b"PUT /v1/buckets/default/keys/k?level=quorum HTTP/1.1\r\n"
+        request += b"Host: localhost\r\nContent-Length: 3\r\n\r\nold"
         with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
             connection.sendall(request)
             assert connection.recv(4096).startswith(b"HTTP/1.1 20")
