@@ -35,6 +35,8 @@ pub struct Sweep {
     /// The page that the other owners are asked to confirm.
     unconfirmed: Vec<Candidate>,
     listed: usize,
+    /// Live records have a limit of their own, so that pins never keep a sweep from reaching the dead ones.
+    listed_live: usize,
     listed_max: usize,
     swept: Swept,
 }
@@ -89,7 +91,17 @@ impl Sweep {
         partitions.rotate_left((salt % partitions.len().max(1) as u64) as usize);
         let filter = Filter { scope, horizon, purpose: Purpose::Remove };
         let unconfirmed = Vec::new();
-        Self { me: node.me, filter, partitions, after: None, unconfirmed, listed: 0, listed_max: LISTED_MAX, swept }
+        Self {
+            me: node.me,
+            filter,
+            partitions,
+            after: None,
+            unconfirmed,
+            listed: 0,
+            listed_live: 0,
+            listed_max: LISTED_MAX,
+            swept,
+        }
     }
 
     /// Only the primary region lists records, for all regions.
@@ -123,11 +135,15 @@ impl Sweep {
         records.retain(|_| confirmed.next() == Some(true) || bug::is_on(Bug::ReapByTimer));
         tally.differing += due - count_dead(&records);
         tally.has_pins |= records.iter().any(|record| record.is_live);
-        self.listed += records.len();
+        self.listed += count_dead(&records) as usize;
         let Some(partition) = self.partitions.front() else { return Ok(()) };
         if records.len() < count && self.swept.differing.last() != Some(&partition.view.prefix) {
             self.swept.differing.push(partition.view.prefix);
         }
+        records.retain(|record| {
+            self.listed_live += usize::from(record.is_live);
+            !record.is_live || self.listed_live <= self.listed_max
+        });
         if !records.is_empty() {
             records.shrink_to_fit();
             self.swept.batches.push(Batch { records, ..partition.clone() });
