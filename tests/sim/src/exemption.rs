@@ -50,6 +50,25 @@ exemptions! {
     StrandedHint: Choice,
         reason: "Delivering each hint to every owner would multiply the cost of handoff.",
         manual: "A write that exists only as hints for a destroyed node waits until that node is replaced.";
+    LwwClockOrder: Inherent,
+        reason: "Only clocks can order writes that have not seen each other.",
+        manual: "In an `lww` bucket, a write can lose to an earlier one that it did not replace and that has a higher clock.";
+    PinsOverflowed: Inherent,
+        reason: "A record of bounded size cannot tell every old twin from a concurrent write, so it keeps the value.",
+        manual: "If a key's pins overflow, an overwritten value can return as a sibling, also beside a delete.";
+    FenceNotSeen: Inherent,
+        reason: "A coordinator that has heard nothing of the retry can detect a late attempt only by its clock.",
+        manual: "If the later write did not read the earlier one from a quorum, the old value can return as a \
+            sibling, and can replace the later write if clocks disagree.";
+    AppliedTwice: Inherent,
+        reason: "Without consensus, two coordinators can each apply an attempt before they hear of each other.",
+        manual: "A write can take effect twice before it is acknowledged.";
+    WriteInDoubt: Inherent,
+        reason: "No retry has reached a majority, so nothing fences its attempts.",
+        manual: "A write that failed with `maybe_applied` can take effect later, and repeating it is a new write.";
+    ReleasedClient: Inherent,
+        reason: "Its attempts carry no limit, so one that the key has forgotten looks like a new write.",
+        manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",
         manual: "Such a write counts as new if it arrives after its key was reaped.";
@@ -60,15 +79,9 @@ exemptions! {
     UpdateForgotten: Inherent,
         reason: "A state of bounded size cannot remember every operation, and must accept updates during a partition.",
         manual: "A retried update can count twice, or outlive its removal, once the key has forgotten its other attempt.";
-    ResetForgotten: Inherent,
-        reason: "A state of bounded size cannot remember what every removal has subtracted.",
-        manual: "Removed increments can return if their node kept counting and the key has forgotten the removal.";
-    TornRetry: Gap,
-        reason: "Each removal drops its part of the retry, and the join keeps no trace of the operation.",
-        manual: "A retried update of several fields can count again if concurrent removals took all of those fields.";
-    RetriedMapPut: Gap,
-        reason: "Canceling all attempts, as for sets, would let two retried puts cancel each other.",
-        manual: "A late attempt of a map's `put` can restore a field that was removed or overwritten.";
+    RetriedMapPut: Choice,
+        reason: "Letting a first attempt cancel its retries, as for sets, would let two retried puts cancel each other.",
+        manual: "A retry of a map's `put` can restore a field that was removed while the call was still in progress.";
     StaleTtl: Choice,
         reason: "Otherwise every update would have to read from a majority first.",
         manual: "An update through a node that missed a change of the TTL can undo that change, or inherit the old TTL.";

@@ -1,5 +1,6 @@
 //! The simulator as tests: seeds, scripted maintenance, and its store against the real one.
 
+mod exemptions;
 mod maintenance;
 mod refinement;
 mod runs;
