@@ -17,7 +17,7 @@ use crate::{
     operation::{Address, Basis, Failure},
     peer::PartitionStatus,
     record,
-    version::{Content, Dot, Object, guard::Memory, put::ReadContext},
+    version::{Content, Dot, Object, SIBLINGS_MAX, guard::Memory, put::ReadContext},
 };
 
 mod actors;
@@ -272,12 +272,13 @@ impl Minted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     pub value_bytes_max: u64,
+    pub siblings_max: usize,
     pub memory: Memory,
 }
 
 impl Limits {
     pub const fn new(value_bytes_max: u64) -> Self {
-        Self { value_bytes_max, memory: Memory::DEFAULT }
+        Self { value_bytes_max, siblings_max: SIBLINGS_MAX, memory: Memory::DEFAULT }
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     operation::{Address, ErrorCode, Failure, StaleStamp},
     record::{self, RecordError},
     version::{
-        self, Object, SIBLINGS_MAX, Version,
+        self, Object, Version,
         prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
     },
@@ -241,7 +241,7 @@ fn make_room(
         let versions = left.versions.len() + 1;
         let value_bytes = left.value_bytes() + new.content.len();
         // Writes that make an object smaller are always allowed, or a key above a limit could never get below it.
-        let too_many = versions > SIBLINGS_MAX && versions > before.versions;
+        let too_many = versions > limits.siblings_max && versions > before.versions;
         let too_long = value_bytes > OBJECT_BYTES_MAX.max(limits.value_bytes_max) && value_bytes > before.value_bytes;
         !too_many && !too_long
     };

@@ -29,6 +29,8 @@ mod reaping;
 #[cfg(feature = "bugs")]
 mod regions;
 #[cfg(feature = "bugs")]
+mod retries;
+#[cfg(feature = "bugs")]
 mod searches;
 #[cfg(feature = "bugs")]
 mod seeds;

@@ -60,6 +60,12 @@ pub enum Invariant {
     I25,
     /// Once faults have ended, every change of the regions finishes.
     I26,
+    /// An acknowledged put disappears only through a write that had not been acknowledged when it began.
+    I27,
+    /// Once a client has overwritten a value, no attempt of its put brings it back.
+    I28,
+    /// One client's sequential puts at `available` leave no siblings while one node at a time is noticeably away.
+    I29,
     /// The code under test never panics.
     Panic,
 }
@@ -93,6 +99,9 @@ impl Invariant {
             Self::I24 => "an each_quorum write is on a majority in every active region",
             Self::I25 => "each version has one list of regions",
             Self::I26 => "every change of the regions finishes",
+            Self::I27 => "no attempt of an acknowledged write removes or hides a later write",
+            Self::I28 => "an overwritten value never returns",
+            Self::I29 => "sequential puts leave no siblings",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -24,8 +24,10 @@ use dynamo::{
 use crate::{
     figures::Sometimes,
     invariant::{Invariant, Violation},
+    plan::Plan,
 };
 use expiries::Expiries;
+use history::History;
 use losses::Losses;
 use numbers::Numbers;
 use reaping::Witnesses;
@@ -37,6 +39,7 @@ use updates::Calls;
 pub mod autopilot;
 pub mod dots;
 mod expiries;
+pub mod history;
 mod judging;
 mod losses;
 pub mod numbers;
@@ -158,6 +161,7 @@ struct KeyTruth {
     /// Too few owners were left at some time.
     was_bereft: bool,
     writes: Vec<OpNumber>,
+    history: History,
     expiries: Expiries,
     /// If it is a counter, set or map.
     states: Option<States>,
@@ -168,6 +172,7 @@ pub struct Oracle {
     now_us: u64,
     token_key: TokenKey,
     level: Level,
+    siblings_max: usize,
     keys: Vec<KeyTruth>,
     by_store_key: HashMap<StoreKey, KeyNumber>,
     ops: Vec<Written>,
@@ -193,7 +198,8 @@ pub struct Oracle {
 
 impl Oracle {
     /// An oracle for these keys, each with its conflict rule. Their owners come from the layouts ([`Oracle::decided`]).
-    pub fn new(token_key: TokenKey, level: Level, keys: Vec<(Address, ConflictRule)>, nodes: usize) -> Self {
+    pub fn new(token_key: TokenKey, level: Level, keys: Vec<(Address, ConflictRule)>, plan: &Plan) -> Self {
+        let nodes = plan.nodes;
         let by_store_key = keys.iter().enumerate().map(|(at, (address, _))| (address.store_key, at)).collect();
         let (count, is_strong) = (keys.len(), keys.iter().all(|(_, rule)| *rule == ConflictRule::Strong));
         let truth = |(address, rule)| KeyTruth {
@@ -214,6 +220,7 @@ impl Oracle {
             abandoned: Dots::default(),
             was_bereft: false,
             writes: Vec::new(),
+            history: History::new(plan, rule == ConflictRule::LastWriterWins),
             expiries: Expiries::default(),
             states: None,
         };
@@ -221,6 +228,7 @@ impl Oracle {
             now_us: 0,
             token_key,
             level,
+            siblings_max: plan.limits.siblings_max,
             keys: keys.into_iter().map(truth).collect(),
             by_store_key,
             ops: Vec::new(),
@@ -237,6 +245,10 @@ impl Oracle {
             seen: Sometimes::default(),
             judged: 0,
         }
+    }
+
+    pub fn client_history(&mut self, key: KeyNumber) -> &mut History {
+        &mut self.keys[key].history
     }
 
     pub fn numbers(&mut self, key: KeyNumber) -> &mut Numbers {

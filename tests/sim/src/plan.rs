@@ -2,7 +2,10 @@
 //! and the limits. Each run has its own mix (swarm testing), because a fault that is always on hides what happens
 //! without it.
 
-use dynamo::autopilot::Policy;
+use dynamo::{
+    autopilot::Policy,
+    version::{SIBLINGS_MAX, guard::Memory},
+};
 
 use crate::random::Random;
 
@@ -11,12 +14,14 @@ mod extended;
 mod faults;
 mod reaping;
 mod regions;
+mod retries;
 mod strong;
 
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
 pub use reaping::Reaping;
 pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape};
+pub use retries::Workload;
 pub use strong::Strong;
 
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +61,8 @@ pub struct Limits {
     /// The round trip that nodes believe they have to other zones; 0 if all zones are close.
     pub distance_ms: u32,
     pub value_bytes_max: u64,
+    pub siblings_max: usize,
+    pub memory: Memory,
     pub call_timeout_ms: u64,
     pub group_writes_max: usize,
     pub hint_bytes_max: u64,
@@ -94,6 +101,7 @@ pub struct Plan {
     pub timeout_ms: u64,
     /// How many of a thousand puts have a time to live.
     pub expiring: u32,
+    pub workload: Workload,
     pub mix: Mix,
     pub levels: Levels,
     pub limits: Limits,
@@ -201,6 +209,7 @@ impl Plan {
             think_ms: random.between(150, 900),
             timeout_ms: random.between(400, 3_000),
             expiring: if random.chance(400) { 200 } else { 0 },
+            workload: Workload::Mixed,
             mix: Mix::draw(&mut random),
             levels: Levels::draw(&mut random),
             limits: Limits::draw(&mut random, is_tiny),
@@ -258,6 +267,8 @@ impl Limits {
         repair_burst: 1_024,
         distance_ms: 0,
         value_bytes_max: 1 << 20,
+        siblings_max: SIBLINGS_MAX,
+        memory: Memory::DEFAULT,
         call_timeout_ms: 300,
         group_writes_max: 4_096,
         hint_bytes_max: 1 << 30,
@@ -281,7 +292,7 @@ impl Limits {
                 call_timeout_ms,
                 group_writes_max: random.between(1, 3) as usize,
                 hint_bytes_max: random.between(200, 4_000),
-                page_bytes_max: PAGE_BYTES_MAX,
+                ..Self::WIDE
             }
         } else {
             Self { hedge_after_ms, repair_burst, distance_ms, call_timeout_ms, ..Self::WIDE }

@@ -124,6 +124,7 @@ pub fn command(plan: &Plan) -> String {
     let (usual, extended) = if plan.extended.is_some() { (usual.extend(), " --extended") } else { (usual, "") };
     let (usual, ring) =
         if plan.regions.is_some() { (Plan::with_regions(plan.seed), " --regions") } else { (usual, ring) };
+    let usual = usual.with_retries();
     let kind = if plan.is_strong { " --strong" } else { "" };
     let mut command = format!("quorate-sim --seed {}{kind}{ring}{extended} --trace", plan.seed);
     let without: Vec<String> =

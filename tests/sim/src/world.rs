@@ -19,7 +19,7 @@ use crate::{
     figures::Figures,
     invariant::{Invariant, Violation},
     oracle::Oracle,
-    plan::{Fault, Plan},
+    plan::{Fault, Plan, Workload},
     random::Random,
     trace::Trace,
 };
@@ -108,6 +108,8 @@ pub struct World {
     instant: u64,
     /// The number of client operations that have started.
     begun: u32,
+    /// The earliest time for the next [`Fault::Outage`].
+    next_outage_us: u64,
     /// Whether faults still happen.
     is_stormy: bool,
 }
@@ -118,7 +120,7 @@ impl World {
         let mut random = Random::new(plan.seed ^ 0x5151);
         let layout = Arc::new(layout(&plan, &mut random));
         let keys = (0..plan.keys).map(|key| key_of(&plan, &layout, key)).collect();
-        let mut oracle = Oracle::new(TokenKey([1; 32]), BucketProperties::default().level, keys, plan.nodes);
+        let mut oracle = Oracle::new(TokenKey([1; 32]), BucketProperties::default().level, keys, &plan);
         oracle.is_region = plan.regions.is_some();
         oracle.decided(&layout);
         let nodes = (0..plan.nodes).map(|at| Node::new(at, &plan, &layout, &mut random)).collect();
@@ -145,6 +147,7 @@ impl World {
             graces_ms: BTreeMap::new(),
             instant: 0,
             begun: 0,
+            next_outage_us: 0,
             is_stormy: true,
             plan,
         };
@@ -153,7 +156,11 @@ impl World {
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {
-            let at_us = world.random.below(200_000);
+            let at_us = world.random.below(if world.plan.workload == Workload::Hot {
+                1_000 * world.plan.think_ms
+            } else {
+                200_000
+            });
             world.queue.push(at_us, Event::Turn(client));
         }
         for fault in Fault::ALL.into_iter().filter(|fault| fault.is_episode()) {

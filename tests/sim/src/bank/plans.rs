@@ -3,7 +3,7 @@
 
 use dynamo::bug::Bug;
 
-use super::{autopilot, extended, reaping, regions};
+use super::{autopilot, extended, reaping, regions, retries};
 use crate::{
     invariant::Invariant,
     plan::{Fault, Plan, Reaping},
@@ -20,6 +20,9 @@ const COPIED_IN_BETWEEN: &str = "a majority must change or be repaired between t
 
 /// All nodes here run one program.
 const UPGRADES: &str = "upgrades have a simulation of their own, beside their rules";
+
+/// A property test of the table finds it.
+const USERS: &str = "the simulator has no user tables";
 
 /// Failpoints that break no invariant here, and why. The unit tests of the machine that makes the mistake notice them.
 const ELSEWHERE: &[(Bug, &str)] = &[
@@ -51,6 +54,11 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         Bug::ListTrustsFormerMinority,
         "a group must be listed just as its owners change, and by those that missed a write",
     ),
+    (Bug::MergedRemovalsOpen, USERS),
+    (Bug::MergeRevivesOperator, USERS),
+    (Bug::EditOutlivesUser, USERS),
+    (Bug::GrantBeatsRevocation, USERS),
+    (Bug::MergeCombinesGrants, USERS),
     (Bug::HandoverKeepsWriter, "a partition must return with an old copy of the key"),
 ];
 
@@ -155,7 +163,9 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    [reaping::plan, extended::plan, autopilot::plan, regions::plan].into_iter().find_map(|plan| plan(bug, seed))
+    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan]
+        .into_iter()
+        .find_map(|plan| plan(bug, seed))
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.

@@ -12,8 +12,9 @@ use dynamo::{
 };
 
 use super::{
-    Acknowledgement, Dots, Entitled, KeyNumber, OpNumber, Oracle,
+    Acknowledgement, Dots, Entitled, KeyNumber, KeyTruth, OpNumber, Oracle,
     expiries::Lifetime,
+    history::Call,
     records::Expected,
     rings::{Counted, Demand, Kind},
 };
@@ -54,6 +55,26 @@ impl Oracle {
             (action, outcome) => {
                 self.broken(Invariant::I2, || format!("{action:?} was answered by {outcome:?}"));
             }
+        }
+    }
+
+    /// Checks the result that a client has received for a plain key.
+    pub fn succeeded(&mut self, operation: &Operation, began_us: u64, Reply { outcome, receipt, .. }: &Reply) {
+        let (key, demand) = (self.number(&operation.address.store_key), self.demand(&operation.consistency));
+        let KeyTruth { ownership, history, states: None, .. } = &mut self.keys[key] else { return };
+        let asks_majority = |kind| ownership.is_majority(&demand, kind);
+        let is_quorum = match operation.action {
+            Action::Get { .. } => asks_majority(Kind::Read),
+            Action::Put { .. } => asks_majority(Kind::Write),
+            Action::Delete { .. } => asks_majority(Kind::Read) && asks_majority(Kind::Write),
+        };
+        let owners = receipt.answered.len().saturating_sub(receipt.stand_ins.into());
+        let has_majority = is_quorum || !ownership.has_changed() && 2 * owners > ownership.newest().len();
+        let call = Call { began_us, ended_us: self.now_us, ring: 0, is_quorum, has_majority };
+        if let Err((invariant, what)) = history.end(&operation.action, call, outcome)
+            && !self.loss_exemption().excuses(!self.is_whole(key))
+        {
+            self.broken(invariant, || format!("key {key}: {what}"));
         }
     }
 

@@ -45,6 +45,7 @@ impl Oracle {
         let mut replaced = (*known).clone();
         replaced.subtract(&self.standing(key, &object));
         let truth = &mut self.keys[key];
+        truth.history.was_reaped = true;
         truth.forgotten.unite(&known);
         // A record may cover what was reaped before, without having replaced it.
         replaced.subtract(&truth.dead);

@@ -1,14 +1,14 @@
 //! Checks what a record contains, once, when its bytes are first seen.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use dynamo::{
     record,
-    version::{CausalContext, Dot, Object, SPENT_MAX, Version},
+    version::{CausalContext, Dot, Object, Version},
 };
 
-use super::{Dots, Entitled, KeyNumber, OpNumber, Oracle};
+use super::{Dots, Entitled, KeyNumber, Oracle};
 use crate::invariant::Invariant;
 
 #[derive(Debug, Default)]
@@ -43,6 +43,7 @@ impl Oracle {
         };
         let known = Rc::new(self.claims(key, &object.context, "a record"));
         self.check_versions(key, &object, &known);
+        self.keys[key].history.pins_overflowed |= object.has_overflowed();
         self.judged += 1;
         self.keys[key].records.insert(digest, Rc::clone(&known));
         Some(known)
@@ -136,44 +137,5 @@ impl Oracle {
         }
         self.check_expiry(key, version);
         number
-    }
-
-    /// After all owners were synced: what one of them knows to be replaced, all do, and no duplicate version of it may
-    /// remain. Before that, a context may tell a replica that an operation was replaced whose duplicate it does not
-    /// recognise.
-    pub fn check_twins(&mut self, key: KeyNumber, record: &Bytes) {
-        let Some(known) = self.understand(key, record) else { return };
-        let Ok(object) = record::decode_of(&self.keys[key].address, record) else { return };
-        let may = self.expected(key, &known).may;
-        let stands = object.versions.iter().filter_map(|version| self.keys[key].numbers.get(&version.dot).copied());
-        let twin =
-            stands.filter(|number| may.contains(*number)).find(|number| self.must_be_spent(key, &known, *number));
-        if let Some(number) = twin {
-            let text = self.text(self.keys[key].minted[number].op);
-            self.broken(Invariant::I3, || {
-                format!("{text} was replaced, but a duplicate version of it remains at the end")
-            });
-        }
-    }
-
-    /// Whether a duplicate version must have been dropped: its operation was replaced while it was there, and so few
-    /// were replaced since that no replica can have forgotten it.
-    fn must_be_spent(&self, key: KeyNumber, known: &Dots, number: usize) -> bool {
-        let truth = &self.keys[key];
-        let op = truth.minted[number].op;
-        let mut replaced: BTreeSet<OpNumber> = BTreeSet::new();
-        let mut while_standing = false;
-        for by in known.iter() {
-            let removes = &truth.minted[by].removes;
-            replaced.extend(removes.iter().map(|removed| truth.minted[removed].op));
-            if truth.minted[by].op == op {
-                continue;
-            }
-            let mut stood = removes.clone();
-            removes.iter().for_each(|removed| stood.subtract(&truth.minted[removed].removes));
-            while_standing |= stood.meets(&self.ops[op].dots);
-        }
-        // A removal forgets the overwritten operations.
-        while_standing && !truth.forgotten.meets(&self.ops[op].dots) && replaced.len() <= SPENT_MAX
     }
 }

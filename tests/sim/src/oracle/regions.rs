@@ -17,6 +17,7 @@ use dynamo::{
 
 use super::{
     KeyNumber,
+    history::History,
     numbers::{Numbers, parse},
 };
 use crate::{
@@ -60,6 +61,7 @@ struct KeyHistory {
     kind: KeyKind,
     /// Of a plain key.
     minted: Vec<Minted>,
+    calls: History,
     writes: BTreeMap<OpId, Acknowledgement>,
     touches: Vec<(Sibling, Acknowledgement)>,
     /// Of a counter or set, by bit.
@@ -108,7 +110,7 @@ impl RegionOracle {
         let history = |key| {
             let (minted, writes, touches, updates, numbers) = Default::default();
             let (address, kind) = (regions.address(key), regions.kind(key));
-            KeyHistory { address, kind, minted, writes, touches, updates, numbers }
+            KeyHistory { address, kind, calls: History::default(), minted, writes, touches, updates, numbers }
         };
         let mut rings = vec![RingHistory::default(); regions.rings.len()];
         (rings[0].added_us, rings[0].opened_version) = (Some(0), Some(1));
@@ -275,6 +277,7 @@ impl RegionOracle {
         history.minted.iter_mut().for_each(|minted| minted.is_replaced |= minted.is_replaced_in(&object));
         for version in object.versions {
             if history.minted.iter().all(|minted| minted.version.dot != version.dot) {
+                history.calls.minted(&version.op_id, self.now_us);
                 let (holders, is_replaced, is_forgotten, is_buried) = Default::default();
                 history.minted.push(Minted { version, holders, is_replaced, is_forgotten, is_buried });
             }
@@ -283,6 +286,7 @@ impl RegionOracle {
 
     pub fn committed(&mut self, (ring, node): (usize, usize), key: KeyNumber, record: &Bytes) {
         let Some(object) = self.keys[key].plain(record) else { return };
+        self.keys[key].calls.pins_overflowed |= object.has_overflowed();
         for minted in self.keys[key].minted.iter_mut().filter(|minted| object.context.covers(minted.version.dot)) {
             minted.holders[ring] |= 1 << node;
         }
@@ -325,6 +329,7 @@ impl RegionOracle {
             self.seen.region_stripped += u64::from(listed.len() > 1);
             return;
         }
+        self.keys[key].calls.was_reaped = true;
         self.seen.region_reaped += u64::from(listed.len() > 1);
         // A record may cover what was reaped before, without having replaced it.
         for minted in self.keys[key].minted.iter_mut().filter(|minted| !minted.is_forgotten) {
@@ -344,6 +349,10 @@ impl RegionOracle {
 
     fn latest_clock(&self, at_us: u64) -> u64 {
         hlc::clock_of(WALL_MS + at_us / 1_000 + self.skew_ms + 1)
+    }
+
+    pub fn client_history(&mut self, key: KeyNumber) -> &mut History {
+        &mut self.keys[key].calls
     }
 
     pub fn numbers(&mut self, key: KeyNumber) -> &mut Numbers {

@@ -245,6 +245,10 @@ impl Ownership {
         is_majority.then_some(Demand { level: Level::Quorum, r: 0, w: 0, n: put.n })
     }
 
+    pub(super) fn is_majority(&self, demand: &Demand, kind: Kind) -> bool {
+        demand.is_majority(kind, &self.configurations)
+    }
+
     /// Whether a read must return a write that ended before it began.
     pub(super) fn must_meet(&self, write: &Demand, read: &Demand) -> bool {
         if self.changed_us > 0 {

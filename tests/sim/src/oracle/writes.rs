@@ -6,7 +6,9 @@ use bytes::Bytes;
 use dynamo::{
     condition::Condition,
     crdt::update::{Change, Update},
+    hlc,
     ident::OpId,
+    layout::ConflictRule,
     operation::{Action, Basis, Operation},
     replica::{MintBasis, Minted, Write},
     version::{Object, put::ReadContext as TokenContent},
@@ -127,6 +129,9 @@ impl Oracle {
         for record in before {
             known.unite(&self.understand(key, record).unwrap_or_default());
         }
+        if let Some(read) = &write.fencing.read {
+            known.unite(&self.claims(key, &read.context, "the basis of a delete"));
+        }
         let number = self.keys[key].minted.len();
         let (mut value, mut expires, mut kept) = (self.ops[op].value.clone(), write.expires, Dots::default());
         if let Some(terms) = &write.update {
@@ -147,12 +152,14 @@ impl Oracle {
         let before = known;
         self.check_late_retry(op);
         let mut removes = self.removes(op, key, write, &before);
+        removes.unite(&self.pruned(key, write, &before, minted));
         removes.subtract(&kept);
         self.dots.insert(dot, (key, number));
         self.seen.twins += u64::from(!self.ops[op].dots.is_empty());
         self.ops[op].dots.insert(number);
         let (clock, truth) = (minted.clock, &mut self.keys[key]);
         truth.expiries.observe(dot, clock, expires);
+        truth.history.minted(&write.op_id, self.now_us);
         truth.numbers.insert(dot, number);
         truth.minted.push(Minting { dot, op, value, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
         let mut expected = before;
@@ -267,6 +274,30 @@ impl Oracle {
         }
     }
 
+    /// The versions that a mint at the sibling limit has dropped, and that no read would have shown.
+    fn pruned(&self, key: KeyNumber, write: &Write, before: &Dots, minted: &Minted) -> Dots {
+        let (truth, expected) = (&self.keys[key], self.expected(key, before));
+        let standing: Vec<usize> = [expected.must, expected.may, expected.reaped].iter().flat_map(Dots::iter).collect();
+        if standing.len() < self.siblings_max {
+            return Dots::default();
+        }
+        let left = self.object(key, &minted.record).unwrap_or_default().versions;
+        let is_pruned = |number: &usize| {
+            let Minting { dot, value, clock, expires, .. } = &truth.minted[*number];
+            let is_hidden = match truth.rule {
+                ConflictRule::LastWriterWins => left.iter().any(|it| (it.clock, it.dot) > (*clock, *dot)),
+                ConflictRule::Siblings | ConflictRule::Strong => {
+                    value.is_none()
+                        || truth.stripped.contains(*number)
+                        || (1..=hlc::clock_of(write.wall_ms)).contains(expires)
+                        || left.iter().any(|it| it.content.bytes() == value.as_ref())
+                }
+            };
+            is_hidden && left.iter().all(|it| it.dot != *dot)
+        };
+        standing.into_iter().filter(is_pruned).collect()
+    }
+
     /// The dots that a write is entitled to replace.
     fn removes(&mut self, op: OpNumber, key: KeyNumber, write: &Write, before: &Dots) -> Dots {
         match self.ops[op].entitled.clone() {
@@ -297,14 +328,10 @@ impl Oracle {
                 let nothing = TokenContent::default();
                 let seen = match &write.basis {
                     MintBasis::Context(seen) => seen,
-                    // The retry of a delete that was overwritten in between deletes nothing.
                     MintBasis::Local | MintBasis::Beside => &nothing,
                 };
                 let found = self.claims(key, &seen.context, "the basis of a delete");
-                let is_retry = matches!(write.basis, MintBasis::Beside) && !self.ops[op].dots.is_empty();
-                if !is_retry {
-                    self.check_delete(op, &found);
-                }
+                self.check_delete(op, &found);
                 found
             }
         }

@@ -105,10 +105,16 @@ pub enum Fault {
     SetBucket,
     /// An operator cancels a join while its list is delayed, and adds the ring again without wiping it.
     Rejoin,
+    /// A coordinator is paused as a request arrives, or between its read and its mint.
+    FreezeInWrite,
+    /// A coordinator dies while it commits a version that it has not sent to anyone.
+    CrashAfterMint,
+    /// One node at a time restarts, or is paused or cut off for long enough to notice.
+    Outage,
 }
 
 impl Fault {
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 56] = [
         Self::Crash,
         Self::Pause,
         Self::Cut,
@@ -162,6 +168,9 @@ impl Fault {
         Self::LoseRegion,
         Self::SetBucket,
         Self::Rejoin,
+        Self::FreezeInWrite,
+        Self::CrashAfterMint,
+        Self::Outage,
     ];
 
     /// The faults of runs with several regions.
@@ -239,6 +248,8 @@ impl Fault {
                 | Self::LateCall
                 | Self::SlowGateway
                 | Self::Rejoin
+                | Self::FreezeInWrite
+                | Self::CrashAfterMint
         )
     }
 
@@ -248,7 +259,8 @@ impl Fault {
 
     pub(super) fn draw(self, random: &mut Random) -> u32 {
         let (low, high) = match self {
-            Self::Crash | Self::Pause => (1_500, 12_000),
+            Self::FreezeInWrite | Self::CrashAfterMint => (3, 25),
+            Self::Crash | Self::Pause | Self::Outage => (1_500, 12_000),
             Self::Cut | Self::OneWayCut => (700, 6_000),
             Self::Isolate => (2_000, 15_000),
             Self::Clog => (1_000, 8_000),
@@ -291,6 +303,7 @@ impl Faults {
         let mut faults = Self::NONE;
         let is_drawn_elsewhere = |fault: &Fault| {
             matches!(fault, Fault::ForceRemove | Fault::Stall | Fault::Delay)
+                || matches!(fault, Fault::FreezeInWrite | Fault::CrashAfterMint | Fault::Outage)
                 || Fault::AUTOPILOT.contains(fault)
                 || Fault::REGIONS.contains(fault)
         };

@@ -23,7 +23,13 @@ use super::{
     queue::{Body, Event, Party},
     ring::{identity, number},
 };
-use crate::{invariant::Invariant, oracle::ClientResult, plan::Plan, random::Random, trace::Short};
+use crate::{
+    invariant::Invariant,
+    oracle::ClientResult,
+    plan::{Plan, Workload},
+    random::Random,
+    trace::Short,
+};
 
 /// How many old contexts a client keeps for each key.
 const OLD_CONTEXTS: usize = 4;
@@ -52,6 +58,7 @@ pub(super) struct Client {
 #[derive(Clone, Debug)]
 struct Pending {
     operation: Operation,
+    began_us: u64,
     deadline_us: u64,
     /// Its context belongs to another key or is damaged.
     is_forged: bool,
@@ -110,7 +117,11 @@ impl Client {
 impl World {
     /// A client starts its next operations: mostly one, sometimes several at once.
     pub(super) fn turn(&mut self, client: usize) {
-        let burst = if self.random.chance(80) { self.random.between(2, 5) } else { 1 };
+        let burst = if self.plan.workload != Workload::Sequential && self.random.chance(80) {
+            self.random.between(2, 5)
+        } else {
+            1
+        };
         for _ in 0..burst {
             if !self.is_stormy || self.begun >= self.plan.operations {
                 break;
@@ -141,6 +152,7 @@ impl World {
         let deadline_us = self.now_us + timeout_ms * 1_000;
         let (now, deadline) = (self.now(), Duration::from_micros(deadline_us));
         let key = self.oracle.number(&operation.address.store_key);
+        self.oracle.client_history(key).begin(&operation.action, self.now_us, client < self.plan.strong.old_clients);
         let began = match self.plan.is_strong {
             true if self.plan.strong.has_numbers => self.begin_number(key, &operation.action),
             true => self.oracle.registers().seen(key),
@@ -149,7 +161,10 @@ impl World {
         let client = &mut self.clients[client];
         client.sequence += 1;
         let token = client.sequence;
-        client.pending.insert(token, Pending { operation: operation.clone(), deadline_us, is_forged, began });
+        client.pending.insert(
+            token,
+            Pending { operation: operation.clone(), began_us: self.now_us, deadline_us, is_forged, began },
+        );
         client.machine.submit(now, operation, deadline, token);
         token
     }
@@ -405,6 +420,7 @@ impl World {
         op_id.iter().for_each(|op_id| self.oracle.told(op_id, told));
         match result {
             Ok(reply) => {
+                self.oracle.succeeded(operation, pending.began_us, reply);
                 if pending.is_forged {
                     self.oracle.broken(Invariant::I6, || format!("c{client}'s context of another key was accepted"));
                 }

@@ -325,10 +325,6 @@ impl World {
                 let what = format!("the owners {owners:?} of key {key} differ; unreadable at {unreadable:?}");
                 self.oracle.broken(Invariant::I9, || what);
             }
-            for &owner in &owners {
-                let record = self.nodes[owner].disk.records.get(&self.oracle.address(key).store_key).cloned();
-                record.iter().for_each(|record| self.oracle.check_twins(key, record));
-            }
             let stranded = self.stranded(key);
             self.oracle.judge_end(key, &owners, &stranded);
         }

@@ -12,6 +12,9 @@ use dynamo::{
 use super::{World, disk::Disk, hint_store::HintStore, network::flipped, queue::Event, regions::Notice, ring::number};
 use crate::plan::{Fault, KeyKind};
 
+/// Long enough after an outage for every node to have probed its peers.
+const RECONNECT_US: u64 = 1_500_000;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FaultEnd {
     /// Messages arrive in this direction again.
@@ -45,6 +48,7 @@ impl World {
         let has_struck = match fault {
             Fault::Crash => self.crash(node),
             Fault::Pause => self.pause(node),
+            Fault::Outage => self.outage(node),
             Fault::Cut => self.cut_pair(node, true),
             Fault::OneWayCut => self.cut_pair(node, false),
             Fault::Isolate => self.isolate(node),
@@ -59,10 +63,14 @@ impl World {
             _ => fault.is_ring() && self.administrate(fault),
         };
         if has_struck {
-            self.figures.faults += 1;
-            *self.figures.struck.entry(fault).or_default() += 1;
-            self.trace.line(self.now_us, || format!("fault: {} at n{node}", fault.name()));
+            self.count_strike(fault, node);
         }
+    }
+
+    pub(super) fn count_strike(&mut self, fault: Fault, node: usize) {
+        self.figures.faults += 1;
+        *self.figures.struck.entry(fault).or_default() += 1;
+        self.trace.line(self.now_us, || format!("fault: {} at n{node}", fault.name()));
     }
 
     pub(super) fn mend(&mut self, mend: FaultEnd) {
@@ -82,7 +90,7 @@ impl World {
         self.queue.push(at_us, event);
     }
 
-    fn crash(&mut self, node: usize) -> bool {
+    pub(super) fn crash(&mut self, node: usize) -> bool {
         if self.nodes[node].process.is_none() {
             return false;
         }
@@ -95,6 +103,33 @@ impl World {
         let until_us = self.now_us + 1_000 * self.random.between(100, 5_000);
         self.nodes[node].paused_until_us = self.nodes[node].paused_until_us.max(until_us);
         self.nodes[node].resumed_us = self.nodes[node].paused_until_us;
+        true
+    }
+
+    pub(super) fn freeze_in_write(&mut self, node: usize) {
+        if self.befalls(Fault::FreezeInWrite) && self.pause(node) {
+            self.count_strike(Fault::FreezeInWrite, node);
+        }
+    }
+
+    fn outage(&mut self, node: usize) -> bool {
+        if self.now_us < self.next_outage_us {
+            return false;
+        }
+        let until_us = self.now_us + 1_000 * self.random.between(1_000, 4_000);
+        self.next_outage_us = until_us + RECONNECT_US;
+        match self.random.below(3) {
+            0 => {
+                self.stop(node);
+                self.queue.push(until_us, Event::Start(node));
+            }
+            1 => (self.nodes[node].paused_until_us, self.nodes[node].resumed_us) = (until_us, until_us),
+            _ => {
+                self.cut_off(node, until_us - self.now_us);
+                // The server's pings would notice, but are not simulated.
+                (0..self.plan.nodes).filter(|peer| *peer != node).for_each(|peer| self.set_away(node, peer));
+            }
+        }
         true
     }
 

@@ -193,7 +193,8 @@ impl World {
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))
         };
         let acceptor = self.restored_acceptor(node);
-        let values = Limits::new(limits.value_bytes_max);
+        let values =
+            Limits { siblings_max: limits.siblings_max, memory: limits.memory, ..Limits::new(limits.value_bytes_max) };
         let replica = Replica::new(self.nonce(), values);
         let total_bytes_max = 3 * limits.hint_bytes_max;
         let bounds = HintBounds { target_bytes_max: limits.hint_bytes_max, total_bytes_max };

@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Nothing more is sent to this peer until it can be reached again.
-    fn set_away(&mut self, node: usize, peer: usize) {
+    pub(super) fn set_away(&mut self, node: usize, peer: usize) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         if std::mem::replace(&mut process.peers[peer].is_away, true) {
             return;

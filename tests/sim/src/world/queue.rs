@@ -30,83 +30,35 @@ pub(super) enum Event {
     /// A client's engine is woken.
     WakeClient(usize),
     /// A client's attempt to connect ends.
-    Dialled {
-        client: usize,
-        node: usize,
-    },
+    Dialled { client: usize, node: usize },
     /// A client's connection is closed.
-    Broken {
-        client: usize,
-        node: usize,
-    },
+    Broken { client: usize, node: usize },
     /// A node's coordinator or maintenance is woken.
-    WakeNode {
-        node: usize,
-        incarnation: u64,
-    },
+    WakeNode { node: usize, incarnation: u64 },
     /// A node's writer handles its queue.
-    Write {
-        node: usize,
-        incarnation: u64,
-    },
+    Write { node: usize, incarnation: u64 },
     /// The commit of a node's transaction returns.
-    Commit {
-        node: usize,
-        incarnation: u64,
-    },
+    Commit { node: usize, incarnation: u64 },
     /// The writer of its hints handles its queue.
-    WriteHints {
-        node: usize,
-        incarnation: u64,
-    },
+    WriteHints { node: usize, incarnation: u64 },
     /// The commit of its hints returns.
-    CommitHints {
-        node: usize,
-        incarnation: u64,
-    },
+    CommitHints { node: usize, incarnation: u64 },
     /// Unreadable records are reported to a node's maintenance.
-    Report {
-        node: usize,
-        incarnation: u64,
-    },
+    Report { node: usize, incarnation: u64 },
     /// A node scrubs all its records.
-    Scrub {
-        node: usize,
-        incarnation: u64,
-    },
-    Heartbeat {
-        node: usize,
-        incarnation: u64,
-    },
+    Scrub { node: usize, incarnation: u64 },
+    /// A node's coordinator checks whether it has stalled or fallen behind.
+    Heartbeat { node: usize, incarnation: u64 },
     /// A call to a peer has timed out.
-    Overdue {
-        node: usize,
-        incarnation: u64,
-        call: Caller,
-    },
+    Overdue { node: usize, incarnation: u64, call: Caller },
     /// A node checks whether a peer that counts as away can be reached.
-    Probe {
-        node: usize,
-        incarnation: u64,
-        peer: usize,
-    },
+    Probe { node: usize, incarnation: u64, peer: usize },
     /// A node sends the epoch of its layout to another.
-    Gossip {
-        node: usize,
-        incarnation: u64,
-    },
+    Gossip { node: usize, incarnation: u64 },
     /// A node needs a layout.
-    WantLayout {
-        node: usize,
-        incarnation: u64,
-        epoch: u64,
-    },
+    WantLayout { node: usize, incarnation: u64, epoch: u64 },
     /// A message that had to wait is handled again.
-    ServeAgain {
-        node: usize,
-        incarnation: u64,
-        message: Box<Message>,
-    },
+    ServeAgain { node: usize, incarnation: u64, message: Box<Message> },
     /// A node's process starts.
     Start(usize),
     /// An operator requests a reaping audit.
@@ -114,11 +66,7 @@ pub(super) enum Event {
     /// Every node runs a round of its autopilot.
     AutopilotRound,
     /// A node's reaper is woken.
-    WakeReaper {
-        node: usize,
-        incarnation: u64,
-        wake: Wake,
-    },
+    WakeReaper { node: usize, incarnation: u64, wake: Wake },
     /// A fault strikes, and will strike again.
     Strike(Fault),
     /// A fault ends.

@@ -89,6 +89,7 @@ impl World {
             false => Input::Client { request, operation, hops, deadline, now_wall_ms: wall_ms },
         };
         self.drive(node, input);
+        self.freeze_in_write(node);
         let limits = &self.plan.limits;
         let (waiting, in_flight) = self.nodes[node]
             .process

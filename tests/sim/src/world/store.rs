@@ -72,6 +72,9 @@ impl Process {
 
 impl World {
     pub(super) fn submit(&mut self, node: usize, origin: Origin, operation: WriteOperation) {
+        if matches!(operation, WriteOperation::Mint { .. }) {
+            self.freeze_in_write(node);
+        }
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         process.writes_submitted += 1;
         process.queue.push_back((origin, operation));
@@ -107,7 +110,9 @@ impl World {
             matches!(operation, WriteOperation::Reap { .. } | WriteOperation::Strip { .. })
         };
         let is_full = self.nodes[node].is_full && !group.iter().all(|(_, operation)| frees_space(operation));
-        let applied = self.apply_group(node, group, fails || is_full, shows);
+        let mints = group.iter().any(|(_, operation)| matches!(operation, WriteOperation::Mint { .. }));
+        let crashes = mints && self.befalls(Fault::CrashAfterMint);
+        let applied = self.apply_group(node, group, fails || is_full, shows && !crashes);
         for note in &applied.notes {
             self.judge(node, note);
             self.watches.applied(note.operation.store_key(), &note.outcome);
@@ -132,6 +137,9 @@ impl World {
                 process.committing = Some(committing);
             }
             self.queue.push(self.now_us + took_us, Event::Commit { node, incarnation });
+        }
+        if crashes && self.crash(node) {
+            self.count_strike(Fault::CrashAfterMint, node);
         }
         self.arm_writer(node);
     }
@@ -214,7 +222,7 @@ impl World {
                     self.oracle.merged(key, before, record, after.as_ref());
                 }
             }
-            (WriteOperation::Reap { clock, .. }, _) if before != after => {
+            (WriteOperation::Reap { clock, .. }, _) if before != after && after.is_none() => {
                 self.trace.line(self.now_us, || format!("n{node} reaps key {key}"));
                 let grace_ms = self.graces_ms.get(clock).copied().unwrap_or(0);
                 before.iter().for_each(|before| self.oracle.reaped(key, before, grace_ms));
@@ -241,6 +249,8 @@ impl World {
                 self.oracle.broken(Invariant::I10, || format!("n{node} overwrites its corrupt record of key {key}"));
             }
             (WriteOperation::Mint { .. }, _, Some(record)) => self.notify(node, Notice::Minted(key, record)),
+            // It has only released pins.
+            (WriteOperation::Reap { .. }, _, Some(_)) => {}
             (WriteOperation::Reap { .. } | WriteOperation::Strip { .. }, Some(before), after) => {
                 let verb = if after.is_some() { "strips" } else { "reaps" };
                 self.trace.line(self.now_us, || format!("n{node} {verb} key {key}"));

@@ -1,0 +1,47 @@
+//! Plans for the failpoints of late attempts and of catching up.
+
+use dynamo::{bug::Bug, version::guard::Memory};
+
+use crate::plan::{Fault, Faults, Levels, Plan, Reaping};
+
+pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
+    let mut plan =
+        Plan { replicas: 3, expiring: 0, faults: Faults::NONE, reaping: Reaping::OFF, ..Plan::new(seed) }.hot(8);
+    plan.limits.memory = Memory { spent_max: 1, ..Memory::DEFAULT };
+    plan.faults.set(Fault::FreezeInWrite, 10);
+    plan.faults.set(Fault::CrashAfterMint, 10);
+    plan.faults.set(Fault::Stall, 60);
+    match bug {
+        Bug::ReturnedOwnerTrustsItself | Bug::OldSyncCounts => plan = plan.sequential(),
+        // The second owner lags behind an acknowledgment without ever being away.
+        Bug::StandInTrustsItself => {
+            plan = plan.sequential();
+            plan.faults.set(Fault::Delay, 100);
+        }
+        Bug::RetrySetsNoFence
+        | Bug::RetryNotPinned
+        | Bug::RecognizedRetrySetsNoFence
+        | Bug::EarlierAttemptAcknowledged
+        | Bug::DeleteDropsFence
+        | Bug::ContextSkipsGuard => {}
+        // A pin would stop the attempt too.
+        Bug::LateAttemptMinted => plan.limits.memory.pins_max = 1,
+        // So would a correct clock.
+        Bug::FenceNotMerged | Bug::ClockBelowFence => {
+            plan.limits.memory.pins_max = 1;
+            plan.faults.set(Fault::ClockJump, 1_000);
+        }
+        Bug::ReapForgetsFence => {
+            (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
+            plan.faults.set(Fault::ClockJump, 1_000);
+        }
+        Bug::TwinsCancelEachOther => {
+            (plan.limits.memory, plan.mix.delete, plan.mix.delete_over, plan.keys) = (Memory::DEFAULT, 0, 0, 3);
+            plan.levels = Levels { available: 400, ..plan.levels };
+            plan.faults.set(Fault::Loss, 150);
+            plan.faults.set(Fault::Isolate, 3_000);
+        }
+        _ => return None,
+    }
+    Some(plan)
+}

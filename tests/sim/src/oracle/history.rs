@@ -1,0 +1,313 @@
+//! Judges the plain puts and deletes of one key by what clients were told. A call is one write, however many attempts it
+//! took, and it may take effect only between its start and its acknowledgment.
+//!
+//! Of the replicas, it knows only when a write was minted, and whether the key was reaped or its pins overflowed.
+//! That narrows the exemptions: a write that failed explains a missing value only if it was minted after it.
+
+use std::collections::{BTreeSet, HashMap};
+
+use bytes::Bytes;
+use dynamo::{
+    condition::Condition,
+    ident::OpId,
+    operation::{Action, Basis, Outcome},
+    version::SPENT_MAX,
+};
+
+use crate::{
+    exemption::Exemption,
+    invariant::Invariant,
+    plan::{Plan, Workload},
+    trace::Short,
+};
+
+/// Wall clocks count milliseconds, so they do not order events that are closer than this.
+const CLOCK_STEP_US: u64 = 2_000;
+
+/// A call that has succeeded.
+#[derive(Clone, Copy, Debug)]
+pub struct Call {
+    pub began_us: u64,
+    pub ended_us: u64,
+    /// The region that replied.
+    pub ring: usize,
+    /// It asked for a majority of the owners.
+    pub is_quorum: bool,
+    /// Its receipt shows a majority of the owners, whatever it asked for.
+    pub has_majority: bool,
+}
+
+/// The reply that first returned a context.
+#[derive(Clone, Debug)]
+struct Observation {
+    call: Call,
+    shown: BTreeSet<usize>,
+}
+
+#[derive(Debug)]
+enum Replaces {
+    Everything,
+    Nothing,
+    Observed(Observation),
+}
+
+#[derive(Debug)]
+struct Write {
+    /// `None` for a delete.
+    value: Option<Bytes>,
+    replaces: Replaces,
+    began_us: u64,
+    ttl_ms: u64,
+    /// Its client sends no limits.
+    is_released: bool,
+    /// The application has submitted it again after a failure.
+    is_repeated: bool,
+    acknowledged: Option<Call>,
+    mints: u32,
+    last_minted_us: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct History {
+    is_lww: bool,
+    is_sequential: bool,
+    has_wrong_clocks: bool,
+    writes: Vec<Write>,
+    by_op_id: HashMap<OpId, usize>,
+    by_value: HashMap<Bytes, usize>,
+    contexts: HashMap<Bytes, Observation>,
+    /// How many overwritten operations a record is sure to remember.
+    spent_min: usize,
+    pub was_reaped: bool,
+    pub pins_overflowed: bool,
+}
+
+type Verdict = Result<(), (Invariant, String)>;
+
+impl History {
+    pub fn new(plan: &Plan, is_lww: bool) -> Self {
+        let is_sequential = plan.workload == Workload::Sequential;
+        let spent_min = plan.limits.memory.spent_max.min(SPENT_MAX);
+        Self { is_lww, spent_min, is_sequential, has_wrong_clocks: plan.has_wrong_clocks(), ..Self::default() }
+    }
+
+    pub fn begin(&mut self, action: &Action, began_us: u64, is_released: bool) {
+        let (op_id, basis, value, ttl_ms) = match action {
+            Action::Put { op_id, basis, value, ttl_ms, .. } if Condition::of(action).is_none() => {
+                (op_id, basis, Some(value.clone()), *ttl_ms)
+            }
+            Action::Delete { op_id, basis, .. } => (op_id, basis, None, 0),
+            Action::Put { .. } | Action::Get { .. } => return,
+        };
+        if let Some(&known) = self.by_op_id.get(op_id) {
+            self.writes[known].is_repeated = true;
+            return;
+        }
+        let replaces = match basis {
+            Basis::Local => Replaces::Everything,
+            Basis::Beside => Replaces::Nothing,
+            Basis::Context(token) => self.contexts.get(token).cloned().map_or(Replaces::Nothing, Replaces::Observed),
+        };
+        self.by_op_id.insert(*op_id, self.writes.len());
+        self.by_value.extend(value.clone().map(|value| (value, self.writes.len())));
+        let (is_repeated, acknowledged, mints, last_minted_us) = Default::default();
+        self.writes.push(Write {
+            value,
+            replaces,
+            began_us,
+            ttl_ms,
+            is_released,
+            is_repeated,
+            acknowledged,
+            mints,
+            last_minted_us,
+        });
+    }
+
+    pub fn minted(&mut self, op_id: &OpId, now_us: u64) {
+        if let Some(&write) = self.by_op_id.get(op_id) {
+            self.writes[write].mints += 1;
+            self.writes[write].last_minted_us = now_us;
+        }
+    }
+
+    /// Records the result of a call, and judges it if it is a read from a majority.
+    pub fn end(&mut self, action: &Action, mut call: Call, outcome: &Outcome) -> Verdict {
+        let (context, shown) = match (action, outcome) {
+            (_, Outcome::Found { siblings, context }) => {
+                (Some(context), siblings.iter().filter_map(|it| self.by_value.get(&it.value).copied()).collect())
+            }
+            (_, Outcome::NotFound { context }) => (Some(context), BTreeSet::new()),
+            (Action::Put { op_id, .. } | Action::Delete { op_id, .. }, Outcome::Stored { context, .. }) => {
+                let Some(&write) = self.by_op_id.get(op_id) else { return Ok(()) };
+                self.writes[write].acknowledged = Some(call);
+                // Its context is only as fresh as the read that it was based on.
+                call = Call {
+                    ended_us: call.ended_us,
+                    ..self.writes[write].read().unwrap_or(Call { is_quorum: false, ..call })
+                };
+                (context.as_ref(), BTreeSet::from([write]))
+            }
+            _ => return Ok(()),
+        };
+        if let Some(context) = context {
+            self.contexts.entry(context.clone()).or_insert_with(|| Observation { call, shown: shown.clone() });
+        }
+        if !call.has_majority || !matches!(action, Action::Get { without_values: false }) {
+            return Ok(());
+        }
+        self.check_missing(&call, &shown)?;
+        shown.iter().try_for_each(|write| self.check_shown(&call, *write))
+    }
+
+    /// A value that a read is owed may be missing only if a *survivor* can have replaced it: a value that is shown, a delete,
+    /// or a value that has expired. Writes that are missing themselves explain nothing, so two cannot cancel each other.
+    fn check_missing(&self, read: &Call, shown: &BTreeSet<usize>) -> Verdict {
+        let may_be_invisible = |write: &Write| {
+            write.value.is_none()
+                || write.ttl_ms > 0
+                    && (self.has_wrong_clocks || write.began_us + 1_000 * write.ttl_ms <= read.ended_us + CLOCK_STEP_US)
+        };
+        let has_winner = self.is_lww && !shown.is_empty();
+        let (survivors, missing): (Vec<usize>, Vec<usize>) = (0..self.writes.len())
+            .rev()
+            .filter(|at| self.writes[*at].mints > 0 || self.writes[*at].value.is_some())
+            .partition(|at| shown.contains(at) || !has_winner && may_be_invisible(&self.writes[*at]));
+        let survivors: Vec<&Write> = survivors.iter().map(|at| &self.writes[*at]).collect();
+        for write in missing.iter().map(|at| &self.writes[*at]).filter(|write| write.precedes(read)) {
+            if survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
+                continue;
+            }
+            let Some(exemption) = self.excuse_loss(write, &survivors) else {
+                let shown: Vec<String> = shown.iter().map(|at| self.writes[*at].text()).collect();
+                return Err((Invariant::I27, format!("a read misses {}, and shows {shown:?}", write.text())));
+            };
+            exemption.fire();
+        }
+        Ok(())
+    }
+
+    /// The last moment at which a value can have been written that an attempt of this write has replaced or hidden.
+    fn reach_us(&self, write: &Write) -> u64 {
+        match &write.replaces {
+            _ if self.is_lww => write.last_minted_us + CLOCK_STEP_US,
+            Replaces::Everything => write.last_minted_us,
+            Replaces::Nothing => 0,
+            Replaces::Observed(observation) => observation.call.ended_us.min(write.last_minted_us),
+        }
+    }
+
+    fn may_replace(&self, by: &Write, write: &Write) -> bool {
+        self.reach_us(by) >= write.began_us && by.acknowledged.is_none_or(|call| call.ended_us >= write.began_us)
+    }
+
+    fn excuse_loss(&self, lost: &Write, survivors: &[&Write]) -> Option<Exemption> {
+        // Replacing one version of a write drops its twins, which may have replaced newer values than it has.
+        let mut reach_us = survivors.iter().map(|write| self.reach_us(write)).max()?;
+        let mut suspects = survivors.to_vec();
+        for twin in self.writes.iter().filter(|write| write.mints > 1 && !std::ptr::eq(*write, lost)) {
+            if twin.began_us <= reach_us {
+                reach_us = reach_us.max(self.reach_us(twin));
+                suspects.push(twin);
+            }
+        }
+        let excuse = |by: &&Write| match by.lacks_fence() {
+            _ if self.may_replace(by, lost) => Some(Exemption::AppliedTwice),
+            None if !lost.has_read(by) && self.has_wrong_clocks => Some(Exemption::FenceNotSeen),
+            exemption => exemption,
+        };
+        let wins_by_clock = |by: &&Write| {
+            let is_close = by.acknowledged.is_some_and(|call| call.ended_us + CLOCK_STEP_US >= lost.began_us);
+            (self.has_wrong_clocks || is_close) && !(matches!(lost.replaces, Replaces::Everything) && lost.has_read(by))
+        };
+        let late = suspects.iter().filter(|by| self.reach_us(by) >= lost.began_us).find_map(excuse);
+        late.or_else(|| {
+            let unfenced =
+                survivors.iter().filter(|by| by.mints > 1 && self.has_wrong_clocks).find_map(|by| by.lacks_fence());
+            survivors.iter().any(wins_by_clock).then_some(Exemption::LwwClockOrder).or(unfenced).filter(|_| self.is_lww)
+        })
+    }
+
+    /// A value must not be shown after a write that had to replace it was acknowledged.
+    fn check_shown(&self, read: &Call, shown: usize) -> Verdict {
+        let (old, mut excused) = (&self.writes[shown], None);
+        for new in self.writes.iter().filter(|write| write.precedes(read)) {
+            let (is_replaced, has_read) = match &new.replaces {
+                Replaces::Everything => {
+                    let follows =
+                        new.read().is_some_and(|it| old.precedes(&it) && (it.is_quorum || self.is_sequential));
+                    (follows, follows)
+                }
+                Replaces::Nothing => continue,
+                Replaces::Observed(observation) => (observation.shown.contains(&shown), new.has_read(old)),
+            };
+            if !is_replaced {
+                continue;
+            }
+            excused = match old.lacks_fence() {
+                _ if old.mints < 2 => None,
+                Some(Exemption::ReleasedClient)
+                    if has_read && self.writes.len() <= self.spent_min && !self.was_reaped =>
+                {
+                    None
+                }
+                None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {
+                    Some(Exemption::AppliedTwice)
+                }
+                None if !has_read => Some(Exemption::FenceNotSeen),
+                None if self.pins_overflowed && !self.is_lww => Some(Exemption::PinsOverflowed),
+                exemption => exemption,
+            };
+            if excused.is_none() {
+                let invariant = if self.is_sequential { Invariant::I29 } else { Invariant::I28 };
+                return Err((invariant, format!("a read shows {} after {}", old.text(), new.text())));
+            }
+        }
+        excused.into_iter().for_each(Exemption::fire);
+        Ok(())
+    }
+}
+
+impl Write {
+    /// Whether a majority in the call's region had acknowledged it before the call began.
+    fn precedes(&self, call: &Call) -> bool {
+        self.acknowledged.is_some_and(|it| it.has_majority && it.ring == call.ring && it.ended_us < call.began_us)
+    }
+
+    /// The read with which an acknowledged write began: that of its context, or else its own.
+    fn read(&self) -> Option<Call> {
+        let own = self.acknowledged?;
+        match &self.replaces {
+            Replaces::Everything => Some(Call { began_us: self.began_us, ..own }),
+            Replaces::Nothing => None,
+            Replaces::Observed(Observation { call, .. }) => {
+                Some(Call { is_quorum: call.is_quorum && own.is_quorum && call.ring == own.ring, ..*call })
+            }
+        }
+    }
+
+    /// Whether its coordinator must have had the fence and the pin of an earlier write.
+    fn has_read(&self, earlier: &Self) -> bool {
+        self.read().is_some_and(|read| read.is_quorum && earlier.precedes(&read))
+    }
+
+    /// Why nothing may stop its other attempts.
+    fn lacks_fence(&self) -> Option<Exemption> {
+        match self.acknowledged {
+            None => Some(Exemption::WriteInDoubt),
+            Some(_) if self.is_repeated => Some(Exemption::WriteInDoubt),
+            Some(_) => self.is_released.then_some(Exemption::ReleasedClient),
+        }
+    }
+
+    fn text(&self) -> String {
+        let what = self.value.as_ref().map_or_else(|| "a delete".to_owned(), |value| format!("put {}", Short(value)));
+        let ended = self.acknowledged.map_or_else(String::new, |call| (call.ended_us / 1_000).to_string());
+        format!(
+            "{what} ({}..{ended} ms, {} mints until {})",
+            self.began_us / 1_000,
+            self.mints,
+            self.last_minted_us / 1_000
+        )
+    }
+}

@@ -1,0 +1,93 @@
+//! Plans in which attempts of plain writes run late, and in which coordinators have missed writes. The numbers are from a
+//! stream of their own, so the rest of a plan does not depend on them.
+
+use super::{Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
+use crate::random::Random;
+
+const STREAM: u64 = 0x1a7e;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Workload {
+    Mixed,
+    /// Hundreds of clients write one or two keys, mostly at `quorum`.
+    Hot,
+    /// One client puts without contexts at `available`, one call at a time, while one node at a time is away.
+    Sequential,
+}
+
+impl Plan {
+    /// Varies the workload, the clients and the bounds of a plan that has only plain keys or regions.
+    #[must_use]
+    pub fn with_retries(mut self) -> Self {
+        if self.is_strong || self.extended.is_some() || self.autopilot.is_some() {
+            return self;
+        }
+        let random = &mut Random::new(self.seed ^ STREAM);
+        match random.below(100) {
+            _ if self.regions.is_some() => {}
+            0..15 => self = self.hot(random.between(100, 300) as usize),
+            15..23 if !self.changes_ring() => return self.sequential(),
+            _ => {}
+        }
+        for fault in [Fault::FreezeInWrite, Fault::CrashAfterMint] {
+            if random.chance(if self.workload == Workload::Hot { 800 } else { 300 }) {
+                self.faults.set(fault, fault.draw(random));
+            }
+        }
+        if (self.workload == Workload::Hot || self.regions.is_some()) && random.chance(300) {
+            self.faults.set(Fault::Stall, Fault::Stall.draw(random));
+        }
+        let Limits { memory, siblings_max, .. } = &mut self.limits;
+        for (bound, share) in [(&mut memory.spent_max, 500), (&mut memory.pins_max, 300), (siblings_max, 150)] {
+            if random.chance(share) {
+                *bound = random.between(1, 4) as usize;
+            }
+        }
+        if random.chance(200) {
+            self.strong.old_clients = 1 + random.index(self.clients);
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn hot(self, clients: usize) -> Self {
+        Self {
+            workload: Workload::Hot,
+            clients,
+            keys: 1 + self.keys % 2,
+            // About 30 operations a second, so that a key is overwritten dozens of times during a freeze.
+            think_ms: 30 * clients as u64,
+            timeout_ms: self.timeout_ms.max(1_500),
+            mix: Mix { put: self.mix.put + 30, ..self.mix },
+            levels: Levels { quorum: 200, ..self.levels },
+            limits: Limits { operations_max: Limits::WIDE.operations_max, ..self.limits },
+            ..self
+        }
+    }
+
+    #[must_use]
+    pub fn sequential(self) -> Self {
+        let mut faults = Faults::NONE;
+        faults.set(Fault::Outage, 1_000);
+        Self {
+            workload: Workload::Sequential,
+            clients: 1,
+            replicas: 3,
+            think_ms: self.think_ms / 10,
+            timeout_ms: 3_000,
+            expiring: 0,
+            mix: Mix { get: 1, put: 2, beside: 0, over: 0, stale: 0, foreign: 0, delete: 0, delete_over: 0 },
+            levels: Levels { one: 0, available: 1, quorum: 0, all: 0, explicit: 0 },
+            limits: Limits { hedge_after_ms: self.limits.hedge_after_ms, ..Limits::WIDE },
+            reaping: Reaping::OFF,
+            faults,
+            ..self
+        }
+    }
+
+    pub fn has_wrong_clocks(&self) -> bool {
+        self.faults.on().any(|fault| matches!(fault, Fault::ClockJump | Fault::ClockDrift))
+            || self.reaping.wrong_clock.is_some()
+            || self.regions.iter().flat_map(|regions| &regions.rings).any(|ring| ring.skew_ms > 0)
+    }
+}
