@@ -5,15 +5,29 @@
 //! commutative, associative and idempotent: any node takes a change and passes it on, and all agree in the end, also when
 //! two nodes have changed one user without knowing of each other.
 //!
-//! A table without users restricts nothing.
+//! A merge grants no access that neither side granted (decision 70). In particular, a table without users restricts
+//! nothing only if it is new, or its last user was removed deliberately.
 
+mod account;
 mod codec;
+#[cfg(test)]
+mod merge_tests;
 #[cfg(test)]
 mod tests;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use crate::{hlc, ident::NodeId, staging::Stamp};
+use xxhash_rust::xxh3::xxh3_128;
+
+use self::account::{Account, Grant, GrantState};
+use crate::{
+    bug::{self, Bug},
+    hlc,
+    ident::NodeId,
+    layout::codec::Writer,
+    staging::Stamp,
+    upgrade::{ClusterVersion, Feature},
+};
 
 /// Most users and most limited buckets, deleted ones included.
 pub const ENTRIES_MAX: usize = 10_000;
@@ -35,6 +49,9 @@ const COMMITS_MAX: usize = 1_000;
 
 /// The user that stands for callers who show neither a token nor a certificate.
 pub const ANONYMOUS: &str = "anonymous";
+
+/// The hash of the token that a caller presents; `None` for a certificate or an anonymous caller.
+pub type Credential = Option<[u8; 32]>;
 
 /// What a right allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -130,27 +147,6 @@ struct Entry<T> {
     value: Option<T>,
 }
 
-/// What a user can be given and lose again. The derived order is part of the format.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Grant {
-    Right(Right),
-    /// By its hash.
-    Token([u8; 32]),
-    /// See [`User::is_token_only`].
-    TokenOnly,
-}
-
-/// The entries of a user, who may have been deleted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Account {
-    /// When the user was made or deleted: what was granted before that does not count.
-    since: Stamp,
-    limits: Entry<Limits>,
-    /// With the time until when each counts, in milliseconds since 1970; 0 for ever. What was taken away stays here, so that
-    /// it does not come back from a node that has not heard of it.
-    grants: BTreeMap<Grant, Entry<u64>>,
-}
-
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessTable {
     accounts: BTreeMap<String, Account>,
@@ -159,6 +155,12 @@ pub struct AccessTable {
     commits: BTreeMap<String, Entry<String>>,
     /// The users as their accounts say.
     users: BTreeMap<String, User>,
+    /// By user: see [`Account::restrictions`].
+    restrictions: BTreeMap<String, BTreeMap<Credential, User>>,
+    /// See [`Self::track_causality`].
+    is_causal: bool,
+    /// The latest removal of a last user, with the [`Self::fingerprint`] after it.
+    opening: Option<(Stamp, u128)>,
 }
 
 impl Limits {
@@ -169,10 +171,6 @@ impl Limits {
 }
 
 impl Right {
-    fn operator() -> Self {
-        Self { role: Role::Operator, buckets: String::from("*") }
-    }
-
     fn covers(&self, role: Role, bucket: &str) -> bool {
         let is_enough =
             self.role == role || self.role == Role::Owner && role < Role::Owner || self.role == Role::Operator;
@@ -243,15 +241,17 @@ impl User {
     }
 
     /// The entries that grant everything that the user has.
-    fn grants(&self, stamp: Stamp) -> impl Iterator<Item = (Grant, Entry<u64>)> {
+    fn grants(&self, stamp: Stamp) -> impl Iterator<Item = (Grant, GrantState)> {
         let rights = self.rights.iter().map(|right| (Grant::Right(right.clone()), 0));
         let all = rights.chain(self.tokens.iter().map(|token| (Grant::Token(token.hash), token.expires_ms)));
         let all = all.chain(self.is_token_only.then_some((Grant::TokenOnly, 0)));
-        all.map(move |(grant, expires)| (grant, Entry { stamp, value: Some(expires) }))
+        all.map(move |(grant, expires)| (grant, Entry { stamp, value: Some(expires) }.into()))
     }
 
     fn change(&mut self, change: UserChange) -> Result<(), AccessError> {
         change.rights().try_for_each(Right::check)?;
+        // A merge may have exceeded the limit, which must not prevent revocations.
+        let [rights_max, tokens_max] = [self.rights.len(), self.tokens.len()].map(|count| count.max(PER_USER_MAX));
         self.rights.retain(|right| !change.revoke.contains(right));
         self.rights.extend(change.grant);
         self.rights.sort();
@@ -262,43 +262,11 @@ impl User {
         if change.limits.is_some_and(|limits| limits.stored_bytes > 0) && self.owned().next().is_none() {
             return Err(AccessError::OwnsNothing(change.name));
         }
-        if self.rights.len().max(self.tokens.len()) > PER_USER_MAX { Err(AccessError::TooMany) } else { Ok(()) }
-    }
-}
-
-impl Account {
-    /// What the user has.
-    fn granted(&self) -> impl Iterator<Item = (&Grant, u64)> {
-        let counts = |entry: &Entry<u64>| entry.value.filter(|_| entry.stamp >= self.since);
-        self.grants.iter().filter_map(move |(grant, entry)| Some((grant, counts(entry)?)))
-    }
-
-    /// The user, unless it was deleted.
-    fn user(&self) -> Option<User> {
-        Some(User::with(self.limits.value?, self.granted()))
-    }
-
-    /// When the user lost the right to operate the cluster, or was deleted with it.
-    fn lost_operation(&self) -> Option<Stamp> {
-        let entry = self.grants.get(&Grant::Right(Right::operator()))?;
-        match (entry.value, self.limits.value) {
-            (None, Some(_)) => Some(entry.stamp),
-            (Some(_), None) => Some(self.since),
-            (None, None) | (Some(_), Some(_)) => None,
+        if self.rights.len() > rights_max || self.tokens.len() > tokens_max {
+            Err(AccessError::TooMany)
+        } else {
+            Ok(())
         }
-    }
-
-    fn join(&mut self, other: &Self) {
-        self.since = self.since.max(other.since);
-        if self.limits.stamp < other.limits.stamp {
-            self.limits = other.limits.clone();
-        }
-        join(&mut self.grants, &other.grants);
-    }
-
-    fn newest(&self) -> u64 {
-        let grants = self.grants.values().map(|entry| entry.stamp.clock);
-        grants.fold(self.limits.stamp.clock.max(self.since.clock), u64::max)
     }
 }
 
@@ -345,9 +313,25 @@ impl UserChange {
 }
 
 impl AccessTable {
-    /// Whether there are no users: then everybody may do everything.
+    /// Whether everybody may do everything.
     pub fn is_open(&self) -> bool {
-        self.users.is_empty()
+        let is_deliberate = || self.opening.is_some_and(|(_, fingerprint)| fingerprint == self.fingerprint());
+        self.users.is_empty() && (!self.is_causal || is_deliberate() || bug::is_on(Bug::MergedRemovalsOpen))
+    }
+
+    /// Whether concurrent changes have left nobody who can manage the cluster.
+    pub fn lacks_operator(&self) -> bool {
+        !self.is_open() && !self.users.values().any(User::is_operator)
+    }
+
+    /// A user with the rights of one credential, which the caller must have checked.
+    pub fn authenticated(&self, name: &str, credential: &Credential) -> Option<&User> {
+        self.restrictions.get(name).and_then(|restricted| restricted.get(credential)).or_else(|| self.user(name))
+    }
+
+    /// The users with a credential that lacks some of their rights, until those are granted again.
+    pub fn restricted_users(&self) -> impl Iterator<Item = &str> {
+        self.restrictions.keys().map(String::as_str)
     }
 
     pub fn user(&self, name: &str) -> Option<&User> {
@@ -364,6 +348,32 @@ impl AccessTable {
 
     pub fn limited_buckets(&self) -> impl Iterator<Item = (&str, Limits)> {
         self.buckets.iter().filter_map(|(name, entry)| Some((name.as_str(), entry.value?)))
+    }
+
+    /// Changes a user with all that the cluster version allows. A user that is created with a token is token-only.
+    pub fn apply(
+        &mut self,
+        change: UserChange,
+        version: ClusterVersion,
+        wall_ms: u64,
+        node: NodeId,
+    ) -> Result<(), AccessError> {
+        let name = change.name.clone();
+        let is_new_with_token = change.add_token.is_some() && name != ANONYMOUS && self.user(&name).is_none();
+        let mut table = self.clone();
+        table.track_causality(version);
+        table.change_user(change, wall_ms, node)?;
+        if is_new_with_token && version >= Feature::TokenOnlyUsers.since() {
+            table.set_token_only(&name, true, wall_ms, node)?;
+        }
+        *self = table;
+        Ok(())
+    }
+
+    /// Switches to the format in which changes record what they have seen, if the cluster version has it. A change of a
+    /// user must follow, because an empty table in that format is closed.
+    pub fn track_causality(&mut self, version: ClusterVersion) {
+        self.is_causal |= version >= Feature::Fences.since();
     }
 
     /// Changes a user, or creates it, in the name of the node that takes the change.
@@ -384,7 +394,8 @@ impl AccessTable {
         let others: Vec<&User> = self.users().filter(|(other, _)| *other != name).map(|(_, user)| user).collect();
         let has_operator = others.iter().any(|user| user.is_operator());
         let is_last = after.is_none() && others.is_empty();
-        if !has_operator && !is_last && !after.as_ref().is_some_and(User::is_operator) {
+        let needs_operator = self.users.is_empty() || before.as_ref().is_some_and(User::is_operator);
+        if needs_operator && !has_operator && !is_last && !after.as_ref().is_some_and(User::is_operator) {
             return Err(AccessError::LastOperator);
         }
         if self.accounts.len() >= ENTRIES_MAX && !self.accounts.contains_key(&name) {
@@ -392,18 +403,23 @@ impl AccessTable {
         }
         let stamp = self.next_stamp(wall_ms, node);
         let limits = Entry { stamp, value: after.as_ref().map(|user| user.limits) };
-        self.keep_rescued(stamp);
         let account = self.accounts.entry(name);
         let account =
             account.or_insert_with(|| Account { since: stamp, limits: limits.clone(), grants: BTreeMap::new() });
         if before.is_some() != after.is_some() {
             account.since = stamp;
+            account.grants.clear();
         }
-        // Changes of rights alone do not bring back a user whom another node has deleted.
+        // A change of rights must not override a concurrent change of limits.
         if account.limits.value != limits.value {
             account.limits = limits;
         }
-        account.grants.extend(named.into_iter().map(|(grant, value)| (grant, Entry { stamp, value })));
+        for (grant, value) in named {
+            account.set(grant, Entry { stamp, value }, self.is_causal);
+        }
+        if is_last && self.is_causal {
+            self.opening = Some((stamp, self.fingerprint()));
+        }
         self.list_users();
         Ok(())
     }
@@ -422,9 +438,8 @@ impl AccessTable {
             return Err(AccessError::NoToken(String::from(name)));
         }
         let stamp = self.next_stamp(wall_ms, node);
-        self.keep_rescued(stamp);
         if let Some(account) = self.accounts.get_mut(name) {
-            account.grants.insert(Grant::TokenOnly, Entry { stamp, value: is_token_only.then_some(0) });
+            account.set(Grant::TokenOnly, Entry { stamp, value: is_token_only.then_some(0) }, self.is_causal);
         }
         self.list_users();
         Ok(())
@@ -477,6 +492,9 @@ impl AccessTable {
 
     /// Takes over what is later in another table.
     pub fn join(&mut self, other: &Self) {
+        let before = bug::is_on(Bug::MergeRevivesOperator).then(|| self.clone());
+        self.is_causal |= other.is_causal;
+        self.opening = self.opening.max(other.opening);
         for (name, account) in &other.accounts {
             match self.accounts.get_mut(name) {
                 Some(known) => known.join(account),
@@ -487,6 +505,9 @@ impl AccessTable {
         join(&mut self.commits, &other.commits);
         self.forget_old_commits();
         self.list_users();
+        if let Some(before) = before.filter(|_| self.lacks_operator()) {
+            *self = before;
+        }
     }
 
     /// What applies in all regions: everything but the history of this ring.
@@ -499,7 +520,6 @@ impl AccessTable {
     /// earlier removal hides them.
     pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
         let (stamp, mut table) = (self.next_stamp(wall_ms, node), self.clone());
-        table.keep_rescued(stamp);
         for (name, user) in backup.users().filter(|(name, _)| self.user(name).is_none()) {
             let limits = Entry { stamp, value: Some(user.limits) };
             table.accounts.insert(name.into(), Account { since: stamp, limits, grants: user.grants(stamp).collect() });
@@ -519,30 +539,18 @@ impl AccessTable {
     fn list_users(&mut self) {
         let users = self.accounts.iter().filter_map(|(name, account)| Some((name.clone(), account.user()?)));
         self.users = users.collect();
-        if self.users.is_empty() || self.users.values().any(User::is_operator) {
-            return;
-        }
-        // Two nodes have each made a change that left another operator. The one who lost the right last keeps it.
-        let last = self.accounts.iter().max_by_key(|(_, account)| account.lost_operation());
-        if let Some((name, account)) = last.filter(|(_, account)| account.lost_operation().is_some()) {
-            let all = account.grants.iter().filter_map(|(grant, entry)| Some((grant, entry.value?)));
-            let deleted = || User::with(Limits::default(), all);
-            let user = self.users.entry(name.clone()).or_insert_with(deleted);
-            user.rights.push(Right::operator());
-            user.rights.dedup();
-        }
+        let restrictions = self.users.iter().map(|(name, user)| (name.clone(), self.accounts[name].restrictions(user)));
+        self.restrictions = restrictions.filter(|(_, restricted)| !restricted.is_empty()).collect();
     }
 
-    /// Makes an operator one by its own entries who is one only because there was no other: the next change may name another.
-    fn keep_rescued(&mut self, stamp: Stamp) {
-        for (name, user) in self.users.iter().filter(|(_, user)| user.is_operator()) {
-            let Some(account) = self.accounts.get_mut(name) else { continue };
-            if account.user().is_some_and(|known| known.is_operator()) {
-                continue;
-            }
-            account.limits = Entry { stamp, value: Some(user.limits) };
-            account.grants.extend(user.grants(stamp));
+    /// Identifies the creations and removals of users that this table has.
+    fn fingerprint(&self) -> u128 {
+        let mut writer = Writer(Vec::new());
+        for (name, account) in &self.accounts {
+            writer.text(name);
+            account.since.write(&mut writer);
         }
+        xxh3_128(&writer.0)
     }
 
     fn forget_old_commits(&mut self) {

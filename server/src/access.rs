@@ -19,7 +19,6 @@ use dynamo::{
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
     ring::topology,
-    upgrade::Feature,
 };
 use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
@@ -35,6 +34,9 @@ pub(crate) use self::{
 use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
 use crate::{clock::wall_ms, config::Config, membership::Membership};
 use store::{OpenError, Store};
+
+const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop one node and run `quorate auth recover \
+    NAME --data DIRECTORY`";
 
 pub(crate) struct Access {
     store: Arc<Store>,
@@ -115,6 +117,28 @@ impl Access {
         !snapshot.is_open || snapshot.has_rates || snapshot.limits_storage
     }
 
+    /// What concurrent changes of users have left for an operator to resolve.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let table = &self.snapshot().table;
+        if table.lacks_operator() {
+            return Some(NO_OPERATOR.to_owned());
+        }
+        let name = table.restricted_users().next()?;
+        Some(format!(
+            "user {name} got a credential and a permission concurrently, so that credential lacks the permission; if \
+             it should have it, repeat `quorate auth grant {name}`"
+        ))
+    }
+
+    /// Tells a client that can't authenticate if no operator can either.
+    fn unauthenticated(&self, message: &str) -> Failure {
+        let message = match self.snapshot().table.lacks_operator() {
+            true => format!("{message}. Note: {NO_OPERATOR}"),
+            false => message.to_owned(),
+        };
+        Failure::with_message(ErrorCode::Unauthenticated, message)
+    }
+
     /// Refuses a token that is nobody's.
     pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Failure> {
         self.check_not_pending()?;
@@ -133,8 +157,7 @@ impl Access {
         let hash = *blake3::hash(token).as_bytes();
         match snapshot.table.user(name) {
             Some(user) if user.accepts(&hash, wall_ms()) => Ok(name.to_owned()),
-            Some(_) | None => Err(Failure::new(
-                ErrorCode::Unauthenticated,
+            Some(_) | None => Err(self.unauthenticated(
                 "the token is invalid, has expired or was removed; nothing was done. Ask an operator for a new one",
             )),
         }
@@ -145,17 +168,8 @@ impl Access {
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
-                let can_restrict = self.membership.own_versions().cluster >= Feature::TokenOnlyUsers.since();
-                self.change(|table| {
-                    let name = change.name.clone();
-                    let is_new_with_token =
-                        change.add_token.is_some() && name != ANONYMOUS && table.user(&name).is_none();
-                    table.change_user(change, wall_ms(), self.me).map_err(refused)?;
-                    if is_new_with_token && can_restrict {
-                        table.set_token_only(&name, true, wall_ms(), self.me).map_err(refused)?;
-                    }
-                    Ok(())
-                })?;
+                let version = self.membership.own_versions().cluster;
+                self.change(|table| table.apply(change, version, wall_ms(), self.me).map_err(refused))?;
             }
             UsersRequest::Bucket { bucket, limits } => {
                 self.change(|table| table.limit_bucket(bucket, limits, wall_ms(), self.me).map_err(refused))?;
@@ -183,6 +197,7 @@ impl Access {
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         self.change(|table| {
+            table.track_causality(self.membership.own_versions().cluster);
             table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
         })
     }
@@ -268,6 +283,9 @@ impl Access {
             let message = format!("could not persist users and permissions on this node: {error}; nothing was changed");
             Failure::with_message(ErrorCode::Internal, message)
         })?;
+        if table.lacks_operator() && !before.table.lacks_operator() {
+            tracing::error!("{NO_OPERATOR}");
+        }
         let snapshot = Snapshot::new(table, before.version + 1);
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&snapshot);
         self.is_open.store(snapshot.is_open, Ordering::Release);

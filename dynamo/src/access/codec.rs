@@ -14,17 +14,26 @@
 //! In version 2 the limits of users end before `stored`. It is written as long as no user has such a limit, so that nodes which know
 //! no later version go on exchanging tables during an upgrade. In version 1 a user had one stamp for everything ([`first`]).
 //! The grant without content marks a token-only user. It is written only from cluster version 3 on.
+//!
+//! Version 4 is written from cluster version 4 on. It appends to each grant, and to the table:
+//!
+//! ```text
+//! grant     revocations u64, count u32, { node u128, clock u64 }, ascending by node
+//! table     opened u8, then stamp, fingerprint u128
+//! ```
 
 mod first;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use super::{AccessTable, Account, ENTRIES_MAX, Entry, Grant, Limits, Right, Role};
+use super::{AccessTable, Account, Entry, Grant, GrantState, Limits, Right, Role};
 use crate::{
+    ident::NodeId,
     layout::codec::{DecodeError, Reader, Writer},
     staging::Stamp,
 };
 
+const FORMAT_CAUSAL: u8 = 4;
 const FORMAT: u8 = 3;
 const FORMAT_OF_RATES: u8 = 2;
 
@@ -41,21 +50,42 @@ impl AccessTable {
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer(Vec::new());
         let mut limits = self.accounts.values().filter_map(|account| account.limits.value);
-        let has_stored = limits.any(|limits| limits.stored_bytes > 0);
-        writer.u8(if has_stored { FORMAT } else { FORMAT_OF_RATES });
+        let has_stored = self.is_causal || limits.any(|limits| limits.stored_bytes > 0);
+        writer.u8(if self.is_causal {
+            FORMAT_CAUSAL
+        } else if has_stored {
+            FORMAT
+        } else {
+            FORMAT_OF_RATES
+        });
         writer.count(self.accounts.len());
         for (name, account) in &self.accounts {
             writer.text(name);
             account.since.write(&mut writer);
             write_entry(&mut writer, &account.limits, if has_stored { write_limits } else { write_rates });
             writer.count(account.grants.len());
-            for (grant, entry) in &account.grants {
+            for (grant, GrantState { entry, revocations, seen }) in &account.grants {
                 write_grant(&mut writer, grant);
                 write_entry(&mut writer, entry, |writer, expires_ms| writer.bytes(&expires_ms.to_be_bytes()));
+                if self.is_causal {
+                    writer.bytes(&revocations.to_be_bytes());
+                    writer.count(seen.len());
+                    for (node, clock) in seen {
+                        writer.bytes(&node.0.to_be_bytes());
+                        writer.bytes(&clock.to_be_bytes());
+                    }
+                }
             }
         }
         write_entries(&mut writer, &self.buckets, write_limits);
         write_entries(&mut writer, &self.commits, |writer, user| writer.text(user));
+        if self.is_causal {
+            writer.u8(self.opening.is_some().into());
+        }
+        if let Some((stamp, fingerprint)) = self.opening {
+            stamp.write(&mut writer);
+            writer.bytes(&fingerprint.to_be_bytes());
+        }
         writer.0
     }
 
@@ -64,14 +94,18 @@ impl AccessTable {
         let mut reader = Reader(bytes);
         let mut table = match reader.u8()? {
             first::FORMAT => first::read(&mut reader)?,
-            format @ (FORMAT | FORMAT_OF_RATES) => Self {
+            format @ (FORMAT_CAUSAL | FORMAT | FORMAT_OF_RATES) => Self {
                 accounts: read_map(&mut reader, ENTRY_BYTES_MIN, read_text, |reader| read_account(reader, format))?,
                 buckets: read_entries(&mut reader, read_limits)?,
                 commits: read_entries(&mut reader, read_text)?,
-                users: BTreeMap::new(),
+                is_causal: format == FORMAT_CAUSAL,
+                ..Self::default()
             },
             other => return Err(DecodeError::Choice { field: "format for users and permissions", value: other }),
         };
+        if table.is_causal && reader.flag()? {
+            table.opening = Some((Stamp::read(&mut reader)?, u128::from_be_bytes(reader.array()?)));
+        }
         if !reader.0.is_empty() {
             return Err(DecodeError::Trailing(reader.0.len()));
         }
@@ -133,9 +167,8 @@ fn read_entries<T>(
     reader: &mut Reader<'_>,
     read: fn(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<BTreeMap<String, Entry<T>>, DecodeError> {
-    let entries = read_map(reader, ENTRY_BYTES_MIN, read_text, |reader| read_entry(reader, read))?;
-    // After two tables were joined there may be twice as many.
-    if entries.len() > 2 * ENTRIES_MAX { Err(DecodeError::Truncated) } else { Ok(entries) }
+    // Merges can exceed any limit on the number of entries.
+    read_map(reader, ENTRY_BYTES_MIN, read_text, |reader| read_entry(reader, read))
 }
 
 fn read_entry<T>(
@@ -148,8 +181,15 @@ fn read_entry<T>(
 
 fn read_account(reader: &mut Reader<'_>, format: u8) -> Result<Account, DecodeError> {
     let since = Stamp::read(reader)?;
-    let limits = read_entry(reader, if format == FORMAT { read_limits } else { read_rates })?;
-    let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| read_entry(reader, read_u64))?;
+    let limits = read_entry(reader, if format >= FORMAT { read_limits } else { read_rates })?;
+    let grants = read_map(reader, GRANT_BYTES_MIN, read_grant, |reader| {
+        let mut state = GrantState::from(read_entry(reader, read_u64)?);
+        if format == FORMAT_CAUSAL {
+            state.revocations = read_u64(reader)?;
+            state.seen = read_map(reader, STAMP_BYTES, |it| it.array().map(u128::from_be_bytes).map(NodeId), read_u64)?;
+        }
+        Ok(state)
+    })?;
     Ok(Account { since, limits, grants })
 }
 

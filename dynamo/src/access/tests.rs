@@ -169,40 +169,6 @@ fn a_change_comes_after_earlier_ones_that_its_node_has_not_heard_of() {
     assert_eq!(change(&mut here, unknown), Err(AccessError::UnknownToken("00000000".to_string())));
 }
 
-#[test]
-fn two_nodes_can_not_delete_the_last_operators() {
-    let mut here = AccessTable::default();
-    let token = Token { hash: [1; 32], expires_ms: 0 };
-    for (name, rights) in
-        [("ann", [(Role::Operator, "*")]), ("bob", [(Role::Operator, "*")]), ("carl", [(Role::Read, "*")])]
-    {
-        change(&mut here, UserChange { add_token: Some(token.clone()), ..grant(name, &rights) }).unwrap();
-    }
-    let mut there = here.clone();
-    let remove = |name: &str| UserChange { name: name.to_string(), is_removal: true, ..UserChange::default() };
-    change(&mut here, remove("ann")).unwrap();
-    there.change_user(remove("bob"), 1 << 40, NodeId(2)).unwrap();
-    here.join(&there);
-    assert_eq!(here.user("ann"), None);
-    assert!(here.user("bob").is_some_and(|bob| bob.is_operator() && bob.accepts(&token.hash, 0)));
-}
-
-#[test]
-fn two_nodes_can_not_take_away_the_last_operators() {
-    let mut here = AccessTable::default();
-    change(&mut here, grant("ann", &[(Role::Operator, "*")])).unwrap();
-    change(&mut here, grant("bob", &[(Role::Operator, "*")])).unwrap();
-    let mut there = here.clone();
-    let revoke = |name: &str| UserChange { revoke: vec![right(Role::Operator, "*")], ..grant(name, &[]) };
-    change(&mut here, revoke("ann")).unwrap();
-    there.change_user(revoke("bob"), 1 << 40, NodeId(2)).unwrap();
-    here.join(&there);
-    assert!(!here.user("ann").unwrap().is_operator() && here.user("bob").unwrap().is_operator());
-    assert_eq!(AccessTable::decode(&here.encode()), Ok(here.clone()));
-    change(&mut here, revoke("ann")).unwrap();
-    assert!(here.user("bob").unwrap().is_operator());
-}
-
 /// A table of version 1: root, an operator, and ann, who has one token and lost another; bob was deleted, and a bucket is
 /// limited.
 const FIRST_VERSION: &str = "\

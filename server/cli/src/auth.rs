@@ -1,5 +1,7 @@
 //! `quorate auth`: the users of a cluster, what they may do, and their tokens.
 
+mod recover;
+
 use std::time::Duration;
 
 use admin::users::{self, check_name, new_token, user_as_json, word};
@@ -27,6 +29,7 @@ pub enum Auth {
     Method(Method),
     Limit(Limit),
     Remove(Remove),
+    Recover(recover::Recover),
 }
 
 #[derive(Debug, Args)]
@@ -228,6 +231,7 @@ impl Auth {
         let is_new = matches!(self, Self::Add(_));
         let (cluster, change, token) = match self {
             Self::List(List { cluster }) => return list(&cluster),
+            Self::Recover(arguments) => return arguments.run(),
             Self::Method(arguments) => return method(arguments),
             Self::Add(Add { name, rights, no_token, cluster }) => {
                 let (token, hash) = new_token(&name, None)?;

@@ -282,7 +282,7 @@ impl Caller {
 
     /// The user that the caller is, if it is one.
     fn entry<'s>(&self, snapshot: &'s Snapshot) -> Option<&'s User> {
-        snapshot.table.user(self.table_name(snapshot))
+        snapshot.table.authenticated(self.table_name(snapshot), &self.token)
     }
 
     /// The name in the table that counts for the caller. A certificate may be for somebody who is no user.
@@ -297,10 +297,7 @@ impl Caller {
             None => "this client presented neither a token nor a certificate".to_owned(),
         };
         self.note_refusal("everything");
-        Failure::with_message(
-            ErrorCode::Unauthenticated,
-            format!("the cluster requires authentication, and {shown}; nothing was done"),
-        )
+        self.access.unauthenticated(&format!("the cluster requires authentication, and {shown}; nothing was done"))
     }
 
     fn forbidden(&self, role: Role, bucket: &str) -> Failure {

@@ -94,6 +94,7 @@ fn security_warnings(node: &NodeParts) -> Vec<String> {
     if let Some(tls) = tls {
         warnings.extend(certificates::warnings(tls));
     }
+    warnings.extend(node.access.warning());
     warnings
 }
 

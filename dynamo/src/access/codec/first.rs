@@ -28,7 +28,8 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Result<AccessTable, DecodeError> 
     let users = read_entries(reader, read_user)?;
     let accounts = users.into_iter().map(|(name, Entry { stamp, value })| {
         let (limits, granted) = value.map_or((None, BTreeMap::new()), |(limits, granted)| (Some(limits), granted));
-        let grants = granted.into_iter().map(|(grant, expires_ms)| (grant, Entry { stamp, value: Some(expires_ms) }));
+        let grants =
+            granted.into_iter().map(|(grant, expires_ms)| (grant, Entry { stamp, value: Some(expires_ms) }.into()));
         (name, Account { since: stamp, limits: Entry { stamp, value: limits }, grants: grants.collect() })
     });
     let accounts = accounts.collect();
@@ -38,7 +39,7 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Result<AccessTable, DecodeError> 
         let removed = reader.count(HASH_BYTES)?;
         reader.take(removed * HASH_BYTES)?;
     }
-    Ok(AccessTable { accounts, buckets, commits, users: BTreeMap::new() })
+    Ok(AccessTable { accounts, buckets, commits, ..AccessTable::default() })
 }
 
 fn read_user(reader: &mut Reader<'_>) -> Result<(Limits, BTreeMap<Grant, u64>), DecodeError> {

@@ -1,0 +1,146 @@
+//! The entries of one user, and how concurrent changes of them merge (decision 70).
+
+use alloc::{collections::BTreeMap, vec::Vec};
+
+use super::{Credential, Entry, Limits, Right, User};
+use crate::{
+    bug::{self, Bug},
+    ident::NodeId,
+    staging::Stamp,
+};
+
+/// What a user can be given and lose again. The derived order is part of the format.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Grant {
+    Right(Right),
+    /// By its hash.
+    Token([u8; 32]),
+    /// See [`User::is_token_only`].
+    TokenOnly,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct GrantState {
+    /// With the time until when it counts, in milliseconds since 1970; 0 for ever.
+    pub(super) entry: Entry<u64>,
+    /// Outranks the stamp, so that a revocation beats a concurrent grant whatever the clocks say.
+    pub(super) revocations: u64,
+    /// A version vector of the account when this was granted. Empty if the table did not track causality.
+    pub(super) seen: BTreeMap<NodeId, u64>,
+}
+
+/// The entries of a user, who may have been deleted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Account {
+    /// When the user was made or deleted: what was granted before that does not count.
+    pub(super) since: Stamp,
+    pub(super) limits: Entry<Limits>,
+    /// What was taken away stays here, so that it does not come back from a node that has not heard of it.
+    pub(super) grants: BTreeMap<Grant, GrantState>,
+}
+
+impl From<Entry<u64>> for GrantState {
+    fn from(entry: Entry<u64>) -> Self {
+        Self { entry, revocations: 0, seen: BTreeMap::new() }
+    }
+}
+
+impl GrantState {
+    fn rank(&self) -> (u64, Stamp) {
+        (if bug::is_on(Bug::GrantBeatsRevocation) { 0 } else { self.revocations }, self.entry.stamp)
+    }
+
+    fn has_seen(&self, other: &Self) -> bool {
+        self.seen.get(&other.entry.stamp.node).is_some_and(|clock| *clock >= other.entry.stamp.clock)
+    }
+
+    fn is_concurrent_with(&self, other: &Self) -> bool {
+        let is_untracked = self.seen.is_empty() && other.seen.is_empty();
+        !(is_untracked || self.has_seen(other) || other.has_seen(self) || bug::is_on(Bug::MergeCombinesGrants))
+    }
+
+    fn see(&mut self, stamps: impl Iterator<Item = (NodeId, u64)>) {
+        for (node, clock) in stamps {
+            let seen = self.seen.entry(node).or_default();
+            *seen = clock.max(*seen);
+        }
+    }
+}
+
+impl Account {
+    /// The user, unless it was deleted.
+    pub(super) fn user(&self) -> Option<User> {
+        let granted = self.current().filter_map(|(grant, state)| Some((grant, state.entry.value?)));
+        Some(User::with(self.limits.value?, granted))
+    }
+
+    fn current(&self) -> impl Iterator<Item = (&Grant, &GrantState)> {
+        self.grants.iter().filter(|(_, state)| state.entry.stamp >= self.since)
+    }
+
+    /// The credentials that lack some of the user's rights, because they were added concurrently with them.
+    pub(super) fn restrictions(&self, user: &User) -> BTreeMap<Credential, User> {
+        let rights: Vec<_> = user.rights.iter().map(|it| (it, &self.grants[&Grant::Right(it.clone())])).collect();
+        let restrict = |(grant, state): (&Grant, &GrantState)| {
+            let credential = match (grant, state.entry.value) {
+                (Grant::Token(hash), Some(_)) => Some(*hash),
+                (Grant::TokenOnly, None) => None,
+                _ => return None,
+            };
+            let kept = rights.iter().filter(|(_, right)| !right.is_concurrent_with(state)).map(|(right, _)| *right);
+            let is_restricted = kept.clone().count() < rights.len();
+            is_restricted.then(|| (credential, User { rights: kept.cloned().collect(), ..user.clone() }))
+        };
+        self.current().filter_map(restrict).collect()
+    }
+
+    /// Gives something, or takes it away.
+    pub(super) fn set(&mut self, grant: Grant, entry: Entry<u64>, is_causal: bool) {
+        // Certificates are accepted by default, with all rights.
+        let is_default = grant == Grant::TokenOnly && entry.value.is_none() && !self.grants.contains_key(&grant);
+        if is_causal && is_default {
+            return;
+        }
+        let known: Vec<Stamp> = self.current().map(|(_, state)| state.entry.stamp).chain([entry.stamp]).collect();
+        let is_revocation = entry.value.is_some() == (grant == Grant::TokenOnly);
+        let state = self.grants.entry(grant).or_insert_with(|| entry.clone().into());
+        if !is_causal {
+            *state = entry.into();
+        } else if is_revocation {
+            *state = GrantState { revocations: state.revocations.saturating_add(1), ..entry.into() };
+        } else {
+            // A repeated grant keeps its stamp, which concurrently added tokens have seen.
+            if state.entry.value != entry.value || state.entry.stamp < self.since {
+                state.entry = entry;
+            }
+            state.see(known.iter().map(|stamp| (stamp.node, stamp.clock)));
+        }
+    }
+
+    pub(super) fn join(&mut self, other: &Self) {
+        // Changes belong to one incarnation of a user, and end with it.
+        if self.since != other.since && !bug::is_on(Bug::EditOutlivesUser) {
+            if self.since < other.since {
+                self.clone_from(other);
+            }
+            return;
+        }
+        self.since = self.since.max(other.since);
+        if self.limits.stamp < other.limits.stamp {
+            self.limits = other.limits.clone();
+        }
+        for (grant, theirs) in &other.grants {
+            let ours = self.grants.entry(grant.clone()).or_insert_with(|| theirs.clone());
+            if ours.rank() < theirs.rank() {
+                ours.clone_from(theirs);
+            } else if ours.rank() == theirs.rank() {
+                ours.see(theirs.seen.iter().map(|(node, clock)| (*node, *clock)));
+            }
+        }
+    }
+
+    pub(super) fn newest(&self) -> u64 {
+        let clocks = self.grants.values().flat_map(|state| state.seen.values().chain([&state.entry.stamp.clock]));
+        clocks.copied().fold(self.limits.stamp.clock.max(self.since.clock), u64::max)
+    }
+}

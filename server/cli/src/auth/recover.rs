@@ -1,0 +1,69 @@
+//! `quorate auth recover`: the way back into a cluster without a usable operator. Access to a data directory is the
+//! authorization.
+
+use std::path::PathBuf;
+
+use admin::users::new_token;
+use clap::Args;
+use dynamo::{access::ANONYMOUS, hlc};
+use store::{OpenError, Store, StoreConfig};
+
+use crate::{
+    arguments,
+    client::{self, Right, Role, UserChange},
+    exit::{CommandError, Exit},
+    output,
+};
+
+/// Add an operator to a stopped node's data directory, and print its token.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Use this if the cluster has no operator left, or their tokens are lost. Stop one node, run the command \
+        as the owner of its data directory, and start the node again. The operator then reaches all nodes and regions. \
+        An existing user becomes an operator and keeps its other tokens.
+
+Examples:
+  quorate auth recover root --data /var/lib/quorate"
+)]
+pub struct Recover {
+    /// User name.
+    #[arg(value_parser = arguments::user)]
+    name: String,
+
+    /// Data directory of a stopped node.
+    #[arg(long, value_name = "DIRECTORY")]
+    data: PathBuf,
+}
+
+impl Recover {
+    pub fn run(self) -> Result<Exit, CommandError> {
+        let Self { name, data } = self;
+        let identity = Store::read_identity(&data).map_err(failed)?;
+        let identity = identity.ok_or_else(|| failed(format!("{} is not a node's data directory", data.display())))?;
+        // The node itself checks the file system when it starts.
+        let config =
+            StoreConfig { is_filesystem_forced: true, ..StoreConfig::new(&data, identity.cluster, identity.node) };
+        let store = Store::open(&config).map_err(|error| match error {
+            OpenError::Locked { .. } => failed(error).next("stop the node first"),
+            error => failed(error),
+        })?;
+        let (mut table, version) = (store.access().map_err(failed)?, store.settings().map_err(failed)?.version());
+        if table.is_open() {
+            return Err(failed("this node requires no authentication").next("quorate auth add NAME --operator"));
+        }
+        if name == ANONYMOUS {
+            return Err(failed("`anonymous` represents clients without a token").next("choose another name"));
+        }
+        let (token, stored) = new_token(&name, None)?;
+        let grant = vec![Right { role: Role::Operator, buckets: "*".to_owned() }];
+        let change = UserChange { name, grant, add_token: Some(stored), ..UserChange::default() };
+        table.apply(change, version, hlc::wall_ms_of(client::clock_now()), identity.node).map_err(failed)?;
+        store.put_access(&table.encode()).map_err(failed)?;
+        output::print_line(token)?;
+        Ok(Exit::Done)
+    }
+}
+
+fn failed(why: impl std::fmt::Display) -> CommandError {
+    CommandError::failed(format!("no operator was added: {why}"))
+}
