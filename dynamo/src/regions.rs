@@ -11,6 +11,7 @@ mod codec;
 mod consensus;
 mod forwarding;
 mod gateway;
+mod generations;
 mod host;
 mod list;
 mod message;
@@ -32,6 +33,7 @@ use core::cell::{Cell, RefCell};
 pub use self::{
     changes::{Command, Progress},
     codec::Codec,
+    generations::{Generation, Series},
     host::{Host, LocalState, Sender, Target},
     list::{Change, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, RingInfo},
     message::{Answer, Call, Query, Reply, Request, Response},
@@ -98,6 +100,10 @@ struct Link {
     shared_error: RefCell<Option<String>>,
     sent_records: Cell<u64>,
     synced_records: Cell<u64>,
+    /// Whether this process has found that its ring is no older than the region remembers.
+    is_verified: Cell<bool>,
+    /// Whether records were replicated since this node last started a generation.
+    has_traffic: Cell<bool>,
 }
 
 impl Config {
@@ -163,13 +169,16 @@ impl<H: Host> Replicator<H> {
             shared_error: RefCell::default(),
             sent_records: Cell::new(0),
             synced_records: Cell::new(0),
+            is_verified: Cell::new(false),
+            has_traffic: Cell::new(false),
         });
         self.links.borrow_mut().insert(region, Rc::clone(&link));
         let this = Rc::clone(self);
         self.spawn(async move {
             let removed = this.changed.until(|| !this.links.borrow().contains_key(&region));
             let records = race(this.send_queue(&link), this.keep_in_sync(&link));
-            race(removed, race(records, race(this.monitor(&link), this.follow_shared(&link)))).await;
+            let state = race(this.follow_shared(&link), this.keep_generations(&link));
+            race(removed, race(records, race(this.monitor(&link), state))).await;
         });
     }
 

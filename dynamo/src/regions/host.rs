@@ -15,7 +15,9 @@ use crate::{
     reap::{Mark, Notes},
     replica::{ReplicaReply, WriteOperation},
     ring::Ring,
+    settings::Settings,
     tick::Tick,
+    upgrade::NodeVersions,
 };
 
 #[expect(async_fn_in_trait, reason = "the futures stay on one thread")]
@@ -51,6 +53,13 @@ pub trait Host: 'static {
     /// What [`Self::save_votes`] has last stored; empty if nothing.
     fn votes(&self) -> Result<Bytes, Failure>;
     fn save_votes(&self, votes: &[u8]) -> Result<(), Failure>;
+
+    fn versions(&self) -> NodeVersions;
+    /// The durable settings of this node. The host spreads them within its ring.
+    fn settings(&self) -> Settings;
+    async fn merge_settings(&self, settings: Settings) -> Result<(), Failure>;
+    /// Stops the node, as when a peer rejects its data directory.
+    fn stop_as_old_copy(&self, reason: &Failure);
 
     /// If the view is newer than the replica's, fetches its layouts and adopts it.
     async fn catch_up(&self, view: View) -> Result<(), Failure>;

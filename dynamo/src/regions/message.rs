@@ -5,7 +5,7 @@ use alloc::{string::String, vec::Vec};
 use bytes::Bytes;
 
 use super::{
-    Command, RegionId, RegionList, Report, RingInfo, Sender,
+    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series,
     codec::{structure, variants},
 };
 use crate::{
@@ -75,6 +75,10 @@ pub enum Request {
     TakeOver(RegionList),
     /// Paxos for one version of the list: prepare without a value, accept with one. [`Reply::Voted`].
     Vote { version: u64, ballot: Ballot, value: Option<RegionList> },
+    /// To a gateway: merge a generation on a majority of the acceptors. [`Reply::Generation`].
+    Witness(Series, Generation),
+    /// Merge a generation on this node: [`Reply::Generation`].
+    Generation(Series, Generation),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,6 +109,7 @@ pub enum Reply {
         promised: Ballot,
         accepted: Option<(Ballot, RegionList)>,
     },
+    Generation(Generation),
 }
 
 /// A request about one key or range. Each variant names its answer.
@@ -153,11 +158,13 @@ variants!(Request {
     0 Ping, 1 Records { queries, needs_all }, 2 Replica { sender, queries }, 3 Execute { operations, budget_ms },
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
-    12 Vote { version, ballot, value }, 13 Vouch(node),
+    12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
+    15 Generation(series, generation),
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
     6 Shared { ring, tables, buckets }, 7 Changed(is_changed), 8 Barrier(notes), 9 Voted { promised, accepted },
+    10 Generation(generation),
 });
 variants!(Query {
     0 Sum(range), 1 Keys(range), 2 Fetch(key), 3 Import(key, record), 4 Confirm(key, digest),
@@ -169,11 +176,26 @@ variants!(Answer {
 });
 
 impl Request {
+    /// Whether it could harm a region if the other side ran on old copies of its directories.
+    pub(super) fn needs_verification(&self) -> bool {
+        !matches!(self, Self::Ping | Self::Survey | Self::Witness(..))
+    }
+
+    pub(super) fn moves_records(&self) -> bool {
+        let moves = |query: &Query| matches!(query, Query::Import(..) | Query::Fetch(_));
+        matches!(self, Self::Records { queries, .. } if queries.iter().any(moves))
+    }
+
     /// Each limit leaves room for the calls that the callee makes.
     pub(super) fn timeout_ms(&self) -> u64 {
         match self {
-            Self::Report | Self::Vouch(_) | Self::Vote { .. } => 2_000,
-            Self::Ping | Self::Replica { .. } | Self::Barrier { .. } | Self::Shared { .. } | Self::Survey => 5_000,
+            Self::Report | Self::Vouch(_) | Self::Vote { .. } | Self::Generation(..) => 2_000,
+            Self::Ping
+            | Self::Replica { .. }
+            | Self::Barrier { .. }
+            | Self::Shared { .. }
+            | Self::Survey
+            | Self::Witness(..) => 5_000,
             Self::Execute { budget_ms, .. } => budget_ms.saturating_add(5_000),
             Self::Records { .. } | Self::MakeStrong { .. } => 15_000,
             Self::SetBucket { .. } | Self::Command(_) | Self::TakeOver(_) => 30_000,

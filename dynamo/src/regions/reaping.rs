@@ -96,6 +96,7 @@ impl<H: Host> Replicator<H> {
                 for result in join_all(links.iter().map(|link| self.run_barrier(link.region, salt))).await {
                     notes.join(&result?);
                 }
+                self.outdate_copies().await?;
                 return Ok(reap::Reply::Fenced(notes));
             }
         };
@@ -158,7 +159,10 @@ impl<H: Host> Replicator<H> {
         barriers.push(Barrier { id, result: Ok(None) });
         let this = Rc::clone(self);
         self.spawn(async move {
-            let result = this.host.barrier(salt, bits).await.map(Some);
+            let result = match this.outdate_copies().await {
+                Ok(()) => this.host.barrier(salt, bits).await.map(Some),
+                Err(failure) => Err(failure),
+            };
             let result = this.check_audited(known.acceptors()).and(result);
             if let Some(running) = this.barriers.borrow_mut().last_mut() {
                 running.result = result;

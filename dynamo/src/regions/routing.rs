@@ -29,12 +29,16 @@ pub enum Origin {
 
 impl<H: Host> Replicator<H> {
     pub async fn receive(self: &Rc<Self>, origin: Origin, call: Call) -> Response {
-        let (lineage, version) = (call.lineage, call.version);
+        let (from, lineage, version) = (call.from, call.lineage, call.version);
         let reply = match self.admit(origin, &call).await {
             Ok(None) => self.serve(call.request).await,
             Ok(Some(reply)) => Ok(reply),
             Err(failure) => Err(failure),
         };
+        // An old copy of the primary may have decided lists of its own. A token is only valid with the latest list.
+        if origin == Origin::OtherRing && self.link(from).is_ok_and(|link| !self.is_verified(&link)) {
+            return Response { newer: None, token: 0, reply };
+        }
         let is_newer = |known: &&Membership| {
             known.list.version > version && (origin == Origin::OwnRing || known.list.lineage == lineage)
         };
@@ -57,7 +61,11 @@ impl<H: Host> Replicator<H> {
                     return refuse("the node at this address is not a member of its ring");
                 }
                 _ if call.to == RegionId::default() && call.request == Request::Survey => return Ok(None),
-                _ if matches!(call.request, Request::Replica { .. } | Request::Vote { .. }) || call.version == 0 => {
+                _ if matches!(
+                    call.request,
+                    Request::Replica { .. } | Request::Vote { .. } | Request::Generation(..)
+                ) || call.version == 0 =>
+                {
                     return refuse("only members of the ring may send this request");
                 }
                 Some(known) if (known.list.lineage, known.me) != (call.lineage, call.to) => {
@@ -71,6 +79,8 @@ impl<H: Host> Replicator<H> {
                 {
                     return refuse("the node at this address is not part of the region, or has lost its data");
                 }
+                // The caller may not send its list yet.
+                _ if matches!(call.request, Request::Witness(..)) => return Ok(None),
                 Some(_) | None => {}
             }
         }
@@ -83,6 +93,15 @@ impl<H: Host> Replicator<H> {
                 }
             }
             self.adopt(&Membership { me: call.to, list })?;
+        }
+        if origin == Origin::OtherRing
+            && let Ok(link) = self.link(call.from)
+        {
+            if call.request.needs_verification() && !self.is_verified(&link) {
+                self.verify(&link).await?;
+                return Box::pin(self.admit(origin, call)).await;
+            }
+            link.has_traffic.update(|had| had || call.request.moves_records());
         }
         let imports = matches!(&call.request, Request::Records { queries, .. } if queries.iter().any(Query::is_import));
         let is_stale = imports && call.token != self.token.get() && !bug::is_on(Bug::BatchHasNoMark);
@@ -137,6 +156,8 @@ impl<H: Host> Replicator<H> {
             Request::SetBucket { name, before, after } => Box::pin(self.set_bucket_as_primary(name, before, after)),
             Request::MakeStrong { name, properties } => Box::pin(self.overwrite_bucket(name, properties)),
             Request::Barrier { id, salt, bits } => Box::pin(self.poll_barrier(id, salt, bits)),
+            Request::Witness(series, generation) => Box::pin(self.witness(series, generation)),
+            Request::Generation(series, generation) => Box::pin(self.merge_generation(series, generation)),
             Request::Vouch(node) => Box::pin(async move { self.check_audited(&[node]).map(|()| Reply::Done) }),
             Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
             Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),
@@ -167,11 +188,12 @@ impl<H: Host> Replicator<H> {
             if matches!(failure.code, ErrorCode::WrongCluster | ErrorCode::ShuttingDown) {
                 self.host.change_gateway(region.id);
             }
-            Failure { message: format!("region {}: {}", region.name, failure.message).into(), ..failure }
+            let note = self.old_copy_note(region.id, &region.name).unwrap_or_default();
+            Failure { message: format!("region {}: {}{note}", region.name, failure.message).into(), ..failure }
         })
     }
 
-    async fn send(self: &Rc<Self>, target: Target<'_>, request: Request) -> Result<Reply, Failure> {
+    pub(super) async fn send(self: &Rc<Self>, target: Target<'_>, request: Request) -> Result<Reply, Failure> {
         let known = self.host.membership();
         let (from, lineage, version) =
             known.as_ref().map(|known| (known.me, known.list.lineage, known.list.version)).unwrap_or_default();
@@ -180,6 +202,10 @@ impl<H: Host> Replicator<H> {
         let token = link.as_ref().map_or(0, |link| link.token.get());
         let mut call = Call { from, to, lineage, version, list: None, token, request };
         for _ in 0..ATTEMPTS_MAX {
+            if let Some(link) = link.as_ref().filter(|_| call.request.needs_verification() || call.list.is_some()) {
+                Box::pin(self.verify(link)).await?;
+                link.has_traffic.update(|had| had || call.request.moves_records());
+            }
             let Response { newer, token, reply } = self.host.call(target, &call, call.request.timeout_ms()).await?;
             if let Some(newer) = newer {
                 self.learn(target, newer).map_err(Failure::after_another)?;
@@ -225,11 +251,13 @@ impl<H: Host> Replicator<H> {
     pub(super) async fn monitor(self: &Rc<Self>, link: &Link) {
         loop {
             let began = self.host.now();
-            let error = self.ask_region(link.region, Request::Ping).await.err();
+            let pinged = self.ask_region(link.region, Request::Ping).await;
+            let round_trip_ms = self.host.now().since(began);
+            let error = if pinged.is_ok() { self.verify(link).await.err() } else { pinged.err() };
             let is_up = error.is_none();
             let was_down = link.error.replace(error.map(|failure| failure.message.to_string())).is_some();
             if is_up {
-                link.round_trip_ms.set(self.host.now().since(began));
+                link.round_trip_ms.set(round_trip_ms);
             }
             if is_up && was_down {
                 link.ready.notify();

@@ -16,6 +16,7 @@ use dynamo::{
     ring::Ring,
     settings::Settings,
     tick::Tick,
+    upgrade::NodeVersions,
 };
 use futures_util::{FutureExt, future::join_all};
 use schema::convert::{SetBucket, SettingsRequest};
@@ -140,6 +141,23 @@ impl Host for NodeHost {
 
     fn save_votes(&self, votes: &[u8]) -> Result<(), Failure> {
         self.node.store.put_region_votes(votes).map_err(internal)
+    }
+
+    fn versions(&self) -> NodeVersions {
+        self.node.membership.own_versions()
+    }
+
+    fn settings(&self) -> Settings {
+        self.node.membership.settings()
+    }
+
+    async fn merge_settings(&self, settings: Settings) -> Result<(), Failure> {
+        let membership = Arc::clone(&self.node.membership);
+        unblocked(move || membership.join_settings(&SettingsRequest { settings, prepare: None }).map(drop)).await
+    }
+
+    fn stop_as_old_copy(&self, reason: &Failure) {
+        self.node.lifecycle.stop_as_rejected(reason);
     }
 
     async fn catch_up(&self, view: View) -> Result<(), Failure> {

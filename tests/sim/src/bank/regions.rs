@@ -40,6 +40,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::ImportNotNoted => (reaping, &[(Fault::SlowGateway, 200), (Fault::Replace, 3_000)]),
         Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
         Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 3_000)]),
+        Bug::OldRegionReplicates | Bug::ReapKeepsGeneration => (old_copies, &[]),
         _ => return None,
     };
     let mut faults = Faults::NONE;
@@ -58,6 +59,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         deletes: 0,
         value_bytes: 64,
         is_scripted: false,
+        has_old_copies: false,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })
@@ -108,6 +110,12 @@ fn flapping_with_skew(plan: &mut Plan, regions: &mut Regions) {
 fn scripted(plan: &mut Plan, regions: &mut Regions) {
     flapping(plan, regions);
     regions.is_scripted = true;
+}
+
+/// With long ticks, often only the audit starts a generation after the copy.
+fn old_copies(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, regions.has_old_copies, regions.config.tick_ms) = (1, true, 20_000);
+    (regions.rings, regions.linked) = (vec![RING, RING, SINGLE_NODE], 3);
 }
 
 fn hurried(plan: &mut Plan, regions: &mut Regions) {

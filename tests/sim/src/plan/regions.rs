@@ -39,6 +39,8 @@ pub struct Regions {
     pub value_bytes: usize,
     /// Whether a fixed schedule of writes and promotions replaces the clients.
     pub is_scripted: bool,
+    /// Whether the run only restores one region from old copies of its disks.
+    pub has_old_copies: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +102,7 @@ impl Regions {
             // Shorter values are not stripped.
             value_bytes: 64,
             is_scripted: false,
+            has_old_copies: false,
         }
     }
 }

@@ -31,6 +31,7 @@ mod executor;
 mod hooks;
 mod host;
 mod links;
+mod old_copies;
 mod operators;
 mod script;
 
@@ -90,6 +91,9 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
     let end = globe.spawn(async |globe| {
         globe.start_operators();
         globe.spawn(Globe::watch_passes);
+        if globe.regions.has_old_copies {
+            return globe.start_from_old_copies().await;
+        }
         match globe.regions.is_scripted {
             true => globe.vote_after_promotions().await,
             false => globe.run_clients().await,

@@ -218,6 +218,6 @@ pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
     }
 }
 
-fn put(value: Bytes, basis: Basis, op_id: OpId, ttl_ms: u64) -> Action {
+pub(super) fn put(value: Bytes, basis: Basis, op_id: OpId, ttl_ms: u64) -> Action {
     Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
 }

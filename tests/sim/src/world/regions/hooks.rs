@@ -12,6 +12,7 @@ use dynamo::{
     reap::{RegionAsk, Ticket},
     region_role::RegionRole,
     regions::Membership,
+    settings::Settings,
 };
 
 use crate::{
@@ -38,6 +39,9 @@ pub(super) struct Stored {
     pub(super) votes: Bytes,
     /// Stands for the shared tables: a set of users, as bits.
     pub(super) users: u64,
+    pub(super) settings: Settings,
+    /// Whether the directory was replaced by an old copy.
+    pub(super) is_old_copy: bool,
 }
 
 #[derive(Debug)]

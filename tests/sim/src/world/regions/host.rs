@@ -20,12 +20,15 @@ use dynamo::{
     regions::{Call, Codec, Host, LocalState, Membership, RegionId, Replicator, Response, Sender, Target},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
+    settings::Settings,
     staging::Change,
     tick::Tick,
+    upgrade::{ClusterVersion, NodeVersions},
 };
 
 use super::{Globe, Place, Promise, hooks::Stored, links::unavailable};
 use crate::{
+    invariant::Invariant,
     oracle::regions::ring_of,
     world::{
         World,
@@ -63,8 +66,9 @@ pub(super) async fn gossip(replicator: Rc<Replicator<SimHost>>) {
         if globe.replicator(peer).is_none() || globe.is_cut(peer, *place) {
             continue;
         }
-        let Stored { membership, users, .. } = host.world().region.stored[peer.node].clone();
+        let Stored { membership, users, settings, .. } = host.world().region.stored[peer.node].clone();
         host.stored().users |= users;
+        host.stored().settings.join(&settings);
         if membership.is_some_and(|known| host.store(&known)) {
             replicator.on_list_changed();
         }
@@ -221,6 +225,32 @@ impl Host for SimHost {
         }
         self.stored().votes = Bytes::copy_from_slice(votes);
         Ok(())
+    }
+
+    fn versions(&self) -> NodeVersions {
+        let version = ClusterVersion::FENCES;
+        NodeVersions { supported: version, prepared: version, cluster: version }
+    }
+
+    fn settings(&self) -> Settings {
+        self.stored().settings.clone()
+    }
+
+    async fn merge_settings(&self, settings: Settings) -> Result<(), Failure> {
+        if self.world().nodes[self.place.node].is_full {
+            return Err(Failure::new(ErrorCode::StorageFull, "no space"));
+        }
+        self.stored().settings.join(&settings);
+        Ok(())
+    }
+
+    fn stop_as_old_copy(&self, reason: &Failure) {
+        if !self.stored().is_old_copy {
+            self.globe
+                .oracle()
+                .broken(Invariant::I12, format!("{} is wrongly rejected: {}", self.place, reason.message));
+        }
+        self.world().stop(self.place.node);
     }
 
     async fn catch_up(&self, view: View) -> Result<(), Failure> {

@@ -1,0 +1,77 @@
+"""A region that starts from old copies of its data directories is rejected, and harms no other region."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+from cluster import WAIT_SECONDS
+from region_clusters import Region, Regions, wait_for, wait_for_replication
+
+EXIT_REJECTED = 11
+
+
+def swap_directories(region: Region, folder: Path) -> None:
+    region.kill()
+    for node in region.nodes:
+        shutil.move(node.data, folder / "current")
+        shutil.move(folder / node.name, node.data)
+        shutil.move(folder / "current", folder / node.name)
+
+
+def copy_directories(region: Region, folder: Path) -> None:
+    region.kill()
+    for node in region.nodes:
+        shutil.copytree(node.data, folder / node.name)
+    region.revive()
+    wait_for_replication(region)
+
+
+def check_rejected(old: Region, healthy: Region) -> None:
+    advice = f"quorate region remove {old.name} --allow-data-loss"
+    for node in old.nodes:
+        assert node.process
+        assert node.process.wait(WAIT_SECONDS) == EXIT_REJECTED
+        assert advice in node.wait_for_exit()
+    assert advice in healthy.run("region status", code=None)
+
+
+@pytest.mark.parametrize("nodes", [1, pytest.param(6, marks=pytest.mark.long)])
+def test_an_old_secondary_revives_nothing_and_its_latest_directories_still_work(
+    world: Regions, tmp_path: Path, nodes: int
+) -> None:
+    eu, us = world.linked(eu=1, us=nodes)
+    eu.db.put("key", "value", level="each_quorum")
+    copy_directories(us, tmp_path)
+    eu.db.delete("key", level="each_quorum")
+    wait_for(lambda: "1 key(s) removed" in eu.run("reap --yes", code=None))
+    swap_directories(us, tmp_path)
+    eu.kill()
+    us.revive()
+    for node in us.nodes:
+        node.wait_for_peers(nodes - 1)
+    eu.revive()
+    check_rejected(us, eu)
+    assert eu.dump() == []
+
+    swap_directories(us, tmp_path)
+    us.revive()
+    wait_for_replication(eu)
+    assert us.dump() == []
+
+
+@pytest.mark.long
+def test_an_old_primary_cannot_catch_up_by_running_alone(world: Regions, tmp_path: Path) -> None:
+    eu, us = world.linked(eu=1, us=1)
+    eu.connect(level="each_quorum").counter("sold").add(1)
+    copy_directories(eu, tmp_path)
+    eu.connect(level="each_quorum").counter("sold").add(10)
+    us.kill()
+    swap_directories(eu, tmp_path)
+    for _ in range(3):
+        eu.kill()
+        eu.revive()
+        eu.connect().counter("sold").add(100)
+    us.revive()
+    check_rejected(eu, us)
+    us.run("region remove eu --allow-data-loss --yes")
+    assert us.db.counter("sold").get() == 11
