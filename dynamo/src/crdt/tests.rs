@@ -221,6 +221,20 @@ fn a_mark_cancels_its_retry_however_many_lanes_came_between_on_the_other_side() 
 }
 
 #[test]
+fn the_earlier_marks_of_a_lane_do_not_evict_its_latest() {
+    let [mut stale, mut b] = replicas(SMALL);
+    let second = OpId { sequence: 2, ..lane(1) };
+    b.first(lane(2), 0);
+    b.first(lane(1), 0);
+    stale.first(second, 100);
+    stale.hear(&b);
+    stale.first(OpId { sequence: 2, ..lane(2) }, 0);
+    b.retry(second, 100);
+    stale.hear(&b);
+    assert_eq!(stale.total(), 100);
+}
+
+#[test]
 fn one_lane_or_retry_too_many_counts_twice_and_loses_nothing() {
     let Bounds { marks, retries, .. } = Bounds::DEFAULT;
     for (others, expected) in [(marks - 1, 1_000), (marks, 2_000)] {

@@ -328,11 +328,17 @@ impl State {
         }
     }
 
-    fn evict_marks(&mut self, marks_max: usize) {
-        let ages = self.marks.iter().map(|mark| (mark.tick, *mark));
-        if let Some(last) = last_evicted(ages, marks_max) {
-            self.marks.retain(|mark| (mark.tick, *mark) > last);
+    /// Evicts whole lanes. After a join, a lane may have several marks, and its latest operation may have the lowest tick.
+    fn evict_marks(&mut self, lanes_max: usize) {
+        let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
+        let age = |lane: &[Mark]| Some((lane.iter().map(|mark| mark.tick).max(), lane.last()?.operation));
+        let mut latest: Vec<_> = lanes.filter_map(age).collect();
+        if latest.len() == self.marks.len() && latest.len() <= lanes_max {
+            return;
         }
+        latest.sort_unstable();
+        let kept: BTreeSet<OpId> = latest.iter().rev().take(lanes_max).map(|(_, operation)| *operation).collect();
+        self.marks.retain(|mark| kept.contains(&mark.operation));
     }
 
     /// A reset whose share has returned is part of the value, and stays.
