@@ -18,7 +18,9 @@ use crate::{
     operation::{ErrorCode, Failure},
 };
 
+mod attempts;
 pub mod codec;
+mod overwrite;
 pub mod siblings;
 pub mod update;
 
@@ -45,7 +47,7 @@ pub struct State {
     seen: BTreeMap<Writer, u64>,
     entries: Vec<Entry>,
     marks: Vec<Mark>,
-    /// A logical clock that counts updates, to evict the oldest marks and resets without trusting wall clocks.
+    /// A logical clock that counts updates, to evict the oldest marks and notes without trusting wall clocks.
     tick: u64,
     /// The clock of the latest update that found the key without a live value.
     born: u64,
@@ -111,6 +113,9 @@ enum Item {
         total: i128,
         tick: u64,
     },
+    /// A member that stands for the additions that it has replaced, and so cannot be canceled.
+    MergedMember,
+    Note(attempts::Note),
 }
 
 /// The latest operation of a lane that was applied as a first attempt, or whose retry was removed.
@@ -122,11 +127,11 @@ struct Mark {
 }
 
 /// The value of one field.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Content<'s> {
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Content {
     Member,
     Number(i128),
-    Json(&'s Bytes),
+    Json(Bytes),
 }
 
 impl State {
@@ -170,7 +175,7 @@ impl State {
                 fields
                     .filter_map(|(field, content)| match content {
                         Content::Number(sum) => Some((field.name.clone(), number(sum).to_string().into())),
-                        Content::Json(json) => Some((field.name.clone(), json.clone())),
+                        Content::Json(json) => Some((field.name.clone(), json)),
                         Content::Member => None,
                     })
                     .collect(),
@@ -188,32 +193,33 @@ impl State {
         self.seen.keys().any(|writer| other.seen.contains_key(writer))
     }
 
+    fn by_field(&self) -> impl Iterator<Item = &[Entry]> {
+        self.entries.chunk_by(|one, other| one.field == other.field)
+    }
+
     /// The fields that have a value.
-    fn fields(&self) -> impl Iterator<Item = (&Field, Content<'_>)> {
-        let fields = self.entries.chunk_by(|one, other| one.field == other.field);
-        fields.filter_map(|entries| Some((&entries[0].field, self.content(entries)?)))
+    fn fields(&self) -> impl Iterator<Item = (&Field, Content)> {
+        self.by_field().filter_map(|entries| Some((&entries[0].field, self.content(entries)?)))
     }
 
     /// The value of a field with these entries. Increments add to a register that is an integer, and are hidden by any
     /// other.
-    fn content<'e>(&self, entries: &'e [Entry]) -> Option<Content<'e>> {
+    fn content(&self, entries: &[Entry]) -> Option<Content> {
+        let entries = &*self.effective(entries);
         let (mut register, mut sum, mut retries) = (None, None::<i128>, Vec::new());
         for entry in entries {
             let amount = match &entry.item {
-                Item::Member => return Some(Content::Member),
+                Item::Member | Item::MergedMember => return Some(Content::Member),
                 Item::Register { clock, value } => {
                     register = register.max(Some((*clock, entry.dot, value)));
                     continue;
                 }
-                Item::Share { total, .. } => {
-                    let resets = entries.iter().filter_map(|reset| reset.removed_of(entry));
-                    total.saturating_sub(resets.max().map_or(0, |(_, removed)| removed))
-                }
+                Item::Share { total, .. } => total.saturating_sub(entry.latest_reset(entries).1),
                 Item::Pending { operation, amount } if !retries.contains(operation) && !self.has_mark(*operation) => {
                     retries.push(*operation);
                     *amount
                 }
-                Item::Pending { .. } | Item::Reset { .. } => continue,
+                Item::Pending { .. } | Item::Reset { .. } | Item::Note(_) => continue,
             };
             sum = Some(amount.saturating_add(sum.unwrap_or(0)));
         }
@@ -221,7 +227,7 @@ impl State {
             (None, sum) => sum.map(Content::Number),
             (Some(json), sum) => Some(match integer(json) {
                 Some(base) => Content::Number(sum.unwrap_or(0).saturating_add(base.into())),
-                None => Content::Json(json),
+                None => Content::Json(json.clone()),
             }),
         }
     }
@@ -232,6 +238,11 @@ impl State {
 }
 
 impl Entry {
+    /// The counter at which this share was last removed, and its total then; zeros if it never was.
+    fn latest_reset(&self, field: &[Self]) -> (u64, i128) {
+        field.iter().filter_map(|reset| reset.removed_of(self)).max().unwrap_or_default()
+    }
+
     /// If this is a reset of that share: the counter at which it was removed, and its total then.
     fn removed_of(&self, other: &Self) -> Option<(u64, i128)> {
         match (&self.item, &other.item) {

@@ -232,8 +232,12 @@ pub enum Pinning {
 }
 
 /// What an update of a counter, set or map needs besides its changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UpdateTerms {
+    /// Whether it has no changes, and only moves the expiry to a later time.
+    pub is_touch: bool,
+    /// Whether all nodes can read states with notes of retries.
+    pub has_notes: bool,
     /// Whether an earlier attempt may have been applied.
     pub is_retry: bool,
     /// What the coordinator has read of the key, which the replica merges first.

@@ -49,6 +49,10 @@ pub const SPENT_RECENT_MAX: usize = 64;
 /// The expiry of a counter, set or map that has become empty ([`crate::crdt::siblings`]). It has passed by every clock.
 pub const EXPIRES_EMPTIED: u64 = 1;
 
+/// The first bytes of a counter, set or map; the last one is the format. They are not UTF-8, nor the start of a common
+/// file format.
+pub const STATE_MAGICS: [[u8; 8]; 2] = [*b"\xffQCRDT\x00\x01", *b"\xffQCRDT\x00\x02"];
+
 /// The minter of dots: a random number for one process start, one node and one partition. Never reused, so a node that
 /// lost data can't mint the same dot twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -150,6 +154,11 @@ impl Version {
         self.expires != 0 && self.expires <= now
     }
 
+    /// Whether its value claims to be a counter, set or map.
+    pub fn is_state(&self) -> bool {
+        self.content.is_state()
+    }
+
     /// Whether it is the delete of a counter, set or map. Its bytes say what was removed.
     pub fn is_emptied(&self) -> bool {
         self.expires == EXPIRES_EMPTIED
@@ -168,6 +177,10 @@ impl Content {
             Self::Value { bytes, .. } => Some(bytes),
             Self::Tombstone => None,
         }
+    }
+
+    pub(crate) fn is_state(&self) -> bool {
+        self.bytes().and_then(|bytes| bytes.first_chunk()).is_some_and(|magic| STATE_MAGICS.contains(magic))
     }
 
     /// The length of the value; 0 for a tombstone.
@@ -217,16 +230,29 @@ impl Object {
     pub fn present(&self, rule: ConflictRule, now: u64) -> impl Iterator<Item = &Version> + Clone {
         let winner = match rule {
             ConflictRule::Siblings | ConflictRule::Strong => None,
-            ConflictRule::LastWriterWins => self.versions.iter().max_by_key(|version| (version.clock, version.dot)),
+            ConflictRule::LastWriterWins => self.plain_winner().filter(|winner| !winner.is_expired(now)),
         };
         self.versions.iter().filter(move |version| {
             version.content.bytes().is_some()
                 && !version.is_expired(now)
                 && match rule {
                     ConflictRule::Siblings | ConflictRule::Strong => self.is_first_twin(version, now),
-                    ConflictRule::LastWriterWins => winner.is_some_and(|winner| winner.dot == version.dot),
+                    ConflictRule::LastWriterWins => {
+                        winner.map_or(version.is_state(), |winner| winner.dot == version.dot)
+                    }
                 }
         })
+    }
+
+    /// The latest put or delete. Updates of a counter, set or map do not compete: they merge under every conflict rule.
+    fn last_write(&self) -> Option<&Version> {
+        let writes = self.versions.iter().filter(|version| !(version.op_id.is_none() && version.is_state()));
+        writes.max_by_key(|version| (version.clock, version.dot))
+    }
+
+    /// The last write, if it is a plain value. Only that hides a state, because a delete records what it has removed.
+    pub fn plain_winner(&self) -> Option<&Version> {
+        self.last_write().filter(|version| version.content.bytes().is_some() && !version.is_state())
     }
 
     /// Moves the expiry of the values that have not expired at `now` to `expires`, where that is later. Returns whether

@@ -11,7 +11,7 @@ use dynamo::{
     crdt::{
         Kind, Value,
         siblings::Joined,
-        update::{Bounds, Change, Update},
+        update::{Change, Update},
     },
     layout::View,
     replica::{MintBasis, MoveOperation, PartitionRow, UpdateTerms, Write, WriteOperation},
@@ -67,7 +67,7 @@ fn total_after_a_partition_has_returned(bug: Option<Bug>) -> Value {
     let (address, mut node) = node::key_and_node();
     let add = |by| {
         let bytes = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), by)] }.encode();
-        let update = Some(Box::new(UpdateTerms { is_retry: false, read: None, bounds: Bounds::DEFAULT }));
+        let update = Some(Box::<UpdateTerms>::default());
         node::mint(&address, Write { update, ..node::write(Content::Value { bytes, hash: 0 }, MintBasis::Local) })
     };
     let [old, newest] = [1, 10].map(|by| node.mint(add(by)).record);

@@ -112,6 +112,8 @@ pub(super) struct OperationState {
     pub(super) has_new_calls: bool,
     /// When it has to be woken besides its other timers.
     pub(super) wake_at: Option<Tick>,
+    /// For a touch that writes a new version: the receipt of its read.
+    pub(super) touch_receipt: Option<Box<Receipt>>,
 }
 
 #[derive(Debug)]

@@ -18,14 +18,14 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    crdt::{State, siblings::Joined},
+    crdt::{Kind, update::Update},
     hlc,
     ident::OpId,
     layout::ConflictRule,
-    operation::{Address, Failure, Outcome, Reply, Sibling},
+    operation::{Address, Failure, Outcome, Reply},
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
-    replica::{Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, Write, WriteOperation},
+    replica::{Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation},
     token,
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
@@ -53,7 +53,7 @@ pub(super) enum Purpose {
     /// The read before an update that removes or replaces entries of a counter, set or map.
     Update(Box<Write>),
     /// An atomic read that extends what it finds until `expires`, before it writes that back.
-    Touch { expires: u64, rule: ConflictRule },
+    Touch { expires: u64, rule: ConflictRule, op_id: OpId },
 }
 
 #[derive(Debug)]
@@ -256,7 +256,10 @@ impl Reading {
                 write.update.iter_mut().for_each(|terms| terms.read = self.merged.take().map(|merged| merged.object));
                 return Transition::Write(write);
             }
-            Purpose::Touch { expires, rule } => {
+            Purpose::Touch { expires, rule, op_id } => {
+                if let Some(write) = self.touch_state(expires, op_id, state) {
+                    return Transition::Write(Box::new(write));
+                }
                 self.touch(expires, rule, state);
                 (true, rule)
             }
@@ -307,6 +310,19 @@ impl Reading {
             | Transition::Restart
             | Transition::Unmatched => Transition::AwaitLateReplies,
         }
+    }
+
+    /// The update without changes that extends a counter, set or map, if that is what was read.
+    fn touch_state(&mut self, expires: u64, op_id: OpId, state: &mut OperationState) -> Option<Write> {
+        let (rule, wall_ms) = (state.consistency.rule, state.now_wall_ms);
+        let read = self.merged.take_if(|merged| {
+            merged.object.has_state_to_extend(hlc::clock_of(wall_ms), expires) && !bug::is_on(Bug::TouchKeepsStateDot)
+        })?;
+        state.touch_receipt = Some(Box::new(state.receipt(self.read.tally.read(), self.read.tally.quorums().need())));
+        let update = Some(Box::new(UpdateTerms { is_touch: true, read: Some(read.object), ..UpdateTerms::default() }));
+        let content = Content::Value { bytes: Update { kind: Kind::Set, changes: Vec::new() }.encode(), hash: 0 };
+        let (basis, fencing) = (MintBasis::Local, Fencing::default());
+        Some(Write { content, basis, rule, op_id, seen_clock: 0, wall_ms, expires, update, fencing })
     }
 
     /// Extends what was read, unless a get would find nothing.
@@ -392,6 +408,8 @@ impl Reading {
         let basis = match &read {
             None => MintBasis::Context(ReadContext::default()),
             Some(_) if bug::is_on(Bug::DeleteCoversNothing) => MintBasis::Beside,
+            // An update may have replaced the state since the read, and then includes its content.
+            Some(object) if object.has_state() => MintBasis::Local,
             Some(object) => MintBasis::Context(object.seen()),
         };
         let (rule, wall_ms, fencing) =
@@ -453,27 +471,20 @@ fn is_taken_for_absent(ask: Ask, result: &PeerCallResult) -> bool {
     ask == Ask::Whole && bug::is_on(failpoint)
 }
 
+/// The reply to a touch that has written this record; `None` for other writes.
+pub(super) fn touch_reply(record: &Bytes, state: &mut OperationState, shared: &Shared) -> Option<Reply> {
+    let (receipt, address) = (*state.touch_receipt.take()?, &state.operation.address);
+    let object = record::decode_of(address, record).ok()?;
+    let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);
+    let outcome = show(&object, state.consistency.rule, hlc::clock_of(state.now_wall_ms), true, context);
+    Some(Reply { outcome, receipt })
+}
+
 /// The result of a get that found this object. Concurrent states of a counter, set or map are returned as one.
 pub(super) fn show(object: &Object, rule: ConflictRule, now: u64, without_values: bool, context: Bytes) -> Outcome {
-    let shown = object.present(rule, now);
-    // Counted first, so that the list is allocated once: nearly always there is one value.
-    let mut siblings = Vec::with_capacity(shown.clone().count());
-    let is_joined = object.versions.len() > 1 && rule == ConflictRule::Siblings && object.has_state();
-    for version in shown {
-        let Content::Value { bytes, hash } = &version.content else { continue };
-        if is_joined && State::decode(bytes).is_some() {
-            continue;
-        }
-        siblings.push(Sibling {
-            value: if without_values { Bytes::new() } else { bytes.clone() },
-            value_bytes: bytes.len() as u32,
-            clock: version.clock,
-            hash: *hash,
-            expires: version.expires,
-        });
-    }
-    if is_joined && let Some(joined) = Joined::of(object, now).sibling() {
-        siblings.push(if without_values { Sibling { value: Bytes::new(), ..joined } } else { joined });
+    let mut siblings = object.siblings(rule, now);
+    if without_values {
+        siblings.iter_mut().for_each(|sibling| sibling.value = Bytes::new());
     }
     if siblings.is_empty() { Outcome::NotFound { context } } else { Outcome::Found { siblings, context } }
 }

@@ -105,6 +105,7 @@ pub(super) fn begin(
         late_replies_bytes: 0,
         has_new_calls: false,
         wake_at: None,
+        touch_receipt: None,
     };
     let stage = start(&mut state, shared)?;
     Ok(PendingOperation { state, stage })
@@ -233,10 +234,11 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
             let (basis, update) = match Condition::of(action) {
                 Some(Condition::Touch) => {
-                    return Reading::begin(Purpose::Touch { expires, rule }, state, shared).map(Stage::Reading);
+                    return Reading::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Reading);
                 }
                 Some(Condition::Update { is_retry }) => {
-                    let terms = UpdateTerms { is_retry, read: None, bounds: shared.config.update_bounds };
+                    let (has_notes, bounds) = (shared.config.has_fences, shared.config.update_bounds);
+                    let terms = UpdateTerms { is_retry, has_notes, bounds, ..UpdateTerms::default() };
                     (MintBasis::Local, Some(Box::new(terms)))
                 }
                 Some(Condition::Absent(_) | Condition::Increment(_)) | None => {

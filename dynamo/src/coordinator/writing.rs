@@ -12,6 +12,7 @@ use super::{
     call::{Ask, CallId},
     context::{OperationState, Shared, Transition},
     failure::{self, FailureReason, QuorumFailure, is_final, reason},
+    reading::touch_reply,
     route::Route,
 };
 use crate::{
@@ -424,7 +425,8 @@ impl Writing {
             }
             None => Outcome::Failed(self.refusal(ErrorCode::Internal, state)),
         };
-        state.acknowledge(Reply { outcome, receipt }, self.record.as_ref(), shared);
+        let touched = self.record.as_ref().and_then(|record| touch_reply(record, state, shared));
+        state.acknowledge(touched.unwrap_or(Reply { outcome, receipt }), self.record.as_ref(), shared);
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

@@ -10,6 +10,7 @@ use super::{
     failure::{FailureReason, QuorumFailure, reason},
 };
 use crate::{
+    bug::{self, Bug},
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{Quorums, ReplicaIndex, ReplicaSet, Verdict},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
@@ -57,6 +58,8 @@ impl WritingBack {
         if quorums.verdict(holders, failed) == Verdict::Lost {
             return Err(writing_back.failure(state).lost());
         }
+        // From here on, a touch may take effect even if it fails.
+        state.maybe_applied |= state.writes() && !bug::is_on(Bug::TouchHidesDoubt);
         if state.writes() && writing_back.for_regions.is_none() {
             shared.stream(state, &record);
         }
@@ -146,7 +149,7 @@ impl WritingBack {
         QuorumFailure {
             need_and_got: self.quorums.need_and_got(self.holders),
             failure_reason: self.failure_reason,
-            maybe_applied: None,
+            maybe_applied: state.writes().then_some(state.maybe_applied),
             route: &state.route,
         }
     }

@@ -7,19 +7,26 @@ use bytes::{BufMut, Bytes};
 
 use super::{
     Dot, Entry, Field, Item, Kind, Mark, State, Writer,
+    attempts::{Note, Status},
     update::{CHANGES_MAX, Change, Update},
 };
-use crate::ident::OpId;
+use crate::{ident::OpId, version::STATE_MAGICS};
 
-/// Begins every state; the last byte is the format. It is not UTF-8, nor the start of a common file format.
-pub const MAGIC: [u8; 8] = *b"\xffQCRDT\x00\x01";
+/// Begins a state in the first format, the only one that clients get.
+pub const MAGIC: [u8; 8] = STATE_MAGICS[0];
 
-/// Whether a value claims to be a state.
-pub fn is_state(value: &[u8]) -> bool {
-    value.starts_with(&MAGIC)
+/// A stored value as clients get it, if that differs.
+pub fn for_clients(value: &Bytes) -> Option<Bytes> {
+    let state = value.starts_with(&STATE_MAGICS[1]).then(|| State::decode(value))??;
+    Some(state.for_clients().encode().into())
 }
 
 impl State {
+    /// Whether it needs the second format, and so cluster version 4.
+    pub(super) fn is_extended(&self) -> bool {
+        self.entries.iter().any(|entry| matches!(entry.item, Item::MergedMember | Item::Note(_)))
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + 32 * (self.seen.len() + self.entries.len() + self.marks.len()));
         let writers: Vec<Writer> = self.seen.keys().copied().collect();
@@ -27,7 +34,7 @@ impl State {
             put_varint(out, writers.partition_point(|writer| *writer < dot.writer) as u64);
             put_varint(out, dot.seq);
         };
-        out.put_slice(&MAGIC);
+        out.put_slice(&STATE_MAGICS[usize::from(self.is_extended())]);
         put_varint(&mut out, self.tick);
         out.put_u64_le(self.born);
         put_varint(&mut out, self.ttl);
@@ -43,7 +50,13 @@ impl State {
             put_text(&mut out, &field.name);
             put_dot(&mut out, dot);
             match item {
-                Item::Member => {}
+                Item::Member | Item::MergedMember => {}
+                Item::Note(Note { operation, amount, status, tick }) => {
+                    put_operation(&mut out, operation);
+                    amount.iter().for_each(|amount| put_signed(&mut out, *amount));
+                    out.put_u8(*status as u8);
+                    put_varint(&mut out, *tick);
+                }
                 Item::Register { clock, value } => {
                     out.put_u64_le(*clock);
                     put_text(&mut out, value);
@@ -75,7 +88,8 @@ impl State {
 
     /// `None` for any other value. Names and JSON texts are slices of `bytes`.
     pub fn decode(bytes: &Bytes) -> Option<Self> {
-        let mut input = Input { bytes, rest: bytes.strip_prefix(&MAGIC)? };
+        let (magic, rest) = bytes.split_first_chunk().filter(|(magic, _)| STATE_MAGICS.contains(magic))?;
+        let mut input = Input { bytes, rest };
         let (tick, born, ttl) = (input.number()?, input.word()?, input.number()?);
         let seen = input.list(|input| Some((Writer { id: input.word()?, birth: input.number()? }, input.number()?)))?;
         let dot = |input: &mut Input<'_>| {
@@ -88,6 +102,13 @@ impl State {
             let own = dot(input)?;
             let item = match (tags >> 4, field.kind) {
                 (0, Kind::Set) => Item::Member,
+                (5, Kind::Set) => Item::MergedMember,
+                (tag @ (6 | 7), _) => Item::Note(Note {
+                    operation: input.operation()?,
+                    amount: if tag == 7 { Some(input.signed()?) } else { None },
+                    status: *[Status::Applied, Status::Folded, Status::Removed].get(usize::from(input.byte()?))?,
+                    tick: input.number()?,
+                }),
                 (_, Kind::Set) => return None,
                 (1, Kind::Map) => Item::Register { clock: input.word()?, value: input.text()? },
                 (2, _) => Item::Share { since: input.number()?, total: input.signed()? },
@@ -105,7 +126,8 @@ impl State {
         let marks = input
             .list(|input| Some(Mark { operation: input.operation()?, dot: dot(input)?, tick: input.number()? }))?;
         let is_valid = input.rest.is_empty() && seen.is_sorted_by(|one, next| one.0 < next.0);
-        is_valid.then(|| Self { seen: seen.into_iter().collect(), entries, marks, tick, born, ttl })
+        let state = Self { seen: seen.into_iter().collect(), entries, marks, tick, born, ttl };
+        (is_valid && state.is_extended() == (*magic != MAGIC)).then_some(state)
     }
 }
 
@@ -117,6 +139,8 @@ impl Item {
             Self::Share { .. } => 2,
             Self::Pending { .. } => 3,
             Self::Reset { .. } => 4,
+            Self::MergedMember => 5,
+            Self::Note(note) => 6 + u8::from(note.amount.is_some()),
         }
     }
 }

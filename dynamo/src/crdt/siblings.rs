@@ -13,15 +13,17 @@ use core::cmp::Reverse;
 use bytes::Bytes;
 
 use super::{
-    State,
-    codec::is_state,
+    State, Writer,
+    codec::for_clients,
     update::{Attempt, Change, Update},
     wrong_kind,
 };
 use crate::{
     bug::{self, Bug},
+    ident::OpId,
+    layout::ConflictRule,
     operation::{Failure, Sibling, value_hash},
-    version::{Content, EXPIRES_EMPTIED, Object, Version},
+    version::{Actor, Content, Dot, EXPIRES_EMPTIED, Object, Version},
 };
 
 /// Most versions of earlier lives that an update keeps: one for each owner that may have written concurrently.
@@ -55,7 +57,58 @@ pub struct Updated {
 impl Object {
     /// Whether any of its values claims to be a state.
     pub fn has_state(&self) -> bool {
-        self.versions.iter().filter_map(|version| version.content.bytes()).any(|bytes| is_state(bytes))
+        self.versions.iter().any(Version::is_state)
+    }
+
+    /// The values that a read returns. Concurrent states are one value. It comes first, because a restore can only bring
+    /// back a deleted state with the put that replaces the key.
+    pub fn siblings(&self, rule: ConflictRule, now: u64) -> Vec<Sibling> {
+        let shown = self.present(rule, now);
+        // Counted first, so that the list is allocated once: nearly always there is one value.
+        let mut siblings = Vec::with_capacity(shown.clone().count());
+        let is_joined = self.versions.len() > 1 && shown.clone().any(Version::is_state);
+        if is_joined {
+            siblings.extend(Joined::of(self, now).sibling());
+        }
+        for &Version { ref content, clock, expires, .. } in shown {
+            let Content::Value { bytes, hash } = content else { continue };
+            if is_joined && State::decode(bytes).is_some() {
+                continue;
+            }
+            let (hash, value) = for_clients(bytes).map_or_else(|| (*hash, bytes.clone()), |it| (value_hash(&it), it));
+            siblings.push(Sibling { value_bytes: value.len() as u32, value, clock, hash, expires });
+        }
+        siblings
+    }
+
+    /// Whether it holds a counter, set or map of which some version expires before `expires`.
+    pub(crate) fn has_state_to_extend(&self, now: u64, expires: u64) -> bool {
+        let is_due =
+            |version: &Version| version.is_state() && (EXPIRES_EMPTIED + 1..expires).contains(&version.expires);
+        self.versions.iter().any(is_due) && Joined::of(self, now).is_live()
+    }
+
+    /// One version for all of its states, unless the `last` one is enough or a plain value wins. It must be the same at
+    /// every replica, so it does not depend on the time.
+    pub(crate) fn joined_version(&self, last: &Version) -> Option<Version> {
+        let states = self.versions.iter().filter(|version| version.is_state());
+        let last_live = states.map(|version| version.expires.wrapping_sub(1)).max()?;
+        if let Some(winner) = self.plain_winner() {
+            return Some(winner.clone());
+        }
+        let joined = Joined::of(self, last.clock.min(last_live).max(EXPIRES_EMPTIED));
+        let Updated { content, expires, .. } = Updated::new(&joined.state, joined.expires.unwrap_or(EXPIRES_EMPTIED));
+        let dot = Dot { actor: Actor((value_hash(content.bytes()?) as u64 ^ expires) | 1), seq: 1 };
+        let is_new = content != last.content && !joined.state.seen.is_empty();
+        is_new.then_some(Version { dot, op_id: OpId::NONE, clock: last.clock.saturating_add(1), expires, content })
+    }
+}
+
+impl Updated {
+    pub(crate) fn new(state: &State, expires: u64) -> Self {
+        let bytes = Bytes::from(state.encode());
+        let expires = if state.kind().is_some() { expires } else { EXPIRES_EMPTIED };
+        Self { content: Content::Value { hash: value_hash(&bytes), bytes }, expires, kept: Vec::new() }
     }
 }
 
@@ -98,10 +151,23 @@ impl Joined {
         }
     }
 
+    fn is_live(&self) -> bool {
+        self.expires.is_some() && self.state.kind().is_some()
+    }
+
+    /// Extends the state until `expires`, as a new version: a replica that has missed the touch may replace or drop the
+    /// old ones.
+    pub fn touch(mut self, now: u64, expires: u64) -> Updated {
+        self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
+        let expires = self.expires.map_or(EXPIRES_EMPTIED, |kept| if kept == 0 { 0 } else { kept.max(expires) });
+        let kept = self.expired.into_iter().map(|(version, _)| version).collect();
+        Updated { kept, ..Updated::new(&self.state, expires) }
+    }
+
     /// The one value that a read returns for all of its versions; `None` if it is empty or has expired.
     pub fn sibling(&self) -> Option<Sibling> {
         let expires = self.expires.filter(|_| self.state.kind().is_some())?;
-        let value = Bytes::from(self.state.encode());
+        let value = Bytes::from(self.state.for_clients().encode());
         Some(Sibling { value_bytes: value.len() as u32, hash: value_hash(&value), value, clock: self.clock, expires })
     }
 
@@ -114,16 +180,26 @@ impl Joined {
         if self.expires.is_none() {
             self.state.born = now;
         }
+        let clears = update.changes.contains(&Change::Clear);
+        let may_clear =
+            |state: &State| !state.has_operation(attempt.operation) && state.check_kind(update.kind).is_ok();
+        if clears && may_clear(&self.state) {
+            // Another replica may have extended what has expired here.
+            self.expired.iter().filter(|(_, state)| may_clear(state)).for_each(|(_, state)| self.state.join(state));
+        }
+        let id = attempt.dot.actor.0;
+        if self.expired.iter().any(|(_, state)| (1..state.highest(id)).contains(&self.state.highest(id))) {
+            // The old writer would cover the updates in that version without including them.
+            self.state.seen.insert(Writer { id, birth: attempt.birth }, attempt.dot.seq);
+        }
         let is_new = self.state.apply(update, attempt)?;
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
         let expires = match kept_expiry {
-            _ if self.state.kind().is_none() => EXPIRES_EMPTIED,
             Some(kept) if expires == 0 || !is_new => kept,
             Some(_) | None => expires,
         };
-        let bytes = Bytes::from(self.state.encode());
-        let kept = if is_new && update.changes.contains(&Change::Clear) { Vec::new() } else { self.kept(now) };
-        Ok(Updated { content: Content::Value { hash: value_hash(&bytes), bytes }, expires, kept })
+        let updated = Updated::new(&self.state, expires);
+        Ok(if is_new && clears { updated } else { Updated { kept: self.kept(now), ..updated } })
     }
 
     /// The versions of earlier lives that may have expired only by this node's clock. However far ahead that is, a version

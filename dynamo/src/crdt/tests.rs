@@ -7,7 +7,7 @@ use proptest::{collection::vec as list, prelude::*};
 
 use super::{
     Kind, State, Value,
-    codec::append_changes,
+    codec::{MAGIC, append_changes},
     siblings::Joined,
     update::{Attempt, Bounds, CHANGES_MAX, Change, Update},
 };
@@ -18,18 +18,19 @@ use crate::{
     version::{Actor, Content, Dot, Object, Version},
 };
 
-const SMALL: Bounds = Bounds { marks: 2, retries: 2, resets: 2 };
+const SMALL: Bounds = Bounds { marks: 2, retries: 2, notes: 2, duplicates: 2 };
 
 #[derive(Clone, Debug)]
 struct Replica {
     id: u64,
     seq: u64,
     bounds: Bounds,
+    has_notes: bool,
     state: State,
 }
 
 fn replicas<const N: usize>(bounds: Bounds) -> [Replica; N] {
-    core::array::from_fn(|at| Replica { id: at as u64 + 1, seq: 0, bounds, state: State::default() })
+    core::array::from_fn(|at| Replica { id: at as u64 + 1, seq: 0, bounds, has_notes: true, state: State::default() })
 }
 
 fn text(text: &str) -> Bytes {
@@ -48,7 +49,15 @@ impl Replica {
     fn attempt(&mut self, operation: OpId, is_retry: bool) -> Attempt {
         self.seq += 1;
         let dot = Dot { actor: Actor(self.id), seq: self.seq };
-        Attempt { dot, birth: self.seq, operation, is_retry, clock: self.seq, bounds: self.bounds }
+        Attempt {
+            dot,
+            birth: self.seq,
+            operation,
+            is_retry,
+            has_notes: self.has_notes,
+            clock: self.seq,
+            bounds: self.bounds,
+        }
     }
 
     fn try_apply(&mut self, update: &Update, operation: OpId, is_retry: bool) -> Result<(), Failure> {
@@ -56,6 +65,10 @@ impl Replica {
         state.apply(update, &attempt)?;
         self.state = State::decode(&state.encode().into()).expect("a state can be read back");
         assert_eq!(self.state, state);
+        assert!(self.has_notes || state.encode().starts_with(&MAGIC));
+        let shown = Bytes::from(state.for_clients().encode());
+        assert!(shown.starts_with(&MAGIC));
+        assert_eq!(State::decode(&shown).map(|shown| shown.value(update.kind)), Some(state.value(update.kind)));
         Ok(())
     }
 
@@ -246,6 +259,7 @@ fn one_lane_or_retry_too_many_counts_twice_and_loses_nothing() {
     }
     for (others, expected) in [(retries - 1, 1_000), (retries, 2_000)] {
         let [mut a, mut b] = replicas(Bounds::DEFAULT);
+        b.has_notes = false;
         a.first(lane(1), 1_000);
         b.retry(lane(1), 1_000);
         (0..others as u64).for_each(|client| b.retry(lane(2 + client), 1));
@@ -257,22 +271,21 @@ fn one_lane_or_retry_too_many_counts_twice_and_loses_nothing() {
 }
 
 #[test]
-fn a_removed_share_returns_only_after_too_many_later_removals() {
+fn removed_counts_stay_removed_however_many_they_are() {
     fn rule() {
-        let resets = Bounds::DEFAULT.resets;
-        for (others, expected) in [(resets - 1, "tea=1"), (resets, "tea=4")] {
+        let names = || (0..200).map(|number| text(&format!("{number}")));
+        for removals in [vec![Change::Clear], names().map(Change::Remove).collect()] {
             let [mut a, mut b] = replicas(Bounds::DEFAULT);
-            let names = || (0..others).map(|number| text(&format!("{number}")));
-            a.change(Kind::Map, names().chain([text("tea")]).map(|name| Change::Increment(name, 3))).unwrap();
+            a.change(Kind::Map, names().map(|name| Change::Increment(name, 3))).unwrap();
             b.hear(&a);
-            b.change(Kind::Map, [Change::Remove(text("tea"))]).unwrap();
-            b.change(Kind::Map, names().map(Change::Remove)).unwrap();
-            a.change(Kind::Map, [Change::Increment(text("tea"), 1)]).unwrap();
+            removals.into_iter().for_each(|removal| b.change(Kind::Map, [removal]).unwrap());
+            a.change(Kind::Map, names().map(|name| Change::Increment(name, 1))).unwrap();
             a.hear(&b);
-            assert_eq!(a.fields(), [expected]);
+            assert_eq!(a.fields().iter().filter(|field| field.ends_with("=1")).count(), 200);
         }
     }
     assert_noticed(Bug::RemovedShareReturns, rule);
+    assert_noticed(Bug::ResetsEvicted, rule);
 }
 
 #[test]
@@ -291,20 +304,60 @@ fn a_removed_retry_stays_removed_when_its_first_attempt_arrives() {
 }
 
 #[test]
-fn a_removal_covers_only_the_attempts_that_it_has_seen() {
-    let member = Update { kind: Kind::Set, changes: vec![Change::Add(text("x"))] };
-    for update in [member, add(5)] {
-        let [mut a, mut b] = replicas(Bounds::DEFAULT);
-        a.try_apply(&update, lane(1), false).unwrap();
-        b.try_apply(&update, lane(1), true).unwrap();
-        let once = b.state.value(update.kind);
-        b.change(update.kind, [Change::Clear]).unwrap();
-        b.hear(&a);
-        assert_eq!(b.state.value(update.kind), once);
-        b.change(update.kind, [Change::Clear]).unwrap();
-        a.hear(&b);
-        assert_eq!(a.state.kind(), None);
+fn a_removal_cancels_the_attempts_that_it_has_not_seen() {
+    fn rule() {
+        let of = |kind, change| Update { kind, changes: vec![change] };
+        let fields = [Change::Put(text("x"), text("[]")), Change::Increment(text("x"), 5)].map(|it| of(Kind::Map, it));
+        for update in [of(Kind::Set, Change::Add(text("x"))), add(5)].into_iter().chain(fields) {
+            let [mut a, mut b, mut c] = replicas(SMALL);
+            a.try_apply(&update, lane(9), false).unwrap();
+            b.hear(&a);
+            a.try_apply(&update, lane(1), false).unwrap();
+            b.try_apply(&update, lane(1), true).unwrap();
+            c.try_apply(&update, lane(1), true).unwrap();
+            b.change(update.kind, [Change::Clear]).unwrap();
+            b.hear(&a);
+            b.hear(&c);
+            // Once the attempts have met, no eviction undoes the cancellation.
+            for client in 10..20 {
+                assert_eq!(b.state.kind(), None, "{update:?}");
+                b.try_apply(&of(Kind::Set, Change::Add(text("y"))), lane(client), true).unwrap();
+                b.try_apply(&of(Kind::Set, Change::Remove(text("y"))), lane(client + 10), false).unwrap();
+            }
+        }
     }
+    assert_noticed(Bug::RemovalMissesAttempts, rule);
+}
+
+#[test]
+fn one_note_too_many_lets_a_first_attempt_count_and_loses_nothing() {
+    let bounds = Bounds { notes: 4, retries: 9, ..SMALL };
+    for (others, expected) in [(3, 3), (4, 1_004)] {
+        let [mut a, mut b] = replicas(bounds);
+        a.first(lane(1), 1_000);
+        b.retry(lane(1), 1_000);
+        b.change(Kind::Counter, [Change::Clear]).unwrap();
+        (0..others).for_each(|client| b.retry(lane(2 + client), 1));
+        b.hear(&a);
+        assert_eq!(b.total(), expected);
+    }
+}
+
+#[test]
+fn repeated_additions_take_bounded_room_and_survive_the_cancellation_of_the_last() {
+    assert_noticed(Bug::AddInDoubtReplaces, || {
+        let update = Update { kind: Kind::Set, changes: vec![Change::Add(text("x"))] };
+        let [mut a, mut b] = replicas(Bounds { duplicates: 2, ..Bounds::DEFAULT });
+        a.try_apply(&update, lane(1), false).unwrap();
+        for client in 2..12 {
+            a.try_apply(&update, lane(client), false).unwrap();
+            b.try_apply(&update, lane(client), true).unwrap();
+            b.change(Kind::Set, [Change::Clear]).unwrap();
+            let mut joined = a.clone();
+            joined.hear(&b);
+            assert!(joined.state.kind().is_some() && a.state.entries.len() <= 4);
+        }
+    });
 }
 
 /// Both cases would lose the member if a join dropped a first attempt whose retry has no entry left.
@@ -334,7 +387,7 @@ fn a_state_does_not_grow_with_operations_clients_or_removed_entries() {
         a.hear(&b);
     }
     assert_eq!(a.state.kind(), None);
-    assert!(a.state.encode().len() < 4_096, "{} bytes", a.state.encode().len());
+    assert!(a.state.encode().len() < 12_288, "{} bytes", a.state.encode().len());
 }
 
 #[test]
@@ -473,18 +526,6 @@ fn a_loaded_state_does_not_revive_an_expired_one() {
     let (dot, content) = (Dot { actor: Actor(9), seq: 1 }, Content::Value { hash: value_hash(&bytes), bytes });
     object.add(Version { dot, op_id: OpId::NONE, clock: 250, expires: 0, content });
     assert_eq!(total_at(&object, 300), Some((Value::Counter(10), 0)));
-}
-
-#[test]
-fn an_increment_that_missed_a_plain_delete_brings_the_old_total_back() {
-    let ([mut a], mut stale) = (replicas(Bounds::DEFAULT), Object::new());
-    increment(&mut stale, &mut a, 100, 100, 0);
-    let mut deleted = stale.clone();
-    deleted.overwrite(&stale.seen(), 110, None);
-    assert_eq!(total_at(&deleted, 110), None);
-    increment(&mut stale, &mut a, 1, 120, 0);
-    deleted.merge(&stale);
-    assert_eq!(total_at(&deleted, 130), Some((Value::Counter(101), 0)));
 }
 
 #[test]

@@ -15,7 +15,10 @@ use core::mem;
 
 use bytes::Bytes;
 
-use super::{Content, Dot, Entry, Field, Item, Kind, Mark, State, Value, Writer};
+use super::{
+    Content, Dot, Entry, Field, Item, Kind, Mark, State, Value, Writer,
+    attempts::{Note, Status},
+};
 use crate::{
     bug::{self, Bug},
     ident::OpId,
@@ -47,20 +50,29 @@ pub enum Change {
     Clear,
 }
 
-/// How much a state remembers. Beyond these bounds an increment may count twice, but it is never lost.
+/// How much a state remembers. Beyond these bounds a retried update may count twice or outlive its removal, but it is
+/// never lost. Resets have no bound: each stays until the share's writer has seen it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
     /// Lanes with a mark.
     pub marks: usize,
     /// Pending retries of one writer. It counts older ones like first attempts.
     pub retries: usize,
-    /// Resets of shares that have not returned.
-    pub resets: usize,
+    /// Retried operations with notes.
+    pub notes: usize,
+    /// Entries of a set beyond two per member. Past this bound, an addition merges the entries of its member.
+    pub duplicates: usize,
 }
 
 impl Bounds {
-    /// Each takes 2 to 3 kB at most, which every update replicates.
-    pub const DEFAULT: Self = Self { marks: 128, retries: 64, resets: 64 };
+    /// Each takes a few kilobytes, which every update replicates.
+    pub const DEFAULT: Self = Self { marks: 128, retries: 64, notes: 256, duplicates: 512 };
+}
+
+impl Default for Bounds {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
 }
 
 /// One attempt of an update at one replica.
@@ -74,8 +86,18 @@ pub struct Attempt {
     pub operation: OpId,
     /// Whether an earlier attempt may have been applied.
     pub is_retry: bool,
+    /// Whether all nodes can read the second format.
+    pub has_notes: bool,
     pub clock: u64,
     pub bounds: Bounds,
+}
+
+impl Attempt {
+    /// The only attempt of an update that has no operation id and sets no register.
+    pub fn only(dot: version::Dot) -> Self {
+        let (operation, bounds) = (OpId::NONE, Bounds::DEFAULT);
+        Self { dot, birth: dot.seq, operation, is_retry: false, has_notes: false, clock: 0, bounds }
+    }
 }
 
 /// The sum of an update's changes to one field.
@@ -136,9 +158,7 @@ impl State {
         let (update, mut state) = (Update { kind, changes }, Self::default());
         update.check()?;
         let dot = version::Dot { actor: version::Actor(writer), seq: 1 };
-        let attempt =
-            Attempt { dot, birth: 1, operation: OpId::NONE, is_retry: false, clock: 0, bounds: Bounds::DEFAULT };
-        state.apply(&update, &attempt).map(|_| state)
+        state.apply(&update, &Attempt::only(dot)).map(|_| state)
     }
 
     /// Applies an update, unless the state already has its operation. Returns whether it did. After an error the state
@@ -146,34 +166,80 @@ impl State {
     pub fn apply(&mut self, update: &Update, attempt: &Attempt) -> Result<bool, Failure> {
         let dot = self.begin(attempt);
         if bug::is_on(Bug::MarksEvictedBeforeSettling) {
-            self.evict_marks(attempt.bounds.marks);
+            self.evict_marks(attempt.bounds.marks, &BTreeSet::new());
         }
+        self.drop_canceled();
         self.settle(dot.writer);
         let operation = if bug::is_on(Bug::UpdateWithoutId) { OpId::NONE } else { attempt.operation };
         let is_new = operation.is_none() || !self.has_operation(operation);
+        let has_notes = (attempt.has_notes || self.is_extended()) && !bug::is_on(Bug::RemovalMissesAttempts);
+        let is_retry = attempt.is_retry && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
+        let mut effects = self.effects(update, attempt.clock);
+        let notes = if is_retry && has_notes { self.notes(&effects, operation, dot, is_new) } else { Vec::new() };
         if is_new {
             self.check_kind(update.kind)?;
-            let effects = self.effects(update, attempt.clock);
-            let counts = effects.values().any(|effect| effect.amount.is_some());
-            let is_pending =
-                attempt.is_retry && counts && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
+            if has_notes && update.kind == Kind::Set && !bug::is_on(Bug::AddInDoubtReplaces) {
+                self.keep_additions(&mut effects, attempt.bounds.duplicates);
+            }
+            let is_pending = is_retry && effects.values().any(|effect| effect.amount.is_some());
             let retries = self.retries();
             self.change(effects, dot, is_pending.then_some(operation))?;
-            // Without a mark, a late attempt would bring back what was removed. A mark cancels all amounts of a retry, so
-            // none may be left.
+            // Without a note or a mark, a late attempt would bring back what was removed. A mark cancels all amounts of a
+            // retry, so none may be left.
             for removed in retries.difference(&self.retries()).filter(|_| !bug::is_on(Bug::RemovedRetryForgotten)) {
-                self.mark(*removed, dot);
+                if !self.has_note(*removed) {
+                    self.mark(*removed, dot);
+                }
             }
-            if !is_pending && !operation.is_none() {
+            if !is_pending && notes.is_empty() && !operation.is_none() {
                 self.mark(operation, dot);
             }
         }
-        self.count_old_retries(dot, attempt.bounds.retries);
-        if !bug::is_on(Bug::MarksEvictedBeforeSettling) {
-            self.evict_marks(attempt.bounds.marks);
+        if !notes.is_empty() {
+            self.entries.extend(notes);
+            self.entries.sort();
         }
-        self.evict_resets(attempt.bounds.resets);
+        self.count_old_retries(dot, attempt.bounds.retries);
+        let pinned = self.canceling_operations();
+        if !bug::is_on(Bug::MarksEvictedBeforeSettling) {
+            self.evict_marks(attempt.bounds.marks, &pinned);
+        }
+        self.evict_notes(attempt.bounds.notes, &pinned);
+        self.drop_duplicates();
+        if bug::is_on(Bug::ResetsEvicted) {
+            let mut room = 0..attempt.bounds.retries;
+            self.entries.retain(|entry| !matches!(entry.item, Item::Reset { .. }) || room.next().is_some());
+        }
         Ok(is_new)
+    }
+
+    /// The notes of a retry. If an earlier attempt was applied here, only a put needs one, because no mark cancels its
+    /// other retries.
+    fn notes(&self, effects: &BTreeMap<Field, Effect>, operation: OpId, dot: Dot, is_new: bool) -> Vec<Entry> {
+        let mut notes = Vec::new();
+        if self.has_note(operation) {
+            return notes;
+        }
+        for (field, effect) in effects {
+            let value = effect.item.as_ref().filter(|_| is_new || field.kind == Kind::Map).map(|_| None);
+            for amount in value.into_iter().chain(effect.amount.filter(|_| is_new).map(Some)) {
+                let item = Item::Note(Note { operation, amount, status: Status::Applied, tick: self.tick });
+                notes.push(Entry { field: field.clone(), dot, item });
+            }
+        }
+        notes
+    }
+
+    /// An addition may yet be canceled, so it must not replace other additions of its member. If the set has too many
+    /// of those, it replaces them and becomes final.
+    fn keep_additions(&self, effects: &mut BTreeMap<Field, Effect>, duplicates_max: usize) {
+        let (duplicates, members) = self.duplicates();
+        for (field, effect) in effects.iter_mut().filter(|(_, effect)| effect.item.is_some()) {
+            let rest = &self.entries[self.entries.partition_point(|entry| entry.field < *field)..];
+            effect.replaces = duplicates >= members + duplicates_max
+                && rest.iter().take_while(|entry| entry.field == *field).any(Entry::is_member);
+            effect.item = Some(if effect.replaces { Item::MergedMember } else { Item::Member });
+        }
     }
 
     /// Takes the dot of an update: that of the replica's latest writer in this state, or of a new one.
@@ -205,7 +271,9 @@ impl State {
                         !self.has_mark(*operation) && twin_kept(*operation) == Some(entry.dot)
                     }
                     Item::Reset { share, .. } => share.writer != me || entry.is_active_reset(field),
-                    Item::Member | Item::Register { .. } | Item::Share { .. } => true,
+                    Item::Member | Item::Register { .. } | Item::Share { .. } | Item::MergedMember | Item::Note(_) => {
+                        true
+                    }
                 };
                 if is_needed {
                     self.entries.push(entry.clone());
@@ -214,13 +282,19 @@ impl State {
         }
     }
 
-    fn has_operation(&self, operation: OpId) -> bool {
+    pub(super) fn has_operation(&self, operation: OpId) -> bool {
         let is_covered = |mark: &Mark| mark.operation.client == operation.client && mark.operation >= operation;
-        self.marks.iter().any(is_covered) || self.entries.iter().any(|entry| entry.retry() == Some(operation))
+        self.marks.iter().any(is_covered)
+            || self.entries.iter().any(|entry| entry.retry() == Some(operation))
+            || self.has_note(operation)
+    }
+
+    fn has_note(&self, operation: OpId) -> bool {
+        self.entries.iter().filter_map(Entry::note).any(|note| note.operation == operation)
     }
 
     /// The operations that have pending entries.
-    fn retries(&self) -> BTreeSet<OpId> {
+    pub(super) fn retries(&self) -> BTreeSet<OpId> {
         self.entries.iter().filter_map(Entry::retry).collect()
     }
 
@@ -254,7 +328,7 @@ impl State {
             changed.extend(core::iter::from_fn(|| rest.next_if(|entry| entry.field < field)));
             let mut entries: Vec<Entry> = core::iter::from_fn(|| rest.next_if(|entry| entry.field == field)).collect();
             if replaces {
-                entries = self.remains(&entries, dot);
+                entries = self.remains(&entries, dot, item.is_some());
             }
             entries.extend(item.map(|item| Entry { field: field.clone(), dot, item }));
             if let Some(amount) = amount {
@@ -265,6 +339,7 @@ impl State {
                 }
             }
             entries.sort();
+            entries.dedup();
             changed.append(&mut entries);
         }
         changed.extend(rest);
@@ -272,17 +347,29 @@ impl State {
         Ok(())
     }
 
-    /// What is left of a field after its removal: resets of the shares of other writers.
-    fn remains(&self, field: &[Entry], dot: Dot) -> Vec<Entry> {
+    /// What is left of a field after its removal: resets of the shares of other writers, and notes. Overwriting a
+    /// value does not cancel its other attempts, or two retried puts could cancel each other.
+    fn remains(&self, field: &[Entry], dot: Dot, is_overwritten: bool) -> Vec<Entry> {
         let remains = |entry: &Entry| match entry.item {
             Item::Share { since, total } if entry.dot.writer != dot.writer && !bug::is_on(Bug::RemovedShareReturns) => {
                 let item = Item::Reset { share: entry.dot, since, total, tick: self.tick };
                 Some(Entry { field: entry.field.clone(), dot, item })
             }
             Item::Reset { .. } if !entry.is_active_reset(field) => Some(entry.clone()),
-            Item::Member | Item::Register { .. } | Item::Share { .. } | Item::Pending { .. } | Item::Reset { .. } => {
-                None
+            Item::Note(_) if bug::is_on(Bug::RemovedRetryForgotten) => None,
+            Item::Note(note) if note.status == Status::Removed || is_overwritten && note.amount.is_none() => {
+                Some(entry.clone())
             }
+            Item::Note(note) => {
+                let item = Item::Note(Note { status: Status::Removed, tick: self.tick, ..note });
+                Some(Entry { field: entry.field.clone(), dot, item })
+            }
+            Item::Member
+            | Item::MergedMember
+            | Item::Register { .. }
+            | Item::Share { .. }
+            | Item::Pending { .. }
+            | Item::Reset { .. } => None,
         };
         field.iter().filter_map(remains).collect()
     }
@@ -318,18 +405,26 @@ impl State {
         let own: BTreeSet<(u64, OpId)> = own.filter_map(|entry| Some((entry.dot.seq, entry.retry()?))).collect();
         for &(_, retry) in own.iter().take(own.len().saturating_sub(retries_max)) {
             let pending: Vec<Entry> = self.entries.extract_if(.., |entry| entry.retry() == Some(retry)).collect();
+            let has_note = self.has_note(retry);
             for Entry { field, item, .. } in pending {
-                if let Item::Pending { amount, .. } = item {
-                    count(&mut self.entries, field, dot, amount);
+                let Item::Pending { operation, amount } = item else { continue };
+                if has_note {
+                    let note = Note { operation, amount: Some(amount), status: Status::Folded, tick: self.tick };
+                    let is_same = |old: Note| (old.operation, old.amount) == (operation, note.amount);
+                    self.entries.retain(|entry| !entry.note().is_some_and(is_same) || entry.field != field);
+                    self.entries.push(Entry { field: field.clone(), dot, item: Item::Note(note) });
                 }
+                count(&mut self.entries, field, dot, amount);
             }
             self.entries.sort();
-            self.mark(retry, dot);
+            if !has_note {
+                self.mark(retry, dot);
+            }
         }
     }
 
     /// Evicts whole lanes. After a join, a lane may have several marks, and its latest operation may have the lowest tick.
-    fn evict_marks(&mut self, lanes_max: usize) {
+    fn evict_marks(&mut self, lanes_max: usize, pinned: &BTreeSet<OpId>) {
         let lanes = self.marks.chunk_by(|one, next| one.operation.client == next.operation.client);
         let age = |lane: &[Mark]| Some((lane.iter().map(|mark| mark.tick).max(), lane.last()?.operation));
         let mut latest: Vec<_> = lanes.filter_map(age).collect();
@@ -338,23 +433,7 @@ impl State {
         }
         latest.sort_unstable();
         let kept: BTreeSet<OpId> = latest.iter().rev().take(lanes_max).map(|(_, operation)| *operation).collect();
-        self.marks.retain(|mark| kept.contains(&mark.operation));
-    }
-
-    /// A reset whose share has returned is part of the value, and stays.
-    fn evict_resets(&mut self, resets_max: usize) {
-        let mut idle = Vec::new();
-        for field in self.entries.chunk_by(|one, other| one.field == other.field) {
-            idle.extend(field.iter().filter_map(|entry| match entry.item {
-                Item::Reset { tick, .. } if !entry.is_active_reset(field) => Some((tick, entry.clone())),
-                _ => None,
-            }));
-        }
-        if let Some(last) = last_evicted(idle.iter(), resets_max) {
-            let evicted: BTreeSet<&Entry> =
-                idle.iter().filter(|reset| *reset <= last).map(|(_, entry)| entry).collect();
-            self.entries.retain(|entry| !evicted.contains(entry));
-        }
+        self.marks.retain(|mark| kept.contains(&mark.operation) || pinned.contains(&mark.operation));
     }
 }
 
@@ -365,7 +444,7 @@ impl Entry {
     }
 
     /// Whether it is the reset of a share among these entries of its field.
-    fn is_active_reset(&self, field: &[Self]) -> bool {
+    pub(super) fn is_active_reset(&self, field: &[Self]) -> bool {
         field.iter().any(|share| self.removed_of(share).is_some())
     }
 }
@@ -379,14 +458,6 @@ fn count(entries: &mut Vec<Entry>, field: Field, dot: Dot, amount: i128) {
         }
     }
     entries.push(Entry { field, dot, item: Item::Share { since: dot.seq, total: amount } });
-}
-
-/// The greatest of the items that must go for `kept` of them to remain.
-fn last_evicted<T: Ord>(items: impl ExactSizeIterator<Item = T>, kept: usize) -> Option<T> {
-    let last = items.len().checked_sub(kept + 1)?;
-    let mut items: Vec<T> = items.collect();
-    items.select_nth_unstable(last);
-    Some(items.swap_remove(last))
 }
 
 fn invalid(problem: String) -> Failure {

@@ -107,7 +107,7 @@ impl Filter {
             }
             // The copies of a register are compared by ballot, so a stripped one would never converge with a full one.
             Purpose::Strip => {
-                let values = object.live().filter(|version| !version.is_emptied());
+                let values = object.live().filter(|version| version.may_be_stripped());
                 let bytes = values.map(|version| version.content.len()).sum();
                 (object.register.is_none() && bytes >= STRIP_BYTES_MIN, bytes)
             }

@@ -8,7 +8,7 @@ use super::{
     Limits, MintBasis, Minted, OBJECT_BYTES_MAX, Pinning, ReplicaReply, Rows, Write,
     apply::{Before, Work},
     merge::StoredRecord,
-    update::{self, Minter},
+    update::{self, Minter, ReplacedStates},
 };
 use crate::{
     bug::{self, Bug},
@@ -17,7 +17,7 @@ use crate::{
     operation::{Address, ErrorCode, Failure, StaleStamp},
     record::{self, RecordError},
     version::{
-        self, Object, Version,
+        self, Dot, Object, Version,
         prune::NewVersion,
         put::{DuplicateCheck, ReadContext},
     },
@@ -84,15 +84,16 @@ pub(crate) fn mint(
 }
 
 fn mint_plain(
-    Minter { actors, partition, floor, .. }: Minter<'_>,
+    mut minter: Minter<'_>,
     limits: &Limits,
     (stored, mut object): (Bytes, Object),
     address: &Address,
     write: Write,
 ) -> Result<Minting, Failure> {
+    let Minter { partition, floor, .. } = minter;
     let (now, pinning) = (hlc::clock_of(write.wall_ms), write.fencing.pinning);
     if let Some(read) = write.fencing.read.as_ref().filter(|read| read.register.is_none()) {
-        actors.detect_lost_state(partition, &object.context, &read.context);
+        minter.actors.detect_lost_state(partition, &object.context, &read.context);
         object.merge(read);
     }
     if let MintBasis::Context(ReadContext { guard: Some(seen), .. }) = write.basis {
@@ -121,12 +122,15 @@ fn mint_plain(
             MintBasis::Beside => ReadContext::default(),
             MintBasis::Context(seen) => seen,
         };
-        actors.detect_lost_state(partition, &object.context, &seen.context);
-        let size = Size::of(&object);
+        minter.actors.detect_lost_state(partition, &object.context, &seen.context);
+        let (size, states) = (Size::of(&object), ReplacedStates::of(&object, &seen.context, &write.content));
         object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
         let new = NewVersion { clock, expires: write.expires, content: &write.content };
         make_room(&mut object, size, limits, write.rule, now, new)?;
-        let (dot, content) = (actors.mint(partition), write.content.clone());
+        if let Some(states) = states {
+            object.add(states.clear(&mut minter, new)?);
+        }
+        let (dot, content) = (minter.actors.mint(partition), write.content.clone());
         object.add(version.insert(Version { dot, op_id: write.op_id, clock, expires: write.expires, content }).clone());
     }
     if let Some(clock) = pin_clock {
@@ -167,10 +171,17 @@ fn check_limit(least: u64, write: &Write) -> Result<(), Failure> {
 impl Minted {
     /// What the coordinator needs of an object that has the operation's `version`; `None` if that was overwritten.
     fn of(object: &Object, version: Option<&Version>, record: Bytes, now: u64) -> Self {
+        let records_removal = |other: &Version| {
+            other.is_state()
+                && version.is_some_and(|ours| {
+                    ours.clock == other.clock && ours.dot == Dot { seq: other.dot.seq + 1, ..other.dot }
+                })
+        };
+        let shown = object.present(ConflictRule::Siblings, now).filter(|other| !records_removal(other));
         let is_ours = |other: &Version| {
             version.is_some_and(|ours| {
                 let twins = ours.fingerprint().is_some() && ours.fingerprint() == other.fingerprint();
-                twins || ours.dot == other.dot
+                twins || ours.dot == other.dot || records_removal(other)
             })
         };
         // Expired siblings count here, although reads do not return them: this node's clock alone must not decide that
@@ -182,7 +193,7 @@ impl Minted {
             dot: version.map(|version| version.dot),
             retried: false,
             clock: version.map_or(highest, |version| version.clock),
-            siblings: u16::try_from(object.present(ConflictRule::Siblings, now).count()).unwrap_or(u16::MAX),
+            siblings: u16::try_from(shown.count()).unwrap_or(u16::MAX),
             seen: is_sole.then(|| object.seen()),
             is_held: object.has_state(),
         }
@@ -250,7 +261,7 @@ fn make_room(
     }
     object.prune(rule, now, new, has_room);
     // One value may need up to three versions, which can exceed the limit of bytes.
-    let is_one_value = rule == ConflictRule::LastWriterWins
+    let is_one_value = rule == ConflictRule::LastWriterWins && !new.content.is_state()
         || object.present(rule, now).all(|version| version.content == *new.content);
     if is_one_value || has_room(object) {
         return Ok(());

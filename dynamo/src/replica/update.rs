@@ -4,12 +4,15 @@
 //! is sent to peers only after its local commit. An owner keeps its writer in the partition's row, and takes a new one
 //! whenever it may have lost a record. A fallback writes under the actor of its hints.
 
+use alloc::format;
+
 use bytes::Bytes;
 
-use super::{Limits, Minted, Minting, PartitionId, UpdateTerms, Write, actors::Actors};
+use super::{Limits, Minted, Minting, OBJECT_BYTES_MAX, PartitionId, UpdateTerms, Write, actors::Actors};
 use crate::{
     bug::{self, Bug},
     crdt::{
+        State,
         siblings::{Joined, Updated},
         update::{Attempt, Update},
     },
@@ -17,7 +20,7 @@ use crate::{
     ident::OpId,
     operation::{Address, ErrorCode, Failure},
     record,
-    version::{Dot, Object, Version},
+    version::{CausalContext, Content, Dot, Object, Version, prune::NewVersion},
 };
 
 /// No update grows a state beyond this, since each one rewrites and replicates all of it.
@@ -33,48 +36,85 @@ pub(crate) struct Minter<'m> {
     pub(crate) floor: u64,
 }
 
+/// The states that a plain write replaces.
+pub(super) struct ReplacedStates {
+    joined: State,
+    /// Whether the key has no other states at this replica.
+    is_complete: bool,
+}
+
+impl Minter<'_> {
+    /// The dot inside the state of the version `dot`, which continues from `state`.
+    fn next_inner(&mut self, dot: Dot, state: &State) -> Dot {
+        let inner = match self.writer.as_deref() {
+            None if bug::is_on(Bug::FallbackKeepsWriter) => self.actors.unretired(dot),
+            None => dot,
+            // A state with a higher counter than the row's shows that the directory is an old copy.
+            Some(Some(last)) if state.highest(last.actor.0) <= last.seq => Dot { seq: last.seq + 1, ..*last },
+            Some(_) => Dot { actor: self.actors.fresh(self.partition), seq: 1 },
+        };
+        if let Some(writer) = self.writer.as_deref_mut() {
+            *writer = Some(inner);
+        }
+        inner
+    }
+}
+
+impl ReplacedStates {
+    pub(super) fn of(object: &Object, seen: &CausalContext, content: &Content) -> Option<Self> {
+        let joined = State::replaced(object.versions.iter().filter(|version| seen.covers(version.dot)), content)?;
+        let is_complete = object.versions.iter().all(|version| !version.is_state() || seen.covers(version.dot));
+        (!bug::is_on(Bug::PlainWriteForgetsState)).then_some(Self { joined, is_complete })
+    }
+
+    /// The version that records their removal. It has the write's clock and an earlier dot, so watches report the write.
+    pub(super) fn clear(mut self, minter: &mut Minter<'_>, new: NewVersion<'_>) -> Result<Version, Failure> {
+        let dot = minter.actors.mint(minter.partition);
+        // This replica's writer would also cover its entries in the states that remain.
+        let inner = match self.is_complete {
+            true => minter.next_inner(dot, &self.joined),
+            false => Dot { actor: minter.actors.fresh(minter.partition), seq: 1 },
+        };
+        self.joined.overwrite(new.content, &Attempt::only(inner))?;
+        let Updated { content, expires, .. } = Updated::new(&self.joined, new.expires);
+        Ok(Version { dot, op_id: OpId::NONE, clock: new.clock, expires, content })
+    }
+}
+
 /// `write` has the encoded update as its value.
 pub(super) fn mint(
-    minter: Minter<'_>,
+    mut minter: Minter<'_>,
     limits: &Limits,
     mut object: Object,
     address: &Address,
     (write, terms): (Write, UpdateTerms),
 ) -> Result<Minting, Failure> {
-    let Minter { actors, partition, writer, .. } = minter;
     let update = decode(write.content.bytes().unwrap_or(&Bytes::new()))?;
     if let Some(read) = &terms.read {
-        actors.detect_lost_state(partition, &object.context, &read.context);
+        minter.actors.detect_lost_state(minter.partition, &object.context, &read.context);
         object.merge(read);
     }
     let now = hlc::clock_of(write.wall_ms);
     let clock = object.next_clock(write.wall_ms, write.seen_clock);
     let joined = Joined::of(&object, now);
-    let dot = actors.mint(partition);
-    let inner = match writer.as_deref() {
-        None if bug::is_on(Bug::FallbackKeepsWriter) => actors.unretired(dot),
-        None => dot,
-        // A state with a higher counter than the row's shows that the directory is an old copy.
-        Some(Some(last)) if joined.state.highest(last.actor.0) <= last.seq => Dot { seq: last.seq + 1, ..*last },
-        Some(_) => Dot { actor: actors.fresh(partition), seq: 1 },
+    let dot = minter.actors.mint(minter.partition);
+    let Updated { content, expires, kept } = if terms.is_touch {
+        let mut touched = joined.touch(now, write.expires);
+        object.touch(now, write.expires);
+        let is_plain = |version: &mut Version| version.content.bytes().and_then(State::decode).is_none();
+        touched.kept.extend(object.versions.extract_if(.., is_plain));
+        touched
+    } else {
+        let inner = minter.next_inner(dot, &joined.state);
+        let is_reborn =
+            !bug::is_on(Bug::WriterNotReborn) && (minter.writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
+        let birth = if is_reborn { inner.seq } else { 1 };
+        let UpdateTerms { is_retry, has_notes, bounds, .. } = terms;
+        let attempt = Attempt { dot: inner, birth, operation: write.op_id, is_retry, has_notes, clock, bounds };
+        joined.update(&update, &attempt, now, write.expires)?
     };
-    let is_reborn = !bug::is_on(Bug::WriterNotReborn) && (writer.is_some() || !bug::is_on(Bug::FallbackKeepsWriter));
-    let birth = if is_reborn { inner.seq } else { 1 };
-    let attempt =
-        Attempt { dot: inner, birth, operation: write.op_id, is_retry: terms.is_retry, clock, bounds: terms.bounds };
-    let Updated { content, expires, kept } = joined.update(&update, &attempt, now, write.expires)?;
-    let bytes_max = STATE_BYTES_MAX.min(limits.value_bytes_max);
-    let bytes_before = object.live().map(|version| version.content.len()).max().unwrap_or(0);
-    if content.len() > bytes_max.max(bytes_before) && !update.only_removes() {
-        let (kind, bytes) = (update.kind, content.len());
-        let message = alloc::format!(
-            "the {kind} would grow to {bytes} bytes, but at most {bytes_max} are allowed; nothing was done. Remove \
-             entries, or use an ordered group"
-        );
-        return Err(Failure::with_message(ErrorCode::TooLarge, message));
-    }
-    if let Some(writer) = writer {
-        *writer = Some(inner);
+    if !update.only_removes() {
+        check_size(&update, &content, &object, STATE_BYTES_MAX.min(limits.value_bytes_max))?;
     }
     object.overwrite(&object.seen(), clock, None);
     object.versions = kept;
@@ -95,6 +135,28 @@ pub(super) fn mint(
         is_held: !bug::is_on(Bug::UpdateSentBeforeCommit),
     };
     Ok(Minting::New { object, minted })
+}
+
+/// The limit applies to a state as clients get it. What only joins need may take more, so that removals make room.
+fn check_size(update: &Update, content: &Content, before: &Object, bytes_max: u64) -> Result<(), Failure> {
+    if content.len() <= bytes_max {
+        return Ok(());
+    }
+    let shown = |content: &Content| {
+        content.bytes().and_then(State::decode).map_or(0, |state| state.for_clients().encode().len() as u64)
+    };
+    let (kind, bytes) = (update.kind, shown(content));
+    let message = if bytes > bytes_max && before.live().all(|version| shown(&version.content) < bytes) {
+        format!(
+            "the {kind} would grow to {bytes} bytes, but at most {bytes_max} are allowed; nothing was done. Remove \
+             entries, or use an ordered group"
+        )
+    } else if content.len() > OBJECT_BYTES_MAX && before.live().all(|version| version.content.len() < content.len()) {
+        format!("the {kind} has to remember too many removed entries; nothing was done. Use another key")
+    } else {
+        return Ok(());
+    };
+    Err(Failure::with_message(ErrorCode::TooLarge, message))
 }
 
 /// Decodes and checks the update that a put carries as its value.

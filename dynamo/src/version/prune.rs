@@ -45,13 +45,14 @@ impl Object {
     }
 
     /// Drops the bytes of the values that have expired at `clock`. Their versions remain, as tombstones with an expiry:
-    /// they cover and hide what they did before, and replace the full ones in a merge. An emptied counter, set or map
-    /// is not stripped, or a concurrent version would bring back what it has removed.
+    /// they cover and hide what they did before, and replace the full ones in a merge. A counter, set or map is not
+    /// stripped: even an expired one takes part in the join with a concurrent version.
     pub fn strip(&mut self, clock: u64) {
         if bug::is_on(Bug::StripLeavesNoTombstone) {
             self.versions.retain(|version| !version.is_expired(clock));
         }
-        for version in self.versions.iter_mut().filter(|version| version.is_expired(clock) && !version.is_emptied()) {
+        for version in self.versions.iter_mut().filter(|version| version.is_expired(clock) && version.may_be_stripped())
+        {
             version.content = Content::Tombstone;
             if bug::is_on(Bug::StripTakesNewClock) {
                 version.clock = clock;
@@ -63,10 +64,12 @@ impl Object {
     /// clock of the latest and the expiry of the one that lives longest.
     fn is_needed(&self, version: &Version, rule: ConflictRule, now: u64, new: NewVersion<'_>) -> bool {
         let is_before_new = version.clock < new.clock;
-        if !is_before_new && self.versions.iter().all(|other| rank(other) <= rank(version)) {
+        if !is_before_new && self.last_write().is_none_or(|last| rank(last) <= rank(version)) {
             return true;
         }
-        if rule == ConflictRule::LastWriterWins || version.content.bytes().is_none() || version.is_expired(now) {
+        let is_hidden =
+            rule == ConflictRule::LastWriterWins || version.content.bytes().is_none() || version.is_expired(now);
+        if is_hidden && !version.is_state() {
             return false;
         }
         let is_equal = |content: &Content| content.digest() == version.content.digest() && *content == version.content;
@@ -77,6 +80,12 @@ impl Object {
         let is_outlived = (is_outlived_by_new && is_equal(new.content))
             || self.versions.iter().any(|other| lifetime(other) > lifetime(version) && is_equal(&other.content));
         !(has_later && is_outlived)
+    }
+}
+
+impl Version {
+    pub(crate) fn may_be_stripped(&self) -> bool {
+        !self.is_emptied() && (!self.is_state() || bug::is_on(Bug::StateStripped))
     }
 }
 

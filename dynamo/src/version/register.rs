@@ -154,6 +154,11 @@ impl Object {
         self.ballot().counter >= Ballot::FIRST
     }
 
+    /// Whether it is a counter, set or map from before its bucket was strong. Each replica may have only a part of that.
+    pub(crate) fn is_initial_state(&self) -> bool {
+        self.versions.iter().any(Version::is_state) && !self.was_proposed()
+    }
+
     /// What acceptors have promised to the writer of the value together with it.
     fn settled(&self) -> Ballot {
         let ballot = self.ballot();
@@ -168,11 +173,13 @@ impl Object {
             || bug::is_on(Bug::RemovedRegisterForgetsPromise)
     }
 
-    /// This object as a register. Of what was written before its bucket was strong, the last write is the initial value.
+    /// This object as a register. Of what was written before its bucket was strong, the last write is the initial value,
+    /// or else the join of a counter, set or map.
     #[must_use]
     pub fn into_register(mut self) -> Self {
         if self.register.is_none() {
-            let last = self.versions.iter().max_by_key(|version| Ballot::initial(version)).cloned();
+            let last = self.versions.iter().max_by_key(|version| Ballot::initial(version));
+            let last = last.map(|last| self.joined_version(last).unwrap_or_else(|| last.clone()));
             let ballot = last.as_ref().map(Ballot::initial);
             let applied = last.iter().map(|version| version.op_id).filter(|op_id| !op_id.is_none()).collect();
             self = Self::register_of(last, Register { applied, ..Register::default() });
@@ -197,7 +204,11 @@ impl Object {
     /// case.
     pub(super) fn merge_register(&mut self, other: &Self) {
         let mut ours = mem::take(self).into_register();
-        let theirs = other.clone().into_register();
+        let mut theirs = other.clone().into_register();
+        if ours.is_initial_state() && theirs.is_initial_state() {
+            let versions = ours.versions.iter().chain(&theirs.versions).cloned().collect();
+            theirs = Self { versions, ..Self::new() }.into_register();
+        }
         if theirs.ballot() > ours.ballot() {
             let promised = ours.register.map_or_else(Ballot::default, |register| register.promised);
             let applied = theirs.register.map_or_else(Vec::new, |register| register.applied);

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::StoredChange;
 use crate::{
+    crdt::codec::for_clients,
     hint::HintOperation,
     hlc,
     ident::StoreKey,
@@ -167,10 +168,11 @@ impl LoggedWrite {
         if newest.is_stripped() {
             return None;
         }
+        let value = newest.content.bytes().filter(|_| !newest.is_emptied());
         Some(StoredChange {
             bucket: record.bucket.clone(),
             key: record.key.clone(),
-            value: newest.content.bytes().cloned().filter(|_| !newest.is_emptied()),
+            value: value.map(|value| for_clients(value).unwrap_or_else(|| value.clone())),
             clock: newest.clock,
             expires: if newest.is_emptied() { 0 } else { newest.expires },
             id: hash_of(newest.dot) ^ xxh3_64(&self.store_key.0),

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod answers;
+mod data_types;
 mod delta;
 mod hints;
 mod large_rings;

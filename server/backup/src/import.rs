@@ -4,10 +4,9 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
-    crdt::{State, siblings::Joined},
     ident::{OpId, StoreKey, items_name},
     layout::ConflictRule,
-    operation::Address,
+    operation::{Address, Sibling},
     record::{self, Record},
     replica::OBJECT_BYTES_MAX,
     version::{Actor, Dot, Object, SIBLINGS_MAX, Version},
@@ -109,17 +108,11 @@ impl Source<'_> {
         if rule == ConflictRule::Strong {
             object = object.into_register();
         }
-        let expiry = |version: &Version| match version.expires {
-            expires if expires != 0 && Bug::RestoreRenewsTtl.is_on() => self.now + expires - version.clock,
+        let expiry = |sibling: &Sibling| match sibling.expires {
+            expires if expires != 0 && Bug::RestoreRenewsTtl.is_on() => self.now + expires - sibling.clock,
             expires => expires,
         };
-        let present = object.present(rule, self.now);
-        let mut values: Vec<_> = present.filter_map(|it| Some((it.content.bytes()?.clone(), expiry(it)))).collect();
-        if rule == ConflictRule::Siblings && object.has_state() {
-            values.retain(|(bytes, _)| State::decode(bytes).is_none());
-            values.extend(Joined::of(&object, self.now).sibling().map(|joined| (joined.value, joined.expires)));
-        }
-        values
+        object.siblings(rule, self.now).iter().map(|sibling| (sibling.value.clone(), expiry(sibling))).collect()
     }
 
     /// Stores every record on all of its owners in an empty cluster.

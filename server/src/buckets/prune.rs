@@ -9,13 +9,12 @@ use bytes::Bytes;
 use dynamo::{
     access::Role,
     condition::Condition,
-    crdt::codec::is_state,
     ident::OpId,
     layout::{ConflictRule, bucket_of},
     operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     record::{self, Record},
     replica::{ReplicaReply, WriteOperation},
-    version::{Object, Version},
+    version::Object,
 };
 use schema::bucket_report::{Cursor, DropPage};
 
@@ -70,14 +69,13 @@ impl BucketPages {
     }
 }
 
-/// Returns whether there were any. States of a counter, set or map merge with the winning state, and so are no losers.
+/// Returns whether there were any. A counter, set or map loses only to a plain value.
 fn discard_losers(object: &mut Object) -> bool {
-    let has_state = |version: &Version| version.content.bytes().is_some_and(|bytes| is_state(bytes));
-    let Some(winner) = object.versions.iter().max_by_key(|version| (version.clock, version.dot)) else { return false };
-    let (winner, merges, count) = (winner.dot, has_state(winner), object.versions.len());
-    object
-        .versions
-        .retain(|version| version.dot == winner || version.content.bytes().is_none() || merges && has_state(version));
+    let (winner, count) = (object.plain_winner().map(|winner| winner.dot), object.versions.len());
+    object.versions.retain(|version| {
+        let is_delete = version.content.bytes().is_none() || version.is_emptied();
+        is_delete || winner.map_or(version.is_state(), |winner| winner == version.dot)
+    });
     object.versions.len() < count
 }
 

@@ -14,13 +14,11 @@ use admin::coverage;
 use bytes::Bytes;
 use clap::Args;
 use dynamo::{
-    crdt::{State, siblings::Joined},
     ident::{BUCKET_DEFAULT, KeyName, StoreKey},
     layout::{ConflictRule, Layout},
     operation::Consistency,
     record::{self, Record as Stored},
     segment::Segment,
-    version::Version,
 };
 use futures_util::StreamExt;
 use import::{Record, Value};
@@ -466,15 +464,8 @@ fn read(
 
 /// The record with the values that a read returns, if there are any.
 fn live(stored: Stored, now: u64) -> Option<Record> {
-    // Concurrent states of a counter, set or map are one value.
-    let is_joined = |version: &Version| {
-        stored.object.versions.len() > 1 && version.content.bytes().and_then(State::decode).is_some()
-    };
-    let joined = (stored.object.versions.len() > 1).then(|| Joined::of(&stored.object, now).sibling()).flatten();
-    let shown = stored.object.present(ConflictRule::Siblings, now).filter(|version| !is_joined(version));
-    let written = |version: &Version| Some(bulk::value(version.content.bytes()?.clone(), version.expires));
-    let values: Vec<Value> =
-        shown.filter_map(written).chain(joined.map(|state| bulk::value(state.value, state.expires))).collect();
+    let siblings = stored.object.siblings(ConflictRule::Siblings, now);
+    let values: Vec<Value> = siblings.into_iter().map(|sibling| bulk::value(sibling.value, sibling.expires)).collect();
     let name = KeyName::of(std::str::from_utf8(&stored.bucket).ok()?, &stored.key);
     let (group, key) = (name.group.map(|group| stored.key.slice_ref(group)), stored.key.slice_ref(name.key));
     (!values.is_empty()).then(|| Record {

@@ -180,7 +180,9 @@ impl Reader<'_> {
             }
             Lookup::Found(found) => found.siblings(),
         };
-        let difference = match (record.content(), &expected[..], found) {
+        // A state that was loaded over another one has different bytes, even if the file has them in full.
+        let content = expected.first().and_then(|value| readable::decode(&value.bytes));
+        let difference = match (content, &expected[..], found) {
             (Some(content), [expected], [found]) => content_difference(&content, expected, found),
             _ => difference(&expected, found),
         };

@@ -309,7 +309,7 @@ mod tests {
     use dynamo::{
         crdt::{
             Kind,
-            update::{Bounds, Change, Update},
+            update::{Change, Update},
         },
         ident::OpId,
         layout::View,
@@ -365,7 +365,7 @@ mod tests {
             let bytes = Update { kind: Kind::Set, changes: vec![change] }.encode();
             let mut operation = mint(&Content::Value { bytes, hash: 0 });
             if let WriteOperation::Mint { write, .. } = &mut operation {
-                write.update = Some(Box::new(UpdateTerms { is_retry: false, read: None, bounds: Bounds::DEFAULT }));
+                write.update = Some(Box::<UpdateTerms>::default());
             }
             admitted(&operation)
         };

@@ -1,0 +1,51 @@
+//! What a plain put or delete leaves of the states that it replaces: their join, cleared. Without it, a concurrent update
+//! would bring their content back.
+
+use alloc::{string::ToString, vec::Vec};
+
+use super::{
+    Content, Dot, Entry, Item, Kind, State, Writer,
+    update::{Attempt, Change, Update},
+};
+use crate::{
+    operation::Failure,
+    version::{self, Version},
+};
+
+impl State {
+    /// The join of the states among the versions that a write of `content` replaces, expired ones included. `None` if
+    /// there is nothing to clear.
+    pub fn replaced<'v>(versions: impl Iterator<Item = &'v Version>, content: &version::Content) -> Option<Self> {
+        let states = versions.filter(|version| version.is_state() && version.content != *content);
+        states.filter_map(|version| Self::decode(version.content.bytes()?)).reduce(|mut joined, state| {
+            joined.join(&state);
+            joined
+        })
+    }
+
+    /// Clears this state for a write of `content`.
+    ///
+    /// A restore writes an earlier state of the same key, whose entries would count as removed. Its value is therefore
+    /// added again. The writer is derived from the bytes, so that two attempts of the write do not add up.
+    pub fn overwrite(&mut self, content: &version::Content, attempt: &Attempt) -> Result<(), Failure> {
+        let restored = content.bytes().and_then(Self::decode).filter(|state| state.is_related(self));
+        restored.iter().for_each(|state| self.join(state));
+        self.apply(&Update { kind: self.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) }, attempt)?;
+        let (Some(restored), version::Content::Value { hash, .. }) = (restored, content) else { return Ok(()) };
+        let id = *hash as u64;
+        let birth = self.seen.keys().rfind(|writer| writer.id == id).map_or(1, |writer| writer.birth.wrapping_add(1));
+        let dot = Dot { writer: Writer { id, birth }, seq: 1 };
+        self.seen.insert(dot.writer, dot.seq);
+        self.entries.extend(restored.fields().map(|(field, content)| {
+            let item = match content {
+                Content::Member => Item::Member,
+                Content::Number(total) if field.kind == Kind::Counter => Item::Share { since: dot.seq, total },
+                Content::Number(total) => Item::Register { clock: 0, value: total.to_string().into() },
+                Content::Json(value) => Item::Register { clock: 0, value },
+            };
+            Entry { field: field.clone(), dot, item }
+        }));
+        self.entries.sort();
+        Ok(())
+    }
+}
