@@ -61,6 +61,30 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             plan.levels = Levels { one: 3, ..QUORUM };
             &[(Fault::Isolate, 1_500), (Fault::Cut, 500)]
         }
+        Bug::ResetsEvicted => {
+            (extended.removals, extended.bounds.retries, plan.levels) = (100, 1, ONE);
+            DOUBTS
+        }
+        Bug::PlainWriteForgetsState => {
+            (extended.deletes, plan.levels) = (100, Levels { one: 1, ..QUORUM });
+            DOUBTS
+        }
+        Bug::RemovalMissesAttempts | Bug::AddInDoubtReplaces | Bug::CancelIgnoresReset => {
+            (extended.typed_keys, extended.removals, plan.levels, plan.clients) = (1, 300, ONE, 6);
+            &[(Fault::Loss, 250), (Fault::Delay, 600), (Fault::Isolate, 2_000)]
+        }
+        Bug::TouchKeepsStateDot | Bug::StateStripped => {
+            (extended.expiring, extended.touches, plan.levels) = (1_000, 150, Levels { one: 2, ..QUORUM });
+            if bug == Bug::StateStripped {
+                extended.typed_keys = 6;
+                plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
+            }
+            &[(Fault::Isolate, 1_500), (Fault::Cut, 500), (Fault::Loss, 100)]
+        }
+        Bug::TouchHidesDoubt => {
+            (extended.typed, extended.touches, plan.expiring) = (0, 400, 1_000);
+            &[(Fault::DiskFull, 500), (Fault::Cut, 500)]
+        }
         Bug::RemovedShareReturns | Bug::RemovedRetryForgotten => {
             (extended.removals, plan.levels) = (100, Levels { one: 1, ..QUORUM });
             DOUBTS

@@ -1,6 +1,6 @@
 //! Touches: an expiry moves only to where a touch asked for it, and only while its value was live. Once a touch is
 //! acknowledged, every read of a majority sees the later expiry. That no touch undoes a delete follows from the invariants of
-//! versions, because it may mint none.
+//! versions, because it mints none for a plain value.
 
 use std::collections::HashMap;
 
@@ -8,12 +8,13 @@ use bytes::Bytes;
 use dynamo::{
     condition::Condition,
     hlc,
-    operation::{Action, Consistency, Outcome, Sibling},
+    ident::OpId,
+    operation::{Action, Consistency, Operation, Outcome, Sibling},
     version::{Dot, Version},
 };
 
-use super::{Demand, KeyNumber, Oracle, Request};
-use crate::invariant::Invariant;
+use super::{ClientResult, Demand, Entitled, KeyNumber, Oracle, Request, states::History};
+use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The earliest and the latest expiry that a version may have in a reply; [`u64::MAX`] for never.
 #[derive(Clone, Copy, Debug)]
@@ -25,8 +26,12 @@ pub(super) struct Lifetime {
 /// The expiries of one key. A version is named by its dot and its clock.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// Every touch that a node has received: that node's clock, and the expiry that it asks for.
-    touches: Vec<(u64, u64)>,
+    /// The touches that nodes have received and not denied: the node's clock, and the expiry that it asks for.
+    touches: Vec<(u64, u64, OpId)>,
+    /// The acknowledged touches of a counter, set or map, with the updates that they found.
+    contents: Vec<(Promise, History)>,
+    /// The dots of the writes that knew of an expiry and ended it, with that expiry.
+    pub(super) cuts: Vec<(usize, u64)>,
     /// All expiries that copies of a version have had.
     seen: HashMap<(Dot, u64), Vec<u64>>,
     promises: Vec<Promise>,
@@ -68,8 +73,9 @@ impl Expiries {
         if seen.contains(&expires) {
             return true;
         }
-        let extends =
-            |&(now, until): &(u64, u64)| until == expires && seen.iter().any(|old| (now + 1..until).contains(old));
+        let extends = |&(now, until, _): &(u64, u64, OpId)| {
+            until == expires && seen.iter().any(|old| (now + 1..until).contains(old))
+        };
         let is_justified = seen.is_empty() || self.touches.iter().any(extends);
         seen.push(expires);
         is_justified
@@ -88,7 +94,28 @@ impl Oracle {
             (true, true) => request.wall_ms - 1,
             (true, false) => 0,
         };
-        self.keys[key].expiries.touches.push((hlc::clock_of(now_ms), until));
+        let Action::Put { op_id, .. } = request.operation.action else { return };
+        self.keys[key].expiries.touches.push((hlc::clock_of(now_ms), until, op_id));
+        if self.kind(key).is_some() && !self.by_op_id.contains_key(&op_id) {
+            self.add_write(op_id, &request.operation, None, Entitled::State);
+        }
+    }
+
+    /// A call has ended. If it is a touch that failed without `maybe_applied`, it must never extend anything.
+    pub fn touch_ended(&mut self, operation: &Operation, result: ClientResult) {
+        let (Action::Put { op_id, .. }, Some(Condition::Touch)) = (&operation.action, Condition::of(&operation.action))
+        else {
+            return;
+        };
+        self.told(op_id, result);
+        let key = self.number(&operation.address.store_key);
+        let Expiries { touches, seen, .. } = &mut self.keys[key].expiries;
+        let is_only_cause = |expires: &u64| touches.iter().all(|(_, until, by)| until != expires || by == op_id);
+        let has_effect = result != ClientResult::Stored && seen.values().any(|all| all[1..].iter().any(is_only_cause));
+        touches.retain(|(_, _, by)| by != op_id || result != ClientResult::Denied);
+        if has_effect && !Exemption::TouchInDoubt.excuses(result == ClientResult::Unclear) {
+            self.broken(Invariant::I16, || format!("a touch has extended key {key}, but reports that it did nothing"));
+        }
     }
 
     /// Whether a record has an extension that the other lacks.
@@ -134,7 +161,8 @@ impl Oracle {
     /// Whether a version with at least this expiry may be stripped at some replica.
     pub(super) fn may_be_stripped(&self, key: KeyNumber, number: usize, expires: u64) -> bool {
         let truth = &self.keys[key];
-        truth.expiries.stripped.get(&truth.minted[number].dot).is_some_and(|stripped| *stripped >= expires)
+        truth.states.is_none()
+            && truth.expiries.stripped.get(&truth.minted[number].dot).is_some_and(|stripped| *stripped >= expires)
     }
 
     /// Checks the expiries in a reply, given the versions that it must know. Those that a touch has found keep their new
@@ -159,13 +187,38 @@ impl Oracle {
             };
             self.check_shown_expiry(key, sibling, least.max(until));
         }
+        self.judge_touched_content(key, request, lives);
         if let Some(until) = until.filter(|_| !siblings.is_empty()) {
             self.seen.touched += 1;
+            let (promise, found) =
+                (Promise { dot: None, clock: 0, until, at_us: self.now_us }, self.all_of(key, live.clone()));
+            self.keys[key].expiries.contents.extend((!found.sure.is_empty()).then_some((promise, found)));
             let truth = &mut self.keys[key];
             for minting in live.map(|(number, _)| &truth.minted[*number]) {
                 let (dot, clock) = (Some(minting.dot), minting.clock);
                 truth.expiries.promises.push(Promise { dot, clock, until, at_us: self.now_us });
             }
+        }
+    }
+
+    /// What a touch has found of a counter, set or map lives until the new expiry, unless a write that knew of it ends it.
+    fn judge_touched_content(&mut self, key: KeyNumber, request: &Request, lives: &[(usize, Lifetime)]) {
+        let (truth, now) = (&self.keys[key], hlc::clock_of(request.wall_ms));
+        let is_lost = |(Promise { until, at_us, .. }, found): &(Promise, History)| {
+            let is_cut = |(number, from): &(usize, u64)| from >= until && !found.sure.contains(*number);
+            (*at_us < request.arrived_us && now < *until && !truth.expiries.cuts.iter().any(is_cut))
+                && !truth.forgotten.includes(&found.sure)
+                && !self
+                    .all_of(key, lives.iter().filter(|(_, life)| life.high >= *until))
+                    .possible
+                    .includes(&found.sure)
+        };
+        let (touch, read) = (self.demand(&Consistency::ATOMIC), self.demand(&request.operation.consistency));
+        if truth.ownership.must_meet(&touch, &read)
+            && truth.expiries.contents.iter().any(is_lost)
+            && !Exemption::ForcedRemoval.excuses(!self.is_whole(key))
+        {
+            self.broken(Invariant::I16, || format!("content of key {key} expires although a touch has extended it"));
         }
     }
 

@@ -1,7 +1,7 @@
 //! What a counter, set or map must hold, computed from the attempts of updates and from what each had seen. It shares no
 //! logic with `dynamo::crdt`: there are no shares, marks or resets here, only sets of attempts.
 //!
-//! An addition stands unless a removal had seen it. An increment counts once, however many attempts it had. Where a state
+//! An update counts once, however many attempts it had, and not at all if a removal has seen any of them. Where a state
 //! is allowed to forget ([`Bounds`]), the model finds out whether it can have done so, and only then accepts either result.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use dynamo::crdt::{
 };
 
 use super::{Dots, OpNumber};
+use crate::exemption::Exemption;
 
 /// With more possible totals than this, only the lowest and the highest are checked.
 const TOTALS_MAX: usize = 256;
@@ -30,7 +31,7 @@ pub(super) struct History {
 }
 
 /// One attempt of an update, at the replica that minted it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Attempt {
     pub(super) op: OpNumber,
     pub(super) lane: u64,
@@ -90,8 +91,9 @@ struct Model<'s> {
     sure: &'s Dots,
     entries: Vec<&'s Entry>,
     writers: usize,
-    /// Whether a writer can have had more pending retries than it keeps.
-    has_too_many_retries: bool,
+    retries: usize,
+    /// Whether it has more lanes, retries or additions than a state remembers.
+    has_overflowed: bool,
 }
 
 /// What one field may hold.
@@ -141,6 +143,10 @@ impl Effects {
         self.clears || self.fields.get(name).is_some_and(|effect| effect.replaces)
     }
 
+    fn value(&self, name: &Bytes) -> Option<i64> {
+        self.fields.get(name)?.value
+    }
+
     fn amount(&self, name: &Bytes) -> Option<i64> {
         self.fields.get(name)?.amount
     }
@@ -161,7 +167,7 @@ impl States {
         let model = self.model(&entry.attempt.before);
         let earlier: Vec<&&Entry> = model.entries.iter().filter(|other| other.attempt.op == entry.attempt.op).collect();
         let is_remembered = earlier.iter().any(|other| model.sure.contains(other.number))
-            && !earlier.iter().any(|other| model.may_forget(&entry, other) || model.may_be_torn(other));
+            && !earlier.iter().any(|other| model.may_forget(&entry, other));
         entry.applied = match (earlier.is_empty(), is_remembered) {
             (true, _) => Applied::Yes,
             (false, true) => Applied::No,
@@ -170,6 +176,17 @@ impl States {
         let applied = entry.applied;
         self.entries.push(entry);
         applied
+    }
+
+    /// Adds the version of a touch, which includes what it replaces and nothing else.
+    pub(super) fn add_touch(&mut self, number: usize, before: History) {
+        let attempt = Attempt { node: usize::MAX, before, ..Attempt::default() };
+        self.entries.push(Entry { number, attempt, applied: Applied::No, is_new_writer: false });
+    }
+
+    /// Whether both include one update.
+    pub(super) fn are_related(&self, one: &Dots, other: &Dots) -> bool {
+        self.entries.iter().any(|it| it.applied != Applied::No && one.contains(it.number) && other.contains(it.number))
     }
 
     /// What the version with this dot includes; nothing if it is no state.
@@ -195,34 +212,39 @@ impl States {
         let mut names = model.names();
         names.extend(found.keys());
         for name in names {
-            let (allowed, found) = (model.allowed(name), found.get(name));
-            if !found.map_or(!allowed.is_required, |total| total.is_some_and(|total| allowed.has(total))) {
+            let (allowed, found) = (model.allowed(name, self.kind, false), found.get(name));
+            let fits = |it: &Allowed| found.map_or(!it.is_required, |total| total.is_some_and(|total| it.has(total)));
+            let exemption = if model.has_overflowed { Exemption::UpdateForgotten } else { Exemption::RetriedMapPut };
+            if !fits(&allowed) && !exemption.excuses(fits(&model.allowed(name, self.kind, true))) {
                 return Err(format!("{name:?} is {:?}, but the updates allow {allowed:?}", found.copied().flatten()));
             }
         }
         Ok(())
     }
 
-    /// The largest state that this history justifies. It grows with writers and fields, and with nothing else beyond the
-    /// bounds.
+    /// The largest state that this history justifies. Beyond the bounds, it does not grow with first attempts.
     pub(super) fn bytes_max(&self, history: &History) -> usize {
-        let (model, Bounds { marks, retries, resets }) = (self.model(history), self.bounds);
+        let (model, Bounds { marks, duplicates, .. }) = (self.model(history), self.bounds);
         let (writers, fields) = (model.writers, model.names().len());
         // Each writer's version may bring its own, until the next update evicts them.
         let lanes = model.entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len().min(marks);
-        let pending = model.entries.iter().filter(|entry| entry.attempt.is_retry).count().min(writers * retries);
         let removals = model.entries.iter().filter(|entry| entry.attempt.effects.removes_any()).count();
-        let resets = (removals * writers * fields).min(resets + writers * writers * fields);
-        HEADER_BYTES + PART_BYTES * (writers + lanes) + ENTRY_BYTES * (fields * (2 * writers + pending) + resets)
+        let duplicates = if self.kind == Kind::Set { (lanes * fields).min(writers * duplicates) } else { 0 };
+        let per_field = writers * (2 + removals.min(2 * writers)) + 3 * model.retries;
+        HEADER_BYTES + PART_BYTES * (writers + lanes + model.retries) + ENTRY_BYTES * (fields * per_field + duplicates)
     }
 
     fn model<'s>(&'s self, history: &'s History) -> Model<'s> {
         let included = self.entries.iter().filter(|entry| history.possible.contains(entry.number));
         let writers = included.clone().filter(|entry| entry.is_new_writer).count();
+        let retries = included.clone().filter(|entry| entry.attempt.is_retry).count();
         let entries: Vec<&Entry> = included.filter(|entry| entry.applied != Applied::No).collect();
-        let retries = entries.iter().filter(|entry| entry.attempt.is_retry).count();
-        let has_too_many_retries = retries > self.bounds.retries;
-        Model { bounds: self.bounds, sure: &history.sure, entries, writers, has_too_many_retries }
+        let lanes = entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len();
+        let changes: usize = entries.iter().map(|entry| entry.attempt.effects.fields.len()).sum();
+        let has_overflowed = lanes > self.bounds.marks
+            || retries > self.bounds.retries.min(self.bounds.notes)
+            || self.kind == Kind::Set && changes > self.bounds.duplicates;
+        Model { bounds: self.bounds, sure: &history.sure, entries, writers, retries, has_overflowed }
     }
 }
 
@@ -245,25 +267,47 @@ impl Model<'_> {
         entry.applied == Applied::Yes && self.sure.contains(entry.number)
     }
 
-    fn allowed(&self, name: &Bytes) -> Allowed {
-        let mut removed = History::default();
-        for removal in self.entries.iter().filter(|entry| entry.attempt.effects.removes(name)) {
-            removed.possible.unite(&removal.attempt.before.possible);
-            if self.is_certain(removal) {
-                removed.sure.unite(&removal.attempt.before.sure);
+    /// What the updates with these effects have seen.
+    fn seen_by(&self, is_selected: impl Fn(&Effects) -> bool) -> History {
+        let mut seen = History::default();
+        for entry in self.entries.iter().filter(|entry| is_selected(&entry.attempt.effects)) {
+            seen.possible.unite(&entry.attempt.before.possible);
+            if self.is_certain(entry) {
+                seen.sure.unite(&entry.attempt.before.sure);
             }
         }
-        let must_stand = |entry: &Entry| self.is_certain(entry) && !removed.possible.contains(entry.number);
+        seen
+    }
+
+    fn operations(&self, is_selected: impl Fn(&Entry) -> bool) -> BTreeSet<OpNumber> {
+        self.entries.iter().filter(|entry| is_selected(entry)).map(|entry| entry.attempt.op).collect()
+    }
+
+    /// With `is_lenient`, also what the exemptions allow.
+    fn allowed(&self, name: &Bytes, kind: Kind, is_lenient: bool) -> Allowed {
+        let deleted = self.seen_by(|effects| effects.removes(name) && effects.value(name).is_none());
+        let removed = if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
+        let may_forget = is_lenient && self.has_overflowed;
+        let doubtful = self.operations(|entry| deleted.possible.contains(entry.number));
+        let canceled = self.operations(|entry| {
+            let is_put_in_progress = is_lenient && kind == Kind::Map && !entry.attempt.is_retry;
+            deleted.sure.contains(entry.number) && !may_forget && !is_put_in_progress
+        });
+        let must_stand = |entry: &Entry| {
+            self.is_certain(entry) && !removed.possible.contains(entry.number) && !doubtful.contains(&entry.attempt.op)
+        };
         let mut allowed = Allowed::default();
 
-        let values = self.entries.iter().filter(|entry| !removed.sure.contains(entry.number));
-        let values = values.filter_map(|entry| Some((*entry, entry.attempt.effects.fields.get(name)?.value?)));
+        let values =
+            self.entries.iter().filter(|it| !removed.sure.contains(it.number) && !canceled.contains(&it.attempt.op));
+        let values = values.filter_map(|entry| Some((*entry, entry.attempt.effects.value(name)?)));
         let latest = values.clone().filter(|(entry, _)| must_stand(entry)).map(|(entry, _)| entry.attempt.clock).max();
         allowed.bases.extend(values.filter(|(entry, _)| Some(entry.attempt.clock) >= latest).map(|(_, value)| value));
         (allowed.is_required, allowed.is_possible) = (latest.is_some(), !allowed.bases.is_empty());
         allowed.bases.extend(latest.is_none().then_some(0));
 
-        removed.sure.subtract(&self.may_return(name));
+        // A pending retry may be moved into a share while a removal takes it.
+        let may_fold = is_lenient && self.retries > self.bounds.retries.max(self.bounds.notes);
         let mut increments: BTreeMap<OpNumber, (i64, Vec<&Entry>)> = BTreeMap::new();
         for entry in &self.entries {
             if let Some(amount) = entry.attempt.effects.amount(name) {
@@ -271,8 +315,13 @@ impl Model<'_> {
             }
         }
         for (amount, attempts) in increments.into_values() {
-            let standing = attempts.iter().filter(|entry| !removed.sure.contains(entry.number)).count();
-            let most = if standing > 1 && !self.may_count_twice(&attempts) { 1 } else { standing };
+            let is_removed = |entry: &Entry| removed.sure.contains(entry.number);
+            let standing = attempts.iter().filter(|it| !is_removed(it) || may_fold && it.attempt.is_retry).count();
+            let most = match standing {
+                _ if !may_forget && attempts.iter().any(|entry| is_removed(entry)) => 0,
+                2.. if !is_lenient || !self.may_count_twice(&attempts) => 1,
+                _ => standing,
+            };
             let is_required = attempts.iter().any(|entry| self.is_certain(entry))
                 && !attempts.iter().any(|entry| removed.possible.contains(entry.number));
             allowed.sum += if is_required { amount } else { 0 };
@@ -295,56 +344,9 @@ impl Model<'_> {
     /// Whether the state that `at` makes has seen too many lanes or retries since an attempt to remember it.
     fn may_forget(&self, at: &Entry, attempt: &Entry) -> bool {
         let known = self.entries.iter().copied().filter(|entry| at.may_know(entry)).chain([at]);
-        let later = known.clone().filter(|entry| !attempt.attempt.before.sure.contains(entry.number));
-        let retries: BTreeSet<OpNumber> =
-            later.clone().filter(|entry| entry.attempt.is_retry).map(|entry| entry.attempt.op).collect();
-        let mut lanes: BTreeSet<u64> = later.clone().map(|entry| entry.attempt.lane).collect();
-        // An earlier retry gets its mark when it is removed, or is counted like a first attempt.
-        let marks_retries = self.has_too_many_retries || later.clone().any(|entry| entry.attempt.effects.removes_any());
-        if marks_retries {
-            lanes.extend(known.filter(|entry| entry.attempt.is_retry).map(|entry| entry.attempt.lane));
-        }
-        let counts = attempt.attempt.effects.fields.values().any(|effect| effect.amount.is_some());
-        let has_mark = !attempt.attempt.is_retry || !counts || marks_retries;
-        has_mark && lanes.len() > self.bounds.marks || attempt.attempt.is_retry && retries.len() > self.bounds.retries
-    }
-
-    /// Whether concurrent removals can each have taken a part of a retry's amounts, so that nothing is left of it.
-    fn may_be_torn(&self, retry: &Entry) -> bool {
-        let counted = retry.attempt.effects.fields.iter().filter(|(_, effect)| effect.amount.is_some());
-        let is_removed = |(name, _): (&Bytes, _)| {
-            self.entries.iter().any(|removal| removal.may_know(retry) && removal.attempt.effects.removes(name))
-        };
-        retry.attempt.is_retry && counted.clone().count() > 1 && counted.clone().all(is_removed)
-    }
-
-    /// Removed increments that may return: their node went on counting before it heard of the removal, and a bound was
-    /// exceeded.
-    fn may_return(&self, name: &Bytes) -> Dots {
-        let removals: Vec<&Entry> =
-            self.entries.iter().copied().filter(|entry| entry.attempt.effects.removes_any()).collect();
-        let fields = self.names().len();
-        let shares = |removal: &&Entry| {
-            let Effects { clears, fields: changed } = &removal.attempt.effects;
-            self.writers * if *clears { fields } else { changed.len() }
-        };
-        let mut returning = Dots::default();
-        for removal in removals.iter().filter(|entry| entry.attempt.effects.removes(name)) {
-            let later = removals.iter().filter(|other| !removal.attempt.before.sure.contains(other.number));
-            let may_lose_reset = later.map(shares).sum::<usize>() > self.bounds.resets;
-            if !may_lose_reset && !self.has_too_many_retries {
-                continue;
-            }
-            for racing in self.entries.iter().filter(|other| !other.knows(removal) && !removal.knows(other)) {
-                let counts = self.has_too_many_retries || racing.attempt.effects.amount(name).is_some();
-                let returns = |entry: &&&Entry| {
-                    (entry.attempt.node == racing.attempt.node && racing.may_know(entry) && removal.may_know(entry))
-                        && (may_lose_reset && counts || self.has_too_many_retries && entry.attempt.is_retry)
-                };
-                self.entries.iter().filter(returns).for_each(|entry| returning.insert(entry.number));
-            }
-        }
-        returning
+        let later = known.filter(|entry| !attempt.attempt.before.sure.contains(entry.number));
+        later.map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len() > self.bounds.marks
+            || attempt.attempt.is_retry && self.retries > self.bounds.retries.min(self.bounds.notes)
     }
 }
 

@@ -16,16 +16,16 @@ use dynamo::{
     ident::OpId,
     operation::{Action, Operation, Sibling},
     record,
-    replica::{Minted, UpdateTerms, Write},
-    version::{EXPIRES_EMPTIED, Object, Version},
+    replica::{MintBasis, Minted, UpdateTerms, Write},
+    version::{Dot, EXPIRES_EMPTIED, Object, Version},
 };
 
 use super::{
-    ClientResult, Dots, Entitled, KeyNumber, OpNumber, Oracle, WriteStatus,
+    ClientResult, Dots, Entitled, KeyNumber, Minting, OpNumber, Oracle, WriteStatus, Written,
     expiries::Lifetime,
     states::{Applied, Attempt, Effects, History, States},
 };
-use crate::invariant::Invariant;
+use crate::{exemption::Exemption, invariant::Invariant};
 
 /// Most versions that an update leaves: its own, and some of earlier lives.
 const VERSIONS_MAX: usize = 4;
@@ -136,12 +136,63 @@ impl Oracle {
     /// The mint that has made this record, for one that its replica withholds until the commit.
     pub fn withheld(&mut self, key: KeyNumber, record: &Bytes) -> Option<Minted> {
         let object = record::decode_of(&self.keys[key].address, record).ok()?;
-        let Some(version) = object.versions.iter().find(|version| !self.dots.contains_key(&version.dot)) else {
-            self.broken(Invariant::I5, || format!("a mint of key {key} has used no new dot"));
-            return None;
-        };
+        // A recognized retry may change the record without a new dot.
+        let version = object.versions.iter().rfind(|version| !self.dots.contains_key(&version.dot))?;
         let (record, dot, clock) = (record.clone(), Some(version.dot), version.clock);
         Some(Minted { record, dot, retried: false, clock, siblings: 0, seen: None, is_held: true })
+    }
+
+    /// A plain delete counts as a removal of all states that it replaces. Returns the dot of the version that records this.
+    pub(super) fn cleared(
+        &mut self,
+        (key, op): (KeyNumber, OpNumber),
+        minter: Minter,
+        write: &Write,
+        before: &[Bytes],
+        minted: &Minted,
+    ) -> Option<usize> {
+        self.kind(key).filter(|_| write.update.is_none() && write.basis == MintBasis::Local)?;
+        let mut object = write.fencing.read.as_deref().cloned().unwrap_or_default();
+        before.iter().filter_map(|record| self.object(key, record)).for_each(|other| object.merge(&other));
+        let (number, lives) = (self.keys[key].minted.len(), self.lives(key, &object));
+        let (before, effects) = (self.all_of(key, &lives), Effects::of(&[Change::Clear]));
+        // Each attempt of the delete removes on its own.
+        let (entitled, dots, status) = (Entitled::State, Dots::default(), WriteStatus::Unclear);
+        self.ops.push(Written { entitled, dots, status, acknowledged: false, ..self.ops[op].clone() });
+        let (op, node, generation) = (self.ops.len() - 1, minter.node, self.generation(minter, minted.dot?));
+        let attempt = Attempt { op, node, generation, effects, before, ..Attempt::default() };
+        self.keys[key].states.as_mut()?.add(number, attempt);
+        self.keys[key].expiries.cuts.push((number, u64::MAX));
+
+        let after = self.object(key, &minted.record)?;
+        let Version { dot, clock, expires, content, .. } =
+            after.live().find(|it| !self.dots.contains_key(&it.dot))?.clone();
+        self.dots.insert(dot, (key, number));
+        self.ops[op].dots.insert(number);
+        let (truth, value, removes) = (&mut self.keys[key], content.bytes().cloned(), Dots::default());
+        truth.numbers.insert(dot, number);
+        truth.minted.push(Minting { dot, op, value, removes, clock, expires, durable: 0, hinted: 0 });
+        Some(number)
+    }
+
+    fn generation(&self, minter: Minter, dot: Dot) -> u64 {
+        if minter.is_fallback { dot.actor.0 } else { self.calls.generations.get(&minter.node).copied().unwrap_or(0) }
+    }
+
+    /// The versions that were minted as states, whatever a replica has done to them since.
+    fn lives(&self, key: KeyNumber, object: &Object) -> Vec<(usize, Lifetime)> {
+        let truth = &self.keys[key];
+        let life = |version: &Version| Some((*truth.numbers.get(&version.dot)?, Lifetime::exactly(version.expires)));
+        object.versions.iter().filter_map(life).filter(|(number, _)| truth.minted[*number].value.is_some()).collect()
+    }
+
+    /// What these versions include, expired or not.
+    pub(super) fn all_of<'l>(&self, key: KeyNumber, lives: impl IntoIterator<Item = &'l (usize, Lifetime)>) -> History {
+        let mut all = History::default();
+        if let Some(states) = &self.keys[key].states {
+            lives.into_iter().for_each(|(number, _)| all.unite(&states.history(*number)));
+        }
+        all
     }
 
     /// Checks the version of an update, which has the dot with this number. Returns it, with the dots of the versions that
@@ -158,23 +209,39 @@ impl Oracle {
         let version = after.versions.iter().find(|version| Some(version.dot) == minted.dot)?.clone();
         let now = hlc::clock_of(write.wall_ms);
         let is_live = |version: &&Version| !version.is_expired(now);
-        let mut lives = Vec::new();
-        for version in before.live() {
-            lives.push((*self.keys[key].numbers.get(&version.dot)?, Lifetime::exactly(version.expires)));
+        let lives = self.lives(key, before);
+        let (history, generation) = (self.history(key, &lives, now, known), self.generation(minter, version.dot));
+        let kept: Vec<&Version> = after.versions.iter().filter(|other| other.dot != version.dot).collect();
+        let kept_dots = kept.iter().filter_map(|version| self.keys[key].numbers.get(&version.dot).copied()).collect();
+        let end = Lifetime::exactly(version.expires).low;
+        let cut = lives.iter().map(|(_, life)| life.low).filter(|old| *old > end || *old <= now).max();
+        self.keys[key].expiries.cuts.extend(cut.map(|from| (number, from)));
+        if terms.is_touch {
+            let latest = lives.iter().map(|(_, life)| life.low).max().filter(|latest| *latest > now);
+            if !version.is_emptied() && latest.map(|latest| latest.max(write.expires)) != Some(end) {
+                self.broken(Invariant::I16, || {
+                    format!("a touch moves the expiry of key {key} from {latest:?} to {end}")
+                });
+            }
+            self.keys[key].states.as_mut()?.add_touch(number, history);
+            return Some((version, kept_dots));
         }
-        let history = self.history(key, &lives, now, known);
-        let generation = match minter.is_fallback {
-            true => version.dot.actor.0,
-            false => self.calls.generations.get(&minter.node).copied().unwrap_or(0),
-        };
         let effects = Effects::of(&Update::decode(write.content.bytes()?)?.changes);
         let (OpId { client: lane, .. }, clears) = (write.op_id, effects.clears);
         let (is_retry, clock, node) = (terms.is_retry, version.clock, minter.node);
-        let attempt = Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone() };
+        let mut attempt = Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone() };
+        // A delete also removes what has expired by its coordinator's clock, unless it is recognized there.
+        if clears {
+            let all = self.all_of(key, &lives);
+            attempt.before.possible.unite(&all.possible);
+            if !all.possible.meets(&self.ops[op].dots) {
+                attempt.before.sure.unite(&all.sure);
+            }
+        }
         let states = self.keys[key].states.as_mut()?;
         let applied = states.add(number, attempt);
         self.seen.updates_repeated += u64::from(applied == Applied::No);
-        self.seen.updates_forgotten += u64::from(applied == Applied::Maybe);
+        self.seen.updates_forgotten += u64::from(Exemption::UpdateForgotten.excuses(applied == Applied::Maybe));
         self.seen.updates_by_fallback += u64::from(minter.is_fallback);
 
         let value = value_of(version.content.bytes()?, states.kind);
@@ -186,7 +253,6 @@ impl Oracle {
         };
         let (history, bytes) = (states.history(number), version.content.len() as usize);
         let (checked, bytes_max) = (states.check(&history, value.as_ref()), states.bytes_max(&history));
-        let kept: Vec<&Version> = after.versions.iter().filter(|other| other.dot != version.dot).collect();
         let problem = match checked {
             Err(problem) => Some(problem),
             Ok(()) if !is_expiry_right => Some(format!("it expires at {}, after {latest:?}", version.expires)),
@@ -206,8 +272,7 @@ impl Oracle {
             let text = self.text(op);
             self.broken(Invariant::I15, || format!("n{node} mints {text}: {problem}"));
         }
-        let kept = kept.iter().filter_map(|version| self.keys[key].numbers.get(&version.dot).copied()).collect();
-        Some((version, kept))
+        Some((version, kept_dots))
     }
 
     /// Checks what a read returns of a counter, set or map whose versions have these lifetimes.
@@ -236,22 +301,26 @@ impl Oracle {
         }
     }
 
-    /// What the join of these versions includes. An expired one counts for nothing, or may count beside a live one.
+    /// What the join of these versions includes. An expired one counts if a live one continues the same life. If they
+    /// began apart, that depends on the clocks of their coordinators.
     fn history(&self, key: KeyNumber, lives: &[(usize, Lifetime)], now: u64, known: &Dots) -> History {
         let (truth, mut history) = (&self.keys[key], History::default());
         let Some(states) = &truth.states else { return history };
         let may_live = lives.iter().any(|(_, life)| life.high > now);
+        let live = self.all_of(key, lives.iter().filter(|(_, life)| life.low > now));
         for (number, life) in lives {
             let own = states.history(*number);
-            if life.low > now || life.low == EXPIRES_EMPTIED {
+            if life.low > now
+                || life.low == EXPIRES_EMPTIED
+                || life.low > 0 && states.are_related(&own.sure, &live.sure)
+            {
                 history.unite(&own);
-            } else if may_live || life.high == EXPIRES_EMPTIED {
+            } else if life.high == EXPIRES_EMPTIED || Exemption::StaleTtl.excuses(may_live) {
                 history.possible.unite(&own.possible);
             }
         }
-        // A plain delete knows nothing of states: a concurrent update may bring back any part of what it has deleted.
-        for delete in known.iter().map(|number| &truth.minted[number]).filter(|minting| minting.value.is_none()) {
-            history.sure.subtract(&delete.removes);
+        for delete in self.expected(key, known).must.iter().filter(|number| truth.minted[*number].value.is_none()) {
+            history.unite(&states.history(delete));
         }
         history
     }

@@ -130,8 +130,9 @@ impl Oracle {
             known.unite(&self.understand(key, record).unwrap_or_default());
         }
         if let Some(read) = &write.fencing.read {
-            known.unite(&self.claims(key, &read.context, "the basis of a delete"));
+            known.unite(&self.claims(key, &read.context, "the read before a delete"));
         }
+        let cleared = self.cleared((key, op), minter, write, before, minted);
         let number = self.keys[key].minted.len();
         let (mut value, mut expires, mut kept) = (self.ops[op].value.clone(), write.expires, Dots::default());
         if let Some(terms) = &write.update {
@@ -164,7 +165,7 @@ impl Oracle {
         truth.minted.push(Minting { dot, op, value, removes: removes.clone(), clock, expires, durable: 0, hinted: 0 });
         let mut expected = before;
         expected.unite(&removes);
-        expected.insert(number);
+        expected.unite(&cleared.into_iter().chain([number]).collect());
         // A dot covers the earlier ones of its actor, which outlives the removal of the record.
         let earlier = truth.forgotten.iter().filter(|other| truth.minted[*other].dot.actor == dot.actor);
         expected.unite(&earlier.collect());
@@ -324,6 +325,10 @@ impl Oracle {
                     Dots::default()
                 }
             },
+            Entitled::Found if write.basis == MintBasis::Local && self.kind(key).is_some() => {
+                self.check_delete(op, before);
+                before.clone()
+            }
             Entitled::Found => {
                 let nothing = TokenContent::default();
                 let seen = match &write.basis {

@@ -38,14 +38,15 @@ impl Plan {
     pub fn extend(mut self) -> Self {
         let random = &mut Random::new(self.seed ^ STREAM);
         let mut bound = |usual| if random.chance(250) { random.between(1, 4) as usize } else { usual };
-        let Bounds { marks, retries, resets } = Bounds::DEFAULT;
-        let bounds = Bounds { marks: bound(marks), retries: bound(retries), resets: bound(resets) };
+        let Bounds { marks, retries, notes, duplicates } = Bounds::DEFAULT;
+        let bounds =
+            Bounds { marks: bound(marks), retries: bound(retries), notes: bound(notes), duplicates: bound(duplicates) };
         let mut extended = Extended {
             typed_keys: random.between(1, 3) as usize,
             items: *random.pick(&[0, 8, 20]),
             typed: *random.pick(&[200, 600, 900]),
             removals: *random.pick(&[0, 30, 200]),
-            deletes: *random.pick(&[0, 0, 0, 20]),
+            deletes: *random.pick(&[0, 0, 20, 60]),
             expiring: *random.pick(&[0, 0, 100, 1_000]),
             touches: *random.pick(&[0, 50, 200]),
             listings: 100,

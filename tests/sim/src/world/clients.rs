@@ -411,8 +411,9 @@ impl World {
         if Condition::is_update(&operation.action) {
             self.oracle.call_ended(pending.began, told);
         }
+        self.oracle.touch_ended(operation, told);
         let op_id = match &operation.action {
-            // Only the engine retries an update, and a touch mints nothing.
+            // Only the engine retries an update or a touch.
             action if Condition::of(action).is_some() => None,
             Action::Put { op_id, .. } | Action::Delete { op_id, .. } => Some(*op_id),
             Action::Get { .. } => None,
