@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dynamo::{
+    command::{Attempt, Attempts, Command, MARGIN_MS},
     condition::{Condition, Increment},
     crdt::{
         Kind,
@@ -17,19 +18,26 @@ use dynamo::{
     region_role::RegionRole,
 };
 
-use super::{Globe, Promise, links::unavailable};
+use super::{Globe, Place, Promise, links::unavailable};
 use crate::{
     invariant::Invariant,
     oracle::{
         KeyNumber,
+        history::{Call, History},
         numbers::{EPOCH, Intent},
     },
-    plan::KeyKind,
-    world::WALL_MS,
+    plan::{Fault, KeyKind},
+    world::{WALL_MS, serving::Asker},
 };
 
 /// A local operation in a healthy ring takes a few commits. This is less than most round trips between regions.
 const LOCAL_US_MAX: u64 = 75_000;
+
+/// Attempts of a plain write: enough for a timeout, a refusal by a fence and a failover.
+const ATTEMPTS_MAX: usize = 4;
+
+/// The longest time that an attempt is stalled on its way.
+const STALL_MS_MAX: u64 = 10_000;
 
 const TTL_MS_MAX: u64 = 6_000;
 
@@ -43,12 +51,16 @@ struct Client {
     stamp: u64,
     /// By key, the last context that it received.
     contexts: Vec<Option<Bytes>>,
+    /// Attempts that have timed out, and may still run.
+    abandoned: Vec<Promise<Option<Outcome>>>,
 }
 
 impl Globe {
     pub(super) async fn run_clients(self: &Rc<Self>) {
+        (0..self.plan.keys).for_each(|key| *self.oracle().client_history(key) = History::new(&self.plan, false));
         let contexts = vec![None; self.plan.keys];
-        let client = |globe, id| Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone() };
+        let client =
+            |globe, id| Client { globe, id, sequence: 0, stamp: 0, contexts: contexts.clone(), abandoned: Vec::new() };
         Promise::all((1..=self.plan.clients as u64).map(|id| self.spawn(|globe| client(globe, id).run()))).await;
     }
 
@@ -60,19 +72,28 @@ impl Globe {
         consistency: Consistency,
         action: Action,
     ) -> Outcome {
-        let (place, began_us, budget_ms) = (self.any_member(ring), self.now_us(), self.plan.timeout_ms);
+        let operation = Operation { address: self.regions.address(key), consistency, action };
+        self.run_command(self.any_member(ring), key, operation.into()).await
+    }
+
+    async fn run_command(&self, place: Place, key: KeyNumber, command: Command) -> Outcome {
+        let (consistency, began_us, budget_ms) = (command.consistency, self.now_us(), self.plan.timeout_ms);
         if self.replicator(place).is_none() {
             return Outcome::Failed(unavailable("the connection was refused"));
         }
-        let operation = Operation { address: self.regions.address(key), consistency, action };
-        let reply = self.run_on(place, async move |it| it.host().request(operation, budget_ms).await).await;
-        let Some(reply) = reply else { return Outcome::Failed(unavailable("the node has died").after_another()) };
+        let reply = self.run_on(place, async move |it| {
+            let reply = Promise::new();
+            it.host().world().request(place.node, Asker::Task(reply.clone()), command, 0, budget_ms);
+            reply.await
+        });
+        let Some(reply) = reply.await else { return Outcome::Failed(unavailable("the node has died").after_another()) };
         let failure = if let Outcome::Failed(failure) = &reply.outcome { Some(failure) } else { None };
         let is_local = self.regions.kind(key) != KeyKind::Strong && !consistency.is_each_quorum();
-        if is_local && self.regions.rings[ring].is_healthy {
+        if is_local && self.regions.rings[place.ring].is_healthy {
             let closed = RegionRole { is_open: false, ..RegionRole::STANDALONE }.check_open().err();
-            let has_failed =
-                failure.zip(closed).is_some_and(|(it, closed)| it.retryable && it.message != closed.message);
+            let has_failed = failure
+                .zip(closed)
+                .is_some_and(|(it, closed)| it.retryable && it.stale_stamp.is_none() && it.message != closed.message);
             let took_us = self.now_us() - began_us;
             if has_failed || took_us > LOCAL_US_MAX {
                 self.oracle().broken(Invariant::I21, format!("{place} took {took_us} us for key {key}: {failure:?}"));
@@ -101,10 +122,11 @@ impl Client {
                 KeyKind::Set => self.update(key, Kind::Set).await,
             }
         }
+        Promise::all(self.abandoned).await;
     }
 
     async fn use_plain(&mut self, key: KeyNumber) {
-        let (globe, op_id) = (&self.globe, OpId { client: self.id, sequence: self.sequence });
+        let (globe, op_id) = (Rc::clone(&self.globe), OpId { client: self.id, sequence: self.sequence });
         let basis = self.contexts[key].clone().filter(|_| globe.chance(400)).map_or(Basis::Local, Basis::Context);
         let ttl_ms = 1 + globe.below(TTL_MS_MAX);
         let action = if globe.chance(globe.regions.touches) {
@@ -119,7 +141,18 @@ impl Client {
             put(value.into(), basis, op_id, if globe.chance(globe.plan.expiring) { ttl_ms } else { 0 })
         };
         let (ring, consistency, began_us) = (self.any_ring(key), self.any_level(), globe.now_us());
-        let outcome = globe.attempt(ring, key, consistency, action.clone()).await;
+        let (ring, has_failed_over, outcome) = match Attempt::applies_to(&action) {
+            true => self.write(ring, key, consistency, &action).await,
+            false => (ring, false, globe.attempt(ring, key, consistency, action.clone()).await),
+        };
+        let has_majority = consistency.level == Some(Level::Quorum);
+        // After a failover, its version may be based on a read in another region.
+        let is_quorum = has_majority && !has_failed_over;
+        let call = Call { began_us, ended_us: globe.now_us(), ring, is_quorum, has_majority };
+        let verdict = globe.oracle().client_history(key).end(&action, call, &outcome);
+        if let Err((invariant, what)) = verdict {
+            globe.oracle().broken(invariant, format!("key {key} in r{ring}: {what}"));
+        }
         let (siblings, context) = match outcome {
             Outcome::Found { siblings, context } => (siblings, context),
             Outcome::NotFound { context } => (Vec::new(), context),
@@ -135,6 +168,42 @@ impl Client {
             _ => globe.oracle().touched(ring, key, &siblings),
         }
         self.contexts[key] = Some(context).filter(|context| !context.is_empty());
+    }
+
+    /// Retries a put or delete that is in doubt, in any region. Returns the last ring, and whether it tried another.
+    async fn write(
+        &mut self,
+        mut ring: usize,
+        key: KeyNumber,
+        consistency: Consistency,
+        action: &Action,
+    ) -> (usize, bool, Outcome) {
+        let (globe, mut attempts, mut has_failed_over) = (Rc::clone(&self.globe), Attempts::default(), false);
+        let is_released = self.id <= globe.plan.strong.old_clients as u64;
+        globe.oracle().client_history(key).begin(action, globe.now_us(), is_released);
+        for _ in 0..ATTEMPTS_MAX {
+            let place = globe.any_member(ring);
+            let wall_ms = globe.ring(ring).nodes[place.node].wall_ms(globe.now_us());
+            let attempt = if is_released { Attempt::default() } else { attempts.next(wall_ms, MARGIN_MS) };
+            let operation = Operation { address: globe.regions.address(key), consistency, action: action.clone() };
+            let sent = globe.spawn(async move |globe| {
+                if globe.chance(globe.plan.faults.rate(Fault::Stall)) {
+                    globe.sleep(globe.below(STALL_MS_MAX)).await;
+                }
+                globe.run_command(place, key, Command { operation, attempt }).await
+            });
+            match globe.executor.timeout(1_000 * globe.plan.timeout_ms, sent.clone()).await.flatten() {
+                None => self.abandoned.push(sent),
+                Some(Outcome::Failed(failure)) if failure.maybe_applied => {}
+                Some(Outcome::Failed(failure)) if attempts.note_refusal(&failure) => continue,
+                Some(outcome) => return (ring, has_failed_over, outcome),
+            }
+            attempts.note_doubt();
+            let next = self.any_ring(key);
+            has_failed_over |= next != ring;
+            ring = next;
+        }
+        (ring, has_failed_over, Outcome::Failed(unavailable("no attempt has succeeded").after_another()))
     }
 
     async fn use_strong(&mut self, key: KeyNumber) {
