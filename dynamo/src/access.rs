@@ -361,7 +361,7 @@ impl AccessTable {
         let name = change.name.clone();
         let is_new_with_token = change.add_token.is_some() && name != ANONYMOUS && self.user(&name).is_none();
         let mut table = self.clone();
-        table.track_causality(version);
+        table.track_causality(version, wall_ms, node);
         table.change_user(change, wall_ms, node)?;
         if is_new_with_token && version >= Feature::TokenOnlyUsers.since() {
             table.set_token_only(&name, true, wall_ms, node)?;
@@ -372,7 +372,8 @@ impl AccessTable {
 
     /// Switches to the format in which changes record what they have seen, if the cluster version has it. A change of a
     /// user must follow, because an empty table in that format is closed.
-    pub fn track_causality(&mut self, version: ClusterVersion) {
+    pub fn track_causality(&mut self, version: ClusterVersion, wall_ms: u64, node: NodeId) {
+        self.keep_rescued(self.next_stamp(wall_ms, node));
         self.is_causal |= version >= Feature::Fences.since();
     }
 
@@ -408,7 +409,10 @@ impl AccessTable {
             account.or_insert_with(|| Account { since: stamp, limits: limits.clone(), grants: BTreeMap::new() });
         if before.is_some() != after.is_some() {
             account.since = stamp;
-            account.grants.clear();
+            // The rescue of an operator needs the grants of its tombstone.
+            if self.is_causal || after.is_some() {
+                account.grants.clear();
+            }
         }
         // A change of rights must not override a concurrent change of limits.
         if account.limits.value != limits.value {
@@ -492,7 +496,6 @@ impl AccessTable {
 
     /// Takes over what is later in another table.
     pub fn join(&mut self, other: &Self) {
-        let before = bug::is_on(Bug::MergeRevivesOperator).then(|| self.clone());
         self.is_causal |= other.is_causal;
         self.opening = self.opening.max(other.opening);
         for (name, account) in &other.accounts {
@@ -505,9 +508,6 @@ impl AccessTable {
         join(&mut self.commits, &other.commits);
         self.forget_old_commits();
         self.list_users();
-        if let Some(before) = before.filter(|_| self.lacks_operator()) {
-            *self = before;
-        }
     }
 
     /// What applies in all regions: everything but the history of this ring.
@@ -520,9 +520,16 @@ impl AccessTable {
     /// earlier removal hides them.
     pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
         let (stamp, mut table) = (self.next_stamp(wall_ms, node), self.clone());
+        table.keep_rescued(stamp);
+        if backup.is_causal && !backup.is_open() {
+            // No table has this fingerprint, so authentication is on even if the backup has no users.
+            (table.is_causal, table.opening) = (true, Some((stamp, 0)));
+        }
         for (name, user) in backup.users().filter(|(name, _)| self.user(name).is_none()) {
             let limits = Entry { stamp, value: Some(user.limits) };
-            table.accounts.insert(name.into(), Account { since: stamp, limits, grants: user.grants(stamp).collect() });
+            let grants =
+                if backup.is_causal { backup.accounts[name].grants_after(stamp) } else { user.grants(stamp).collect() };
+            table.accounts.insert(name.into(), Account { since: stamp, limits, grants });
         }
         for (name, limits) in backup.limited_buckets().filter(|(name, _)| self.bucket_limits(name) == Limits::default())
         {
@@ -539,8 +546,25 @@ impl AccessTable {
     fn list_users(&mut self) {
         let users = self.accounts.iter().filter_map(|(name, account)| Some((name.clone(), account.user()?)));
         self.users = users.collect();
+        // As in releases before the causal format, the last operator keeps the role. It may be the only one who can
+        // finalize the upgrade.
+        if (!self.is_causal || bug::is_on(Bug::MergeRevivesOperator)) && self.lacks_operator() {
+            let former = self.accounts.iter().filter_map(|(name, account)| Some((name, account.former_operator()?)));
+            self.users.extend(former.max_by_key(|(_, (lost, _))| *lost).map(|(name, (_, user))| (name.clone(), user)));
+        }
         let restrictions = self.users.iter().map(|(name, user)| (name.clone(), self.accounts[name].restrictions(user)));
         self.restrictions = restrictions.filter(|(_, restricted)| !restricted.is_empty()).collect();
+    }
+
+    /// Stores an operator that only [`Self::list_users`] has kept, before a change ends that rescue.
+    fn keep_rescued(&mut self, stamp: Stamp) {
+        for (name, user) in self.users.iter().filter(|(_, user)| user.is_operator()) {
+            let Some(account) = self.accounts.get_mut(name) else { continue };
+            if !account.user().is_some_and(|known| known.is_operator()) {
+                account.limits = Entry { stamp, value: Some(user.limits) };
+                account.grants.extend(user.grants(stamp));
+            }
+        }
     }
 
     /// Identifies the creations and removals of users that this table has.
@@ -562,7 +586,9 @@ impl AccessTable {
     fn next_stamp(&self, wall_ms: u64, node: NodeId) -> Stamp {
         let users = self.accounts.values().map(Account::newest);
         let buckets = self.buckets.values().map(|entry| entry.stamp.clock);
-        let highest = users.chain(buckets).chain(self.commits.values().map(|entry| entry.stamp.clock)).max();
+        let opening = self.opening.map(|(stamp, _)| stamp.clock);
+        let highest =
+            users.chain(buckets).chain(opening).chain(self.commits.values().map(|entry| entry.stamp.clock)).max();
         Stamp { clock: hlc::clock_of(wall_ms).max(highest.map_or(0, |clock| clock.saturating_add(1))), node }
     }
 }

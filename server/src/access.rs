@@ -197,7 +197,7 @@ impl Access {
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
         }
         self.change(|table| {
-            table.track_causality(self.membership.own_versions().cluster);
+            table.track_causality(self.membership.own_versions().cluster, wall_ms(), self.me);
             table.set_token_only(&change.user, change.is_token_only, wall_ms(), self.me).map_err(refused)
         })
     }

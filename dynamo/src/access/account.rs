@@ -2,7 +2,7 @@
 
 use alloc::{collections::BTreeMap, vec::Vec};
 
-use super::{Credential, Entry, Limits, Right, User};
+use super::{Credential, Entry, Limits, Right, Role, User};
 use crate::{
     bug::{self, Bug},
     ident::NodeId,
@@ -72,6 +72,34 @@ impl Account {
     pub(super) fn user(&self) -> Option<User> {
         let granted = self.current().filter_map(|(grant, state)| Some((grant, state.entry.value?)));
         Some(User::with(self.limits.value?, granted))
+    }
+
+    /// When the user was demoted or deleted as an operator, and what it was until then.
+    pub(super) fn former_operator(&self) -> Option<(Stamp, User)> {
+        let right = Right { role: Role::Operator, buckets: "*".into() };
+        let entry = &self.grants.get(&Grant::Right(right.clone()))?.entry;
+        match (entry.value, self.user()) {
+            (None, Some(mut user)) => {
+                user.rights.push(right);
+                Some((entry.stamp, user))
+            }
+            (Some(_), None) => {
+                let all = self.grants.iter().filter_map(|(grant, state)| Some((grant, state.entry.value?)));
+                Some((self.since, User::with(Limits::default(), all)))
+            }
+            (None, None) | (Some(_), Some(_)) => None,
+        }
+    }
+
+    /// The grants with clocks just after `since`, in the same order, so that restricted credentials stay restricted.
+    pub(super) fn grants_after(&self, since: Stamp) -> BTreeMap<Grant, GrantState> {
+        let mut clocks: Vec<u64> = self.current().map(|(_, state)| state.entry.stamp.clock).collect();
+        clocks.sort_unstable();
+        let mut grants: BTreeMap<_, _> = self.current().map(|(grant, state)| (grant.clone(), state.clone())).collect();
+        for clock in grants.values_mut().flat_map(|it| it.seen.values_mut().chain([&mut it.entry.stamp.clock])) {
+            *clock = since.clock.saturating_add(clocks.partition_point(|other| *other <= *clock) as u64);
+        }
+        grants
     }
 
     fn current(&self) -> impl Iterator<Item = (&Grant, &GrantState)> {

@@ -33,7 +33,7 @@ fn read(bucket: &str) -> Vec<Right> {
 /// The clocks of nodes with higher numbers are far ahead.
 fn changed(table: &AccessTable, node: u8, change: UserChange) -> AccessTable {
     let mut table = table.clone();
-    table.track_causality(ClusterVersion::FENCES);
+    table.track_causality(ClusterVersion::FENCES, 0, NodeId(node.into()));
     table.change_user(change, u64::from(node) << 30, NodeId(node.into())).unwrap();
     table
 }
@@ -98,6 +98,9 @@ fn check_random_histories() {
             tables[at] = merged;
         }
         let [a, b, c] = &tables;
+        let mut restored = AccessTable::default();
+        restored.restore(a, 0, NodeId(9)).unwrap();
+        assert_eq!((restored.is_open(), access(&restored)), (a.is_open(), access(a)), "seed {seed}");
         assert_eq!(joined(&joined(a, b), c), joined(&joined(c, b), &joined(a, a)), "seed {seed}");
     }
 }
@@ -121,6 +124,22 @@ fn operators_who_remove_each_other_stay_removed_until_a_new_one_is_added() {
             assert!(!joined(&merged, &changed(&merged, 1, operator("root"))).lacks_operator());
         }
     });
+}
+
+#[test]
+fn an_operator_that_was_rescued_before_finalization_survives_it() {
+    let old = |mut table: AccessTable, node: u8, change| {
+        table.apply(change, ClusterVersion::SETTINGS, node.into(), NodeId(node.into())).unwrap();
+        table
+    };
+    let base = [operator("ann"), operator("bob"), of("carl")]
+        .into_iter()
+        .fold(AccessTable::default(), |table, change| old(table, 0, change));
+    for change in [removal("bob"), UserChange { revoke: operate(), ..of("bob") }] {
+        let merged = joined(&old(base.clone(), 1, removal("ann")), &old(base.clone(), 2, change));
+        assert_eq!((merged.user("ann"), merged.user("bob")), (None, base.user("bob")));
+        assert_eq!(access(&joined(&merged, &changed(&merged, 1, of("carl")))), access(&merged));
+    }
 }
 
 #[test]
