@@ -12,11 +12,18 @@ use std::{
 use dynamo::random::Random;
 use quorate::{Bucket, Client, Context, Delete, Level, NodeIndex, Put};
 use quorate_history::{Basis, Kind, Report, Resolution, Stage, check_hot_keys};
-use quorate_tests::cluster::Options;
+use quorate_tests::{TEST_TIMEOUT, cluster::Options};
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{Settings, keep, progress};
-use crate::{figures::Finding, nemesis::Fault, proxied::Proxied, recorder::Recorder, values};
+use crate::{
+    figures::Finding,
+    load::{connect, unhurried},
+    nemesis::Fault,
+    proxied::Proxied,
+    recorder::Recorder,
+    values,
+};
 
 const BUCKETS: [&str; 2] = ["siblings", "lww"];
 const KEYS_PER_BUCKET: u64 = 3;
@@ -24,10 +31,11 @@ const FAULTS: [Fault; 5] = [Fault::Pause, Fault::Kill, Fault::CutOff, Fault::Pau
 
 /// Longer than any fault, so that few writes end unclear.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const ATTEMPTS: u32 = 10;
+const ATTEMPTS: u32 = 100;
 
-/// The longest pause between a client's steps: 200 clients make about 1,000 calls a second.
-const THINK_MS_MAX: u64 = 500;
+/// The longest pause between a client's steps. 200 clients make about 1,000 calls a second, or a quarter of that in an
+/// unoptimized build, whose proxies would otherwise delay every message by seconds.
+const THINK_MS_MAX: u64 = if cfg!(debug_assertions) { 2_000 } else { 500 };
 
 /// What the clients share.
 #[derive(Default)]
@@ -41,9 +49,12 @@ struct Run {
 pub fn hot_keys(settings: &Settings, clients: u64) -> Finding {
     settings.run(async {
         let mut cluster = Proxied::start(Options::default().set(&[r#"buckets={lww={conflict_rule="lww"}}"#]));
+        let mut connected = Vec::new();
+        for _ in 0..clients {
+            connected.push(cluster.client(TIMEOUT, ATTEMPTS).await);
+        }
         let (run, mut random, mut tasks) = (Arc::<Run>::default(), Random::new(settings.seed), JoinSet::new());
-        for process in 0..clients as u32 {
-            let client = cluster.client(TIMEOUT, ATTEMPTS).await;
+        for (process, client) in (0..).zip(connected) {
             tasks.spawn(work(client, process, Random::new(random.next_u64()), Arc::clone(&run)));
         }
         let (began, mut faults, mut overflow_us, mut checked_us) = (Instant::now(), 0, None, 0);
@@ -92,7 +103,8 @@ pub fn hot_keys(settings: &Settings, clients: u64) -> Finding {
 }
 
 async fn has_overflowed(cluster: &Proxied) -> bool {
-    let (client, mut counters) = (cluster.unhurried_client(ATTEMPTS).await, Vec::new());
+    let builder = unhurried(Client::builder()).connect_timeout(TEST_TIMEOUT).endpoints(&cluster.endpoints());
+    let (client, mut counters) = (connect(builder).await, Vec::new());
     for node in 0..cluster.nodes() as u16 {
         counters.extend(client.status(NodeIndex(node)).await.expect("every node is up between faults").counters);
     }
