@@ -81,7 +81,8 @@ pub struct Consistency {
 pub const R_ATOMIC: u8 = u8::MAX;
 
 /// As [`Consistency::r`] in a strong bucket: a settling read, which runs a round even if the owners agree, so that no
-/// proposal from before it can be chosen later. For watches.
+/// proposal from before it can be chosen later. For watches. On a write it means `each_quorum`, in a form that nodes before
+/// version 0.3 ignore instead of refusing.
 const R_SETTLING: u8 = u8::MAX - 1;
 
 /// As [`Consistency::w`], with the level `quorum`: the level `each_quorum`, a write that is on a majority of the owners in

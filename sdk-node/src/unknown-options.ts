@@ -77,8 +77,10 @@ export class OptionNames {
 /** The options of a call that deletes a whole collection. An object without any option probably names what to delete. */
 class DeleteAllOptionNames extends OptionNames {
   override check(options: unknown): void {
-    const names = typeof options === 'object' && options !== null && !isData(options) ? Object.keys(options) : [];
-    if (names.length > 0 && !`${CALL} ${BUCKET}`.split(' ').some((name) => names.includes(name))) {
+    const entries = typeof options === 'object' && options !== null && !isData(options) ? Object.entries(options) : [];
+    const names = entries.filter(([, value]) => value !== undefined && value !== null).map(([name]) => name);
+    const known = `${CALL} ${BUCKET}`.split(' ').map(normalised);
+    if (names.length > 0 && !names.some((name) => known.includes(normalised(name)))) {
       throw new TypeError(`${names[0]}: unsupported option; ${SELECTION.advice}`);
     }
     super.check(options);
@@ -148,7 +150,7 @@ export const DELETE_MANY_OPTIONS = new OptionNames(CALL, [...WRITE, PART]);
 export const DELETE_ENTRY = new OptionNames('key context', [VERSIONS, EACH_QUORUM], false);
 /** For deleting a counter, set or map. */
 export const CLEAR_OPTIONS: OptionNames = new DeleteAllOptionNames(CALL, [...WRITE, SELECTION]);
-export const EMPTY_BUCKET_OPTIONS: OptionNames = new DeleteAllOptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
+export const EMPTY_BUCKET_OPTIONS = new OptionNames('timeoutMs signal', [SELECTION, EACH_QUORUM]);
 /** Of `putMany`, `update`, `compareAndSet`, `increment`, and the changes of counters, sets and maps. */
 export const CHANGE_OPTIONS = new OptionNames(`${CALL} ttlMs`, [...WRITE, ...EXPIRING]);
 /** Entries are often records of the application, with any other fields. */

@@ -70,9 +70,11 @@ it('a delete refuses arguments that name a part of what it deletes', async () =>
     (part: never) => db.dropBucket('parts', part),
   ];
   const parts = [['tea'], [], new Set(['tea']), ['tea'].values(), /tea/, Promise.resolve('tea'), { fields: ['tea'] }];
-  for (const part of [...parts, { tea: true }, { prefix: 't', timeoutMs: 60_000 }]) {
+  for (const part of [...parts, { prefix: 't', timeoutMs: 60_000 }]) {
     for (const run of collections) await assert.rejects(run(wrong(part)), TypeError);
   }
+  await assert.rejects(bucket.map('m').delete(wrong({ tea: true })), TypeError);
+  await bucket.map('absent').delete(wrong({ unset: undefined }));
   for (const part of parts) await assert.rejects(bucket.delete('m', wrong(part)), TypeError);
   await assert.rejects(bucket.deleteMany([wrong({ key: 'm', ctx: Context.EMPTY })]), TypeError);
   await assert.rejects(bucket.putMany([wrong(['m', 'v', Context.ABSENT])]), TypeError);

@@ -30,10 +30,10 @@ pub(crate) fn of_write(
     match overriding_bucket(client, layout, bucket) {
         None => filled(asked, client),
         Some(_) if !client.is_each_quorum() => asked,
-        // Nodes before version 0.3 refuse `each_quorum` in strong buckets, even where it would change nothing.
+        // Nodes before version 0.3 refuse `each_quorum` in strong buckets, which would break a rolling upgrade.
         Some(bucket) if bucket.conflict_rule == ConflictRule::Strong => {
             if has_regions() {
-                filled(asked, client)
+                filled(asked, Consistency::SETTLING)
             } else {
                 asked
             }

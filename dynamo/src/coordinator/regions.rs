@@ -74,7 +74,8 @@ impl OperationState {
 
     /// Reads ignore that level, but a touch does not.
     pub(super) fn writes_at_each_quorum(&self) -> bool {
-        self.writes() && self.operation.consistency.is_each_quorum()
+        let asked = &self.operation.consistency;
+        self.writes() && (asked.is_each_quorum() || self.consistency.is_strong && asked.is_settling())
     }
 
     /// Acknowledges a write, at once or when the other regions have its record.

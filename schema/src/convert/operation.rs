@@ -113,7 +113,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             touch.set_bucket(bucket);
             touch.set_key(key);
             touch.set_ttl_ms(*ttl_ms);
-            touch.set_is_each_quorum(operation.consistency.is_each_quorum());
+            touch.set_is_each_quorum(operation.consistency.is_each_quorum() || operation.consistency.is_settling());
         }
         (Action::Get { without_values }, _) => {
             let mut get = wire.init_get();

@@ -257,7 +257,7 @@ pub(super) async fn increment(
 }
 
 /// For requests whose arguments are in the query: those in a body would be ignored.
-pub(super) async fn refuse_body(connection: &Connection, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
+async fn refuse_body(connection: &Connection, headers: &HeaderMap, body: Body) -> Result<(), Problem> {
     let unexpected = || Problem::invalid("this request takes query parameters, not a body; nothing was done");
     read_body(&connection.gateway.memory, headers, body, 0, unexpected).await.map(drop)
 }

@@ -27,7 +27,7 @@ use super::{
     operators::{self, autopilot, backups, bucket_settings, load, regions, upgrade, users},
     parameters::{Scope, TRACEPARENT},
     problem::Problem,
-    received::received,
+    received::{read_body, received},
     resources::Resource,
     sessions::{Origin, token_of},
     slots::Kind,
@@ -46,6 +46,9 @@ const POLICY: HeaderValue = HeaderValue::from_static("default-src 'none'; frame-
 
 /// Sent by scripts that handle a 401 themselves, such as the console. A `Basic` challenge would open the browser's dialog over them.
 const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
+
+/// Room for the `{}` or `null`, with white space, that some HTTP libraries send in place of no body.
+const EMPTY_BODY_BYTES_MAX: usize = 16;
 
 const BATCH: &str = "/v1/batch";
 const METRICS: &str = "/metrics";
@@ -272,7 +275,12 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
     }
     if changes_without_body(method, path) {
         keys::refuse_conditions(headers)?;
-        keys::refuse_body(connection, headers, std::mem::take(&mut body)).await?;
+        let unexpected = || Problem::invalid("this request takes no body; nothing was done");
+        let body = std::mem::take(&mut body);
+        let (text, _) = read_body(&connection.gateway.memory, headers, body, EMPTY_BODY_BYTES_MAX, unexpected).await?;
+        if !matches!(text.trim_ascii(), b"" | b"{}" | b"null") {
+            return Err(unexpected());
+        }
     }
     let request = format!("{method} {path}");
     if !is_read && caller.may(token.as_bytes(), Role::Operator, "*") {

@@ -63,6 +63,7 @@ def test_a_change_is_refused_if_a_part_of_the_request_would_be_ignored(node: Nod
     for path in (f"{bucket}/sets/k", f"{bucket}/keys/k", f"{bucket}?confirm=parts", "/v1/ring/changes"):
         assert ask(node, "DELETE", path, part).status == 400, path
         assert ask(node, "DELETE", path, b"1\r\nx\r\n0\r\n\r\n", {"Transfer-Encoding": "chunked"}).status == 400, path
+    assert ask(node, "DELETE", "/v1/ring/changes", b"{}").status == 200
     assert ask(node, "PUT", "/v1/autopilot/pause", b'{"paused":false}').status == 400
     assert ask(node, "DELETE", f"{bucket}/keys/k?level=all&level=one").status == 400
     assert ask(node, "PUT", f"{bucket}/keys/k", b"v", {"Quorate-Context": "AAU"}).status == 400
