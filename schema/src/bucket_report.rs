@@ -78,6 +78,9 @@ pub enum DropRequest {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 pub struct DropPage {
     pub deleted: u64,
+    /// Whether the node also deletes values that lost to a later write. Those before version 0.3 do not.
+    #[serde(default)]
+    pub covers_losers: bool,
     /// How long the caller must wait before the next page, because of a rate limit.
     pub pause_ms: u32,
     /// `None` at the end of the last partition.

@@ -138,7 +138,12 @@ impl BucketPages {
         let (deletes, next) = self.read_page(&cursor, list).await?;
         let deletes = match self.admit(deletes) {
             Err(failure) if failure.code == ErrorCode::Overloaded => {
-                return Ok(DropPage { deleted: 0, pause_ms: failure.retry_after_ms.max(1), next: Some(cursor) });
+                return Ok(DropPage {
+                    deleted: 0,
+                    covers_losers: true,
+                    pause_ms: failure.retry_after_ms.max(1),
+                    next: Some(cursor),
+                });
             }
             admitted => admitted?,
         };
@@ -150,7 +155,7 @@ impl BucketPages {
         let deleted = outcomes.iter().filter(|(_, outcome)| is_found(outcome)).count() as u64;
         let due = outcomes.into_iter().filter(|(_, outcome)| deletes_absent || is_found(outcome));
         self.operations.execute(due.map(|(read, _)| Operation { action: DELETE, ..read }).collect()).await?;
-        Ok(DropPage { deleted, pause_ms: 0, next })
+        Ok(DropPage { deleted, covers_losers: true, pause_ms: 0, next })
     }
 
     /// Charges the deletes to the rate limits of the caller and the bucket.

@@ -45,7 +45,7 @@ pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut
 /// so far.
 pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
     let (tour, level) = complete_tour(client, name).await?;
-    delete_keys(&tour, name, level, on_progress).await
+    Ok(delete_keys(&tour, name, level, on_progress).await?.0)
 }
 
 /// The same, and then resets the bucket's properties. That comes last: if the call is interrupted, the remaining keys are
@@ -54,7 +54,14 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     let (tour, level) = complete_tour(client, name).await?;
     // This changes nothing, but fails if the caller may not reset the bucket.
     change_properties(client, name, Ok).await?;
-    let deleted = delete_keys(&tour, name, level, on_progress).await?;
+    let (deleted, covers_losers) = delete_keys(&tour, name, level, on_progress).await?;
+    if !covers_losers && client.cached_ring().bucket(name).conflict_rule == ConflictRule::LastWriterWins {
+        let message = format!(
+            "{name} was emptied, but keeps its properties: nodes before version 0.3 would show deleted values again. \
+             Repeat the call after upgrading them"
+        );
+        return Err(Error::unsupported(message).with_something_applied());
+    }
     let usual = |before: BucketProperties| {
         // The tombstones of a strong bucket are registers, which no other rule can continue.
         let conflict_rule = match before.conflict_rule {
@@ -96,14 +103,15 @@ async fn change_properties(
 }
 
 /// Each owner of a partition deletes the keys that it has. An acknowledged write is on at least one of any majority, so
-/// none is missed. A failed call may have deleted keys that are not counted.
+/// none is missed. A failed call may have deleted keys that are not counted. Returns the count, and whether every node
+/// [covers losers](DropPage::covers_losers).
 async fn delete_keys(
     tour: &Tour<'_>,
     name: &str,
     level: Level,
     on_progress: impl FnMut(u32, u64),
-) -> Result<u64, Error> {
-    let client = tour.client;
+) -> Result<(u64, bool), Error> {
+    let (client, covers_losers) = (tour.client, Cell::new(true));
     let is_each_quorum = client.shared().config.level.is_each_quorum();
     let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
     let report = |keys: u64| {
@@ -116,6 +124,7 @@ async fn delete_keys(
             let request = DropKeys { bucket: name.to_owned(), needs_all: level == Level::All, is_each_quorum, cursor };
             let page: DropPage = node.call_serialized(JsonMethod::DropBucket, &request).await?;
             report(page.deleted);
+            covers_losers.set(covers_losers.get() && page.covers_losers);
             if page.pause_ms > 0 {
                 sleep(Duration::from_millis(page.pause_ms.into())).await;
             }
@@ -128,6 +137,7 @@ async fn delete_keys(
     let mut result = tour.run(concurrency, visit, drop, |partitions| done.set(partitions)).await;
     if result.as_ref().is_err_and(|error| error.code() == "unsupported") {
         // For clusters with nodes that can't delete a bucket's keys themselves.
+        covers_losers.set(false);
         let (bucket, layout) = (client.bucket(name).level(level), client.cached_ring());
         let deletes = bucket.scan().try_for_each_concurrent(DELETES_IN_FLIGHT, async |scanned| {
             done.set(layout.partition(&StoreKey::of(name.as_bytes(), &scanned.key).id()));
@@ -144,7 +154,7 @@ async fn delete_keys(
         client.shared().recent_reads().forget_all();
     }
     match (result, deleted.get()) {
-        (Ok(()), deleted) => Ok(deleted),
+        (Ok(()), deleted) => Ok((deleted, covers_losers.get())),
         (Err(error), 0) if !error.retryable() && !error.maybe_applied() => Err(error),
         (Err(error), 0) => Err(error.in_context(&format!("{name} may still have keys"))),
         (Err(error), deleted) => Err(error

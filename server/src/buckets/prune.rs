@@ -40,21 +40,33 @@ impl BucketPages {
         if layout.bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
             return Err(stale());
         }
-        let store = Arc::clone(&node.store);
-        let collect = move |page: &mut Page, partition: u32, mut record: Record, _: &Bytes| {
-            if bucket_of(&record.bucket) == bucket.as_bytes() && discard_losers(&mut record.object) {
-                let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+        let (store, name) = (Arc::clone(&node.store), bucket.clone());
+        let has_regions = node.membership.regions.role().is_linked;
+        let collect = move |page: &mut Page, partition: u32, mut record: Record, stored: &Bytes| {
+            if bucket_of(&record.bucket) != name.as_bytes() {
+                return continue_if(true);
+            }
+            let address = Address::new(Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+            let has_losers = discard_losers(&mut record.object);
+            if has_losers {
                 let record = Bytes::from(record::encode(&address, &record.object));
                 // The replica's view is newer than the layout's once a move has finished.
                 let status = store.partition_status(layout.partition_bits, partition);
                 let view = status.map_or_else(|| layout.view(partition), |status| status.view);
-                page.bytes += record.len();
                 page.merges.push(WriteOperation::Merge { view, store_key: address.store_key, record });
+            }
+            // An earlier call may have pruned the record here, and failed before it reached another region.
+            if has_losers || has_regions {
+                page.bytes += stored.len();
                 page.addresses.push(address);
             }
-            continue_if(page.merges.len() < PAGE_DELETES_MAX && page.bytes < PAGE_BYTES)
+            continue_if(page.addresses.len() < PAGE_DELETES_MAX && page.bytes < PAGE_BYTES)
         };
         let (page, next) = self.read_page(cursor, collect).await?;
+        // Under another rule, the page may have real siblings.
+        if node.membership.layout().bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
+            return Err(stale());
+        }
         for reply in node.store.write_all(page.merges).await {
             match reply? {
                 ReplicaReply::Stored => {}
@@ -62,19 +74,19 @@ impl BucketPages {
                 _ => return Err(stale()),
             }
         }
-        let has_regions = node.membership.regions.role().is_linked;
         let copies = page.addresses.into_iter().map(|address| replication(address, has_regions));
         self.operations.execute(copies.collect()).await?;
-        Ok(DropPage { deleted: 0, pause_ms: 0, next })
+        Ok(DropPage { deleted: 0, covers_losers: true, pause_ms: 0, next })
     }
 }
 
-/// Returns whether there were any. A counter, set or map loses only to a plain value.
+/// Returns whether there were any. A counter, set or map loses only to a plain value that never expires.
 fn discard_losers(object: &mut Object) -> bool {
     let (winner, count) = (object.plain_winner().map(|winner| winner.dot), object.versions.len());
+    let keeps_states = object.plain_winner().is_none_or(|winner| winner.expires != 0);
     object.versions.retain(|version| {
         let is_delete = version.content.bytes().is_none() || version.is_emptied();
-        is_delete || winner.map_or(version.is_state(), |winner| winner == version.dot)
+        is_delete || winner == Some(version.dot) || keeps_states && version.is_state()
     });
     object.versions.len() < count
 }
