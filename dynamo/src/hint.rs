@@ -44,6 +44,7 @@ pub trait HintRows {
 
 /// A write to a node's hints. The outcomes are the replica's ([`crate::replica::ReplicaReply`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "boxing a mint would cost each put an allocation")]
 pub enum HintOperation {
     /// Store a hint for an owner, merged with an earlier one. `Stored` once it is durable, `Refused` when a limit is
     /// reached.

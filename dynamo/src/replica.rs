@@ -72,6 +72,7 @@ pub trait Rows {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "boxing a mint would cost each put an allocation")]
 pub enum WriteOperation {
     /// Merge a whole object from another replica.
     Merge { view: View, store_key: StoreKey, record: Bytes },
