@@ -230,7 +230,7 @@ impl Object {
     pub fn present(&self, rule: ConflictRule, now: u64) -> impl Iterator<Item = &Version> + Clone {
         let winner = match rule {
             ConflictRule::Siblings | ConflictRule::Strong => None,
-            ConflictRule::LastWriterWins => self.plain_winner().filter(|winner| !winner.is_expired(now)),
+            ConflictRule::LastWriterWins => self.plain_winner(),
         };
         self.versions.iter().filter(move |version| {
             version.content.bytes().is_some()
@@ -250,9 +250,13 @@ impl Object {
         writes.max_by_key(|version| (version.clock, version.dot))
     }
 
-    /// The last write, if it is a plain value. Only that hides a state, because a delete records what it has removed.
+    /// The last write, if it is a plain value, even an expired one. Only that hides a state,
+    /// because a delete records what it has removed.
     pub fn plain_winner(&self) -> Option<&Version> {
-        self.last_write().filter(|version| version.content.bytes().is_some() && !version.is_state())
+        self.last_write().filter(|version| match version.content {
+            Content::Value { .. } => !version.is_state(),
+            Content::Tombstone => version.is_stripped() && !version.op_id.is_none(),
+        })
     }
 
     /// Moves the expiry of the values that have not expired at `now` to `expires`, where that is later. Returns whether

@@ -29,9 +29,19 @@ impl State {
     /// added again. The writer is derived from the bytes, so that two attempts of the write do not add up.
     pub fn overwrite(&mut self, content: &version::Content, attempt: &Attempt) -> Result<(), Failure> {
         let restored = content.bytes().and_then(Self::decode).filter(|state| state.is_related(self));
-        restored.iter().for_each(|state| self.join(state));
+        if let Some(restored) = &restored {
+            // Clients get a state without its idle resets and notes, so a join with it would drop those.
+            let own = self.entries.clone();
+            self.join(restored);
+            self.entries.extend(own);
+            self.entries.sort();
+            self.entries.dedup();
+        }
         self.apply(&Update { kind: self.kind().unwrap_or(Kind::Set), changes: Vec::from([Change::Clear]) }, attempt)?;
         let (Some(restored), version::Content::Value { hash, .. }) = (restored, content) else { return Ok(()) };
+        // Reads join the restored state, too. It must not cover what is left.
+        let cleared = self.begin(attempt);
+        self.entries.iter_mut().for_each(|entry| entry.dot = cleared);
         let id = *hash as u64;
         let birth = self.seen.keys().rfind(|writer| writer.id == id).map_or(1, |writer| writer.birth.wrapping_add(1));
         let dot = Dot { writer: Writer { id, birth }, seq: 1 };
@@ -46,6 +56,7 @@ impl State {
             Entry { field: field.clone(), dot, item }
         }));
         self.entries.sort();
+        self.entries.dedup();
         Ok(())
     }
 }

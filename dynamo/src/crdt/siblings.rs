@@ -151,7 +151,7 @@ impl Joined {
         }
     }
 
-    fn is_live(&self) -> bool {
+    pub(crate) fn is_live(&self) -> bool {
         self.expires.is_some() && self.state.kind().is_some()
     }
 

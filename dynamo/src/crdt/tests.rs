@@ -330,6 +330,34 @@ fn a_removal_cancels_the_attempts_that_it_has_not_seen() {
 }
 
 #[test]
+fn a_removal_that_has_seen_both_attempts_subtracts_them_once() {
+    assert_noticed(Bug::CancelIgnoresReset, || {
+        let [mut a, mut b] = replicas(Bounds::DEFAULT);
+        a.first(lane(1), 100);
+        b.retry(lane(1), 100);
+        b.hear(&a);
+        b.change(Kind::Counter, [Change::Clear]).unwrap();
+        a.first(lane(2), 1);
+        a.hear(&b);
+        assert_eq!(a.total(), 1);
+    });
+}
+
+#[test]
+fn a_restore_does_not_undo_earlier_removals() {
+    let [mut a, mut b] = replicas(Bounds::DEFAULT);
+    a.first(lane(1), 100);
+    b.hear(&a);
+    b.change(Kind::Counter, [Change::Clear, Change::Increment(Bytes::new(), 10)]).unwrap();
+    let (backup, attempt) = (b.state.for_clients(), b.attempt(OpId::NONE, false));
+    b.state.overwrite(&Content::Value { bytes: backup.encode().into(), hash: 99 }, &attempt).unwrap();
+    b.state.join(&backup);
+    a.first(lane(2), 1);
+    a.hear(&b);
+    assert_eq!(a.total(), 11);
+}
+
+#[test]
 fn one_note_too_many_lets_a_first_attempt_count_and_loses_nothing() {
     let bounds = Bounds { notes: 4, retries: 9, ..SMALL };
     for (others, expected) in [(3, 3), (4, 1_004)] {

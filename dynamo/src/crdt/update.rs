@@ -243,7 +243,7 @@ impl State {
     }
 
     /// Takes the dot of an update: that of the replica's latest writer in this state, or of a new one.
-    fn begin(&mut self, attempt: &Attempt) -> Dot {
+    pub(super) fn begin(&mut self, attempt: &Attempt) -> Dot {
         let (id, seq) = (attempt.dot.actor.0, attempt.dot.seq);
         let known = self.seen.keys().rfind(|writer| writer.id == id).copied();
         let writer = known.unwrap_or(Writer { id, birth: attempt.birth });

@@ -18,6 +18,7 @@ use crate::{
     },
     hlc,
     ident::OpId,
+    layout::ConflictRule,
     operation::{Address, ErrorCode, Failure},
     record,
     version::{CausalContext, Content, Dot, Object, Version, prune::NewVersion},
@@ -97,12 +98,22 @@ pub(super) fn mint(
     let now = hlc::clock_of(write.wall_ms);
     let clock = object.next_clock(write.wall_ms, write.seen_clock);
     let joined = Joined::of(&object, now);
+    if terms.is_touch && !joined.is_live() {
+        // The state has ended since the touch read it. A new version would look like a delete.
+        object.touch(now, write.expires);
+        let record = Bytes::from(record::encode(address, &object));
+        let minted = Minted { record, dot: None, retried: true, clock, siblings: 0, seen: None, is_held: true };
+        return Ok(Minting::New { object, minted });
+    }
     let dot = minter.actors.mint(minter.partition);
     let Updated { content, expires, kept } = if terms.is_touch {
         let mut touched = joined.touch(now, write.expires);
         object.touch(now, write.expires);
         let is_plain = |version: &mut Version| version.content.bytes().and_then(State::decode).is_none();
-        touched.kept.extend(object.versions.extract_if(.., is_plain));
+        // Values that lost to a loaded state would win over the new version.
+        if write.rule != ConflictRule::LastWriterWins || object.plain_winner().is_some() {
+            touched.kept.extend(object.versions.extract_if(.., is_plain));
+        }
         touched
     } else {
         let inner = minter.next_inner(dot, &joined.state);

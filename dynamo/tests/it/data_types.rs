@@ -88,7 +88,7 @@ fn a_touch_outlasts_the_updates_of_a_replica_that_missed_it_but_not_its_deletes(
     assert_eq!(total(&merged(a.object(&address), &b.object(&address)), Siblings, 8_999), 102);
     for removal in [delete(&address), update(&address, Some(Change::Clear), 300, 0)] {
         let (_, mut a, _) = counted(200);
-        a.mint(removal);
+        assert_eq!(a.mint(removal).record, a.mint(update(&address, None, 150, 9_000)).record);
         assert_eq!(total(&merged(a.object(&address), &b.object(&address)), Siblings, 2_000), 0);
     }
 }
