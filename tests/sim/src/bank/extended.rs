@@ -69,16 +69,24 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (extended.deletes, plan.levels) = (100, Levels { one: 1, ..QUORUM });
             DOUBTS
         }
-        Bug::RemovalMissesAttempts | Bug::AddInDoubtReplaces | Bug::CancelIgnoresReset => {
+        Bug::AddInDoubtReplaces | Bug::CancelIgnoresReset => {
+            (extended.typed_keys, extended.removals, plan.levels, plan.clients) = (1, 200, ONE, 8);
+            (plan.nodes, plan.founders, plan.think_ms, plan.timeout_ms) = (3, 3, 200, 4_000);
+            &[(Fault::Loss, 200), (Fault::Cut, 100), (Fault::CommitFailure, 30), (Fault::Stall, 200)]
+        }
+        Bug::TouchKeepsStateDot => {
+            (extended.typed_keys, extended.expiring, extended.touches) = (4, 1_000, 600);
+            (plan.levels, plan.think_ms, plan.clients) = (ONE, 100, 8);
+            &[(Fault::Loss, 100), (Fault::Delay, 300), (Fault::Stall, 100)]
+        }
+        Bug::RemovalMissesAttempts => {
             (extended.typed_keys, extended.removals, plan.levels, plan.clients) = (1, 300, ONE, 6);
             &[(Fault::Loss, 250), (Fault::Delay, 600), (Fault::Isolate, 2_000)]
         }
-        Bug::TouchKeepsStateDot | Bug::StateStripped => {
+        Bug::StateStripped => {
             (extended.expiring, extended.touches, plan.levels) = (1_000, 150, Levels { one: 2, ..QUORUM });
-            if bug == Bug::StateStripped {
-                extended.typed_keys = 6;
-                plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
-            }
+            extended.typed_keys = 6;
+            plan.reaping = Reaping { after_ms: Some(500), nearly_full: Some(0), ..Reaping::OFF };
             &[(Fault::Isolate, 1_500), (Fault::Cut, 500), (Fault::Loss, 100)]
         }
         Bug::TouchHidesDoubt => {

@@ -214,7 +214,7 @@ impl Oracle {
                     .includes(&found.sure)
         };
         let (touch, read) = (self.demand(&Consistency::ATOMIC), self.demand(&request.operation.consistency));
-        if truth.ownership.must_meet(&touch, &read)
+        if truth.ownership.must_meet(&touch, request.touches_until().map_or(&read, |_| &touch))
             && truth.expiries.contents.iter().any(is_lost)
             && !Exemption::ForcedRemoval.excuses(!self.is_whole(key))
         {
