@@ -1,13 +1,7 @@
 //! Whole records, as backups read them from one replica and restores write them to one.
 
 use bytes::Bytes;
-use dynamo::{
-    crdt::codec::for_clients,
-    ident::StoreKey,
-    operation::{Address, Failure, value_hash},
-    record::Record,
-    version::Content,
-};
+use dynamo::{ident::StoreKey, operation::Failure};
 
 use super::{
     ReplyHeader, bounded_data, decode_fixed, decode_optional_failure, encode_failure, invalid, list_length, malformed,
@@ -78,22 +72,10 @@ impl RecordId {
     }
 }
 
-/// A record as release 0.2.0 can back it up and restore it: without a guard, and with states in their first format.
-fn in_released_formats(store_key: StoreKey, record: Bytes) -> Bytes {
-    let Ok(Record { bucket, key, mut object, .. }) = dynamo::record::decode(&store_key, &record) else { return record };
-    object.guard = None;
-    for version in &mut object.versions {
-        if let Some(bytes) = version.content.bytes().and_then(for_clients) {
-            version.content = Content::Value { hash: value_hash(&bytes), bytes };
-        }
-    }
-    dynamo::record::encode(&Address { store_key, bucket, key }, &object).into()
-}
-
 impl ExportRequest {
     /// The entry of a valid record in the reply.
     pub fn entry(&self, key: StoreKey, record: Bytes) -> ExportedRecord {
-        let record = if self.with_guards { record } else { in_released_formats(key, record) };
+        let record = if self.with_guards { record } else { dynamo::record::without_guard(&key, record) };
         let id = RecordId::of(&key, &record);
         let is_accepted = dynamo::record::is_accepted(&record);
         ExportedRecord { key, id, is_accepted, bytes: self.known.binary_search(&id).is_err().then_some(record) }
