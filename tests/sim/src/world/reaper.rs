@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use dynamo::{
     departures::Departures,
+    hlc,
     layout::Layout,
     maintenance,
     operation::Failure,
@@ -14,6 +15,7 @@ use dynamo::{
     },
     record,
     tick::Tick,
+    version::Object,
 };
 
 use super::{
@@ -24,7 +26,7 @@ use super::{
     regions::Notice,
     ring::{identity, number},
 };
-use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
+use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber, plan::Fault};
 
 /// The longest time between two checks whether values must be stripped.
 const STRIP_EVERY_MS: u64 = 2_000;
@@ -34,6 +36,9 @@ const POLL_US: (u64, u64) = (1_000, 100_000);
 
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
+
+/// Audits keep a record whose fence is a minute ahead. This is less, because their clocks may have drifted.
+const FENCE_AHEAD_MS: u64 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Reaper {
@@ -350,16 +355,21 @@ impl World {
             let is_due = |owner: &usize| {
                 let record = self.nodes[*owner].disk.records.get(&address.store_key);
                 let object = record.and_then(|record| record::decode_of(address, record).ok());
-                object.is_some_and(|object| object.is_settled() && object.versions.iter().all(is_delete))
+                object.is_some_and(|object| object.is_settled() && self.must_be_reaped(&object))
             };
             if self.oracle.owners(key).iter().all(is_due) && !self.has_lost_owners() {
                 self.oracle.broken(Invariant::I9, || format!("the last audit has left the tombstone of key {key}"));
             }
         }
     }
+
+    pub(super) fn must_be_reaped(&self, object: &Object) -> bool {
+        let is_ahead = hlc::wall_ms_of(object.fence()) > super::WALL_MS + self.now_us / 1_000 + FENCE_AHEAD_MS;
+        object.versions.iter().all(is_delete) && !Exemption::FutureFence.excuses(is_ahead)
+    }
 }
 
-pub(super) fn is_delete(version: &dynamo::version::Version) -> bool {
+fn is_delete(version: &dynamo::version::Version) -> bool {
     version.content.bytes().is_none() && !version.is_stripped()
 }
 

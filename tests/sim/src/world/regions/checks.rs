@@ -17,7 +17,6 @@ use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
     plan::KeyKind,
-    world::reaper::is_delete,
 };
 
 const PASS_CHECK_MS: u64 = 400;
@@ -201,7 +200,7 @@ impl Globe {
         for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain) {
             let address = self.regions.address(key);
             let is_deleted =
-                |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| it.versions.iter().all(is_delete));
+                |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| self.ring(0).must_be_reaped(&it));
             if let Some((place, _)) = self.copies(key).iter().find(|(_, record)| record.iter().any(is_deleted)) {
                 let office = self.any_member(self.oracle().primary());
                 self.ring(office.ring).request_audit_at(office.node, Scope::All, false);
