@@ -128,7 +128,7 @@ exemptions! {
         manual: "If a write's retry finds a later write to the same key, a watch may deliver only the later write.";
     WatchClockSkew: Gap,
         reason: "Logs tell new writes from repairs by their clocks.",
-        manual: "A watch can silently miss writes if node clocks differ by more than half a second.";
+        manual: "A watch can silently miss a write if clocks differ by over half a second, or if it arrives a minute late.";
     WatchLateDelete: Gap,
         reason: "Watches order changes by clock, not by causality, and do not see touches.",
         manual: "A watch can miss a delete from another region after it has delivered a newer delete or expiring value.";

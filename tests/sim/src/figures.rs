@@ -44,6 +44,10 @@ sometimes! {
     twins,
     /// Retries that were recognised.
     recognised,
+    /// Attempts that were refused because of their limits.
+    late_attempts,
+    /// Writes of keys whose pins had overflowed.
+    pin_overflows,
     /// Acknowledgements without the coordinator's own disk.
     without_own_disk,
     /// Writes that were retried with the same id.
@@ -244,6 +248,8 @@ impl Sometimes {
     /// Adds the counters of a coordinator.
     pub(crate) fn count(&mut self, counters: &Counters) {
         self.repairs += counters.repairs;
+        self.late_attempts += counters.late_attempts;
+        self.pin_overflows += counters.pin_overflows;
         self.fetches += counters.fetches;
         self.upgrades += counters.upgrades;
         self.hedges += counters.hedges;

@@ -1,7 +1,7 @@
 //! Judges the plain puts and deletes of one key by what clients were told. A call is one write, however many attempts it
 //! took, and it may take effect only between its start and its acknowledgment.
 //!
-//! Of the replicas, it knows only when a write was minted, and whether the key was reaped or its pins overflowed.
+//! Of the replicas, it knows only when a write was minted or pinned, and whether the key was reaped or overflowed.
 //! That narrows the exemptions: a write that failed explains a missing value only if it was minted after it.
 
 use std::collections::{BTreeSet, HashMap};
@@ -42,6 +42,8 @@ pub struct Call {
 struct Observation {
     call: Call,
     shown: BTreeSet<usize>,
+    /// The write that it acknowledged.
+    writer: Option<OpId>,
 }
 
 #[derive(Debug)]
@@ -53,6 +55,7 @@ enum Replaces {
 
 #[derive(Debug)]
 struct Write {
+    op_id: OpId,
     /// `None` for a delete.
     value: Option<Bytes>,
     replaces: Replaces,
@@ -60,6 +63,8 @@ struct Write {
     ttl_ms: u64,
     /// Its client sends no limits.
     is_released: bool,
+    /// Whether every attempt that a replica served before the acknowledgment was pinned.
+    is_pinned: Option<bool>,
     /// The application has submitted it again after a failure.
     is_repeated: bool,
     acknowledged: Option<Call>,
@@ -78,6 +83,8 @@ pub struct History {
     contexts: HashMap<Bytes, Observation>,
     /// How many overwritten operations a record is sure to remember.
     spent_min: usize,
+    /// No audit releases pins, and they all fit.
+    keeps_pins: bool,
     pub was_reaped: bool,
     pub pins_overflowed: bool,
 }
@@ -88,7 +95,15 @@ impl History {
     pub fn new(plan: &Plan, is_lww: bool) -> Self {
         let is_sequential = plan.workload == Workload::Sequential;
         let spent_min = plan.limits.memory.spent_max.min(SPENT_MAX);
-        Self { is_lww, spent_min, is_sequential, has_wrong_clocks: plan.has_wrong_clocks(), ..Self::default() }
+        let keeps_pins = !plan.reaps() && plan.limits.memory.pins_max >= plan.operations as usize;
+        Self {
+            is_lww,
+            keeps_pins,
+            spent_min,
+            is_sequential,
+            has_wrong_clocks: plan.has_wrong_clocks(),
+            ..Self::default()
+        }
     }
 
     pub fn begin(&mut self, action: &Action, began_us: u64, is_released: bool) {
@@ -112,6 +127,8 @@ impl History {
         self.by_value.extend(value.clone().map(|value| (value, self.writes.len())));
         let (is_repeated, acknowledged, mints, last_minted_us) = Default::default();
         self.writes.push(Write {
+            op_id: *op_id,
+            is_pinned: None,
             value,
             replaces,
             began_us,
@@ -131,8 +148,22 @@ impl History {
         }
     }
 
+    /// A replica has minted or recognized an attempt.
+    pub fn served(&mut self, op_id: &OpId, is_pinned: bool) {
+        let write = self.by_op_id.get(op_id).map(|at| &mut self.writes[*at]);
+        if let Some(write) = write.filter(|write| write.acknowledged.is_none()) {
+            *write.is_pinned.get_or_insert(true) &= is_pinned;
+        }
+    }
+
+    /// Whether the key must still recognize a write that has no limit.
+    fn remembers(&self, write: &Write) -> bool {
+        self.keeps_pins && write.is_pinned == Some(true) || self.writes.len() <= self.spent_min && !self.was_reaped
+    }
+
     /// Records the result of a call, and judges it if it is a read from a majority.
     pub fn end(&mut self, action: &Action, mut call: Call, outcome: &Outcome) -> Verdict {
+        let mut writer = None;
         let (context, shown) = match (action, outcome) {
             (_, Outcome::Found { siblings, context }) => {
                 (Some(context), siblings.iter().filter_map(|it| self.by_value.get(&it.value).copied()).collect())
@@ -141,6 +172,7 @@ impl History {
             (Action::Put { op_id, .. } | Action::Delete { op_id, .. }, Outcome::Stored { context, .. }) => {
                 let Some(&write) = self.by_op_id.get(op_id) else { return Ok(()) };
                 self.writes[write].acknowledged = Some(call);
+                writer = Some(*op_id);
                 // Its context is only as fresh as the read that it was based on.
                 call = Call {
                     ended_us: call.ended_us,
@@ -151,7 +183,7 @@ impl History {
             _ => return Ok(()),
         };
         if let Some(context) = context {
-            self.contexts.entry(context.clone()).or_insert_with(|| Observation { call, shown: shown.clone() });
+            self.contexts.entry(context.clone()).or_insert_with(|| Observation { call, shown: shown.clone(), writer });
         }
         if !call.has_majority || !matches!(action, Action::Get { without_values: false }) {
             return Ok(());
@@ -163,16 +195,22 @@ impl History {
     /// A value that a read is owed may be missing only if a *survivor* can have replaced it: a value that is shown, a delete,
     /// or a value that has expired. Writes that are missing themselves explain nothing, so two cannot cancel each other.
     fn check_missing(&self, read: &Call, shown: &BTreeSet<usize>) -> Verdict {
-        let may_be_invisible = |write: &Write| {
+        let is_invisible = |write: &Write| {
             write.value.is_none()
-                || write.ttl_ms > 0
-                    && (self.has_wrong_clocks || write.began_us + 1_000 * write.ttl_ms <= read.ended_us + CLOCK_STEP_US)
+                || write.ttl_ms > 0 && write.began_us + 1_000 * write.ttl_ms <= read.ended_us + CLOCK_STEP_US
         };
+        // The oracle of dots checks expiry against the exact clocks.
+        let may_be_invisible = |write: &Write| is_invisible(write) || write.ttl_ms > 0 && self.has_wrong_clocks;
         let has_winner = self.is_lww && !shown.is_empty();
         let (survivors, missing): (Vec<usize>, Vec<usize>) = (0..self.writes.len())
             .rev()
             .filter(|at| self.writes[*at].mints > 0 || self.writes[*at].value.is_some())
             .partition(|at| shown.contains(at) || !has_winner && may_be_invisible(&self.writes[*at]));
+        let is_early =
+            |at: &usize| !shown.contains(at) && !is_invisible(&self.writes[*at]) && self.writes[*at].precedes(read);
+        let is_replaced =
+            |at: &usize| survivors.iter().any(|by| by != at && self.may_replace(&self.writes[*by], &self.writes[*at]));
+        Exemption::FastClock.excuses(survivors.iter().any(|at| is_early(at) && !is_replaced(at)));
         let survivors: Vec<&Write> = survivors.iter().map(|at| &self.writes[*at]).collect();
         for write in missing.iter().map(|at| &self.writes[*at]).filter(|write| write.precedes(read)) {
             if survivors.iter().any(|survivor| self.may_replace(survivor, write)) {
@@ -213,12 +251,13 @@ impl History {
         }
         let excuse = |by: &&Write| match by.lacks_fence() {
             _ if self.may_replace(by, lost) => Some(Exemption::AppliedTwice),
+            Some(Exemption::ReleasedClient) if lost.has_read(by) && self.remembers(by) => None,
             None if !lost.has_read(by) && self.has_wrong_clocks => Some(Exemption::FenceNotSeen),
             exemption => exemption,
         };
         let wins_by_clock = |by: &&Write| {
             let is_close = by.acknowledged.is_some_and(|call| call.ended_us + CLOCK_STEP_US >= lost.began_us);
-            (self.has_wrong_clocks || is_close) && !(matches!(lost.replaces, Replaces::Everything) && lost.has_read(by))
+            (self.has_wrong_clocks || is_close) && (matches!(lost.replaces, Replaces::Nothing) || !lost.has_read(by))
         };
         let late = suspects.iter().filter(|by| self.reach_us(by) >= lost.began_us).find_map(excuse);
         late.or_else(|| {
@@ -246,11 +285,7 @@ impl History {
             }
             excused = match old.lacks_fence() {
                 _ if old.mints < 2 => None,
-                Some(Exemption::ReleasedClient)
-                    if has_read && self.writes.len() <= self.spent_min && !self.was_reaped =>
-                {
-                    None
-                }
+                Some(Exemption::ReleasedClient) if has_read && self.remembers(old) => None,
                 None if old.acknowledged.is_some_and(|call| call.ended_us >= new.began_us) => {
                     Some(Exemption::AppliedTwice)
                 }
@@ -278,8 +313,8 @@ impl Write {
     fn read(&self) -> Option<Call> {
         let own = self.acknowledged?;
         match &self.replaces {
-            Replaces::Everything => Some(Call { began_us: self.began_us, ..own }),
-            Replaces::Nothing => None,
+            Replaces::Nothing if self.is_released => None,
+            Replaces::Everything | Replaces::Nothing => Some(Call { began_us: self.began_us, ..own }),
             Replaces::Observed(Observation { call, .. }) => {
                 Some(Call { is_quorum: call.is_quorum && own.is_quorum && call.ring == own.ring, ..*call })
             }
@@ -288,7 +323,11 @@ impl Write {
 
     /// Whether its coordinator must have had the fence and the pin of an earlier write.
     fn has_read(&self, earlier: &Self) -> bool {
-        self.read().is_some_and(|read| read.is_quorum && earlier.precedes(&read))
+        let read = match &self.replaces {
+            Replaces::Observed(observation) if observation.writer == Some(earlier.op_id) => self.acknowledged,
+            _ => self.read(),
+        };
+        read.is_some_and(|read| read.is_quorum && earlier.precedes(&read))
     }
 
     /// Why nothing may stop its other attempts.

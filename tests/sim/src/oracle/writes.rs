@@ -10,7 +10,7 @@ use dynamo::{
     ident::OpId,
     layout::ConflictRule,
     operation::{Action, Basis, Operation},
-    replica::{MintBasis, Minted, Write},
+    replica::{MintBasis, Minted, Pinning, Write},
     version::{Object, put::ReadContext as TokenContent},
 };
 
@@ -111,6 +111,8 @@ impl Oracle {
         let Some(&op) = self.by_op_id.get(&write.op_id) else {
             return self.broken(Invariant::I2, || format!("{:?} was minted but never requested", write.op_id));
         };
+        let is_pinned = minted.retried || write.fencing.pinning == Pinning::Unfenced { may_be_retry: true };
+        self.keys[key].history.served(&write.op_id, is_pinned);
         let Some(dot) = minted.dot.filter(|_| !minted.retried) else {
             self.seen.recognised += 1;
             self.understand(key, &minted.record);
