@@ -21,6 +21,9 @@ const COPIED_IN_BETWEEN: &str = "a majority must change or be repaired between t
 /// All nodes here run one program.
 const UPGRADES: &str = "upgrades have a simulation of their own, beside their rules";
 
+/// Random schedules hardly ever reach it.
+const GUARD_MISSED: &str = "a late attempt must find a coordinator that got the guard in no other way";
+
 /// A property test of the table finds it.
 const USERS: &str = "the simulator has no user tables";
 
@@ -54,6 +57,10 @@ const ELSEWHERE: &[(Bug, &str)] = &[
         Bug::ListTrustsFormerMinority,
         "a group must be listed just as its owners change, and by those that missed a write",
     ),
+    (Bug::RecognizedRetrySetsNoFence, GUARD_MISSED),
+    (Bug::DeleteDropsFence, GUARD_MISSED),
+    (Bug::ContextSkipsGuard, GUARD_MISSED),
+    (Bug::OldSyncCounts, "a sync must outlast an absence that no client noticed"),
     (Bug::MergedRemovalsOpen, USERS),
     (Bug::MergeRevivesOperator, USERS),
     (Bug::EditOutlivesUser, USERS),
@@ -177,7 +184,7 @@ pub(super) fn elsewhere(bug: Bug) -> Option<&'static str> {
 pub(super) fn elsewhere_command(bug: Bug) -> &'static str {
     match bug {
         Bug::HandoverKeepsWriter => "cargo test -p quorate-dynamo --features bug-bank --test failpoints",
-        _ => "cargo test -p quorate-dynamo --lib noticed",
+        _ => "cargo test -p quorate-dynamo --lib",
     }
 }
 

@@ -12,18 +12,18 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
     plan.faults.set(Fault::CrashAfterMint, 10);
     plan.faults.set(Fault::Stall, 60);
     match bug {
-        Bug::ReturnedOwnerTrustsItself | Bug::OldSyncCounts => plan = plan.sequential(),
+        Bug::ReturnedOwnerTrustsItself => plan = plan.sequential(),
         // The second owner lags behind an acknowledgment without ever being away.
         Bug::StandInTrustsItself => {
-            plan = plan.sequential();
-            plan.faults.set(Fault::Delay, 100);
+            plan = Plan { nodes: 3, founders: 3, keys: 1, think_ms: 500, ..plan.sequential() };
+            plan.faults.set(Fault::Delay, 250);
         }
-        Bug::RetrySetsNoFence
-        | Bug::RetryNotPinned
-        | Bug::RecognizedRetrySetsNoFence
-        | Bug::EarlierAttemptAcknowledged
-        | Bug::DeleteDropsFence
-        | Bug::ContextSkipsGuard => {}
+        Bug::RetrySetsNoFence | Bug::RetryNotPinned => {}
+        // Attempts time out, but stay within their limits.
+        Bug::EarlierAttemptAcknowledged => {
+            (plan.faults, plan.keys, plan.timeout_ms, plan.think_ms) = (Faults::NONE, 1, 600, 60);
+            plan.faults.set(Fault::Reorder, 150);
+        }
         // A pin would stop the attempt too.
         Bug::LateAttemptMinted => plan.limits.memory.pins_max = 1,
         // So would a correct clock.
