@@ -52,6 +52,8 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         }
         Bug::ReapWithoutGrace => {
             (plan.reaping.after_ms, plan.reaping.operator_every_ms) = (Some(6_000), None);
+            // Limits would stop the late attempts.
+            plan.strong.old_clients = plan.clients;
             &[(Fault::Stall, 100)]
         }
         Bug::OneClockDecides | Bug::StripByOwnClock | Bug::StripLeavesNoTombstone | Bug::StripTakesNewClock => {

@@ -24,10 +24,15 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.faults, plan.keys, plan.timeout_ms, plan.think_ms) = (Faults::NONE, 1, 600, 60);
             plan.faults.set(Fault::Reorder, 150);
         }
+        // A key's only owner does not pin the retries of older clients.
+        Bug::ForgetSpent => {
+            (plan.replicas, plan.keys, plan.limits.memory, plan.strong.old_clients) =
+                (1, 80, Memory::DEFAULT, plan.clients);
+        }
         // A pin would stop the attempt too.
         Bug::LateAttemptMinted => plan.limits.memory.pins_max = 1,
         // So would a correct clock.
-        Bug::FenceNotMerged | Bug::ClockBelowFence => {
+        Bug::ClockBelowFence => {
             plan.limits.memory.pins_max = 1;
             plan.faults.set(Fault::ClockJump, 1_000);
         }

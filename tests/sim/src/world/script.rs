@@ -20,11 +20,15 @@ use crate::plan::Plan;
 /// How long a group of writes takes at most.
 const WRITE_MS: u64 = 20;
 
+/// Long enough for the syncs with which new processes catch up.
+const START_MS: u64 = 2_000;
+
 impl World {
-    /// The cluster of a plan, led by hand from the first event on.
+    /// The cluster of a plan, led by hand once its nodes have caught up.
     pub fn scripted(plan: Plan) -> Self {
         let mut world = Self::new(plan, false);
         world.is_stormy = false;
+        world.pass(START_MS);
         world
     }
 

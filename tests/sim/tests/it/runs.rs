@@ -338,7 +338,16 @@ fn watches_follow_imports_that_are_older_than_the_version_they_replace() {
 
 #[test]
 fn other_regions_restore_a_record_that_its_only_owner_has_given_up() {
-    assert!(sound(Plan::with_regions(7_202_507)).figures.sometimes.losses_accepted > 0);
+    let moving = |seed| {
+        let mut plan = Plan { faults: Faults::NONE, keys: 40, ..Plan::with_regions(seed) };
+        for ring in plan.regions.iter_mut().flat_map(|regions| &mut regions.rings) {
+            (ring.founders, ring.replicas, ring.is_healthy) = (2, 1, false);
+        }
+        plan.faults.set(Fault::BitRot, 10);
+        plan.faults.set(Fault::Reweight, 1_000);
+        plan
+    };
+    assert_happens(moving, |run| run.figures.sometimes.losses_accepted > 0);
 }
 
 #[test]
