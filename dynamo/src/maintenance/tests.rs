@@ -118,6 +118,11 @@ fn a_force_removed_node_hands_nothing_over_when_it_is_gone_either() {
     }
 }
 
+#[test]
+fn a_force_removed_node_that_hands_over_is_noticed() {
+    assert_noticed(Bug::ForceRemovedHandsOver, a_force_removed_node_hands_nothing_over_when_it_is_gone_either);
+}
+
 /// A node was away when it was force-removed, and the new node that got its index was taken for away, too: hints for it
 /// were never delivered. Found by seed 933 of the simulator's rings that change.
 #[test]

@@ -34,6 +34,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::RepairWithFirst, COSTS),
     (Bug::KeptCountsAlone, REMOVED_ON_THE_WAY),
     (Bug::FullBeforeLoss, REMOVED_ON_THE_WAY),
+    (Bug::ForceRemovedHandsOver, "peers that know of the removal refuse its writes anyway"),
     (Bug::CopyCountsAsAccepted, COPIED_IN_BETWEEN),
     (Bug::RegisterLeadKeptAcrossViews, COPIED_IN_BETWEEN),
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
@@ -94,7 +95,6 @@ const MOVING: &[(Bug, &[(Fault, u32)])] = &[
     (Bug::MajorityOfTheRest, &[(Fault::ForceRemove, 6_000)]),
     (Bug::CountForceRemovedOwner, &[(Fault::ForceRemove, 6_000)]),
     (Bug::ForceRemovedCountsAsMerged, &[(Fault::ForceRemove, 6_000)]),
-    (Bug::ForceRemovedHandsOver, &[(Fault::ForceRemove, 6_000)]),
     (Bug::QuorumLossCountsAsRetired, &[(Fault::ForceRemove, 6_000)]),
 ];
 
