@@ -53,6 +53,7 @@ fn one_command_sets_the_version_in_all_files() {
         "tests/fuzz/libfuzzer/Cargo.lock",
         "bench/peers/Cargo.lock",
         "package.json",
+        "sdk-node/native.js",
         "sdk-node/package.json",
         "sdk-node/package-lock.json",
         "examples/shop/typescript/package-lock.json",

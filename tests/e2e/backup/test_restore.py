@@ -34,9 +34,9 @@ def populate(command):
     command("kv delete deleted --bucket shop --level all")
 
 
-def state(command):
+def state(command, dump_options=""):
     buckets = [command(f"bucket describe {name}") for name in ("shop", "seats", "prefs")]
-    return command.dump(), command("auth list"), [(it["conflict_rule"], it["level"]) for it in buckets]
+    return command.dump(dump_options), command("auth list"), [(it["conflict_rule"], it["level"]) for it in buckets]
 
 
 def fencing_token(cluster, **options):
@@ -92,7 +92,8 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
     with Cluster(1) as cluster:
         command = Command(cluster)
         populate(command)
-        expected = state(command)
+        # A restore over a deleted counter, set or map changes its bookkeeping.
+        expected = state(command, "--readable")
         assert metric(cluster.nodes[0], "quorate_backup_age_seconds") is None
         command("backup create", tmp_path)
         assert metric(cluster.nodes[0], "quorate_backup_age_seconds") > 0
@@ -109,7 +110,7 @@ def test_buckets_and_keys_are_restored_into_a_running_cluster(tmp_path):
             assert len(command.dump()) == count
         command("kv put session newer --bucket shop")
         command("backup restore --bucket shop,seats --bucket prefs", tmp_path)
-        assert state(command) == expected
+        assert state(command, "--readable") == expected
         command("backup restore --bucket seats --as-bucket copy", tmp_path)
         assert command("bucket describe copy")["conflict_rule"] == "strong"
         assert command.dump("--bucket copy") == [it.replace("seats", "copy") for it in command.dump("--bucket seats")]

@@ -109,7 +109,11 @@ fn dumps_carry_states_exactly_or_as_their_content() {
     pipe("kv verify -", &exact).expect(5);
     pipe("kv load -", &exact).expect(0);
     pipe("kv verify -", &exact).expect(0);
-    assert_eq!(sorted_lines(&print("kv dump --prefix t")), sorted_lines(&exact));
+    assert_eq!(timeless(&print("kv dump --readable")), timeless(READABLE));
+    // A load over a state also records what it removed, so the bytes are the same only under a new key.
+    let copy = exact.replace("{\"key\":\"t", "{\"key\":\"copy of t");
+    pipe("kv load -", &copy).expect(0);
+    assert_eq!(sorted_lines(&print("kv dump --prefix copy")), sorted_lines(&copy));
 
     // Elsewhere, the names of the types are ordinary names.
     for (options, input, value) in [

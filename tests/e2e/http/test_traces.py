@@ -72,17 +72,30 @@ class Collector:
             for scope in resource.scope_spans:
                 self.spans += [(known.get("service.instance.id", ""), span) for span in scope.spans]
 
-    def trace(self, number: str, least: int, sender: str | None = None) -> dict[str, tuple[str, Span]]:
+    def trace(
+        self, number: str, least: int, sender: str | None = None, writes_only: bool = False
+    ) -> dict[str, tuple[str, Span]]:
         """The parts of a trace by their ids, once there are so many; with a sender, only its parts."""
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
             sent = [(node, span) for node, span in self.spans if sender in (None, node)]
             parts = {span.span_id.hex(): (node, span) for node, span in sent if span.trace_id.hex() == number}
+            parts = without_catching_up(parts) if writes_only else parts
             if len(parts) >= least:
                 return parts
             names = [span.name for _, span in parts.values()]
             assert time.monotonic() < deadline, f"{number} has only {names}"
             time.sleep(0.1)
+
+
+def without_catching_up(parts: dict[str, tuple[str, Span]]) -> dict[str, tuple[str, Span]]:
+    """Leaves out the read with which a node begins a put just after its start, and spans whose parents are still on their way."""
+
+    def is_kept(name: str) -> bool:
+        span = parts[name][1] if name in parts else None
+        return name == CALLER or (span is not None and "read" not in span.name and is_kept(span.parent_span_id.hex()))
+
+    return {name: part for name, part in parts.items() if is_kept(name)}
 
 
 @pytest.fixture(scope="module")
@@ -145,7 +158,7 @@ def test_a_write_is_traced_from_the_application_to_the_disks(nodes, collector, c
     number = os.urandom(16).hex()
     client(nodes, traceparent(number), collector)
     # The client, or the node that acts as one; the put, this node's disk, and for both others the call, the replica, and its disk.
-    parts = collector.trace(number, 9)
+    parts = collector.trace(number, 9, writes_only=True)
     names = sorted(span.name for _, span in parts.values())
     first = "PUT /v1/buckets/{bucket}/keys/{key}" if client is by_http else "put carts"
     assert names == sorted([first, "put", *["ask a replica to write", "replica"] * 2, *["write to disk"] * 3])

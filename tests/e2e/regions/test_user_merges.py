@@ -33,7 +33,7 @@ def test_operators_who_remove_each_other_leave_a_closed_cluster_that_can_be_reco
     concurrently(eu, "auth remove bob", us, "auth remove ann")
     wait_for(lambda: all("auth recover" in refusal(each, token) for each in regions for token in (ann, bob, None)))
 
-    assert "stop the node" in us.run("auth recover root --data", us.nodes[0].data, code=1)
+    assert "directory is in use" in us.run("auth recover root --data", us.nodes[0].data, code=1)
     us.kill()
     root = eu.credentials["token"] = us.run("auth recover root --data", us.nodes[0].data).strip()
     us.revive()

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use admin::users::new_token;
 use clap::Args;
 use dynamo::{access::ANONYMOUS, hlc};
-use store::{OpenError, Store, StoreConfig};
+use store::{Store, StoreConfig};
 
 use crate::{
     arguments,
@@ -43,10 +43,7 @@ impl Recover {
         // The node itself checks the file system when it starts.
         let config =
             StoreConfig { is_filesystem_forced: true, ..StoreConfig::new(&data, identity.cluster, identity.node) };
-        let store = Store::open(&config).map_err(|error| match error {
-            OpenError::Locked { .. } => failed(error).next("stop the node first"),
-            error => failed(error),
-        })?;
+        let store = Store::open(&config).map_err(failed)?;
         let (mut table, version) = (store.access().map_err(failed)?, store.settings().map_err(failed)?.version());
         if table.is_open() {
             return Err(failed("this node requires no authentication").next("quorate auth add NAME --operator"));
