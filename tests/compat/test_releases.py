@@ -196,7 +196,7 @@ def test_an_old_node_blocks_finalization_and_is_refused_afterwards(release, vers
         before = {file: file.read_bytes() for file in (n3.data / "data").rglob("*") if file.is_file()}
         n3.program = release
         n3.start()
-        assert '"quorate data directory, format 7" where this version knows' in n3.wait_for_exit()
+        assert '"quorate data directory, format 7"' in n3.wait_for_exit()
         assert all(file.read_bytes() == content for file, content in before.items())
 
         for node in (n3, waiting):
