@@ -82,8 +82,8 @@ struct Put @0x93cd47a1e6085bf2 {
 }
 
 struct Attempt @0xe7b2c94a1d58f036 {
-  # Keeps a delayed attempt of a put or delete from undoing later writes (docs/concepts/protocol.md, "Late attempts").
-  # It needs an operation id, and is ignored in strong buckets and by nodes before 0.3.0.
+  # Keeps a delayed attempt of a write from undoing later writes (docs/concepts/protocol.md, "Late attempts").
+  # Except in a touch, it needs an operation id. It is ignored in strong buckets and by nodes before 0.3.0.
   limit @0 :UInt64;
   # The highest clock that the write may get: `ReplyHeader.wallMs` as of now, plus 500 ms and a round trip, times 2^16,
   # and above `after`. If it is too low, the error has a `staleStamp`; resend the write with the same id and a limit
@@ -138,6 +138,7 @@ struct Update @0xc6a17e3b94d25f08 {
   seenClock @7 :UInt64;
   ttlMs @8 :UInt64;
   # As in `Put`, but 0 keeps the key's expiry.
+  attempt @9 :Attempt;
 }
 
 struct Touch @0xf9e2648db1a05c37 {
@@ -149,6 +150,7 @@ struct Touch @0xf9e2648db1a05c37 {
   # As in `Put`.
   isEachQuorum @3 :Bool;
   # Also waits for a majority in every other region.
+  attempt @4 :Attempt;
 }
 
 struct Delete @0xfb3092d5c7e8614a {

@@ -29,7 +29,7 @@ pub struct Command {
     pub attempt: Attempt,
 }
 
-/// What distinguishes the attempts of a plain put or delete. Clients before 0.3.0 send the default.
+/// What distinguishes the attempts of a write. Clients before 0.3.0 send the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attempt {
     /// The highest clock that its version may get; 0 for no limit.
@@ -70,9 +70,11 @@ impl Attempt {
     pub fn applies_to(action: &Action) -> bool {
         match action {
             Action::Get { .. } => false,
-            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => {
-                !op_id.is_none() && Condition::of(action).is_none()
-            }
+            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => match Condition::of(action) {
+                None | Some(Condition::Update { .. }) => !op_id.is_none(),
+                Some(Condition::Touch) => true,
+                Some(Condition::Absent(_) | Condition::Increment(_)) => false,
+            },
         }
     }
 

@@ -43,7 +43,7 @@ pub use update::STATE_BYTES_MAX;
 pub(crate) use {
     actors::Actors,
     merge::{Received, StoredRecord, receive},
-    mint::{Minting, mint},
+    mint::{Minting, check_limit, mint},
     update::{Minter, decode as decode_update},
 };
 
@@ -209,7 +209,7 @@ pub struct Write {
     pub fencing: Fencing,
 }
 
-/// How a plain write deals with its other attempts, and with those of other writes ([`crate::version::guard`]).
+/// How a write deals with its other attempts, and with those of other writes ([`crate::version::guard`]).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fencing {
     /// See [`Attempt`](crate::command::Attempt).

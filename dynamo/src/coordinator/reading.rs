@@ -25,7 +25,10 @@ use crate::{
     operation::{Address, Failure, Outcome, Reply},
     quorum::{ReplicaIndex, ReplicaSet, Verdict, get::ReadAnswer},
     record::{self, RecordError},
-    replica::{Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation},
+    replica::{
+        Fencing, MintBasis, ReplicaAction, ReplicaReply, ReplicaRequest, UpdateTerms, Write, WriteOperation,
+        check_limit,
+    },
     token,
     version::{Actor, Content, Dot, Object, Version, put::ReadContext},
 };
@@ -257,6 +260,11 @@ impl Reading {
                 return Transition::Write(write);
             }
             Purpose::Touch { expires, rule, op_id } => {
+                let wall_ms = state.wall_ms(shared.now);
+                if let Err(failure) = check_limit(hlc::clock_of(wall_ms), state.attempt.limit, wall_ms) {
+                    shared.counters.late_attempts += 1;
+                    return self.fail(failure, state, shared);
+                }
                 if let Some(write) = self.touch_state(expires, op_id, state) {
                     return Transition::Write(Box::new(write));
                 }

@@ -77,10 +77,10 @@ pub(super) fn begin(
         }
         Some(_) | None => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
     };
-    let is_plain = !consistency.is_strong && Attempt::applies_to(&operation.action);
-    let attempt = if is_plain && attempt.has_limit() { attempt } else { Attempt::default() };
+    let can_have_limit = !consistency.is_strong && Attempt::applies_to(&operation.action);
+    let attempt = if can_have_limit && attempt.has_limit() { attempt } else { Attempt::default() };
     // Its client may have given up and retried it elsewhere, and no limit would tell.
-    if is_plain && !attempt.has_limit() && shared.absences.backlog_ms(shared.now) >= deadline.since(shared.now) {
+    if can_have_limit && !attempt.has_limit() && shared.absences.backlog_ms(shared.now) >= deadline.since(shared.now) {
         return Err(failure::stalled());
     }
     let view = layout.view(layout.partition(&operation.address.store_key.id()));

@@ -66,7 +66,7 @@ impl Writing {
             (write.wall_ms, write.fencing.limit) = (state.wall_ms(shared.now), state.attempt.limit);
         }
         write.fencing.pinning = match state.attempt {
-            _ if !shared.config.has_fences || write.update.is_some() => Pinning::Never,
+            _ if !shared.config.has_fences => Pinning::Never,
             attempt if attempt.is_retry() => Pinning::Fenced { after: attempt.after },
             attempt if attempt.has_limit() => Pinning::Never,
             _ => Pinning::Unfenced { may_be_retry: shared.may_be_retry(state) },

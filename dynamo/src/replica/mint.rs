@@ -115,8 +115,7 @@ fn mint_plain(
         Pinning::Unfenced { may_be_retry } => (is_known || may_be_retry).then(|| object.next_pin_clock(now)),
     };
     if !is_known {
-        let clock = object.next_clock(write.wall_ms, write.seen_clock);
-        check_limit(clock.max(floor.max(object.fence()).saturating_add(1)), &write)?;
+        let clock = clock_within_limit(&object, floor, &write)?;
         let seen = match write.basis {
             MintBasis::Local => object.seen(),
             MintBasis::Beside => ReadContext::default(),
@@ -148,20 +147,27 @@ fn mint_plain(
 
 /// Fences off the earlier attempts of a retry, and returns the new fence. The retry may be late itself: then it must
 /// not replace the pin of a later one, even if it is recognized.
-fn fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
+pub(super) fn fence(object: &mut Object, after: u64, write: &Write) -> Result<u64, Failure> {
     if hlc::wall_ms_of(after) > write.wall_ms.saturating_add(FENCE_AHEAD_MS_MAX) {
         let message = "the limit of an earlier attempt is centuries in the future; nothing was done";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
     let fence = object.next_pin_clock(after);
-    check_limit(fence, write)?;
+    check_limit(fence, write.fencing.limit, write.wall_ms)?;
     object.raise_fence(fence);
     Ok(fence)
 }
 
-fn check_limit(least: u64, write: &Write) -> Result<(), Failure> {
-    if (1..least).contains(&write.fencing.limit) && !bug::is_on(Bug::LateAttemptMinted) {
-        let stale_stamp = Some(Box::new(StaleStamp { now: hlc::clock_of(write.wall_ms), least }));
+/// The clock of a write's version, unless the write is too late.
+pub(super) fn clock_within_limit(object: &Object, floor: u64, write: &Write) -> Result<u64, Failure> {
+    let clock = object.next_clock(write.wall_ms, write.seen_clock);
+    let least = clock.max(floor.max(object.fence()).saturating_add(1));
+    check_limit(least, write.fencing.limit, write.wall_ms).map(|()| clock)
+}
+
+pub(crate) fn check_limit(least: u64, limit: u64, wall_ms: u64) -> Result<(), Failure> {
+    if (1..least).contains(&limit) && !bug::is_on(Bug::LateAttemptMinted) {
+        let stale_stamp = Some(Box::new(StaleStamp { now: hlc::clock_of(wall_ms), least }));
         let message = "the write was delayed past its time limit; nothing was written. Try again";
         return Err(Failure { stale_stamp, ..Failure::new(ErrorCode::QuorumTimeout, message) });
     }

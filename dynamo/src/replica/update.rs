@@ -8,7 +8,11 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::{Limits, Minted, Minting, OBJECT_BYTES_MAX, PartitionId, UpdateTerms, Write, actors::Actors};
+use super::{
+    Limits, Minted, Minting, OBJECT_BYTES_MAX, PartitionId, Pinning, UpdateTerms, Write,
+    actors::Actors,
+    mint::{clock_within_limit, fence},
+};
 use crate::{
     bug::{self, Bug},
     crdt::{
@@ -96,7 +100,11 @@ pub(super) fn mint(
         object.merge(read);
     }
     let now = hlc::clock_of(write.wall_ms);
-    let clock = object.next_clock(write.wall_ms, write.seen_clock);
+    // The state forgets old operations, and a late removal would then erase later updates. It needs no pins.
+    if let Pinning::Fenced { after } = write.fencing.pinning {
+        fence(&mut object, after, &write)?;
+    }
+    let clock = clock_within_limit(&object, minter.floor, &write)?;
     let joined = Joined::of(&object, now);
     if terms.is_touch && !joined.is_live() {
         // The state has ended since the touch read it. A new version would look like a delete.

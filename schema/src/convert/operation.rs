@@ -105,6 +105,9 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             update.set_op_sequence(op_id.sequence);
             update.set_is_retry(is_retry);
             update.set_seen_clock(*seen_clock);
+            if attempt.has_limit() {
+                encode_attempt(update.reborrow().init_attempt(), attempt);
+            }
             update.set_ttl_ms(*ttl_ms);
             encode_consistency(update.init_consistency(), &operation.consistency);
         }
@@ -112,6 +115,9 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             let mut touch = wire.init_touch();
             touch.set_bucket(bucket);
             touch.set_key(key);
+            if attempt.has_limit() {
+                encode_attempt(touch.reborrow().init_attempt(), attempt);
+            }
             touch.set_ttl_ms(*ttl_ms);
             touch.set_is_each_quorum(operation.consistency.is_each_quorum() || operation.consistency.is_settling());
         }
@@ -362,7 +368,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
-            attempt: Attempt::default(),
+            attempt: decode_attempt(wire.get_attempt())?,
             consistency: decode_consistency(wire.get_consistency())?,
             action: DraftAction::Put {
                 value: self.bytes("changes", wire.get_changes(), self.value_bytes_max)?,
@@ -381,7 +387,7 @@ impl Reading {
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
-            attempt: Attempt::default(),
+            attempt: decode_attempt(wire.get_attempt())?,
             consistency: if wire.get_is_each_quorum() { Consistency::EACH_QUORUM } else { Consistency::default() },
             action: DraftAction::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms },
         })

@@ -1,4 +1,4 @@
-//! The client's part in keeping plain writes in order: it gives each attempt a limit ([`dynamo::command`]), and tells a
+//! The client's part in keeping writes in order: it gives each attempt a limit ([`dynamo::command`]), and tells a
 //! key's first owner when that has missed a write.
 
 use std::time::{Duration, Instant};
@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use dynamo::{
     bug::{self, Bug},
     command::{Attempt, MARGIN_MS},
+    condition::Condition,
     layout::NodeIndex,
     operation::Receipt,
 };
@@ -20,7 +21,7 @@ use super::{
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
 
 impl Engine {
-    /// Gives limits to the plain writes of a call that takes `transfer` to send, and times out after `budget`.
+    /// Gives limits to the writes of a call that takes `transfer` to send, and times out after `budget`.
     pub(super) fn set_limits(
         &mut self,
         now: Instant,
@@ -37,9 +38,9 @@ impl Engine {
             let catches_up = !self.bypassed.is_empty()
                 && self.first_owner(ticket).is_some_and(|(_, first)| self.bypassed.contains_key(&first));
             let Some(entry) = self.table.get_mut(ticket) else { continue };
-            let is_plain = entry.lane.is_none() && Attempt::applies_to(&entry.submission.operation.action);
+            let can_have_limit = entry.lane.is_none() && Attempt::applies_to(&entry.submission.operation.action);
             entry.limited = entry.attempt;
-            entry.limits = match wall_ms.filter(|_| is_plain) {
+            entry.limits = match wall_ms.filter(|_| can_have_limit) {
                 Some(wall_ms) => Attempt { catches_up, ..entry.attempts.next(wall_ms, margin.as_millis() as u64) },
                 None => Attempt::default(),
             };
@@ -48,7 +49,9 @@ impl Engine {
 
     /// Pauses a retry that should wait for its fence, if it has twice that time left.
     pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
-        let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else { return false };
+        let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied && entry.is_plain()) else {
+            return false;
+        };
         let Some(wall_ms) = entry.last.and_then(|last| self.wall_ms(now, last)) else { return false };
         let wait_ms = entry.attempts.wait_ms(&entry.submission.operation.address, &self.layout, wall_ms);
         let wait = Duration::from_millis(wait_ms);
@@ -71,7 +74,9 @@ impl Engine {
 
     /// Notes whether the first owner of a key has taken part in a successful write.
     pub(super) fn note_receipt(&mut self, now: Instant, ticket: OperationTicket, receipt: &Receipt) {
-        let Some(entry) = self.table.get(ticket).filter(|entry| entry.limits.has_limit()) else { return };
+        let Some(entry) = self.table.get(ticket).filter(|entry| entry.limits.has_limit() && entry.is_plain()) else {
+            return;
+        };
         let Some((node, first)) = self.first_owner(ticket) else { return };
         if entry.last != Some(first) && !receipt.answered.contains(&node) {
             self.bypassed.insert(first, None);
@@ -95,6 +100,10 @@ impl Engine {
 }
 
 impl Entry {
+    fn is_plain(&self) -> bool {
+        Condition::of(&self.submission.operation.action).is_none()
+    }
+
     /// Whether an attempt with a limit was sent after this one. Only the last attempt fences off all others, so only its
     /// acknowledgement counts.
     pub(super) fn has_superseded(&self, ticket: OperationTicket) -> bool {

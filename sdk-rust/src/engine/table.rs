@@ -82,7 +82,7 @@ pub(crate) struct Entry {
     /// Of a write in a strong bucket, from its first attempt on.
     pub(super) lane: Option<Lane>,
     pub(super) turn: Turn,
-    /// Of a plain write: the source of its limits, those that were sent last, and the `attempt` that had them.
+    /// Of a write outside strong buckets: the source of its limits, those that were sent last, and the `attempt` that had them.
     pub(super) attempts: Attempts,
     pub(super) limits: Attempt,
     pub(super) limited: u32,

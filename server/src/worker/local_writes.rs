@@ -39,7 +39,7 @@ pub(super) struct Tracked {
     /// The lane that is freed at the end. `None` after a refused stamp: the new one may be too far ahead for other keys.
     lane: Option<OpId>,
     attempts: u32,
-    /// `None` unless it is a plain write.
+    /// `None` if it can't have limits.
     limits: Option<Attempts>,
     /// Its place in its batch, added to a new stamp: a register refuses equal stamps once it has evicted one of them.
     pub(super) position: u64,

@@ -58,6 +58,18 @@ def test_a_first_attempt_undoes_no_later_write(cluster, fault, level):
             time.sleep(0.2)
 
 
+def test_a_late_touch_does_not_extend_a_later_value(cluster):
+    with cluster.client(level="quorum", timeout=60) as db:
+        key = led_by_first_node(db, "touched")
+        db.put(key, "old", ttl=600)
+        cluster.pause(0)
+        assert db.touch(key, 7200)
+        db.put(key, "new", ttl=2)
+        cluster.resume(0)
+        time.sleep(2.5)
+        assert not values(db, key)
+
+
 @pytest.mark.parametrize("absence", ["restart", "freeze", "cut"])
 def test_sequential_puts_leave_no_sibling_after_an_absence(cluster, absence):
     keys = [f"{absence}-{at}" for at in range(100)]

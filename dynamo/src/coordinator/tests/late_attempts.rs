@@ -4,6 +4,11 @@ use super::*;
 use crate::{
     bug::{Bug, assert_noticed},
     command::{Attempt, Attempts, Command, MARGIN_MS},
+    condition::Condition,
+    crdt::{
+        Kind,
+        update::{Change, Update},
+    },
     hlc,
     layout::ConflictRule,
     reap::{Filter, Horizon, Purpose, Scope, confirms},
@@ -180,6 +185,30 @@ fn a_fence_stops_a_late_put_or_delete_although_no_pin_is_left() {
     for bug in [Bug::LateAttemptMinted, Bug::RetrySetsNoFence, Bug::FenceNotMerged, Bug::DeleteDropsFence] {
         assert_noticed(bug, rule);
     }
+}
+
+#[test]
+fn a_late_removal_erases_nothing_after_its_lane_is_forgotten() {
+    assert_noticed(Bug::LateAttemptMinted, || {
+        let update = |client, change, is_retry| Action::Put {
+            value: Update { kind: Kind::Counter, changes: vec![change] }.encode(),
+            hash: None,
+            basis: Basis::Context(Condition::Update { is_retry }.context()),
+            op_id: OpId { client, sequence: 1 },
+            seen_clock: 0,
+            ttl_ms: 0,
+        };
+        let (mut owners, mut removal) =
+            (Owners::new(Level::Quorum), Call(update(1, Change::Clear, false), Attempts::default()));
+        let late = removal.doubtful();
+        owners.finish(&[1, 2], Call(update(1, Change::Clear, true), removal.1));
+        for lane in 2..300 {
+            owners.finish(&[1, 2], Call(update(lane, Change::Increment(Bytes::new(), 1), false), Attempts::default()));
+        }
+        let counted = owners.values();
+        owners.run(&[0, 1, 2], late);
+        assert_eq!((counted.len(), owners.values()), (1, counted));
+    });
 }
 
 #[test]
