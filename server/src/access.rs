@@ -41,6 +41,7 @@ const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop 
 pub(crate) struct Access {
     store: Arc<Store>,
     membership: Arc<Membership>,
+    /// Identifies this node in stamps. It includes the ring, because nodes of different regions can have the same id.
     me: NodeId,
     current: RwLock<Arc<Snapshot>>,
     /// Those of `current`, readable without its lock.
@@ -88,7 +89,7 @@ impl Access {
             pending: Pending::open(&store, &membership, config, snapshot.is_open)?,
             current: RwLock::new(snapshot),
             store,
-            me: membership.id,
+            me: NodeId(membership.id.0 ^ membership.layout().cluster),
             membership,
             changing: Mutex::default(),
             changed: Notify::new(),

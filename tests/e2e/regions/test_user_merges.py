@@ -43,7 +43,6 @@ def test_operators_who_remove_each_other_leave_a_closed_cluster_that_can_be_reco
     wait_for(lambda: not refusal(us, None))
 
 
-@pytest.mark.long
 def test_a_new_token_lacks_a_concurrent_grant_until_it_is_repeated(world: Regions) -> None:
     eu, us = world.linked(eu=1, us=1)
     eu.credentials["token"] = us.credentials["token"] = eu.run("auth add root --operator").strip()

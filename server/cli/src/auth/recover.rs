@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use admin::users::new_token;
 use clap::Args;
-use dynamo::{access::ANONYMOUS, hlc};
+use dynamo::{access::ANONYMOUS, hlc, ident::NodeId};
 use store::{Store, StoreConfig};
 
 use crate::{
@@ -54,7 +54,9 @@ impl Recover {
         let (token, stored) = new_token(&name, None)?;
         let grant = vec![Right { role: Role::Operator, buckets: "*".to_owned() }];
         let change = UserChange { name, grant, add_token: Some(stored), ..UserChange::default() };
-        table.apply(change, version, hlc::wall_ms_of(client::clock_now()), identity.node).map_err(failed)?;
+        // As the node stamps its own changes.
+        let me = NodeId(identity.node.0 ^ identity.cluster);
+        table.apply(change, version, hlc::wall_ms_of(client::clock_now()), me).map_err(failed)?;
         store.put_access(&table.encode()).map_err(failed)?;
         output::print_line(token)?;
         Ok(Exit::Done)
