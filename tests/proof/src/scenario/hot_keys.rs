@@ -37,11 +37,16 @@ const ATTEMPTS: u32 = 100;
 /// unoptimized build, whose proxies would otherwise delay every message by seconds.
 const THINK_MS_MAX: u64 = if cfg!(debug_assertions) { 2_000 } else { 500 };
 
+/// During a fault, one client for each key writes with hardly a pause, so that the key forgets the delayed operations.
+const EAGER_CLIENTS: u32 = 6;
+const EAGER_THINK_MS: u64 = 10;
+
 /// What the clients share.
 #[derive(Default)]
 struct Run {
     /// One history for each bucket.
     recorders: [Recorder; 2],
+    has_fault: AtomicBool,
     is_read_only: AtomicBool,
     is_over: AtomicBool,
 }
@@ -62,7 +67,9 @@ pub fn hot_keys(settings: &Settings, clients: u64) -> Finding {
             let (fault, node) = (FAULTS[faults % FAULTS.len()], random.index(cluster.nodes()));
             progress("hot-keys", &format!("{fault:?} of n{} at {} µs", node + 1, run.recorders[0].now()));
             fault.begin(&mut cluster, node);
-            sleep(Duration::from_millis(1_200 + random.below(2_000))).await;
+            run.has_fault.store(true, Ordering::Relaxed);
+            sleep(Duration::from_millis(1_200 + random.below(5_000))).await;
+            run.has_fault.store(false, Ordering::Relaxed);
             // Further writes would soon hide what a late attempt does, so every other recovery has only reads.
             run.is_read_only.store(faults % 2 == 0, Ordering::Relaxed);
             sleep(Duration::from_millis(300)).await;
@@ -115,16 +122,18 @@ async fn has_overflowed(cluster: &Proxied) -> bool {
 /// A third of the steps are reads, a third blind writes, and a third reads followed by a write with their context.
 async fn work(client: Client, process: u32, mut random: Random, run: Arc<Run>) {
     while !run.is_over.load(Ordering::Relaxed) {
-        sleep(Duration::from_millis(random.below(THINK_MS_MAX))).await;
-        let (index, key) = (random.index(BUCKETS.len()), format!("k{}", random.below(KEYS_PER_BUCKET)));
+        let is_eager = process < EAGER_CLIENTS && run.has_fault.load(Ordering::Relaxed);
+        let place = if is_eager { process.into() } else { random.next_u64() };
+        let (index, key) = (place as usize % BUCKETS.len(), format!("k{}", place % KEYS_PER_BUCKET));
         let bucket = client.bucket(BUCKETS[index]).level(Level::Quorum);
         let step = Step { process, bucket, key, recorder: &run.recorders[index] };
         let kind = if random.below(8) == 0 { Kind::Delete } else { Kind::Put };
-        match (run.is_read_only.load(Ordering::Relaxed), random.below(3)) {
+        match (run.is_read_only.load(Ordering::Relaxed), if is_eager { 1 } else { random.below(3) }) {
             (true, _) | (false, 0) => drop(step.read().await),
             (false, 1) => step.write(kind, None).await,
             (false, _) => step.write(kind, step.read().await).await,
         }
+        sleep(Duration::from_millis(random.below(if is_eager { EAGER_THINK_MS } else { THINK_MS_MAX }))).await;
     }
     client.close().await;
 }
