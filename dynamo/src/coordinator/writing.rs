@@ -62,8 +62,10 @@ impl Writing {
         if shared.now >= state.deadline {
             return Err(failure::stalled());
         }
-        if state.attempt.has_limit() {
-            (write.wall_ms, write.fencing.limit) = (state.wall_ms(shared.now), state.attempt.limit);
+        write.fencing.limit = state.attempt.limit;
+        // A touch has just checked its limit, and must extend what was live when it arrived, as its reply will say.
+        if state.attempt.has_limit() && !write.update.as_ref().is_some_and(|terms| terms.is_touch) {
+            write.wall_ms = state.wall_ms(shared.now);
         }
         write.fencing.pinning = match state.attempt {
             _ if !shared.config.has_fences => Pinning::Never,

@@ -21,6 +21,8 @@ struct Owners {
     floor: Floor,
     level: Level,
     sequence: u64,
+    /// How long each answer takes.
+    step_ms: u64,
 }
 
 /// A write as its caller keeps it.
@@ -41,7 +43,7 @@ impl Owners {
             let desk = TestCoordinator::with(3, 3, |it| (it.me, it.has_fences) = (Some(NodeIndex(me.into())), true));
             (desk, Actors::new(Nonce([me; 32])), Object::new())
         };
-        Self { nodes: [0, 1, 2].map(node), floor: Floor::default(), level, sequence: 0 }
+        Self { nodes: [0, 1, 2].map(node), floor: Floor::default(), level, sequence: 0, step_ms: 0 }
     }
 
     /// A put, or without text a delete.
@@ -83,6 +85,7 @@ impl Owners {
                 }
                 _ => continue,
             };
+            self.nodes[me].0.now.0 += self.step_ms;
             self.nodes[me].0.step(input);
         }
         outcome.unwrap()
@@ -209,6 +212,20 @@ fn a_late_removal_erases_nothing_after_its_lane_is_forgotten() {
         owners.run(&[0, 1, 2], late);
         assert_eq!((counted.len(), owners.values()), (1, counted));
     });
+}
+
+#[test]
+fn a_touch_extends_a_state_that_expires_during_its_read() {
+    let put = |value, condition: Condition, ttl_ms| {
+        let (basis, op_id) = (Basis::Context(condition.context()), OpId { client: 1, sequence: ttl_ms });
+        Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
+    };
+    let (mut owners, attempt) = (Owners::new(Level::Quorum), Attempts::default().next(WALL_MS, MARGIN_MS));
+    let add = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
+    owners.run(&[0, 1, 2], (put(add, Condition::Update { is_retry: false }, 10), attempt));
+    owners.step_ms = 20;
+    owners.run(&[0, 1, 2], (put(Bytes::new(), Condition::Touch, 9_000), attempt));
+    assert_eq!(owners.nodes[0].2.versions[0].expires, hlc::clock_of(WALL_MS + 9_000));
 }
 
 #[test]
