@@ -420,19 +420,8 @@ impl Reading {
             Some(object) if object.has_state() => MintBasis::Local,
             Some(object) => MintBasis::Context(object.seen()),
         };
-        let (rule, wall_ms, fencing) =
-            (state.consistency.rule, state.now_wall_ms, Fencing { read, ..Fencing::default() });
-        Write {
-            content: Content::Tombstone,
-            basis,
-            rule,
-            op_id,
-            seen_clock,
-            wall_ms,
-            expires: 0,
-            update: None,
-            fencing,
-        }
+        let fencing = Fencing { read, ..Fencing::default() };
+        Write { fencing, ..state.write(Content::Tombstone, basis, op_id, seen_clock) }
     }
 
     fn fail(&self, failure: Failure, state: &mut OperationState, shared: &mut Shared) -> Transition {

@@ -246,17 +246,7 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
                 }
             };
             let content = content_of(value, hash, shared)?;
-            let write = Write {
-                content,
-                basis,
-                op_id,
-                seen_clock,
-                wall_ms: state.now_wall_ms,
-                expires,
-                rule,
-                update,
-                fencing: Fencing::default(),
-            };
+            let write = Write { expires, update, ..state.write(content, basis, op_id, seen_clock) };
             if write.update.is_some() && decode_update(value)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
                 return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
             }
@@ -269,20 +259,16 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
         Action::Delete { basis: Basis::Beside, .. } => Err(deletes_nothing()),
         Action::Delete { basis: ref basis @ Basis::Context(_), op_id, seen_clock } => {
             let basis = open_basis(basis, &address.store_key, shared)?;
-            let content = Content::Tombstone;
-            let write = Write {
-                content,
-                basis,
-                op_id,
-                seen_clock,
-                wall_ms: state.now_wall_ms,
-                expires: 0,
-                rule: state.consistency.rule,
-                update: None,
-                fencing: Fencing::default(),
-            };
-            catch_up_and_write(write, state, shared)
+            catch_up_and_write(state.write(Content::Tombstone, basis, op_id, seen_clock), state, shared)
         }
+    }
+}
+
+impl OperationState {
+    /// Its write of a version that never expires.
+    pub(super) fn write(&self, content: Content, basis: MintBasis, op_id: OpId, seen_clock: u64) -> Write {
+        let (rule, wall_ms, fencing) = (self.consistency.rule, self.now_wall_ms, Fencing::default());
+        Write { content, basis, rule, op_id, seen_clock, wall_ms, expires: 0, update: None, fencing }
     }
 }
 
