@@ -406,3 +406,37 @@ fn an_owner_that_may_have_missed_a_put_replaces_it() {
     assert_noticed(Bug::ReturnedOwnerTrustsItself, rule);
     assert_noticed(Bug::StandInTrustsItself, rule);
 }
+
+#[test]
+fn pins_of_older_clients_have_their_own_bound() {
+    let mut owners = Owners::new(Level::Quorum);
+    for at in 1..=PINS_MAX as u64 + 1 {
+        owners.nodes[1].2.pin(&OpId { client: 2, sequence: at }, &value("x"), at, false);
+    }
+    let twin = owners.retry("old");
+    owners.strand(0, twin);
+    owners.bury(&[1, 2], "new");
+    assert_eq!(owners.values(), ["new"]);
+    assert_eq!(owners.nodes[1].2.guard.as_ref().map(|it| (it.pins.len(), it.overflow)), Some((PINS_MAX + 1, 0)));
+}
+
+#[test]
+fn a_fence_that_would_leave_no_clocks_is_refused() {
+    let mut owners = Owners::new(Level::Quorum);
+    let attempt = Attempt { limit: u64::MAX, after: u64::MAX - 9, catches_up: false };
+    let put = owners.call("old", Basis::Local).0;
+    let refused = owners.run(&[0, 1, 2], (put, attempt));
+    assert!(matches!(refused, Outcome::Failed(Failure { code: ErrorCode::InvalidRequest, .. })), "{refused:?}");
+    assert!(owners.values().is_empty() && owners.nodes[0].2.fence() == 0);
+}
+
+#[test]
+fn a_bypassed_owner_that_could_not_be_told_is_told_once_it_is_back() {
+    let mut desk = TestCoordinator::with(3, 3, |it| it.me = Some(NodeIndex(1)));
+    desk.cut_off(0);
+    desk.coordinator.note_bypassed(NodeIndex(0));
+    assert_eq!(desk.coordinator.heartbeat(desk.now, false).bypassed, []);
+    desk.step(Input::PeerState { node: NodeIndex(0), reachable: true });
+    assert_eq!(desk.coordinator.heartbeat(desk.now, false).bypassed, [NodeIndex(0)]);
+    assert_eq!(desk.coordinator.heartbeat(desk.now, false).bypassed, []);
+}
