@@ -2,14 +2,17 @@
 //!
 //! The Rust client exports [`Operation`] with public fields, so it can't get new ones. They go into [`Command`].
 
-use core::ops::Deref;
+use core::{
+    ops::Deref,
+    sync::atomic::{AtomicU64, Ordering},
+};
 
 use crate::{
     bug::{self, Bug},
     condition::Condition,
     hlc,
     layout::{ConflictRule, Layout},
-    operation::{Action, Address, Failure, Operation, StaleStamp},
+    operation::{Action, Address, Failure, Operation, Outcome, StaleStamp},
 };
 
 /// How long an attempt may take to reach its coordinator's replica, not counting known delays. With less, clocks that
@@ -49,6 +52,15 @@ pub struct Attempts {
     refusals: u8,
     /// Refusals because of the time, not because of a fence.
     delays: u8,
+}
+
+/// The highest clocks in a caller's replies. Its later writes get higher ones, whichever node coordinates them.
+#[derive(Debug, Default)]
+pub struct SeenClocks {
+    lww: AtomicU64,
+    /// In other buckets a retry does not wait for its fence, so this can be in the future. In an `lww` bucket, such a
+    /// clock would beat the later writes of other callers.
+    other: AtomicU64,
 }
 
 impl From<Operation> for Command {
@@ -118,8 +130,37 @@ impl Attempts {
     /// beat later writes. It does not wait for a fence that comes from a wrong clock.
     pub fn wait_ms(&self, address: &Address, layout: &Layout, wall_ms: u64) -> u64 {
         let wait_ms = hlc::wall_ms_of(self.last.after).saturating_sub(wall_ms);
-        let is_lww = |name| layout.bucket(name).conflict_rule == ConflictRule::LastWriterWins;
-        let waits = (1..=2 * MARGIN_MS).contains(&wait_ms) && str::from_utf8(&address.bucket).is_ok_and(is_lww);
-        if waits { wait_ms } else { 0 }
+        if (1..=2 * MARGIN_MS).contains(&wait_ms) && is_lww(address, layout) { wait_ms } else { 0 }
     }
+}
+
+impl SeenClocks {
+    /// Orders a write after everything that was observed.
+    pub fn apply_to(&self, operation: &mut Operation, layout: &Layout) {
+        if let Action::Put { seen_clock, .. } | Action::Delete { seen_clock, .. } = &mut operation.action {
+            *seen_clock = self.of(&operation.address, layout).load(Ordering::Relaxed);
+        }
+    }
+
+    pub fn observe(&self, address: &Address, outcome: &Outcome, layout: &Layout) {
+        let clock = match outcome {
+            Outcome::Stored { clock, .. } => *clock,
+            Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0),
+            Outcome::NotFound { .. } | Outcome::Failed(_) => return,
+        };
+        // Most reads only load, and so keep the cache line shared among threads.
+        let seen = self.of(address, layout);
+        if clock > seen.load(Ordering::Relaxed) {
+            seen.fetch_max(clock, Ordering::Relaxed);
+        }
+    }
+
+    fn of(&self, address: &Address, layout: &Layout) -> &AtomicU64 {
+        if is_lww(address, layout) { &self.lww } else { &self.other }
+    }
+}
+
+fn is_lww(address: &Address, layout: &Layout) -> bool {
+    let has_rule = |name| layout.bucket(name).conflict_rule == ConflictRule::LastWriterWins;
+    !layout.buckets.is_empty() && str::from_utf8(&address.bucket).is_ok_and(has_rule)
 }

@@ -357,10 +357,10 @@ impl Driver {
     }
 }
 
-/// Delivers the results among `effects`, and passes the others to `perform`. If any result had a clock, returns the
+/// Delivers the results among `effects`, and passes the others to `perform`. If any result has a version, returns the
 /// number of writes.
 fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(Effect)) -> Option<usize> {
-    let (mut latest_clock, mut stored) = (0, 0);
+    let (mut has_found, mut stored) = (false, 0);
     let mut unflushed: Option<Arc<dyn Completer>> = None;
     let count = effects.len();
     for (number, effect) in (1..).zip(effects.drain(..)) {
@@ -373,7 +373,7 @@ fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(E
             continue;
         };
         if let Ok(reply) = &result {
-            latest_clock = latest_clock.max(clock(&reply.outcome));
+            has_found |= matches!(reply.outcome, Outcome::Found { .. });
             stored += usize::from(matches!(reply.outcome, Outcome::Stored { .. }));
         }
         if unflushed.as_ref().is_some_and(|last| !Arc::ptr_eq(last, &completer)) {
@@ -383,10 +383,7 @@ fn deliver(shared: &Shared, effects: &mut Vec<Effect>, mut perform: impl FnMut(E
         unflushed = Some(completer);
     }
     flush(unflushed);
-    (latest_clock > 0).then(|| {
-        shared.saw_clock(latest_clock);
-        stored
-    })
+    (has_found || stored > 0).then_some(stored)
 }
 
 /// Delivers a result. A completer is the application's code; if it panics, the other operations still end.
@@ -401,14 +398,5 @@ fn flush(completer: Option<Arc<dyn Completer>>) {
     let Some(completer) = completer else { return };
     if catch_unwind(AssertUnwindSafe(|| completer.flush())).is_err() {
         tracing::error!("a completer panicked");
-    }
-}
-
-/// The highest clock in an outcome.
-fn clock(outcome: &Outcome) -> u64 {
-    match outcome {
-        Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0),
-        Outcome::Stored { clock, .. } => *clock,
-        Outcome::NotFound { .. } | Outcome::Failed(_) => 0,
     }
 }

@@ -31,7 +31,7 @@ use std::{
 
 use dynamo::{
     bug::{self, Bug},
-    command::Attempt,
+    command::{Attempt, SeenClocks},
     condition::Condition,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
@@ -164,6 +164,8 @@ pub(crate) struct Engine {
     region: RegionRules,
     subset: Option<Subset>,
     stamps: Stamps,
+    /// Clocks order the versions of one key, and a key always goes to the same engine.
+    seen_clocks: SeenClocks,
     updates: Updates,
     locality: Locality,
     /// First owners that have missed a write of this client, and once they are back, until when they are told so.
@@ -192,6 +194,7 @@ impl Engine {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
+            seen_clocks: SeenClocks::default(),
             region: RegionRules::default(),
             subset: None,
             updates: Updates::default(),
@@ -221,7 +224,8 @@ impl Engine {
         engine
     }
 
-    pub(crate) fn submit(&mut self, now: Instant, submission: Submission) {
+    pub(crate) fn submit(&mut self, now: Instant, mut submission: Submission) {
+        self.seen_clocks.apply_to(&mut submission.operation, &self.layout);
         let kind = match submission.operation.action {
             Action::Get { .. } => Kind::Read,
             Action::Put { .. } | Action::Delete { .. } => Kind::Write,

@@ -55,7 +55,6 @@ pub(crate) struct Shared {
     pub(super) leases: Leases,
     pub(crate) regions: Regions,
     sequence: AtomicU64,
-    seen_clock: AtomicU64,
     admitted: AtomicUsize,
     closed: AtomicBool,
     /// The longest value that every node accepts that the client has connected to.
@@ -167,7 +166,6 @@ impl Shared {
             leases: Leases::new(),
             regions: Regions::default(),
             sequence: AtomicU64::new(1),
-            seen_clock: AtomicU64::new(0),
             admitted: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
             value_bytes_max: AtomicU32::new(u32::MAX),
@@ -206,15 +204,11 @@ impl Shared {
         let sequence = id.sequence;
         match &mut operation.action {
             Action::Get { .. } => {}
-            Action::Put { value, hash, op_id, seen_clock, .. } => {
+            Action::Put { value, hash, op_id, .. } => {
                 *op_id = id;
-                *seen_clock = self.seen_clock.load(Ordering::Relaxed);
                 hash.get_or_insert_with(|| value_hash(value));
             }
-            Action::Delete { op_id, seen_clock, .. } => {
-                *op_id = id;
-                *seen_clock = self.seen_clock.load(Ordering::Relaxed);
-            }
+            Action::Delete { op_id, .. } => *op_id = id,
         }
         let trace = self.with_part(trace, &operation, 1);
         let queue = &self.queues[self.thread_of_key(&operation.address.store_key)];
@@ -294,11 +288,6 @@ impl Shared {
     /// `count` operations have ended.
     pub(crate) fn release(&self, count: usize) {
         self.admitted.fetch_sub(count, Ordering::Relaxed);
-    }
-
-    /// A reply had this clock; later writes must get a higher one.
-    pub(crate) fn saw_clock(&self, clock: u64) {
-        self.seen_clock.fetch_max(clock, Ordering::Relaxed);
     }
 
     /// A node announced the longest value that it accepts.

@@ -241,6 +241,7 @@ impl Engine {
             _ if entry.has_superseded(ticket) => self.extend_timeout(now, sent_at, ticket),
             _ => {
                 self.budget.refund(entry.paid);
+                self.seen_clocks.observe(&entry.submission.operation.address, &reply.outcome, &self.layout);
                 self.note_receipt(now, ticket, &reply.receipt);
                 self.complete(now, ticket, Ok(reply));
             }

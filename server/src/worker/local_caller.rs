@@ -122,14 +122,18 @@ impl LocalCaller {
     /// Executes operations, and returns a reply for each. Writes get their ids here, and are retried while they are in doubt. An operation
     /// that fails without `maybe_applied` can be taken to another node.
     pub async fn execute(&self, call: LocalCall<'_>, operations: &[Operation]) -> Vec<Reply> {
-        if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
+        let replies = if operations.iter().all(|operation| matches!(operation.action, Action::Get { .. })) {
             let call = LocalCall { timeout: call.timeout.min(ATTEMPT_TIMEOUT), ..call };
-            let replies = self.attempt(call, operations.iter().cloned().map(Command::from).collect(), 0).await;
-            replies.iter().for_each(|reply| self.driver.node.write_ids.observe(reply));
-            return replies;
+            self.attempt(call, operations.iter().cloned().map(Command::from).collect(), 0).await
+        } else {
+            // Boxed to keep the future of a read small.
+            Box::pin(self.execute_with_retries(call, operations)).await
+        };
+        let layout = self.driver.node.membership.layout();
+        for (operation, reply) in operations.iter().zip(&replies) {
+            self.driver.node.seen_clocks.observe(&operation.address, &reply.outcome, &layout);
         }
-        // Boxed to keep the future of a read small.
-        Box::pin(self.execute_with_retries(call, operations)).await
+        replies
     }
 
     /// Fails unless the cluster serves the holder of this token.
@@ -195,6 +199,7 @@ impl LocalCaller {
             let is_strong = str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name));
             let mut tracked = ids.begin(operation.clone(), is_strong, now + index as u64);
             tracked.position = index as u64;
+            self.driver.node.seen_clocks.apply_to(&mut tracked.operation, &layout);
             (index, tracked)
         };
         let mut pending: Vec<(usize, Tracked)> = operations.iter().enumerate().map(track).collect();

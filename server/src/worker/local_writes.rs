@@ -25,8 +25,6 @@ const ATTEMPTS_MAX: u32 = 3;
 pub(crate) struct WriteIds {
     client: u64,
     sequence: AtomicU64,
-    /// The highest clock that a reply has shown. Later writes get a higher one, whichever node coordinates them.
-    seen_clock: AtomicU64,
     /// The last id of each lane without a write in flight. There are at most as many lanes as there were concurrent writes.
     free_lanes: Mutex<Vec<OpId>>,
 }
@@ -47,21 +45,16 @@ pub(super) struct Tracked {
 
 impl WriteIds {
     pub(crate) fn new() -> Self {
-        let (sequence, seen_clock, free_lanes) = (AtomicU64::new(1), AtomicU64::new(0), Mutex::default());
-        Self { client: random(), sequence, seen_clock, free_lanes }
+        Self { client: random(), sequence: AtomicU64::new(1), free_lanes: Mutex::default() }
     }
 
     /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
     pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> Tracked {
         let (mut lane, is_update) = (None, Condition::is_update(&operation.action));
-        if let Action::Put { op_id, seen_clock, .. } | Action::Delete { op_id, seen_clock, .. } = &mut operation.action
-        {
-            *seen_clock = self.seen_clock.load(Ordering::Relaxed);
-            if !is_update {
-                lane = is_strong.then(|| self.take_lane(now));
-                let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
-                *op_id = lane.unwrap_or_else(plain);
-            }
+        if !is_update && let Action::Put { op_id, .. } | Action::Delete { op_id, .. } = &mut operation.action {
+            lane = is_strong.then(|| self.take_lane(now));
+            let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
+            *op_id = lane.unwrap_or_else(plain);
         }
         let limits = (!is_strong && Attempt::applies_to(&operation.action)).then(Attempts::default);
         Tracked { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
@@ -72,25 +65,11 @@ impl WriteIds {
         if let Some(lane) = tracked.lane {
             self.free_lanes.lock().unwrap_or_else(PoisonError::into_inner).push(lane);
         }
-        self.observe(&reply);
         let outcome = match reply.outcome {
             Outcome::Failed(failure) if tracked.is_in_doubt => Outcome::Failed(failure.after_another()),
             outcome => outcome,
         };
         Reply { outcome, receipt: reply.receipt }
-    }
-
-    /// Orders later writes after what a reply shows.
-    pub(super) fn observe(&self, reply: &Reply) {
-        let clock = match &reply.outcome {
-            Outcome::Stored { clock, .. } => *clock,
-            Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0),
-            Outcome::NotFound { .. } | Outcome::Failed(_) => 0,
-        };
-        // Most reads only load, and so keep the cache line shared among workers.
-        if clock > self.seen_clock.load(Ordering::Relaxed) {
-            self.seen_clock.fetch_max(clock, Ordering::Relaxed);
-        }
     }
 
     fn take_lane(&self, now: u64) -> OpId {

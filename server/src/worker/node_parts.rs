@@ -1,5 +1,6 @@
 //! The parts of the node that its workers use, and the limits that all workers share: of operations and bytes in flight, and of connections.
 
+use dynamo::command::SeenClocks;
 use std::sync::{
     Arc, Mutex,
     atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -72,6 +73,7 @@ pub(crate) struct NodeParts {
     pub(crate) writes_in_flight: Arc<WritesInFlight>,
     pub(super) pacing: Pacing,
     pub(super) write_ids: WriteIds,
+    pub(super) seen_clocks: SeenClocks,
     pub(super) refusal_log: Mutex<RefusalLog>,
     pub(super) last_calls: LastCalls,
     /// Whether a worker polls instead of sleeping.
@@ -115,6 +117,7 @@ impl NodeParts {
             writes_in_flight: Arc::default(),
             pacing: Pacing::default(),
             write_ids: WriteIds::new(),
+            seen_clocks: SeenClocks::default(),
             refusal_log: Mutex::default(),
             last_calls: LastCalls::new(workers),
             is_polling: AtomicBool::new(false),

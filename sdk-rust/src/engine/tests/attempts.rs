@@ -1,14 +1,27 @@
 //! The limits of plain writes.
 
-use dynamo::{command::Attempt, hlc, operation::StaleStamp};
+use dynamo::{
+    command::Attempt,
+    hlc,
+    layout::{BucketProperties, ConflictRule},
+    operation::StaleStamp,
+};
 
-use super::{Bench, ErrorCode, Failure, Outcome, Reply, failed, stored};
+use super::{Action, Arc, Bench, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
 
 /// A year behind the client's own clock.
 const NODE_MS: u64 = 1_668_000_000_000;
 
 fn bench(nodes: u16) -> Bench {
     Bench { wall_ms: NODE_MS, ..Bench::new(nodes, 1024) }
+}
+
+fn make_lww(bench: &mut Bench) {
+    let mut layout = layout(1);
+    layout.epoch += 1;
+    let properties = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
+    layout.buckets.insert("default".into(), properties);
+    bench.engine.set_layout(Arc::new(layout), bench.now);
 }
 
 fn last_attempt(bench: &Bench) -> Attempt {
@@ -53,4 +66,31 @@ fn a_first_owner_that_missed_a_write_is_told_until_it_has_been_back_for_a_while(
         assert_eq!(last_attempt(&bench).catches_up, catches_up);
         bench.answer(0, &stored());
     }
+}
+
+#[test]
+fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
+    let mut bench = bench(1);
+    make_lww(&mut bench);
+    bench.put("k", 5_000);
+    let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "lost") };
+    bench.answer(0, &Reply { outcome: Outcome::Failed(failure), ..stored() });
+    bench.pass(499);
+    assert!(bench.calls.is_empty());
+    bench.pass(2);
+    assert!(last_attempt(&bench).is_retry());
+}
+
+#[test]
+fn clocks_from_other_buckets_are_not_carried_to_where_the_last_writer_wins() {
+    let put = |bench: &mut Bench, clock| {
+        bench.put("k", 5_000);
+        bench.answer(0, &Reply { outcome: Outcome::Stored { context: None, siblings: 1, clock }, ..stored() });
+        let Action::Put { seen_clock, .. } = bench.sent.last().unwrap().1[0].action else { panic!("a put") };
+        seen_clock
+    };
+    let mut bench = bench(1);
+    assert_eq!([500, 501].map(|clock| put(&mut bench, clock)), [0, 500]);
+    make_lww(&mut bench);
+    assert_eq!([7, 8].map(|clock| put(&mut bench, clock)), [0, 7]);
 }
