@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::{
     ident::OpId,
     operation::{ErrorCode, Failure},
+    version,
 };
 
 mod attempts;
@@ -54,6 +55,11 @@ pub struct State {
     /// The longest TTL that an update has set. A version's clock does not tell it, because one wall clock that is ahead
     /// raises the clocks of all later versions.
     ttl: u64,
+    /// Writers with a birth up to this one must start over. Their latest updates may be in an expired version that this
+    /// state does not include, and another dot would cover them.
+    retired: u64,
+    /// If a touch wrote this state: the versions whose content it repeats, ascending. Not part of the join.
+    origins: Vec<version::Dot>,
 }
 
 /// Mints the dots of one key. A replica keeps its `id` across restarts, so states do not grow with them. If it finds no
@@ -145,7 +151,7 @@ impl State {
             *known = (*known).max(*seq);
         }
         (self.tick, self.born) = (self.tick.max(other.tick), self.born.max(other.born));
-        self.ttl = self.ttl.max(other.ttl);
+        (self.ttl, self.retired) = (self.ttl.max(other.ttl), self.retired.max(other.retired));
     }
 
     /// The kind of its value; `None` if it is empty.

@@ -177,7 +177,7 @@ impl State {
             };
             entries.extend(field.iter().filter(is_shown).cloned());
         }
-        Self { entries, seen: self.seen.clone(), marks: self.marks.clone(), ..*self }
+        Self { entries, seen: self.seen.clone(), marks: self.marks.clone(), retired: 0, origins: Vec::new(), ..*self }
     }
 }
 

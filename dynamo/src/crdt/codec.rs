@@ -10,7 +10,10 @@ use super::{
     attempts::{Note, Status},
     update::{CHANGES_MAX, Change, Update},
 };
-use crate::{ident::OpId, version::STATE_MAGICS};
+use crate::{
+    ident::OpId,
+    version::{self, Actor, STATE_MAGICS},
+};
 
 /// Begins a state in the first format, the only one that clients get.
 pub const MAGIC: [u8; 8] = STATE_MAGICS[0];
@@ -24,7 +27,15 @@ pub fn for_clients(value: &Bytes) -> Option<Bytes> {
 impl State {
     /// Whether it needs the second format, and so cluster version 4.
     pub(super) fn is_extended(&self) -> bool {
+        self.has_trailer() || self.has_extended_items()
+    }
+
+    pub(super) fn has_extended_items(&self) -> bool {
         self.entries.iter().any(|entry| matches!(entry.item, Item::MergedMember | Item::Note(_)))
+    }
+
+    fn has_trailer(&self) -> bool {
+        self.retired != 0 || !self.origins.is_empty()
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -83,6 +94,14 @@ impl State {
             put_dot(&mut out, dot);
             put_varint(&mut out, *tick);
         }
+        if self.has_trailer() {
+            put_varint(&mut out, self.retired);
+            put_varint(&mut out, self.origins.len() as u64);
+            for origin in &self.origins {
+                out.put_u64_le(origin.actor.0);
+                put_varint(&mut out, origin.seq);
+            }
+        }
         out
     }
 
@@ -125,9 +144,12 @@ impl State {
         })?;
         let marks = input
             .list(|input| Some(Mark { operation: input.operation()?, dot: dot(input)?, tick: input.number()? }))?;
+        let origin = |input: &mut Input<'_>| Some(version::Dot { actor: Actor(input.word()?), seq: input.number()? });
+        let has_trailer = !input.rest.is_empty();
+        let (retired, origins) = if has_trailer { (input.number()?, input.list(origin)?) } else { (0, Vec::new()) };
         let is_valid = input.rest.is_empty() && seen.is_sorted_by(|one, next| one.0 < next.0);
-        let state = Self { seen: seen.into_iter().collect(), entries, marks, tick, born, ttl };
-        (is_valid && state.is_extended() == (*magic != MAGIC)).then_some(state)
+        let state = Self { seen: seen.into_iter().collect(), entries, marks, tick, born, ttl, retired, origins };
+        (is_valid && state.has_trailer() == has_trailer && state.is_extended() == (*magic != MAGIC)).then_some(state)
     }
 }
 

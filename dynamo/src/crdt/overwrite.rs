@@ -9,10 +9,21 @@ use super::{
 };
 use crate::{
     operation::Failure,
-    version::{self, Version},
+    version::{self, CausalContext, Version},
 };
 
 impl State {
+    /// Whether a touch wrote this version, and the context covers all versions that it repeats.
+    pub(crate) fn repeats(version: &Version, seen: &CausalContext) -> bool {
+        let state = version.content.bytes().and_then(Self::decode);
+        state.is_some_and(|state| state.is_touch(version) && state.origins.iter().all(|dot| seen.covers(*dot)))
+    }
+
+    /// Whether a touch wrote this state as that version. A put may have copied its bytes.
+    pub(super) fn is_touch(&self, version: &Version) -> bool {
+        !self.origins.is_empty() && version.op_id.is_none()
+    }
+
     /// The join of the states among the versions that a write of `content` replaces, expired ones included. `None` if
     /// there is nothing to clear.
     pub fn replaced<'v>(versions: impl Iterator<Item = &'v Version>, content: &version::Content) -> Option<Self> {

@@ -13,7 +13,7 @@ use core::cmp::Reverse;
 use bytes::Bytes;
 
 use super::{
-    State, Writer,
+    State,
     codec::for_clients,
     update::{Attempt, Change, Update},
     wrong_kind,
@@ -43,6 +43,8 @@ pub struct Joined {
     has_plain: bool,
     /// The versions of earlier lives.
     expired: Vec<(Version, State)>,
+    /// The dots of its versions, or of those that they repeat.
+    origins: Vec<Dot>,
 }
 
 /// The new version of a key after an update.
@@ -127,15 +129,22 @@ impl Joined {
             let overlapping: Vec<_> = joined.expired.extract_if(.., |(version, _)| since < version.expires).collect();
             overlapping.into_iter().for_each(|(version, state)| joined.add(&version, state, false));
         }
-        if joined.expires.is_some() {
-            let relatives: Vec<_> =
-                joined.expired.extract_if(.., |(_, state)| state.is_related(&joined.state)).collect();
-            relatives.into_iter().for_each(|(version, state)| joined.add(&version, state, false));
+        while joined.expires.is_some()
+            && let Some(at) = joined.expired.iter().position(|(_, state)| state.is_related(&joined.state))
+        {
+            let (version, state) = joined.expired.remove(at);
+            joined.add(&version, state, false);
         }
         joined
     }
 
-    fn add(&mut self, version: &Version, state: State, is_live: bool) {
+    fn add(&mut self, version: &Version, mut state: State, is_live: bool) {
+        if state.is_touch(version) {
+            self.origins.extend(&state.origins);
+        } else {
+            self.origins.push(version.dot);
+        }
+        state.origins.clear();
         if is_live && state.born != 0 {
             self.live_since = Some(self.live_since.map_or(state.born, |since| since.min(state.born)));
         }
@@ -156,8 +165,13 @@ impl Joined {
     }
 
     /// Extends the state until `expires`, as a new version: a replica that has missed the touch may replace or drop the
-    /// old ones.
-    pub fn touch(mut self, now: u64, expires: u64) -> Updated {
+    /// old ones. With `names_origins`, it names them, so that their contexts stay valid.
+    pub fn touch(mut self, now: u64, expires: u64, names_origins: bool) -> Updated {
+        if names_origins {
+            self.origins.sort_unstable();
+            self.origins.dedup();
+            self.state.origins = self.origins;
+        }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
         let expires = self.expires.map_or(EXPIRES_EMPTIED, |kept| if kept == 0 { 0 } else { kept.max(expires) });
         let kept = self.expired.into_iter().map(|(version, _)| version).collect();
@@ -185,14 +199,17 @@ impl Joined {
             |state: &State| !state.has_operation(attempt.operation) && state.check_kind(update.kind).is_ok();
         if clears && may_clear(&self.state) {
             // Another replica may have extended what has expired here.
-            self.expired.iter().filter(|(_, state)| may_clear(state)).for_each(|(_, state)| self.state.join(state));
+            self.expired.extract_if(.., |(_, state)| may_clear(state)).for_each(|(_, state)| self.state.join(&state));
         }
-        let id = attempt.dot.actor.0;
-        if self.expired.iter().any(|(_, state)| (1..state.highest(id)).contains(&self.state.highest(id))) {
-            // The old writer would cover the updates in that version without including them.
-            self.state.seen.insert(Writer { id, birth: attempt.birth }, attempt.dot.seq);
+        let is_extended = attempt.has_notes || self.state.is_extended();
+        for (_, state) in self.expired.iter().filter(|_| !bug::is_on(Bug::WriterNotReborn)) {
+            let births = state.seen.keys().map(|writer| writer.birth);
+            self.state.retired = births.fold(self.state.retired.max(state.retired), u64::max);
         }
         let is_new = self.state.apply(update, attempt)?;
+        if !is_extended {
+            self.state.retired = 0;
+        }
         self.state.ttl = self.state.ttl.max(expires.saturating_sub(now));
         let expires = match kept_expiry {
             Some(kept) if expires == 0 || !is_new => kept,

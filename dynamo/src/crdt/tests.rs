@@ -530,6 +530,66 @@ fn a_replica_that_missed_an_extension_loses_nothing() {
 }
 
 #[test]
+fn a_writer_whose_latest_state_was_dropped_does_not_cover_it() {
+    assert_noticed(Bug::WriterNotReborn, || {
+        for later_lives in [1, 10] {
+            let ([mut a, mut b, mut c, mut d], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+            increment(&mut object, &mut a, 1, 100, 200);
+            let mut older = object.clone();
+            increment(&mut older, &mut b, 10, 110, 9_000);
+            increment(&mut object, &mut a, 100, 120, 0);
+            let mut extended = object.clone();
+            increment(&mut extended, &mut c, 1_000, 130, 9_000);
+            for now in (1..=later_lives).map(|life| life * 500) {
+                increment(&mut object, &mut d, 0, now, now + 300);
+                increment(&mut object, &mut d, 0, now + 200, 0);
+            }
+            object.merge(&older);
+            (0..5).for_each(|_| increment(&mut object, &mut a, 10_000, 8_000, 0));
+            object.merge(&extended);
+            assert_eq!(total_at(&object, 8_000), Some((Value::Counter(51_111), 9_000)));
+            assert_eq!(Joined::of(&object, 8_000).state.seen.keys().filter(|writer| writer.id == a.id).count(), 2);
+        }
+    });
+}
+
+#[test]
+fn a_new_life_has_the_first_format_until_all_nodes_read_the_second() {
+    let ([mut a], mut object) = (replicas(Bounds::DEFAULT), Object::new());
+    a.has_notes = false;
+    increment(&mut object, &mut a, 1, 100, 200);
+    increment(&mut object, &mut a, 1, 250, 400);
+    assert!(object.versions.iter().all(|version| version.content.bytes().unwrap().starts_with(&MAGIC)));
+}
+
+#[test]
+fn an_expired_state_that_is_joined_brings_its_relatives() {
+    let ([mut a, mut b, mut c], mut short, mut long) = (replicas(Bounds::DEFAULT), Object::new(), Object::new());
+    increment(&mut short, &mut a, 1, 100, 200);
+    increment(&mut long, &mut b, 10, 300, 900);
+    // A node whose clock is behind takes both for one life.
+    let mut bridge = short.clone();
+    bridge.merge(&long);
+    increment(&mut bridge, &mut c, 100, 150, 250);
+    increment(&mut short, &mut a, 1_000, 160, 0);
+    increment(&mut long, &mut b, 10_000, 310, 0);
+    long.merge(&bridge);
+    long.merge(&short);
+    assert_eq!(total_at(&long, 400), Some((Value::Counter(11_111), 900)));
+}
+
+#[test]
+fn a_retry_of_many_fields_is_folded_into_each_share_once() {
+    let [mut a, mut b] = replicas(Bounds { retries: 0, ..Bounds::DEFAULT });
+    let changes = (0..20_000).map(|number| Change::Increment(text(&format!("{number}")), 3)).collect();
+    let update = Update { kind: Kind::Map, changes };
+    a.try_apply(&update, lane(1), false).unwrap();
+    b.try_apply(&update, lane(1), true).unwrap();
+    b.hear(&a);
+    assert_eq!(b.fields().iter().filter(|field| field.ends_with("=3")).count(), 20_000);
+}
+
+#[test]
 fn keys_created_apart_share_the_later_expiry_if_their_lives_overlap() {
     for (born, total) in [(50, 11), (199, 11), (200, 10)] {
         let ([mut a, mut b], mut short, mut long) = (replicas(Bounds::DEFAULT), Object::new(), Object::new());

@@ -172,7 +172,7 @@ impl State {
         self.settle(dot.writer);
         let operation = if bug::is_on(Bug::UpdateWithoutId) { OpId::NONE } else { attempt.operation };
         let is_new = operation.is_none() || !self.has_operation(operation);
-        let has_notes = (attempt.has_notes || self.is_extended()) && !bug::is_on(Bug::RemovalMissesAttempts);
+        let has_notes = (attempt.has_notes || self.has_extended_items()) && !bug::is_on(Bug::RemovalMissesAttempts);
         let is_retry = attempt.is_retry && !operation.is_none() && !bug::is_on(Bug::RetryAsFirstAttempt);
         let mut effects = self.effects(update, attempt.clock);
         let notes = if is_retry && has_notes { self.notes(&effects, operation, dot, is_new) } else { Vec::new() };
@@ -245,8 +245,11 @@ impl State {
     /// Takes the dot of an update: that of the replica's latest writer in this state, or of a new one.
     pub(super) fn begin(&mut self, attempt: &Attempt) -> Dot {
         let (id, seq) = (attempt.dot.actor.0, attempt.dot.seq);
-        let known = self.seen.keys().rfind(|writer| writer.id == id).copied();
-        let writer = known.unwrap_or(Writer { id, birth: attempt.birth });
+        let is_usable = |writer: &&Writer| writer.id == id && writer.birth > self.retired;
+        // The clock keeps births unique even if the key is reaped, and `retired` is lost with it.
+        let birth = if self.retired == 0 { attempt.birth } else { attempt.clock.max(self.retired.saturating_add(1)) };
+        let writer = self.seen.keys().rfind(is_usable).copied().unwrap_or(Writer { id, birth });
+        self.origins.clear();
         self.seen.insert(writer, seq);
         self.tick = self.tick.saturating_add(1);
         Dot { writer, seq }
@@ -404,17 +407,21 @@ impl State {
         let own = self.entries.iter().filter(|entry| entry.dot.writer == dot.writer);
         let own: BTreeSet<(u64, OpId)> = own.filter_map(|entry| Some((entry.dot.seq, entry.retry()?))).collect();
         for &(_, retry) in own.iter().take(own.len().saturating_sub(retries_max)) {
-            let pending: Vec<Entry> = self.entries.extract_if(.., |entry| entry.retry() == Some(retry)).collect();
             let has_note = self.has_note(retry);
-            for Entry { field, item, .. } in pending {
-                let Item::Pending { operation, amount } = item else { continue };
-                if has_note {
-                    let note = Note { operation, amount: Some(amount), status: Status::Folded, tick: self.tick };
-                    let is_same = |old: Note| (old.operation, old.amount) == (operation, note.amount);
-                    self.entries.retain(|entry| !entry.note().is_some_and(is_same) || entry.field != field);
-                    self.entries.push(Entry { field: field.clone(), dot, item: Item::Note(note) });
+            for field in mem::take(&mut self.entries).chunk_by(|one, other| one.field == other.field) {
+                let (pending, mut entries): (Vec<_>, Vec<_>) =
+                    field.iter().cloned().partition(|entry| entry.retry() == Some(retry));
+                for Entry { field, item, .. } in pending {
+                    let Item::Pending { operation, amount } = item else { continue };
+                    if has_note {
+                        let note = Note { operation, amount: Some(amount), status: Status::Folded, tick: self.tick };
+                        let is_same = |old: Note| (old.operation, old.amount) == (operation, note.amount);
+                        entries.retain(|entry| !entry.note().is_some_and(is_same));
+                        entries.push(Entry { field: field.clone(), dot, item: Item::Note(note) });
+                    }
+                    count(&mut entries, field, dot, amount);
                 }
-                count(&mut self.entries, field, dot, amount);
+                self.entries.append(&mut entries);
             }
             self.entries.sort();
             if !has_note {

@@ -122,7 +122,7 @@ fn mint_plain(
             MintBasis::Context(seen) => seen,
         };
         minter.actors.detect_lost_state(partition, &object.context, &seen.context);
-        let (size, states) = (Size::of(&object), ReplacedStates::of(&object, &seen.context, &write.content));
+        let (size, states) = (Size::of(&object), ReplacedStates::take(&mut object, &seen.context, &write.content));
         object.overwrite(&seen, clock, version::fingerprint(&write.op_id, &write.content));
         let new = NewVersion { clock, expires: write.expires, content: &write.content };
         make_room(&mut object, size, limits, write.rule, now, new)?;

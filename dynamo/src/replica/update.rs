@@ -4,7 +4,7 @@
 //! is sent to peers only after its local commit. An owner keeps its writer in the partition's row, and takes a new one
 //! whenever it may have lost a record. A fallback writes under the actor of its hints.
 
-use alloc::format;
+use alloc::{format, vec::Vec};
 
 use bytes::Bytes;
 
@@ -66,8 +66,12 @@ impl Minter<'_> {
 }
 
 impl ReplacedStates {
-    pub(super) fn of(object: &Object, seen: &CausalContext, content: &Content) -> Option<Self> {
-        let joined = State::replaced(object.versions.iter().filter(|version| seen.covers(version.dot)), content)?;
+    /// Also removes the versions that touches have made of those states, which `seen` need not cover.
+    pub(super) fn take(object: &mut Object, seen: &CausalContext, content: &Content) -> Option<Self> {
+        let is_touched = |version: &mut Version| !seen.covers(version.dot) && State::repeats(version, seen);
+        let touched: Vec<Version> = object.versions.extract_if(.., is_touched).collect();
+        let covered = object.versions.iter().filter(|version| seen.covers(version.dot));
+        let joined = State::replaced(covered.chain(&touched), content)?;
         let is_complete = object.versions.iter().all(|version| !version.is_state() || seen.covers(version.dot));
         (!bug::is_on(Bug::PlainWriteForgetsState)).then_some(Self { joined, is_complete })
     }
@@ -80,7 +84,7 @@ impl ReplacedStates {
             true => minter.next_inner(dot, &self.joined),
             false => Dot { actor: minter.actors.fresh(minter.partition), seq: 1 },
         };
-        self.joined.overwrite(new.content, &Attempt::only(inner))?;
+        self.joined.overwrite(new.content, &Attempt { clock: new.clock, ..Attempt::only(inner) })?;
         let Updated { content, expires, .. } = Updated::new(&self.joined, new.expires);
         Ok(Version { dot, op_id: OpId::NONE, clock: new.clock, expires, content })
     }
@@ -115,7 +119,7 @@ pub(super) fn mint(
     }
     let dot = minter.actors.mint(minter.partition);
     let Updated { content, expires, kept } = if terms.is_touch {
-        let mut touched = joined.touch(now, write.expires);
+        let mut touched = joined.touch(now, write.expires, terms.has_notes);
         object.touch(now, write.expires);
         let is_plain = |version: &mut Version| version.content.bytes().and_then(State::decode).is_none();
         // Values that lost to a loaded state would win over the new version.

@@ -21,7 +21,7 @@ fn content(bytes: Bytes) -> Content {
 
 /// An update at `wall_ms` that sets the expiry to `until_ms`; without a change, a touch.
 fn update(address: &Address, change: Option<Change>, wall_ms: u64, until_ms: u64) -> WriteOperation {
-    let update = Some(Box::new(UpdateTerms { is_touch: change.is_none(), ..UpdateTerms::default() }));
+    let update = Some(Box::new(UpdateTerms { is_touch: change.is_none(), has_notes: true, ..UpdateTerms::default() }));
     let bytes = Update { kind: Kind::Counter, changes: change.into_iter().collect() }.encode();
     mint(address, Write { update, wall_ms, expires: clock_of(until_ms), ..write(content(bytes), MintBasis::Local) })
 }
@@ -90,6 +90,25 @@ fn a_touch_outlasts_the_updates_of_a_replica_that_missed_it_but_not_its_deletes(
         let (_, mut a, _) = counted(200);
         assert_eq!(a.mint(removal).record, a.mint(update(&address, None, 150, 9_000)).record);
         assert_eq!(total(&merged(a.object(&address), &b.object(&address)), Siblings, 2_000), 0);
+    }
+}
+
+#[test]
+fn only_updates_outdate_a_context_and_touches_do_not() {
+    for (touches_before, is_updated) in [(0, false), (2, false), (2, true)] {
+        let (address, mut a, mut b) = counted(5_000);
+        let touch = |node: &mut Node| node.mint(update(&address, None, 150, 9_000));
+        (0..touches_before).for_each(|_| drop(touch(&mut a)));
+        let seen = a.object(&address).seen();
+        touch(&mut a);
+        if is_updated {
+            a.mint(add(&address, 1, 150, 0));
+        }
+        touch(&mut a);
+        let deleted = a.mint(mint(&address, write(Content::Tombstone, MintBasis::Context(seen))));
+        assert_eq!(deleted.siblings, u16::from(is_updated));
+        a.merge(&address, &touch(&mut b).record);
+        assert_eq!(total(&a.object(&address), Siblings, 2_000), if is_updated { 101 } else { 0 });
     }
 }
 
