@@ -18,6 +18,9 @@ use crate::exemption::Exemption;
 /// With more possible totals than this, only the lowest and the highest are checked.
 const TOTALS_MAX: usize = 256;
 
+/// What can excuse a value, in the order in which they are tried.
+const EXEMPTIONS: [Exemption; 3] = [Exemption::RetriedMapPut, Exemption::FenceNotSeen, Exemption::UpdateForgotten];
+
 /// Generous sizes of the parts of an encoded state.
 const HEADER_BYTES: usize = 48;
 const PART_BYTES: usize = 24;
@@ -28,6 +31,10 @@ const ENTRY_BYTES: usize = 36;
 pub(super) struct History {
     pub(super) sure: Dots,
     pub(super) possible: Dots,
+    /// The expired versions that its updates may have left out. Each is a reason for writers to start over.
+    pub(super) expired: Dots,
+    /// Its latest life began no earlier than at this clock.
+    pub(super) born: u64,
 }
 
 /// One attempt of an update, at the replica that minted it.
@@ -42,6 +49,8 @@ pub(super) struct Attempt {
     pub(super) generation: u64,
     pub(super) effects: Effects,
     pub(super) before: History,
+    /// Of a removal: the updates whose calls had succeeded when it began, each with whether their quorums must overlap.
+    pub(super) follows: BTreeMap<OpNumber, bool>,
 }
 
 /// The sum of an update's changes.
@@ -90,10 +99,9 @@ struct Model<'s> {
     bounds: Bounds,
     sure: &'s Dots,
     entries: Vec<&'s Entry>,
+    /// All retries, including those that were recognized.
+    retries: Vec<&'s Entry>,
     writers: usize,
-    retries: usize,
-    /// Whether it has more lanes, retries or additions than a state remembers.
-    has_overflowed: bool,
 }
 
 /// What one field may hold.
@@ -113,6 +121,8 @@ impl History {
     pub(super) fn unite(&mut self, other: &Self) {
         self.sure.unite(&other.sure);
         self.possible.unite(&other.possible);
+        self.expired.unite(&other.expired);
+        self.born = self.born.max(other.born);
     }
 }
 
@@ -134,9 +144,9 @@ impl Effects {
         effects
     }
 
-    /// Whether it removes or replaces anything.
-    fn removes_any(&self) -> bool {
-        self.clears || self.fields.values().any(|effect| effect.replaces)
+    /// Whether it removes a field without giving it another value.
+    fn deletes(&self, name: &Bytes) -> bool {
+        self.removes(name) && self.value(name).is_none()
     }
 
     fn removes(&self, name: &Bytes) -> bool {
@@ -162,6 +172,7 @@ impl States {
         let has_writer = self.entries.iter().any(|other| {
             (other.attempt.node, other.attempt.generation) == (attempt.node, attempt.generation)
                 && attempt.before.sure.contains(other.number)
+                && other.attempt.before.expired.includes(&attempt.before.expired)
         });
         let mut entry = Entry { number, attempt, applied: Applied::Yes, is_new_writer: !has_writer };
         let model = self.model(&entry.attempt.before);
@@ -182,6 +193,19 @@ impl States {
     pub(super) fn add_touch(&mut self, number: usize, before: History) {
         let attempt = Attempt { node: usize::MAX, before, ..Attempt::default() };
         self.entries.push(Entry { number, attempt, applied: Applied::No, is_new_writer: false });
+    }
+
+    /// The updates whose content the latest attempt removes or overwrites, unless it had to be recognized.
+    pub(super) fn erased(&self) -> Vec<OpNumber> {
+        let Some(Entry { attempt, applied: Applied::Yes | Applied::Maybe, .. }) = self.entries.last() else {
+            return Vec::new();
+        };
+        let is_erased = |(name, effect): (&Bytes, &Effect)| {
+            effect.value.or(effect.amount).is_some()
+                && if self.kind == Kind::Set { attempt.effects.deletes(name) } else { attempt.effects.removes(name) }
+        };
+        let seen = self.entries.iter().filter(|entry| attempt.before.sure.contains(entry.number));
+        seen.filter(|entry| entry.attempt.effects.fields.iter().any(is_erased)).map(|entry| entry.attempt.op).collect()
     }
 
     /// Whether both include one update.
@@ -212,39 +236,49 @@ impl States {
         let mut names = model.names();
         names.extend(found.keys());
         for name in names {
-            let (allowed, found) = (model.allowed(name, self.kind, false), found.get(name));
+            let (allowed, found) = (model.allowed(name, self.kind, &[]), found.get(name));
             let fits = |it: &Allowed| found.map_or(!it.is_required, |total| total.is_some_and(|total| it.has(total)));
-            let exemption = if model.has_overflowed { Exemption::UpdateForgotten } else { Exemption::RetriedMapPut };
-            if !fits(&allowed) && !exemption.excuses(fits(&model.allowed(name, self.kind, true))) {
+            let is_excused =
+                |at: usize| EXEMPTIONS[at].excuses(fits(&model.allowed(name, self.kind, &EXEMPTIONS[..=at])));
+            if !fits(&allowed) && !(0..EXEMPTIONS.len()).any(is_excused) {
                 return Err(format!("{name:?} is {:?}, but the updates allow {allowed:?}", found.copied().flatten()));
             }
         }
         Ok(())
     }
 
-    /// The largest state that this history justifies. Beyond the bounds, it does not grow with first attempts.
+    /// The largest state that this history justifies. Beyond the bounds, it grows only with writers, fields, and updates
+    /// that were applied twice: what cancels their duplicates must stay.
     pub(super) fn bytes_max(&self, history: &History) -> usize {
-        let (model, Bounds { marks, duplicates, .. }) = (self.model(history), self.bounds);
-        let (writers, fields) = (model.writers, model.names().len());
-        // Each writer's version may bring its own, until the next update evicts them.
+        let (model, Bounds { marks, retries, notes, duplicates }) = (self.model(history), self.bounds);
+        let writers = model.writers;
         let lanes = model.entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len().min(marks);
-        let removals = model.entries.iter().filter(|entry| entry.attempt.effects.removes_any()).count();
-        let duplicates = if self.kind == Kind::Set { (lanes * fields).min(writers * duplicates) } else { 0 };
-        let per_field = writers * (2 + removals.min(2 * writers)) + 3 * model.retries;
-        HEADER_BYTES + PART_BYTES * (writers + lanes + model.retries) + ENTRY_BYTES * (fields * per_field + duplicates)
+        let (doubled, single): (Vec<&Entry>, Vec<&Entry>) =
+            model.retries.iter().partition(|retry| model.attempts(retry.attempt.op).count() > 1);
+        // A retry has a note in each of its fields, and a pending amount or a member.
+        let size = |retry: &&Entry| 2 * retry.attempt.effects.fields.len();
+        let mut sizes: Vec<usize> = single.iter().map(size).collect();
+        sizes.sort_unstable();
+        let remembered = sizes.into_iter().rev().take(notes + writers * retries);
+        let mut entries: usize = remembered.chain(doubled.iter().map(size)).sum();
+        let names = model.names();
+        let repeated = if self.kind == Kind::Set { lanes.min(writers * (duplicates + names.len())) } else { 0 };
+        for name in names {
+            let effects = model.entries.iter().map(|entry| &entry.attempt.effects);
+            let values = effects.clone().filter_map(|it| it.value(name)).count().min(writers + repeated);
+            let shares = effects.clone().filter_map(|it| it.amount(name)).count().min(writers);
+            let removers = effects.filter(|it| it.removes(name)).count().min(writers);
+            entries += values + shares * (1 + removers);
+        }
+        HEADER_BYTES + PART_BYTES * (writers + lanes + doubled.len()) + ENTRY_BYTES * entries
     }
 
     fn model<'s>(&'s self, history: &'s History) -> Model<'s> {
         let included = self.entries.iter().filter(|entry| history.possible.contains(entry.number));
         let writers = included.clone().filter(|entry| entry.is_new_writer).count();
-        let retries = included.clone().filter(|entry| entry.attempt.is_retry).count();
-        let entries: Vec<&Entry> = included.filter(|entry| entry.applied != Applied::No).collect();
-        let lanes = entries.iter().map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len();
-        let changes: usize = entries.iter().map(|entry| entry.attempt.effects.fields.len()).sum();
-        let has_overflowed = lanes > self.bounds.marks
-            || retries > self.bounds.retries.min(self.bounds.notes)
-            || self.kind == Kind::Set && changes > self.bounds.duplicates;
-        Model { bounds: self.bounds, sure: &history.sure, entries, writers, retries, has_overflowed }
+        let retries = included.clone().filter(|entry| entry.attempt.is_retry).collect();
+        let entries = included.filter(|entry| entry.applied != Applied::No).collect();
+        Model { bounds: self.bounds, sure: &history.sure, entries, retries, writers }
     }
 }
 
@@ -283,42 +317,48 @@ impl Model<'_> {
         self.entries.iter().filter(|entry| is_selected(entry)).map(|entry| entry.attempt.op).collect()
     }
 
-    /// With `is_lenient`, also what the exemptions allow.
-    fn allowed(&self, name: &Bytes, kind: Kind, is_lenient: bool) -> Allowed {
-        let deleted = self.seen_by(|effects| effects.removes(name) && effects.value(name).is_none());
+    fn attempts(&self, op: OpNumber) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().copied().filter(move |entry| entry.attempt.op == op)
+    }
+
+    /// What a field may hold under these exemptions.
+    fn allowed(&self, name: &Bytes, kind: Kind, exemptions: &[Exemption]) -> Allowed {
+        let deleted = self.seen_by(|effects| effects.deletes(name));
         let removed = if kind == Kind::Set { deleted.clone() } else { self.seen_by(|effects| effects.removes(name)) };
-        let may_forget = is_lenient && self.has_overflowed;
+        let is_lenient = exemptions.contains(&Exemption::UpdateForgotten);
         let doubtful = self.operations(|entry| deleted.possible.contains(entry.number));
-        let canceled = self.operations(|entry| {
-            let is_put_in_progress = is_lenient && kind == Kind::Map && !entry.attempt.is_retry;
-            deleted.sure.contains(entry.number) && !may_forget && !is_put_in_progress
-        });
+        let canceled = self.operations(|entry| deleted.sure.contains(entry.number));
+        let may_stand = |entry: &Entry| {
+            !canceled.contains(&entry.attempt.op)
+                || kind == Kind::Map && self.excuse_put(entry, name).is_some_and(|it| exemptions.contains(&it))
+                || is_lenient && self.may_be_forgotten(entry.attempt.op)
+                || is_lenient && kind == Kind::Set && self.may_be_merged(entry, name)
+        };
         let must_stand = |entry: &Entry| {
             self.is_certain(entry) && !removed.possible.contains(entry.number) && !doubtful.contains(&entry.attempt.op)
         };
         let mut allowed = Allowed::default();
 
-        let values =
-            self.entries.iter().filter(|it| !removed.sure.contains(it.number) && !canceled.contains(&it.attempt.op));
-        let values = values.filter_map(|entry| Some((*entry, entry.attempt.effects.value(name)?)));
+        let values = self.entries.iter().filter_map(|entry| Some((*entry, entry.attempt.effects.value(name)?)));
+        let values = values.filter(|(entry, _)| !removed.sure.contains(entry.number) && may_stand(entry));
         let latest = values.clone().filter(|(entry, _)| must_stand(entry)).map(|(entry, _)| entry.attempt.clock).max();
         allowed.bases.extend(values.filter(|(entry, _)| Some(entry.attempt.clock) >= latest).map(|(_, value)| value));
         (allowed.is_required, allowed.is_possible) = (latest.is_some(), !allowed.bases.is_empty());
         allowed.bases.extend(latest.is_none().then_some(0));
 
         // A pending retry may be moved into a share while a removal takes it.
-        let may_fold = is_lenient && self.retries > self.bounds.retries.max(self.bounds.notes);
+        let may_fold = is_lenient && self.retries.len() > self.bounds.retries.max(self.bounds.notes);
         let mut increments: BTreeMap<OpNumber, (i64, Vec<&Entry>)> = BTreeMap::new();
         for entry in &self.entries {
             if let Some(amount) = entry.attempt.effects.amount(name) {
                 increments.entry(entry.attempt.op).or_insert((amount, Vec::new())).1.push(entry);
             }
         }
-        for (amount, attempts) in increments.into_values() {
+        for (op, (amount, attempts)) in increments {
             let is_removed = |entry: &Entry| removed.sure.contains(entry.number);
             let standing = attempts.iter().filter(|it| !is_removed(it) || may_fold && it.attempt.is_retry).count();
             let most = match standing {
-                _ if !may_forget && attempts.iter().any(|entry| is_removed(entry)) => 0,
+                1.. if attempts.iter().any(|it| is_removed(it)) && !(is_lenient && self.may_be_forgotten(op)) => 0,
                 2.. if !is_lenient || !self.may_count_twice(&attempts) => 1,
                 _ => standing,
             };
@@ -330,6 +370,38 @@ impl Model<'_> {
             allowed.is_possible |= most > 0;
         }
         allowed
+    }
+
+    /// Why this attempt of a map's put may stand although a removal has seen another: it is a retry, and the removals
+    /// have seen only the first attempt.
+    fn excuse_put(&self, put: &Entry, name: &Bytes) -> Option<Exemption> {
+        let (op, mut excuse) = (put.attempt.op, Exemption::RetriedMapPut);
+        let removals = self.entries.iter().filter(|it| self.is_certain(it) && it.attempt.effects.deletes(name));
+        for removal in removals.filter(|removal| self.attempts(op).any(|attempt| removal.knows(attempt))) {
+            match removal.attempt.follows.get(&op) {
+                _ if self.retries.iter().any(|retry| retry.attempt.op == op && removal.knows(retry)) => return None,
+                Some(true) => return None,
+                Some(false) => excuse = Exemption::FenceNotSeen,
+                None => {}
+            }
+        }
+        put.attempt.is_retry.then_some(excuse)
+    }
+
+    /// Whether this addition can have found its member in a set with too many entries.
+    fn may_be_merged(&self, addition: &Entry, name: &Bytes) -> bool {
+        let earlier = self.entries.iter().filter(|entry| addition.attempt.before.possible.contains(entry.number));
+        let fields = earlier.flat_map(|entry| &entry.attempt.effects.fields);
+        let added: Vec<&Bytes> = fields.filter(|(_, effect)| effect.value.is_some()).map(|(name, _)| name).collect();
+        let members = added.iter().collect::<BTreeSet<_>>().len();
+        added.contains(&name) && added.len() > members + self.bounds.duplicates
+    }
+
+    /// Whether some replica can have forgotten an attempt of this update.
+    fn may_be_forgotten(&self, op: OpNumber) -> bool {
+        let mut attempts = self.entries.iter().chain(&self.retries).filter(|entry| entry.attempt.op == op);
+        attempts
+            .any(|one| self.entries.iter().chain(&self.retries).any(|at| at.may_know(one) && self.may_forget(at, one)))
     }
 
     /// Whether some replica can have forgotten one of these attempts before it met another.
@@ -345,8 +417,10 @@ impl Model<'_> {
     fn may_forget(&self, at: &Entry, attempt: &Entry) -> bool {
         let known = self.entries.iter().copied().filter(|entry| at.may_know(entry)).chain([at]);
         let later = known.filter(|entry| !attempt.attempt.before.sure.contains(entry.number));
+        let retries = self.retries.iter().filter(|retry| at.may_know(retry)).map(|retry| retry.attempt.op);
         later.map(|entry| entry.attempt.lane).collect::<BTreeSet<_>>().len() > self.bounds.marks
-            || attempt.attempt.is_retry && self.retries > self.bounds.retries.min(self.bounds.notes)
+            || attempt.attempt.is_retry
+                && retries.collect::<BTreeSet<_>>().len() > self.bounds.retries.min(self.bounds.notes)
     }
 }
 

@@ -4,10 +4,11 @@
 //! An update is a write like any other, so the other invariants cover its acknowledgement, its durability, and the reads
 //! and removals that must see it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use dynamo::{
+    condition::Condition,
     crdt::{
         Kind, State, Value,
         update::{Bounds, Change, Update},
@@ -38,6 +39,8 @@ pub(super) struct Calls {
     carried: HashMap<OpNumber, Vec<usize>>,
     /// By node: how often it has had a reason to take a new writer.
     generations: HashMap<usize, u64>,
+    /// By write: when its client learned that it had succeeded, and whether that client sends no limits.
+    confirmed: HashMap<OpNumber, (u64, bool)>,
 }
 
 #[derive(Debug)]
@@ -129,6 +132,61 @@ impl Oracle {
         }
     }
 
+    /// A client has learned that its operation succeeded. For an update, `call` is the number of its call.
+    pub fn confirmed(&mut self, action: &Action, call: usize, is_released: bool) {
+        let op = match action {
+            Action::Put { op_id, .. } | Action::Delete { op_id, .. } if Condition::of(action).is_none() => {
+                self.by_op_id.get(op_id).copied()
+            }
+            _ if Condition::is_update(action) => self.calls.calls[call].op,
+            Action::Put { .. } | Action::Delete { .. } | Action::Get { .. } => None,
+        };
+        // Nothing fences the attempts of an earlier call that failed.
+        if let Some(op) = op.filter(|op| self.ops[*op].status == WriteStatus::Open) {
+            self.calls.confirmed.entry(op).or_insert((self.now_us, is_released));
+        }
+    }
+
+    /// Whether a write has succeeded for a client that sends limits.
+    pub(super) fn is_fenced(&self, op: OpNumber) -> bool {
+        self.calls.confirmed.get(&op).is_some_and(|(_, is_released)| !is_released)
+    }
+
+    /// Whether one write had succeeded for its client when another began.
+    fn precedes(&self, earlier: OpNumber, later: OpNumber) -> bool {
+        self.calls.confirmed.get(&earlier).is_some_and(|(at_us, _)| *at_us < self.ops[later].began_us)
+    }
+
+    /// The writes that precede a removal, each with whether its read must find them.
+    fn follows(&self, key: KeyNumber, op: OpNumber) -> BTreeMap<OpNumber, bool> {
+        let truth = &self.keys[key];
+        let must_meet = |earlier: OpNumber| {
+            !truth.was_bereft && truth.ownership.must_meet(&self.ops[earlier].demand, &self.ops[op].demand)
+        };
+        truth.writes.iter().filter(|it| self.precedes(**it, op)).map(|it| (*it, must_meet(*it))).collect()
+    }
+
+    /// The attempt of `removal` that was just minted must not erase an update that began after the removal had succeeded.
+    fn check_late_removal(&mut self, key: KeyNumber, removal: OpNumber) {
+        let truth = &self.keys[key];
+        let Some(states) = truth.states.as_ref().filter(|_| self.calls.confirmed.contains_key(&removal)) else {
+            return;
+        };
+        let has_read = |update: OpNumber| {
+            let read = truth.ownership.levels(&self.ops[update].demand);
+            read.is_some_and(|read| truth.ownership.must_meet(&self.ops[removal].demand, &read))
+        };
+        let erased = states.erased().into_iter().filter(|update| self.precedes(removal, *update));
+        if let Some(update) = erased.max_by_key(|update| has_read(*update))
+            && !Exemption::ReleasedClient.excuses(!self.is_fenced(removal))
+            && !Exemption::FenceNotSeen.excuses(!has_read(update))
+            && !Exemption::ForcedRemoval.excuses(truth.was_bereft)
+        {
+            let (removal, update) = (self.text(removal), self.text(update));
+            self.broken(Invariant::I15, || format!("a late attempt of {removal} erases the later {update}"));
+        }
+    }
+
     fn call_of(&self, client: usize, key: KeyNumber, change: &Change) -> Option<usize> {
         self.calls.calls.iter().rposition(|call| (call.client, call.key, &call.change) == (client, key, change))
     }
@@ -156,12 +214,14 @@ impl Oracle {
         before.iter().filter_map(|record| self.object(key, record)).for_each(|other| object.merge(&other));
         let (number, lives) = (self.keys[key].minted.len(), self.lives(key, &object));
         let (before, effects) = (self.all_of(key, &lives), Effects::of(&[Change::Clear]));
+        let (delete, follows) = (op, self.follows(key, op));
         // Each attempt of the delete removes on its own.
         let (entitled, dots, status) = (Entitled::State, Dots::default(), WriteStatus::Unclear);
         self.ops.push(Written { entitled, dots, status, acknowledged: false, ..self.ops[op].clone() });
         let (op, node, generation) = (self.ops.len() - 1, minter.node, self.generation(minter, minted.dot?));
-        let attempt = Attempt { op, node, generation, effects, before, ..Attempt::default() };
+        let attempt = Attempt { op, node, generation, effects, before, follows, ..Attempt::default() };
         self.keys[key].states.as_mut()?.add(number, attempt);
+        self.check_late_removal(key, delete);
         self.keys[key].expiries.cuts.push((number, u64::MAX));
 
         let after = self.object(key, &minted.record)?;
@@ -226,10 +286,17 @@ impl Oracle {
             self.keys[key].states.as_mut()?.add_touch(number, history);
             return Some((version, kept_dots));
         }
-        let effects = Effects::of(&Update::decode(write.content.bytes()?)?.changes);
+        let update = Update::decode(write.content.bytes()?)?;
+        let effects = Effects::of(&update.changes);
         let (OpId { client: lane, .. }, clears) = (write.op_id, effects.clears);
         let (is_retry, clock, node) = (terms.is_retry, version.clock, minter.node);
-        let mut attempt = Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone() };
+        let follows =
+            if update.kind == Kind::Map && update.overwrites() { self.follows(key, op) } else { BTreeMap::new() };
+        let mut attempt =
+            Attempt { op, lane, is_retry, clock, node, generation, effects, before: history.clone(), follows };
+        if lives.iter().all(|(_, life)| life.low <= now) {
+            attempt.before.born = now;
+        }
         // A delete also removes what has expired by its coordinator's clock, unless it is recognized there.
         if clears {
             let all = self.all_of(key, &lives);
@@ -272,6 +339,7 @@ impl Oracle {
             let text = self.text(op);
             self.broken(Invariant::I15, || format!("n{node} mints {text}: {problem}"));
         }
+        self.check_late_removal(key, op);
         Some((version, kept_dots))
     }
 
@@ -301,12 +369,13 @@ impl Oracle {
         }
     }
 
-    /// What the join of these versions includes. An expired one counts if a live one continues the same life. If they
-    /// began apart, that depends on the clocks of their coordinators.
+    /// What the join of these versions includes. An expired one counts if a live one continues the same life. It may count
+    /// if a live one began before it expired, at a node that had missed it and its TTL.
     fn history(&self, key: KeyNumber, lives: &[(usize, Lifetime)], now: u64, known: &Dots) -> History {
         let (truth, mut history) = (&self.keys[key], History::default());
         let Some(states) = &truth.states else { return history };
-        let may_live = lives.iter().any(|(_, life)| life.high > now);
+        let may_live = lives.iter().filter(|(_, life)| life.high > now);
+        let (born, mut expired) = (may_live.map(|(number, _)| states.history(*number).born).min(), Vec::new());
         let live = self.all_of(key, lives.iter().filter(|(_, life)| life.low > now));
         for (number, life) in lives {
             let own = states.history(*number);
@@ -315,9 +384,18 @@ impl Oracle {
                 || life.low > 0 && states.are_related(&own.sure, &live.sure)
             {
                 history.unite(&own);
-            } else if life.high == EXPIRES_EMPTIED || Exemption::StaleTtl.excuses(may_live) {
+            } else if life.high == EXPIRES_EMPTIED || life.high > now {
                 history.possible.unite(&own.possible);
+            } else {
+                history.expired.insert(*number);
+                expired.push((life.high, own.possible));
             }
+        }
+        while let Some(born) = born
+            && let Some(at) = expired.iter().position(|(end, own)| born < *end || own.meets(&history.possible))
+        {
+            Exemption::StaleTtl.fire();
+            history.possible.unite(&expired.swap_remove(at).1);
         }
         for delete in self.expected(key, known).must.iter().filter(|number| truth.minted[*number].value.is_none()) {
             history.unite(&states.history(delete));
