@@ -51,6 +51,7 @@ impl World {
             let tick = self.nodes[node].tick(self.now_us);
             let Some(process) = self.nodes[node].process.as_mut() else { return };
             process.scheduler.step(tick, input, &mut effects);
+            process.maintenance_due = process.scheduler.next_deadline();
             steps += 1;
             if steps > STEPS_AT_ONCE_MAX {
                 let status = process.scheduler.status();

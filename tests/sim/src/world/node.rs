@@ -87,6 +87,8 @@ pub(super) struct Process {
     pub(super) is_hint_write_due: bool,
     pub(super) keeping: Option<Keeping>,
     pub(super) scheduler: MaintenanceScheduler,
+    /// The scheduler's next deadline, which is too costly to compute after every event.
+    pub(super) maintenance_due: Option<Tick>,
     pub(super) reaper: Reaper,
     /// Unreadable records that were not reported to maintenance yet.
     pub(super) corrupt: Vec<StoreKey>,
@@ -215,6 +217,7 @@ impl World {
             hints_submitted: 0,
             is_hint_write_due: false,
             keeping: None,
+            maintenance_due: scheduler.next_deadline(),
             scheduler,
             reaper: Reaper::new(self.incarnations, self.nodes[node].tick(self.now_us)),
             corrupt: Vec::new(),
@@ -290,7 +293,7 @@ impl World {
             process.armed_us = None;
             let tick = self.nodes[node].tick(self.now_us);
             let Some(process) = self.nodes[node].process.as_ref() else { return };
-            let (coordinator, scheduler) = (process.coordinator.next_deadline(), process.scheduler.next_deadline());
+            let (coordinator, scheduler) = (process.coordinator.next_deadline(), process.maintenance_due);
             if coordinator.is_some_and(|due| due <= tick) {
                 self.drive(node, Input::Deadline);
             }
@@ -328,7 +331,7 @@ impl World {
     pub(super) fn arm(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_ref() else { return };
         let proposals = process.proposing.iter().map(|one| one.machine.next_deadline());
-        let deadlines = proposals.chain([process.coordinator.next_deadline(), process.scheduler.next_deadline()]);
+        let deadlines = proposals.chain([process.coordinator.next_deadline(), process.maintenance_due]);
         let Some(at_us) = deadlines.flatten().min().map(|next| self.nodes[node].when_us(next).max(self.now_us)) else {
             return;
         };

@@ -47,7 +47,10 @@ impl World {
         let tick = self.nodes[node].tick(self.now_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let (beat, incarnation) = (process.coordinator.heartbeat(tick, false), process.incarnation);
-        process.coordinator.note_synced(&process.scheduler.catch_up(tick, beat.behind));
+        if !beat.behind.is_empty() {
+            process.coordinator.note_synced(&process.scheduler.catch_up(tick, beat.behind));
+            process.maintenance_due = process.scheduler.next_deadline();
+        }
         for peer in beat.bypassed {
             self.number_at(node, peer).into_iter().for_each(|to| self.send(node, to, incarnation, Body::Bypassed));
         }

@@ -310,11 +310,15 @@ impl World {
             }
         }
         let rows = changes.rows();
-        let now = self.nodes[node].disk.views();
-        let before = std::mem::replace(&mut self.nodes[node].views, now);
         self.rows_changed(node, &rows);
-        let views = rows.into_iter().flatten().map(|row| row.view);
-        let views = views.filter(|view| before.get(&(view.bits, view.prefix)) != Some(view)).collect();
+        let (known, mut views) = (&mut self.nodes[node].views, Vec::new());
+        for row in rows {
+            match row.map(|row| row.view) {
+                Ok(view) if known.insert((view.bits, view.prefix), view) != Some(view) => views.push(view),
+                Ok(_) => {}
+                Err(removed) => _ = known.remove(&removed),
+            }
+        }
         self.tell_views(node, views);
     }
 
