@@ -42,7 +42,8 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         }
         Bug::UpdateSentBeforeCommit => &[(Fault::CommitFailure, 30), (Fault::DiskFull, 2_000)],
         Bug::NodeResendsUpdate => {
-            plan.levels = ONE;
+            // Nodes resend no attempt that has a limit.
+            (plan.levels, plan.strong.old_clients) = (ONE, plan.clients);
             &[(Fault::SlowDisk, 500), (Fault::Loss, 150), (Fault::Delay, 500)]
         }
         Bug::FallbackKeepsWriter => {

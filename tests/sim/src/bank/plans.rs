@@ -6,7 +6,7 @@ use dynamo::bug::Bug;
 use super::{autopilot, extended, reaping, regions, retries};
 use crate::{
     invariant::Invariant,
-    plan::{Fault, Plan, Reaping},
+    plan::{Fault, Faults, Levels, Limits, Plan, Reaping},
 };
 
 /// What is missing arrives in other ways.
@@ -90,7 +90,6 @@ const MOVING: &[(Bug, &[(Fault, u32)])] = &[
     (Bug::RetireOnOneFull, &[]),
     (Bug::SyncBeforeFence, &[]),
     (Bug::RetireWithoutAllWhenNChanges, &[(Fault::ChangeN, 6_000)]),
-    (Bug::LeaverDeletesBeforeHandover, &[]),
     (Bug::CopyCountsAsFull, &[]),
     (Bug::MajorityOfTheRest, &[(Fault::ForceRemove, 6_000)]),
     (Bug::CountForceRemovedOwner, &[(Fault::ForceRemove, 6_000)]),
@@ -118,7 +117,6 @@ const RETRIES: &[Bug] = &[
     Bug::EvictionKeepsWatermark,
     Bug::StampAtWatermarkApplied,
     Bug::FloorIsNoWatermark,
-    Bug::FloorNotHandedOver,
     Bug::RestampInDoubt,
     Bug::RetryGetsPresentSum,
 ];
@@ -149,17 +147,12 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
         return Plan::strong(seed, false);
     }
     if RETRIES.contains(&bug) {
-        let mut plan = Plan::strong(seed, bug == Bug::FloorNotHandedOver);
+        let mut plan = Plan::strong(seed, false);
         plan.faults.set(Fault::Stall, 60);
         (plan.strong.has_numbers, plan.strong.old_clients) = (true, 0);
         plan.reaping = Reaping { operator_every_ms: Some(500), ..Reaping::OFF };
-        match bug {
-            Bug::OvertakenCountsAsDone => (plan.clients, plan.strong.old_clients, plan.strong.overlaps) = (2, 2, true),
-            Bug::FloorNotHandedOver => {
-                plan.faults.set(Fault::Replace, 8_000);
-                plan.faults.set(Fault::ClockJump, 3_000);
-            }
-            _ => {}
+        if bug == Bug::OvertakenCountsAsDone {
+            (plan.clients, plan.strong.old_clients, plan.strong.overlaps) = (2, 2, true);
         }
         return plan;
     }
@@ -170,9 +163,31 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan]
+    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, lagging]
         .into_iter()
         .find_map(|plan| plan(bug, seed))
+}
+
+/// Plans in which writes stay on a single owner for seconds.
+fn lagging(bug: Bug, seed: u64) -> Option<Plan> {
+    let levels = Levels { one: 1, available: 0, quorum: 0, all: 0, explicit: 0 };
+    let (faults, reaping, limits) = (Faults::NONE, Reaping::OFF, Limits::WIDE);
+    let mut plan = Plan { nodes: 5, founders: 5, replicas: 3, levels, faults, reaping, limits, ..Plan::new(seed) };
+    plan.faults.set(Fault::Delay, 900);
+    match bug {
+        // Atomic reads are among those with explicit levels.
+        Bug::AtomicReadNotWrittenBack => {
+            (plan.keys, plan.think_ms, plan.clients, plan.mix.get, plan.levels.explicit) = (2, 30, 6, 200, 5);
+            plan.faults.set(Fault::Cut, 300);
+        }
+        Bug::LeaverDeletesBeforeHandover => {
+            (plan.keys, plan.think_ms, plan.limits.hint_bytes_max) = (60, 100, 0);
+            plan.faults.set(Fault::Reweight, 1_500);
+            plan.faults.set(Fault::Cut, 500);
+        }
+        _ => return None,
+    }
+    Some(plan)
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.

@@ -25,8 +25,15 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.think_ms, plan.timeout_ms, plan.limits.call_timeout_ms) = (20, 300, 12_000, 3_000);
             &[(Fault::Delay, 200)]
         }
-        // A hint that is delivered, or a write that begins, between drain and fence.
-        Bug::OnlyPresentHintsNoted | Bug::ConfirmAfterFence => {
+        // A hint is delivered between drain and fence, and a duplicate of it arrives after the removal.
+        Bug::OnlyPresentHintsNoted => {
+            (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.repair.exchange_every_ms) =
+                (4_000, 10_000, 1_000);
+            (plan.keys, plan.think_ms, plan.levels.available) = (30, 500, 100);
+            &[(Fault::Delay, 700), (Fault::Duplicate, 750)]
+        }
+        // A write that begins between drain and fence.
+        Bug::ConfirmAfterFence => {
             (plan.reaping.settle_ms, plan.repair.hints_every_ms, plan.keys) = (1_500, 3_000, 20);
             &[(Fault::Delay, 100), (Fault::Duplicate, 500)]
         }

@@ -126,6 +126,8 @@ fn hurried(plan: &mut Plan, regions: &mut Regions) {
 fn distant_reaping(plan: &mut Plan, regions: &mut Regions) {
     tiny(plan, regions);
     reaping(plan, regions);
+    // Each barrier must end just before the other audit polls.
+    plan.reaping.settle_ms = plan.seed % 8 * 50;
 }
 
 fn reaping(plan: &mut Plan, regions: &mut Regions) {

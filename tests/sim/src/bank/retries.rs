@@ -40,6 +40,15 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.keys, plan.mix.delete, plan.think_ms, plan.reaping.operator_every_ms) = (8, 100, 2_000, Some(500));
             plan.faults.set(Fault::ClockJump, 1_000);
         }
+        // A key's only owner changes while a stalled write is on its way.
+        Bug::FloorNotHandedOver => {
+            plan = Plan { replicas: 1, keys: 40, clients: 6, faults: Faults::NONE, ..Plan::strong(seed, false) };
+            (plan.strong.has_numbers, plan.strong.old_clients, plan.expiring) = (true, 0, 1_000);
+            plan.reaping = Reaping { operator_every_ms: Some(500), ..Reaping::OFF };
+            plan.faults.set(Fault::Stall, 200);
+            plan.faults.set(Fault::Reweight, 3_000);
+            plan.faults.set(Fault::ClockJump, 1_000);
+        }
         Bug::TwinsCancelEachOther => {
             (plan.limits.memory, plan.mix.delete, plan.mix.delete_over, plan.keys) = (Memory::DEFAULT, 0, 0, 3);
             plan.levels = Levels { available: 400, ..plan.levels };
