@@ -29,7 +29,7 @@ mod sweep;
 
 pub use audit::{Audit, AuditPlan, Blocked};
 pub use codec::MESSAGE_BYTES_MAX;
-pub use filter::{Candidate, Filter, Horizon, Purpose, Scope, confirms};
+pub use filter::{Candidate, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
 pub use participant::{Job, JobResult, NodeState, Participant};
 pub use policy::{AFTER_MS_DEFAULT, LOCK_OUT_AFTER_MS_DEFAULT, Policy, SETTING_AFTER, SETTING_LOCK_OUT_AFTER};

@@ -18,7 +18,7 @@ const STRIP_BYTES_MIN: u64 = 32;
 
 /// A record whose fence is further ahead stays. That fence comes from a wrong clock, and as the partition's floor it
 /// would cost every write there a resend.
-const FENCE_AHEAD_MAX: u64 = hlc::clock_of(60_000);
+pub const FENCE_AHEAD_MAX: u64 = hlc::clock_of(60_000);
 
 /// The keys that an audit covers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -129,8 +129,8 @@ impl Campaign {
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
                 && (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
-// Only plans without these get tiny bounds for pins.
-&& (name != "pin_overflows" || !has_autopilot && self.total.sometimes.updates == 0)
+                // Plans with the autopilot get no tiny bounds for pins.
+                && (name != "pin_overflows" || !has_autopilot)
                 && (changes_ring || !RING_BRANCHES.contains(&name))
                 // With the autopilot, operators rarely get to force-remove a node. `--ring` covers that.
                 && (!has_autopilot || name != "losses_refused")

@@ -71,10 +71,7 @@ exemptions! {
         manual: "A late attempt from a client older than 0.3.0 can restore an old value and replace later writes.";
     RetryAfterReaping: Inherent,
         reason: "Recognizing it would mean keeping something of every deleted key forever.",
-        manual: "Such a write counts as new if it arrives after its key was reaped.";
-    FutureFence: Choice,
-        reason: "As its partition's floor, that fence would cost every write of the partition a resend.",
-        manual: "A deleted key is kept while a wrong clock has put its fence more than a minute ahead.";
+        manual: "A write in doubt, or one from an older client, counts as new if it arrives after its key was reaped.";
     UnstampedStrongWrite: Inherent,
         reason: "Without a stamp, a forgotten write looks like a new one. Runs with such clients do not reap.",
         manual: "A delayed duplicate from a 0.1.0 client can be applied again.";

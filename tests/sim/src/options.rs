@@ -152,7 +152,7 @@ quorate-sim                    2,000 seeds and a table of their figures
             (false, false) => Plan::new(seed),
         };
         let plan = if self.has_autopilot { plan.with_autopilot() } else { plan };
-        self.limited(if self.is_extended { plan.extend() } else { plan.with_retries() })
+        self.limited(if self.is_extended { plan.extend() } else { plan }.with_retries())
     }
 
     pub fn limited(&self, mut plan: Plan) -> Plan {

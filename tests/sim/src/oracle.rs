@@ -156,6 +156,8 @@ struct KeyTruth {
     stripped: Dots,
     /// All dots known to records that were reaped.
     forgotten: Dots,
+    /// The highest fence of those records.
+    reaped_fence: u64,
     /// Dots whose only copies are on force-removed nodes.
     abandoned: Dots,
     /// Too few owners were left at some time.
@@ -217,6 +219,7 @@ impl Oracle {
             dead: Dots::default(),
             stripped: Dots::default(),
             forgotten: Dots::default(),
+            reaped_fence: 0,
             abandoned: Dots::default(),
             was_bereft: false,
             writes: Vec::new(),

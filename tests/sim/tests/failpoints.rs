@@ -1,10 +1,30 @@
 //! Every failpoint of the bug bank breaks an invariant, except those that unit tests of `dynamo` notice. `quorate-sim
 //! --bugs` says how many seeds that takes.
 
-use sim::{bank, options::Options};
+use dynamo::bug::{self, Bug};
+use sim::{
+    bank,
+    options::Options,
+    plan::{Extended, Fault, Faults, Plan},
+    runs,
+};
 
+/// The bank finds late attempts with plain keys. Those of counters, sets and maps have a check of their own.
+fn finds_late_removal(seed: u64) -> bool {
+    let mut plan = Plan { faults: Faults::NONE, ..Plan::new(seed) }.extend().hot(6);
+    plan.extended = plan.extended.map(|it| Extended { typed: 1_000, removals: 300, expiring: 0, touches: 0, ..it });
+    plan.extended.iter_mut().for_each(|it| it.bounds.marks = 1);
+    plan.faults.set(Fault::Stall, 60);
+    bug::switch(Some(Bug::LateAttemptMinted));
+    let violation = runs::run(plan.clone(), false).violation;
+    bug::switch(None);
+    violation.is_some_and(|it| it.what.contains("erases the later")) && runs::run(plan, false).violation.is_none()
+}
+
+// One test, because a failpoint is switched on in the whole process.
 #[test]
 fn every_failpoint_breaks_an_invariant() {
+    assert!((0..20).any(finds_late_removal), "no run finds a late removal");
     let options = Options::parse(std::iter::empty()).expect("no arguments are fine");
     let unnoticed = bank::unnoticed(&options);
     assert!(unnoticed.is_empty(), "{unnoticed:?}");

@@ -1,7 +1,7 @@
 //! Judges the plain puts and deletes of one key by what clients were told. A call is one write, however many attempts it
 //! took, and it may take effect only between its start and its acknowledgment.
 //!
-//! Of the replicas, it knows only when a write was minted or pinned, and whether the key was reaped or overflowed.
+//! Of the replicas, it knows only when a write was minted, pinned or forgotten, and whether the key has overflowed.
 //! That narrows the exemptions: a write that failed explains a missing value only if it was minted after it.
 
 use std::collections::{BTreeSet, HashMap};
@@ -9,9 +9,10 @@ use std::collections::{BTreeSet, HashMap};
 use bytes::Bytes;
 use dynamo::{
     condition::Condition,
+    hlc,
     ident::OpId,
     operation::{Action, Basis, Outcome},
-    version::SPENT_MAX,
+    version::{Object, SPENT_MAX, SPENT_RECENT_MS, Version, put::DuplicateCheck},
 };
 
 use crate::{
@@ -65,6 +66,8 @@ struct Write {
     is_released: bool,
     /// Whether every attempt that a replica served before the acknowledgment was pinned.
     is_pinned: Option<bool>,
+    /// A record no longer recognizes it, for a reason that the manual gives. Tracked only for released clients.
+    is_forgotten: bool,
     /// The application has submitted it again after a failure.
     is_repeated: bool,
     acknowledged: Option<Call>,
@@ -76,17 +79,17 @@ struct Write {
 pub struct History {
     is_lww: bool,
     is_sequential: bool,
-    has_wrong_clocks: bool,
+    pub(super) has_wrong_clocks: bool,
     writes: Vec<Write>,
     by_op_id: HashMap<OpId, usize>,
     by_value: HashMap<Bytes, usize>,
     contexts: HashMap<Bytes, Observation>,
-    /// How many overwritten operations a record is sure to remember.
-    spent_min: usize,
+    spent_max: usize,
+    /// The versions of released clients that are not forgotten yet, each with its write.
+    remembered: Vec<(usize, Version)>,
     /// No audit releases pins, and they all fit.
     keeps_pins: bool,
-    pub was_reaped: bool,
-    pub pins_overflowed: bool,
+    pins_overflowed: bool,
 }
 
 type Verdict = Result<(), (Invariant, String)>;
@@ -94,12 +97,11 @@ type Verdict = Result<(), (Invariant, String)>;
 impl History {
     pub fn new(plan: &Plan, is_lww: bool) -> Self {
         let is_sequential = plan.workload == Workload::Sequential;
-        let spent_min = plan.limits.memory.spent_max.min(SPENT_MAX);
         let keeps_pins = !plan.reaps() && plan.limits.memory.pins_max >= plan.operations as usize;
         Self {
             is_lww,
             keeps_pins,
-            spent_min,
+            spent_max: plan.limits.memory.spent_max,
             is_sequential,
             has_wrong_clocks: plan.has_wrong_clocks(),
             ..Self::default()
@@ -129,6 +131,7 @@ impl History {
         self.writes.push(Write {
             op_id: *op_id,
             is_pinned: None,
+            is_forgotten: false,
             value,
             replaces,
             began_us,
@@ -156,9 +159,44 @@ impl History {
         }
     }
 
+    /// Notes what a new record has dropped.
+    pub fn observe(&mut self, object: &Object) {
+        self.pins_overflowed |= object.has_overflowed();
+        let mut remembered = std::mem::take(&mut self.remembered);
+        for version in &object.versions {
+            let Some(&at) = self.by_op_id.get(&version.op_id) else { continue };
+            if self.writes[at].is_released && remembered.iter().all(|(_, known)| known.dot != version.dot) {
+                remembered.push((at, version.clone()));
+            }
+        }
+        remembered.retain(|(at, version)| {
+            self.writes[*at].is_forgotten |= object.context.covers(version.dot)
+                && self.may_forget(object, *at, version)
+                && matches!(object.recognise(&version.op_id, &version.content), DuplicateCheck::New);
+            !self.writes[*at].is_forgotten
+        });
+        self.remembered = remembered;
+    }
+
+    /// Whether a record's memory is at one of its bounds, or it may know a write only from a context that did not show it.
+    fn may_forget(&self, object: &Object, write: usize, version: &Version) -> bool {
+        let is_old = |latest| {
+            self.has_wrong_clocks || hlc::wall_ms_of(latest) > hlc::wall_ms_of(version.clock) + SPENT_RECENT_MS
+        };
+        let skips =
+            |by: &usize| matches!(&self.writes[*by].replaces, Replaces::Observed(it) if !it.shown.contains(&write));
+        object.spent.len() >= self.spent_max
+            || object.spent.len() >= SPENT_MAX && is_old(object.spent[0].clock)
+            || object.versions.iter().filter_map(|it| self.by_op_id.get(&it.op_id)).any(skips)
+    }
+
+    pub fn reaped(&mut self) {
+        self.remembered.drain(..).for_each(|(at, _)| self.writes[at].is_forgotten = true);
+    }
+
     /// Whether the key must still recognize a write that has no limit.
     fn remembers(&self, write: &Write) -> bool {
-        self.keeps_pins && write.is_pinned == Some(true) || self.writes.len() <= self.spent_min && !self.was_reaped
+        self.keeps_pins && write.is_pinned == Some(true) || !write.is_forgotten
     }
 
     /// Records the result of a call, and judges it if it is a read from a majority.
@@ -249,9 +287,12 @@ impl History {
                 suspects.push(twin);
             }
         }
-        let excuse = |by: &&Write| match by.lacks_fence() {
-            _ if self.may_replace(by, lost) => Some(Exemption::AppliedTwice),
+        let lacks_fence = |by: &&Write| match by.lacks_fence() {
             Some(Exemption::ReleasedClient) if lost.has_read(by) && self.remembers(by) => None,
+            exemption => exemption,
+        };
+        let excuse = |by: &&Write| match lacks_fence(by) {
+            _ if self.may_replace(by, lost) => Some(Exemption::AppliedTwice),
             None if !lost.has_read(by) && self.has_wrong_clocks => Some(Exemption::FenceNotSeen),
             exemption => exemption,
         };
@@ -261,8 +302,7 @@ impl History {
         };
         let late = suspects.iter().filter(|by| self.reach_us(by) >= lost.began_us).find_map(excuse);
         late.or_else(|| {
-            let unfenced =
-                survivors.iter().filter(|by| by.mints > 1 && self.has_wrong_clocks).find_map(|by| by.lacks_fence());
+            let unfenced = survivors.iter().filter(|by| by.mints > 1 && self.has_wrong_clocks).find_map(lacks_fence);
             survivors.iter().any(wins_by_clock).then_some(Exemption::LwwClockOrder).or(unfenced).filter(|_| self.is_lww)
         })
     }

@@ -1,16 +1,17 @@
 //! Checks removals and stripping: neither may lose a live value (I1), and no value that a removed record had replaced
 //! may be stored by a member of the ring afterwards (I3).
 //!
-//! There is one exception. A client's write that arrives after its key was reaped is a new write, with a new dot. That
-//! is allowed only after the grace period of the audit.
+//! There is one exception. A write in doubt or without a limit that arrives after its key was reaped is a new write, with
+//! a new dot. That is allowed only after the grace period of the audit.
 
 use bytes::Bytes;
 use dynamo::{
     hlc, record,
+    replica::Write,
     version::{Object, Version},
 };
 
-use super::{Dots, KeyNumber, OpNumber, Oracle};
+use super::{Dots, KeyNumber, Kind, Minter, OpNumber, Oracle, Written};
 use crate::{exemption::Exemption, invariant::Invariant};
 
 /// The latest time that two clocks have reached. One clock alone proves nothing, unless the ring has only one.
@@ -45,7 +46,8 @@ impl Oracle {
         let mut replaced = (*known).clone();
         replaced.subtract(&self.standing(key, &object));
         let truth = &mut self.keys[key];
-        truth.history.was_reaped = true;
+        truth.history.reaped();
+        truth.reaped_fence = truth.reaped_fence.max(object.fence());
         truth.forgotten.unite(&known);
         // A record may cover what was reaped before, without having replaced it.
         replaced.subtract(&truth.dead);
@@ -94,14 +96,19 @@ impl Oracle {
     }
 
     /// A write is minted once more.
-    pub(super) fn check_late_retry(&mut self, op: OpNumber) {
-        let Some(from_ms) = self.ops[op].new_write_from_ms else { return };
+    pub(super) fn check_late_retry(&mut self, op: OpNumber, minter: Minter, write: &Write) {
+        let Written { key, demand, new_write_from_ms: Some(from_ms), .. } = self.ops[op] else { return };
         self.seen.retried_after_reaping += 1;
-        if !Exemption::RetryAfterReaping.excuses(self.witnesses.confirmed_ms >= from_ms) {
+        let (truth, limit) = (&self.keys[key], write.fencing.limit);
+        // Below a quorum, the fence of the retry may have been lost with its only disk.
+        let has_lost_fence = truth.reaped_fence < limit && !truth.ownership.is_majority(&demand, Kind::Write);
+        let is_excused = self.witnesses.confirmed_ms >= from_ms
+            && (Exemption::RetryAfterReaping.excuses(!self.is_fenced(op))
+                || Exemption::FenceNotSeen.excuses(minter.is_fallback || has_lost_fence)
+                || self.loss_exemption().excuses(!self.is_whole(key)));
+        if !is_excused {
             let text = self.text(op);
-            self.broken(Invariant::I3, || {
-                format!("{text} was deleted, and a retry within the grace period restores it")
-            });
+            self.broken(Invariant::I3, || format!("{text} was deleted and reaped, and a late attempt restores it"));
         }
     }
 

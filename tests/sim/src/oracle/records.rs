@@ -43,7 +43,7 @@ impl Oracle {
         };
         let known = Rc::new(self.claims(key, &object.context, "a record"));
         self.check_versions(key, &object, &known);
-        self.keys[key].history.pins_overflowed |= object.has_overflowed();
+        self.keys[key].history.observe(&object);
         self.judged += 1;
         self.keys[key].records.insert(digest, Rc::clone(&known));
         Some(known)

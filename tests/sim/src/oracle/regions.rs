@@ -275,6 +275,7 @@ impl RegionOracle {
         let history = &mut self.keys[key];
         let Some(object) = history.plain(record) else { return };
         history.minted.iter_mut().for_each(|minted| minted.is_replaced |= minted.is_replaced_in(&object));
+        history.calls.observe(&object);
         for version in object.versions {
             if history.minted.iter().all(|minted| minted.version.dot != version.dot) {
                 history.calls.minted(&version.op_id, self.now_us);
@@ -286,7 +287,7 @@ impl RegionOracle {
 
     pub fn committed(&mut self, (ring, node): (usize, usize), key: KeyNumber, record: &Bytes) {
         let Some(object) = self.keys[key].plain(record) else { return };
-        self.keys[key].calls.pins_overflowed |= object.has_overflowed();
+        self.keys[key].calls.observe(&object);
         for minted in self.keys[key].minted.iter_mut().filter(|minted| object.context.covers(minted.version.dot)) {
             minted.holders[ring] |= 1 << node;
         }
@@ -329,7 +330,7 @@ impl RegionOracle {
             self.seen.region_stripped += u64::from(listed.len() > 1);
             return;
         }
-        self.keys[key].calls.was_reaped = true;
+        self.keys[key].calls.reaped();
         self.seen.region_reaped += u64::from(listed.len() > 1);
         // A record may cover what was reaped before, without having replaced it.
         for minted in self.keys[key].minted.iter_mut().filter(|minted| !minted.is_forgotten) {

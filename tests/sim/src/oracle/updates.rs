@@ -179,7 +179,7 @@ impl Oracle {
         let erased = states.erased().into_iter().filter(|update| self.precedes(removal, *update));
         if let Some(update) = erased.max_by_key(|update| has_read(*update))
             && !Exemption::ReleasedClient.excuses(!self.is_fenced(removal))
-            && !Exemption::FenceNotSeen.excuses(!has_read(update))
+            && !Exemption::FenceNotSeen.excuses(!has_read(update) && truth.history.has_wrong_clocks)
             && !Exemption::ForcedRemoval.excuses(truth.was_bereft)
         {
             let (removal, update) = (self.text(removal), self.text(update));

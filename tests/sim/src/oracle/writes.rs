@@ -153,7 +153,7 @@ impl Oracle {
             self.broken(Invariant::I4, || format!("{text} was minted again, although it stands where its retry came"));
         }
         let before = known;
-        self.check_late_retry(op);
+        self.check_late_retry(op, minter, write);
         let mut removes = self.removes(op, key, write, &before);
         removes.unite(&self.pruned(key, write, &before, minted));
         removes.subtract(&kept);

@@ -1,7 +1,9 @@
 //! Plans in which attempts of plain writes run late, and in which coordinators have missed writes. The numbers are from a
 //! stream of their own, so the rest of a plan does not depend on them.
 
-use super::{Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
+use dynamo::version::guard::PINS_MAX;
+
+use super::{Extended, Fault, Faults, Levels, Limits, Mix, Plan, Reaping};
 use crate::random::Random;
 
 const STREAM: u64 = 0x1a7e;
@@ -16,17 +18,17 @@ pub enum Workload {
 }
 
 impl Plan {
-    /// Varies the workload, the clients and the bounds of a plan that has only plain keys or regions.
+    /// Varies the workload, the clients and the bounds of a plan without a strong bucket or the autopilot.
     #[must_use]
     pub fn with_retries(mut self) -> Self {
-        if self.is_strong || self.extended.is_some() || self.autopilot.is_some() {
+        if self.is_strong || self.autopilot.is_some() {
             return self;
         }
         let random = &mut Random::new(self.seed ^ STREAM);
         match random.below(100) {
             _ if self.regions.is_some() => {}
             0..15 => self = self.hot(random.between(100, 300) as usize),
-            15..23 if !self.changes_ring() => return self.sequential(),
+            15..23 if !self.changes_ring() && self.extended.is_none() => return self.sequential(),
             _ => {}
         }
         for fault in [Fault::FreezeInWrite, Fault::CrashAfterMint] {
@@ -43,7 +45,15 @@ impl Plan {
                 *bound = random.between(1, 4) as usize;
             }
         }
-        if random.chance(200) {
+        // A twin returns only if both memories have dropped it.
+        if memory.pins_max < PINS_MAX && random.chance(700) {
+            memory.spent_max = memory.pins_max;
+            self.faults.set(Fault::CrashAfterMint, Fault::CrashAfterMint.draw(random));
+        }
+        if self.extended.is_some() {
+            // The model of states knows neither pruning nor attempts without limits.
+            self.limits.siblings_max = Limits::WIDE.siblings_max;
+        } else if random.chance(200) {
             self.strong.old_clients = 1 + random.index(self.clients);
         }
         self
@@ -54,7 +64,8 @@ impl Plan {
         Self {
             workload: Workload::Hot,
             clients,
-            keys: 1 + self.keys % 2,
+            keys: if self.extended.is_some() { 2 } else { 1 + self.keys % 2 },
+            extended: self.extended.map(|extended| Extended { typed_keys: 1, items: 0, ..extended }),
             // About 30 operations a second, so that a key is overwritten dozens of times during a freeze.
             think_ms: 30 * clients as u64,
             timeout_ms: self.timeout_ms.max(1_500),

@@ -46,7 +46,6 @@ pub(super) struct Client {
     pub(super) contexts: Vec<Vec<Bytes>>,
     /// By key of a strong bucket: the last number that it saw, with its context.
     pub(super) numbers: BTreeMap<usize, (i64, Bytes)>,
-    pub(super) seen_clock: u64,
     armed_us: Option<u64>,
     /// A failed write that may be retried unchanged.
     pub(super) again: Option<Operation>,
@@ -91,7 +90,6 @@ impl Client {
             pending: BTreeMap::new(),
             contexts: vec![Vec::new(); plan.keys],
             numbers: BTreeMap::new(),
-            seen_clock: 0,
             armed_us: None,
             again: None,
             last: None,
@@ -233,12 +231,11 @@ impl World {
         let mut value = format!("c{client}-{}", op_id.sequence).into_bytes();
         value.resize(value.len().max(length as usize), b'.');
         let ttl_ms = if self.random.chance(self.plan.expiring) { self.random.between(1, 20_000) } else { 0 };
-        let seen_clock = self.clients[client].seen_clock;
-        Action::Put { value: Bytes::from(value), hash: None, basis, op_id, seen_clock, ttl_ms }
+        Action::Put { value: Bytes::from(value), hash: None, basis, op_id, seen_clock: 0, ttl_ms }
     }
 
     pub(super) fn delete(&mut self, client: usize, basis: Basis) -> Action {
-        Action::Delete { basis, op_id: self.op_id(client), seen_clock: self.clients[client].seen_clock }
+        Action::Delete { basis, op_id: self.op_id(client), seen_clock: 0 }
     }
 
     pub(super) fn op_id(&mut self, client: usize) -> OpId {
@@ -408,6 +405,9 @@ impl World {
             Err(error) if error.maybe_applied() => ClientResult::Unclear,
             Err(_) => ClientResult::Denied,
         };
+        if result.is_ok() {
+            self.oracle.confirmed(&operation.action, pending.began, client < self.plan.strong.old_clients);
+        }
         if Condition::is_update(&operation.action) {
             self.oracle.call_ended(pending.began, told);
         }
@@ -427,17 +427,10 @@ impl World {
                 }
                 let client = &mut self.clients[client];
                 match &reply.outcome {
-                    Outcome::Found { siblings, context } => {
-                        let highest = siblings.iter().map(|sibling| sibling.clock).max().unwrap_or(0);
-                        client.seen_clock = client.seen_clock.max(highest);
-                        client.remember(key, context);
-                    }
-                    Outcome::NotFound { context } => client.remember(key, context),
-                    Outcome::Stored { context, clock, .. } => {
-                        client.seen_clock = client.seen_clock.max(*clock);
-                        context.iter().for_each(|context| client.remember(key, context));
-                    }
-                    Outcome::Failed(_) => {}
+                    Outcome::Found { context, .. }
+                    | Outcome::NotFound { context }
+                    | Outcome::Stored { context: Some(context), .. } => client.remember(key, context),
+                    Outcome::Stored { .. } | Outcome::Failed(_) => {}
                 }
             }
             Err(error) => {

@@ -90,8 +90,8 @@ impl World {
     /// The client's engine chooses the operation id of an update.
     fn conditional(&mut self, client: usize, condition: Condition, value: Bytes, ttl_ms: u64) -> Action {
         let op_id = if condition == Condition::Touch { self.op_id(client) } else { OpId::NONE };
-        let (basis, seen_clock) = (Basis::Context(condition.context()), self.clients[client].seen_clock);
-        Action::Put { value, hash: None, basis, op_id, seen_clock, ttl_ms }
+        let basis = Basis::Context(condition.context());
+        Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
     }
 }
 

@@ -16,14 +16,14 @@ use crate::{
 impl World {
     pub(super) fn draw_number(&mut self, client: usize) -> Operation {
         let key = self.random.index(self.plan.keys);
-        let (op_id, seen_clock) = (self.op_id(client), self.clients[client].seen_clock);
+        let op_id = self.op_id(client);
         let ttl_ms = if self.random.chance(self.plan.expiring) { self.random.between(1, 20_000) } else { 0 };
         let put = |number: i64, basis, ttl_ms| Action::Put {
             value: Bytes::from(number.to_string()),
             hash: None,
             basis,
             op_id,
-            seen_clock,
+            seen_clock: 0,
             ttl_ms,
         };
         let only_if = |condition: Condition| Basis::Context(condition.context());
@@ -37,7 +37,7 @@ impl World {
                     Waiter { id: client as u64, waited_ms: self.random.below(3) as u32 * 500, patience_ms: 1_000 };
                 put(start, only_if(Condition::Absent(Some(waiter))), ttl_ms)
             }
-            (20..28, _) => Action::Delete { basis: Basis::Local, op_id, seen_clock },
+            (20..28, _) => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
             (28..60, _) if !is_old => {
                 put(0, only_if(Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false })), ttl_ms)
             }

@@ -26,7 +26,7 @@ use super::{
     regions::Notice,
     ring::{identity, number},
 };
-use crate::{exemption::Exemption, invariant::Invariant, oracle::KeyNumber, plan::Fault};
+use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
 
 /// The longest time between two checks whether values must be stripped.
 const STRIP_EVERY_MS: u64 = 2_000;
@@ -36,9 +36,6 @@ const POLL_US: (u64, u64) = (1_000, 100_000);
 
 /// How long the last audits of a run may take.
 const LAST_AUDITS_MS: u64 = 60_000;
-
-/// Audits keep a record whose fence is a minute ahead. This is less, because their clocks may have drifted.
-const FENCE_AHEAD_MS: u64 = 20_000;
 
 #[derive(Debug)]
 pub(super) struct Reaper {
@@ -344,6 +341,7 @@ impl World {
             return;
         }
         let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
+        self.approach_fences();
         self.reaper(leader).requested = Some((Scope::All, false));
         self.lead(leader);
         let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
@@ -355,7 +353,7 @@ impl World {
             let is_due = |owner: &usize| {
                 let record = self.nodes[*owner].disk.records.get(&address.store_key);
                 let object = record.and_then(|record| record::decode_of(address, record).ok());
-                object.is_some_and(|object| object.is_settled() && self.must_be_reaped(&object))
+                object.is_some_and(|object| object.is_settled() && is_deleted(&object))
             };
             if self.oracle.owners(key).iter().all(is_due) && !self.has_lost_owners() {
                 self.oracle.broken(Invariant::I9, || format!("the last audit has left the tombstone of key {key}"));
@@ -363,14 +361,25 @@ impl World {
         }
     }
 
-    pub(super) fn must_be_reaped(&self, object: &Object) -> bool {
-        let is_ahead = hlc::wall_ms_of(object.fence()) > super::WALL_MS + self.now_us / 1_000 + FENCE_AHEAD_MS;
-        object.versions.iter().all(is_delete) && !Exemption::FutureFence.excuses(is_ahead)
+    /// A tombstone is not due while its fence is far ahead. Instead of waiting, this sets the clocks to the first moment
+    /// at which all are due.
+    pub(super) fn approach_fences(&mut self) {
+        let records = self.nodes.iter().flat_map(|node| &node.disk.records);
+        let objects = records.filter_map(|(key, bytes)| Some(record::decode(key, bytes).ok()?.object));
+        let fence = objects.filter(is_deleted).map(|object| object.fence()).max().unwrap_or(0);
+        let due_ms = hlc::wall_ms_of(fence.saturating_sub(reap::FENCE_AHEAD_MAX)) + 1;
+        for node in 0..self.plan.nodes {
+            let behind_ms = due_ms.saturating_sub(self.nodes[node].wall_ms(self.now_us));
+            if behind_ms > 0 {
+                self.nodes[node].wall_offset_ms += behind_ms as i64;
+                self.notify(node, Notice::ClockJumped(self.nodes[node].wall_offset_ms));
+            }
+        }
     }
 }
 
-fn is_delete(version: &dynamo::version::Version) -> bool {
-    version.content.bytes().is_none() && !version.is_stripped()
+pub(super) fn is_deleted(object: &Object) -> bool {
+    object.versions.iter().all(|version| version.content.bytes().is_none() && !version.is_stripped())
 }
 
 /// The nodes that take part in audits.

@@ -32,8 +32,7 @@ impl World {
                 let context = if let Basis::Context(context) = &basis { Some(context) } else { None };
                 let name = format!("c{client}-{}", op_id.sequence);
                 let value = self.oracle.registers().next(key, context, op_id, name);
-                let seen_clock = self.clients[client].seen_clock;
-                Action::Put { value, hash: None, basis, op_id, seen_clock, ttl_ms: 0 }
+                Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 }
             }
         };
         Operation { address, consistency: Consistency::default(), action }

@@ -1,6 +1,27 @@
 //! The oracles excuse only what the manual admits.
 
-use sim::exemption::TABLE;
+use dynamo::version::guard::Memory;
+use sim::{
+    exemption::{Exemption, TABLE},
+    plan::{Fault, Faults, Plan, Reaping},
+    runs,
+};
+
+#[test]
+fn a_twin_returns_as_a_sibling_only_after_pins_overflow() {
+    // Overflows, and reads that show a twin. The oracle checks that it replaces nothing.
+    let run = |seed, pins_max| {
+        let plan = Plan { replicas: 3, expiring: 0, faults: Faults::NONE, reaping: Reaping::OFF, ..Plan::new(seed) };
+        let mut plan = plan.hot(8);
+        plan.limits.memory = Memory { spent_max: 1, pins_max };
+        plan.faults.set(Fault::CrashAfterMint, 60);
+        let run = runs::run(plan, false);
+        assert!(run.violation.is_none(), "seed {seed}: {:?}", run.violation);
+        (run.figures.sometimes.pin_overflows > 0, run.figures.exemptions.contains_key(&Exemption::PinsOverflowed))
+    };
+    let seed = (0..20).find(|seed| run(*seed, 1) == (true, true)).expect("a twin returns");
+    assert_eq!(run(seed, Memory::DEFAULT.pins_max), (false, false));
+}
 
 #[test]
 fn the_manual_states_every_exemption() {

@@ -17,6 +17,7 @@ use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
     plan::KeyKind,
+    world::reaper,
 };
 
 const PASS_CHECK_MS: u64 = 400;
@@ -109,6 +110,8 @@ impl Globe {
             self.collect_violation(ring);
         }
         if self.plan.reaps() {
+            let listed = self.oracle().listed();
+            listed.into_iter().for_each(|ring| self.ring(ring).approach_fences());
             self.eventually(async || self.reap()).await;
             self.overlap_barriers().await;
         }
@@ -199,8 +202,7 @@ impl Globe {
     fn reap(&self) -> Verdict {
         for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain) {
             let address = self.regions.address(key);
-            let is_deleted =
-                |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| self.ring(0).must_be_reaped(&it));
+            let is_deleted = |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| reaper::is_deleted(&it));
             if let Some((place, _)) = self.copies(key).iter().find(|(_, record)| record.iter().any(is_deleted)) {
                 let office = self.any_member(self.oracle().primary());
                 self.ring(office.ring).request_audit_at(office.node, Scope::All, false);
