@@ -1,7 +1,16 @@
 //! Accepts connections for HTTP and gives them to the workers of the node. Each is served there, with TLS if the node has it, until it ends or
 //! the node stops.
 
-use std::{future::poll_fn, io, net::SocketAddr, pin::pin, rc::Rc, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    net::SocketAddr,
+    pin::{Pin, pin},
+    rc::Rc,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
 use axum::{Router, http::Request};
 use hyper::{body::Incoming, rt::Executor, service::service_fn};
@@ -112,14 +121,8 @@ async fn serve(
         let served = Rc::clone(&served);
         async move {
             let may_write = !request.method().is_safe();
-            let mut response = pin!(router::serve(&served, request));
-            // The caller has probably written elsewhere since, and this write would undo that.
-            let is_abandoned = || may_write && served.caller.has_backlog() && served.socket.is_read_closed();
-            poll_fn(|context| match is_abandoned() {
-                true => Poll::Ready(Err("the client hung up while this node was stalled")),
-                false => response.as_mut().poll(context).map(Ok),
-            })
-            .await
+            let response = served.unless_abandoned(may_write, pin!(router::serve(&served, request))).await;
+            response.ok_or("the client hung up while this node was stalled")
         }
     });
     let mut builder = Builder::new(LocalExecutor);
@@ -141,6 +144,22 @@ async fn serve(
         served = watcher.watch(serving) => served.map_err(|error| error.to_string()),
         () = connection.caller.ended() => Err("closed by an operator".to_owned()),
         () = connection.memory.stalled() => Err("the client is not reading its responses, and memory is low".to_owned()),
+    }
+}
+
+impl Connection {
+    /// Stops work that may write if its caller has hung up during a stall. That caller has probably written elsewhere
+    /// since, which this would undo.
+    pub(super) async fn unless_abandoned<F: Future>(
+        &self,
+        may_write: bool,
+        mut work: Pin<&mut F>,
+    ) -> Option<F::Output> {
+        poll_fn(|context| match may_write && self.caller.has_backlog() && self.socket.is_read_closed() {
+            true => Poll::Ready(None),
+            false => work.as_mut().poll(context).map(Some),
+        })
+        .await
     }
 }
 

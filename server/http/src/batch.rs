@@ -1,7 +1,7 @@
 //! `/v1/batch`: many operations in one request, a JSON object on each line, and their results on as many lines in the same order. An error of
 //! one does not affect the others.
 
-use std::{mem, rc::Rc, sync::Arc};
+use std::{mem, pin::pin, rc::Rc, sync::Arc};
 
 use axum::{
     body::Body,
@@ -107,7 +107,12 @@ pub(super) async fn serve(connection: &Rc<Connection>, head: &Parts, body: Body)
             Execution { connection: &connection, headers: &headers, token: &token, parameters: &parameters };
         let mut lines = lines(&body).peekable();
         while lines.peek().is_some() {
-            execute_round(&execution, &mut lines, &chunks).await;
+            if connection.unless_abandoned(true, pin!(execute_round(&execution, &mut lines, &chunks))).await.is_none() {
+                let message =
+                    "the caller hung up while this node was stalled; the other lines may not have been executed";
+                chunks.send(error_line(&Problem::new("unavailable", message)).into()).await;
+                break;
+            }
             // The worker has other connections to serve.
             yield_now().await;
         }

@@ -1,5 +1,6 @@
 """Writes that wait at a frozen or crashed node, and puts after a node's absence."""
 
+import json
 import signal
 import socket
 import time
@@ -104,3 +105,21 @@ def test_an_http_write_that_was_abandoned_at_a_frozen_node_is_dropped():
         node.process.send_signal(signal.SIGCONT)
         time.sleep(1)
         assert values(db, "k") == ["new"]
+
+
+def test_an_http_batch_that_was_abandoned_at_a_frozen_node_stops():
+    with Cluster(3) as cluster, quorate.connect(cluster.endpoints, level="quorum", timeout=60) as db:
+        node, keys = cluster.nodes[0], [str(at) for at in range(10_000)]
+        body = "\n".join(json.dumps({"op": "put", "key": key, "value": "old"}) for key in keys)
+        head = f"POST /v1/batch?level=quorum HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n"
+        with socket.create_connection(("127.0.0.1", node.http_port)) as connection:
+            connection.sendall(f"{head}Content-Type: application/x-ndjson\r\n\r\n{body}".encode())
+            assert connection.recv(4096).startswith(b"HTTP/1.1 200")
+            node.process.send_signal(signal.SIGSTOP)
+            time.sleep(0.6)
+            connection.shutdown(socket.SHUT_WR)
+            db.put(keys[-1], "new")
+            node.process.send_signal(signal.SIGCONT)
+            while connection.recv(1 << 20):
+                pass
+        assert values(db, keys[-1]) == ["new"]
