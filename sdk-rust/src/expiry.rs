@@ -65,8 +65,8 @@ async fn renew(mut lookup: Lookup, handle: Arc<Handle>, defaults: Defaults, addr
         return lookup;
     }
     let shared = Arc::clone(&handle.shared);
-    let renewal =
-        Request::new(handle, Defaults { consistency: Consistency::default(), ..defaults }, address, touch(ttl));
+    let consistency = Some(defaults.consistency).filter(Consistency::is_each_quorum).unwrap_or_default();
+    let renewal = Request::new(handle, Defaults { consistency, ..defaults }, address, touch(ttl));
     let wait = RENEWAL_WAIT.min(defaults.timeout);
     if let Ok(Ok(Ok(Ok(reply)))) = shared.on_thread(0, move |_| timeout(wait, spawn_local(renewal))).await
         && let Ok(touched) = Lookup::from_reply(reply)
