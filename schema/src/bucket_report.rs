@@ -72,6 +72,10 @@ pub enum DropRequest {
         prune: String,
         cursor: Cursor,
     },
+    /// Waits until the other regions have sent their writes, before the bucket `flush` stops being `lww`.
+    Flush {
+        flush: String,
+    },
     Keys(DropKeys),
 }
 

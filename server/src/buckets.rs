@@ -30,6 +30,7 @@ use crate::{
     access::{Caller, audit},
     clock::wall_ms,
     membership::unblocked,
+    region_handle::Message,
     worker::{Driver, OwnOperations},
 };
 
@@ -103,6 +104,11 @@ impl BucketPages {
         match request {
             DropRequest::Keys(request) => self.delete_keys(request).await,
             DropRequest::Losers { prune, cursor } => self.prune(prune, &cursor).await,
+            DropRequest::Flush { flush } => {
+                self.check(Role::Owner, &flush)?;
+                self.driver.node.regions.ask(Message::AwaitQueues).await?;
+                Ok(DropPage { deleted: 0, covers_losers: true, pause_ms: 0, next: None })
+            }
         }
     }
 

@@ -38,6 +38,8 @@ pub(crate) enum Message {
     Turn(Answer<()>),
     /// Answered when the queues are empty.
     Flush(Answer<()>),
+    /// Answered when the other regions have sent what they had queued for this one.
+    AwaitQueues(Answer<()>),
 }
 
 pub(crate) struct RegionHandle {

@@ -69,6 +69,7 @@ fn handle(replicator: &Shared, message: Message) {
             this.drain().await;
             Ok(())
         }),
+        Message::AwaitQueues(to) => answer(host, to, async move { this.await_queues().await }),
         Message::Turn(to) => drop(to.send(Ok(()))),
         Message::Flush(to) => answer(host, to, async move {
             while !this.is_flushed() {

@@ -327,3 +327,16 @@ def test_a_cluster_that_got_users_too_early_warns_and_can_revoke_them():
         assert "n3 runs 0.1.0 (42c0db0), which ignores this cluster's users" in operator.run("status")
         operator.run("auth", "add", "bob", via=n1, code=EXIT_REFUSED)
         operator.run("auth", "remove", "ann", via=n1)
+
+
+def test_this_client_drops_an_lww_bucket_and_counts_at_each_quorum_on_released_nodes():
+    with Cluster(nodes=1, program=THIRD) as cluster, quorate.connect(cluster.endpoints, timeout=60) as db:
+        bucket = db.ensure_bucket("latest", conflict_rule="lww")
+        for keys in (bucket, bucket.group("g")):
+            context = keys.put("k", "first").context
+            keys.put("k", "hidden")
+            keys.delete("k", context=context)
+        db.drop_bucket("latest")
+        assert (db.buckets(), bucket.get("k"), bucket.group("g").get("k")) == ([], None, None)
+        db.ensure_bucket("strong", conflict_rule="strong")
+        assert db.bucket("strong", level="each_quorum").increment("n") == 1

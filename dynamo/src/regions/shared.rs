@@ -70,7 +70,9 @@ impl<H: Host> Replicator<H> {
             }
             self.make_strong_elsewhere(&known, &name, &after).await?;
             if current.conflict_rule != ConflictRule::Strong {
-                self.await_queues(&known).await?;
+                self.await_queues().await.map_err(|failure| {
+                    unavailable(format!("the bucket is not strong yet, because {}", failure.message)).after_another()
+                })?;
             }
         }
         let is_changed = self.host.set_bucket(&name, before, after).await?;
@@ -99,15 +101,14 @@ impl<H: Host> Replicator<H> {
         replies.into_iter().find_map(Result::err).map_or(Ok(()), |failure| Err(failed(failure).after_another()))
     }
 
-    /// Waits for the writes that the other regions have yet to send here, which strong reads must not miss.
-    async fn await_queues(self: &Rc<Self>, known: &Membership) -> Result<(), Failure> {
+    /// Waits for the writes that the other regions have yet to send here, which a change of a conflict rule must not miss.
+    pub async fn await_queues(self: &Rc<Self>) -> Result<(), Failure> {
+        let Some(known) = self.host.membership() else { return Ok(()) };
         let (began, mut waiting): (_, Vec<_>) = (self.host.now(), known.others().map(|region| region.id).collect());
         while let Some(region) = waiting.first() {
             let waited_ms = self.host.now().since(began);
             if waited_ms > QUEUES_WAIT_MS {
-                let name = known.list.name(*region);
-                let message = format!("the bucket is not strong yet, because region {name} is lagging. Try again");
-                return Err(unavailable(message).after_another());
+                return Err(unavailable(format!("region {} is lagging. Try again", known.list.name(*region))));
             }
             self.host.sleep(waited_ms / 4 + 1).await;
             let is_flushed = |link: &LinkReport| link.dirty_partitions == 0 && link.queue_age_ms <= waited_ms;

@@ -18,12 +18,12 @@ use tokio::time::sleep;
 
 use super::{
     NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level,
-    properties::{Keys, commit_properties},
+    properties::{Keys, await_regions, commit_properties},
     retrying, timeout,
     tour::{Concurrency, Required, Tour},
     usage::count_on,
 };
-use crate::{Client, Error};
+use crate::{Client, Error, Scanned};
 
 /// Groups of partitions that the nodes empty at a time, each with one batch of deletes in flight. A larger cluster
 /// gets one for each node.
@@ -45,7 +45,7 @@ pub async fn count_all_keys(client: &Client, name: &str, on_progress: impl FnMut
 /// so far.
 pub async fn empty(client: &Client, name: &str, on_progress: impl FnMut(u32, u64)) -> Result<u64, Error> {
     let (tour, level) = complete_tour(client, name).await?;
-    Ok(delete_keys(&tour, name, level, on_progress).await?.0)
+    Ok(delete_keys(&tour, name, level, false, on_progress).await?.0)
 }
 
 /// The same, and then resets the bucket's properties. That comes last: if the call is interrupted, the remaining keys are
@@ -54,13 +54,12 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     let (tour, level) = complete_tour(client, name).await?;
     // This changes nothing, but fails if the caller may not reset the bucket.
     change_properties(client, name, Ok).await?;
-    let (deleted, covers_losers) = delete_keys(&tour, name, level, on_progress).await?;
-    if !covers_losers && client.cached_ring().bucket(name).conflict_rule == ConflictRule::LastWriterWins {
-        let message = format!(
-            "{name} was emptied, but keeps its properties: nodes before version 0.3 would show deleted values again. \
-             Repeat the call after upgrading them"
-        );
-        return Err(Error::unsupported(message).with_something_applied());
+    let is_lww = client.cached_ring().bucket(name).conflict_rule == ConflictRule::LastWriterWins;
+    let unchanged = |error: Error| error.in_context(&format!("nothing was deleted from {name}"));
+    let in_all_regions = is_lww && await_regions(client, name).await.map_err(unchanged)?;
+    let (deleted, covers_losers) = delete_keys(&tour, name, level, in_all_regions, on_progress).await?;
+    if is_lww && !covers_losers {
+        delete_losers(client, name, level).await.map_err(Error::with_something_applied)?;
     }
     let usual = |before: BucketProperties| {
         // The tombstones of a strong bucket are registers, which no other rule can continue.
@@ -73,6 +72,13 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
     let reset = change_properties(client, name, usual).await;
     reset.map_err(|error| error.in_context(&format!("{name} was emptied, but resetting its properties failed")))?;
     Ok(deleted)
+}
+
+/// Nodes before version 0.3 skip the keys that a read does not find, although they may have a value that lost to a delete.
+async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), Error> {
+    let delete = async |key: Scanned| client.bucket(&key.bucket).level(level).delete(key.key).await.map(drop);
+    // Only at this level does a scan return keys without reading them.
+    client.bucket(name).level(Level::One).scan().with_groups().try_for_each_concurrent(DELETES_IN_FLIGHT, delete).await
 }
 
 /// A tour that finds every acknowledged write, and its level. Fails if the nodes that respond can't guarantee that.
@@ -109,10 +115,11 @@ async fn delete_keys(
     tour: &Tour<'_>,
     name: &str,
     level: Level,
+    in_all_regions: bool,
     on_progress: impl FnMut(u32, u64),
 ) -> Result<(u64, bool), Error> {
     let (client, covers_losers) = (tour.client, Cell::new(true));
-    let is_each_quorum = client.shared().config.level.is_each_quorum();
+    let is_each_quorum = in_all_regions || client.shared().config.level.is_each_quorum();
     let (done, deleted, on_progress) = (Cell::new(0_u32), Cell::new(0_u64), RefCell::new(on_progress));
     let report = |keys: u64| {
         deleted.set(deleted.get() + keys);

@@ -58,9 +58,29 @@ pub async fn prepare_change(client: &Client, name: &str, after: &BucketPropertie
             "{name} keeps its conflict rule; to discard its hidden values, every node must be up and run version 0.3 or later"
         ))
     };
+    await_regions(client, name).await.map_err(unchanged)?;
     retrying(client, check).await.map_err(unchanged)?;
     let concurrency = Concurrency { groups: client.cached_ring().members.len(), owners: 1 };
     Tour::new(client, Required::All).run(concurrency, visit, drop, drop).await.map_err(unchanged)
+}
+
+/// Waits for the writes that other regions have yet to send, since they may have lost to a write in this one. Returns
+/// whether there are other regions.
+pub(super) async fn await_regions(client: &Client, name: &str) -> Result<bool, Error> {
+    if !client.shared().layout_and_rules().1.is_linked {
+        return Ok(false);
+    }
+    let node = Survey::with_newest_layout(client).await?.proposers().into_iter().next();
+    let node = client.node(node.ok_or_else(no_node)?).timeout(timeout(client).max(NODE_TIMEOUT_MIN));
+    match node.call_serialized::<DropPage>(JsonMethod::DropBucket, &DropRequest::Flush { flush: name.into() }).await {
+        // Nodes before version 0.3 can't wait.
+        Err(error) if error.code() != "invalid_request" => Err(error),
+        Ok(_) | Err(_) => Ok(true),
+    }
+}
+
+fn no_node() -> Error {
+    Error::unavailable("the ring has no node to send the request to; nothing was sent")
 }
 
 pub(super) async fn commit_properties<E: From<Error>>(
@@ -107,7 +127,6 @@ pub(super) async fn propose(client: &Client, survey: &Survey, change: &SetBucket
             last = Some(error);
         }
     }
-    let no_node = || Error::unavailable("the ring has no node to send the request to; nothing was sent");
     Err(last.unwrap_or_else(no_node).with_doubt(maybe_applied))
 }
 

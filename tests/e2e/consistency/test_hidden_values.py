@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 
 import pytest
-from region_clusters import Region, Regions, wait_for
+from region_clusters import Region, Regions, wait_for, wait_for_replication
 
 from quorate import Context
 
@@ -66,3 +66,21 @@ def test_hidden_values_do_not_return_in_another_region() -> None:
         eu.run("bucket set b --conflict-rule siblings")
         wait_for_rule_change(us, "b")
         assert values(us, "b") == [b"winner"] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", ["bucket drop b --yes", "bucket set b --conflict-rule siblings"])
+def test_a_value_that_another_region_has_not_sent_yet_does_not_return(command: str) -> None:
+    with Regions() as regions:
+        eu, us = regions.linked({"buckets.b.conflict_rule": "lww"}, eu=1, us=1)
+        eu.kill()
+        us.db.bucket("b").put("deleted", "hidden")
+        us.kill()
+        eu.revive()
+        eu.db.bucket("b").delete("deleted")
+        assert "region us" in eu.run(command, code=6)
+        us.revive()
+        wait_for_replication(eu)
+        eu.run(command)
+        wait_for_rule_change(us, "b")
+        assert values(eu, "b") == values(us, "b") == []
