@@ -129,7 +129,8 @@ impl Object {
     }
 
     /// Applies bounds. The oldest pins stay: a twin usually dates from the start of an outage. Each kind has its own
-    /// bound, so that older clients, which pin far more, can't crowd out the others.
+    /// bound, so that older clients, which pin far more, can't crowd out the others. Most of their pins are
+    /// mere guesses, so half of that room goes to the newest ones.
     pub fn forget(&mut self, memory: Memory) {
         self.spent.truncate(memory.spent_max);
         let Some(guard) = self.guard.as_mut().filter(|guard| guard.pins.len() > memory.pins_max) else { return };
@@ -139,8 +140,10 @@ impl Object {
             if ages.len() <= memory.pins_max {
                 continue;
             }
-            let first_dropped = *ages.select_nth_unstable(memory.pins_max).1;
-            guard.pins.retain(|pin| pin.is_fenced != is_fenced || (pin.clock, pin.hash) < first_dropped);
+            let newest = if is_fenced { 0 } else { memory.pins_max / 2 };
+            let (first, last) = (memory.pins_max - newest, ages.len() - 1 - newest);
+            let dropped = *ages.select_nth_unstable(first).1..=*ages.select_nth_unstable(last).1;
+            guard.pins.retain(|pin| pin.is_fenced != is_fenced || !dropped.contains(&(pin.clock, pin.hash)));
             if is_fenced {
                 guard.overflow = ages.iter().map(|(clock, _)| *clock).fold(guard.overflow, u64::max);
             }
