@@ -93,6 +93,9 @@ struct Attempt @0xe7b2c94a1d58f036 {
   # replies to those attempts.
   catchesUp @2 :Bool;
   # The key's first owner has recently missed a write of this client, so it reads from the other owners first.
+  hasAlternative @3 :Bool;
+  # The client is connected to a majority of the owners besides this node, and would retry there. So if this node is cut
+  # off from them, it refuses a put without a context, which could leave a sibling.
 }
 
 struct Waiter @0xd7c3a9e25b81f046 {

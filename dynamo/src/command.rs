@@ -41,6 +41,8 @@ pub struct Attempt {
     pub after: u64,
     /// Whether the key's first owner has recently missed a write of this caller.
     pub catches_up: bool,
+    /// Whether the caller can retry at a majority of the owners that does not include this node.
+    pub has_alternative: bool,
 }
 
 /// Chooses the limits of one write. Only the caller that waits for the write may do that: a late attempt has no such

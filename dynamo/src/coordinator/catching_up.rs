@@ -27,7 +27,7 @@ use crate::{
         get::{Contents, ReadAnswer},
     },
     record,
-    replica::{ReplicaReply, Write, WriteOperation},
+    replica::{MintBasis, ReplicaReply, Write, WriteOperation},
 };
 
 /// A write that can do without catching up waits for it for a third of its time, and at most this long.
@@ -61,8 +61,10 @@ impl CatchingUp {
         let (quorums, unreachable) = (state.route.majorities()?, shared.unreachable(&state.route));
         let mut mine = ReplicaSet::NONE;
         mine.insert(ReplicaIndex::FIRST);
-        if quorums.verdict(mine, unreachable) != Verdict::Pending {
-            return Ok(None);
+        match quorums.verdict(mine, unreachable) {
+            Verdict::Lost if is_better_elsewhere(write, state) => return Err(cut_off()),
+            Verdict::Lost | Verdict::Reached => return Ok(None),
+            Verdict::Pending => {}
         }
         let mut catching_up = Self {
             write: write.clone(),
@@ -113,6 +115,7 @@ impl CatchingUp {
                 self.ask_more(state, shared);
                 Transition::Wait
             }
+            Verdict::Lost if is_better_elsewhere(&self.write, state) => self.fail(cut_off(), state, shared),
             Verdict::Lost if may_do_without(state) => self.merge_fetched(state, shared),
             Verdict::Lost if state.is_behind() => Transition::Restart,
             Verdict::Lost => self.fail(self.read.failure(state).lost(), state, shared),
@@ -139,11 +142,14 @@ impl CatchingUp {
         }
         let awaited = self.read.digests_pending.union(self.read.records_pending);
         let gives_up = state.begun.after((state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX));
-        let is_futile = awaited.without(shared.unreachable(&state.route)).is_empty();
-        if is_optional && (is_futile || shared.now >= gives_up) {
+        let unreachable = shared.unreachable(&state.route);
+        // An owner whose record is on its way has responded, and is known to have something else.
+        let is_fetching = !self.read.records_pending.without(unreachable).is_empty();
+        let is_late = shared.now >= gives_up && !is_fetching && can_skip(awaited.union(unreachable), state, shared);
+        if is_optional && (is_late || awaited.without(unreachable).is_empty()) {
             return self.merge_fetched(state, shared);
         }
-        state.wake_at = is_optional.then_some(gives_up);
+        state.wake_at = (is_optional && shared.now < gives_up).then_some(gives_up);
         Transition::Wait
     }
 
@@ -271,4 +277,22 @@ impl CatchingUp {
 /// to catch up only because another node may have written the key a moment ago.
 fn may_do_without(state: &OperationState) -> bool {
     !state.route.writes_to_majority(&state.consistency)
+}
+
+/// Whether the write could succeed without these owners. If not, nothing is gained by not waiting for them.
+fn can_skip(owners: ReplicaSet, state: &OperationState, shared: &Shared) -> bool {
+    let has_fallbacks = shared.layout().members.len() > usize::from(state.route.owners().len());
+    let quorums = state.route.write_quorums(&state.consistency);
+    state.consistency.is_sloppy && has_fallbacks
+        || quorums.is_ok_and(|quorums| quorums.verdict(ReplicaSet::NONE, owners) != Verdict::Lost)
+}
+
+/// Whether a node that is cut off from the other owners leaves a put to them, instead of storing it on fallbacks.
+fn is_better_elsewhere(write: &Write, state: &OperationState) -> bool {
+    let is_blind_put = write.basis == MintBasis::Local && write.update.is_none();
+    is_blind_put && state.attempt.has_alternative && state.consistency.is_sloppy
+}
+
+fn cut_off() -> Failure {
+    Failure::new(ErrorCode::Unavailable, "the node cannot reach the key's other owners; nothing was written. Try again")
 }

@@ -185,11 +185,13 @@ fn encode_attempt(mut wire: wire::attempt::Builder<'_>, attempt: Attempt) {
     wire.set_limit(attempt.limit);
     wire.set_after(attempt.after);
     wire.set_catches_up(attempt.catches_up);
+    wire.set_has_alternative(attempt.has_alternative);
 }
 
 fn decode_attempt(wire: capnp::Result<wire::attempt::Reader<'_>>) -> Result<Attempt, Failure> {
     let wire = wire.map_err(|error| malformed("attempt", error))?;
-    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up: wire.get_catches_up() })
+    let (catches_up, has_alternative) = (wire.get_catches_up(), wire.get_has_alternative());
+    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up, has_alternative })
 }
 
 /// The size of an operation, for keeping within [`BATCH_BYTES_MAX`].

@@ -16,6 +16,7 @@ use super::{
     link::LinkId,
     table::{Entry, OperationTicket, Stage},
 };
+use crate::routing::Kind;
 
 /// How long a first owner that is back is told to catch up. By then its peers have reconnected and told it too.
 const CATCH_UP_FOR: Duration = Duration::from_secs(10);
@@ -37,11 +38,14 @@ impl Engine {
         for &ticket in tickets {
             let catches_up = !self.bypassed.is_empty()
                 && self.first_owner(ticket).is_some_and(|(_, first)| self.bypassed.contains_key(&first));
+            let has_alternative = self.has_alternative(ticket, link);
             let Some(entry) = self.table.get_mut(ticket) else { continue };
             let can_have_limit = entry.lane.is_none() && Attempt::applies_to(&entry.submission.operation.action);
             entry.limited = entry.attempt;
             entry.limits = match wall_ms.filter(|_| can_have_limit) {
-                Some(wall_ms) => Attempt { catches_up, ..entry.attempts.next(wall_ms, margin.as_millis() as u64) },
+                Some(wall_ms) => {
+                    Attempt { catches_up, has_alternative, ..entry.attempts.next(wall_ms, margin.as_millis() as u64) }
+                }
                 None => Attempt::default(),
             };
         }
@@ -83,6 +87,25 @@ impl Engine {
         } else if let Some(until) = self.bypassed.get_mut(&first) {
             until.get_or_insert(now + CATCH_UP_FOR);
         }
+    }
+
+    /// Whether a write that no node has failed yet could go to a majority of its owners without this one.
+    fn has_alternative(&self, ticket: OperationTicket, link: LinkId) -> bool {
+        let (layout, replicas) = (&self.layout, usize::from(self.layout.replicas));
+        // Without fallbacks, a node that is cut off fails the write anyway.
+        if layout.members.len() <= replicas || self.settings.fail_fast || self.settings.attempts_max.is_some() {
+            return false;
+        }
+        let is_alternative = |node: &NodeIndex| {
+            let (other, health) = (self.of_member[usize::from(node.0)], self.health[usize::from(node.0)]);
+            other != link && health.usable && self.links[other.0].is_up()
+        };
+        self.table.get(ticket).filter(|entry| entry.kind == Kind::Write && entry.asked.is_empty()).is_some_and(
+            |entry| {
+                let partition = layout.partition(&entry.submission.operation.address.store_key.id());
+                layout.owners(partition).filter(is_alternative).count() > replicas / 2
+            },
+        )
     }
 
     fn first_owner(&self, ticket: OperationTicket) -> Option<(NodeIndex, LinkId)> {

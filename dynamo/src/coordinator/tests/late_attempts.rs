@@ -85,7 +85,7 @@ impl Owners {
                 }
                 _ => continue,
             };
-            self.nodes[me].0.now.0 += self.step_ms;
+            self.nodes[me].0.pass(self.step_ms);
             self.nodes[me].0.step(input);
         }
         outcome.unwrap()
@@ -408,13 +408,15 @@ fn an_owner_that_may_have_missed_a_put_replaces_it() {
 }
 
 #[test]
-fn pins_of_older_clients_have_their_own_bound() {
+fn pins_of_older_clients_have_their_own_bound_and_leave_room_for_a_new_retry() {
     let mut owners = Owners::new(Level::Quorum);
     for at in 1..=PINS_MAX as u64 + 1 {
         owners.nodes[1].2.pin(&OpId { client: 2, sequence: at }, &value("x"), at, false);
     }
-    let twin = owners.retry("old");
+    let (twin, older) = (owners.retry("old"), (owners.call("older", Basis::Beside).0, Attempt::default()));
+    owners.run(&[1, 2], older.clone());
     owners.strand(0, twin);
+    owners.strand(0, older);
     owners.bury(&[1, 2], "new");
     assert_eq!(owners.values(), ["new"]);
     assert_eq!(owners.nodes[1].2.guard.as_ref().map(|it| (it.pins.len(), it.overflow)), Some((PINS_MAX + 1, 0)));
@@ -423,7 +425,7 @@ fn pins_of_older_clients_have_their_own_bound() {
 #[test]
 fn a_fence_that_would_leave_no_clocks_is_refused() {
     let mut owners = Owners::new(Level::Quorum);
-    let attempt = Attempt { limit: u64::MAX, after: u64::MAX - 9, catches_up: false };
+    let attempt = Attempt { limit: u64::MAX, after: u64::MAX - 9, ..Attempt::default() };
     let put = owners.call("old", Basis::Local).0;
     let refused = owners.run(&[0, 1, 2], (put, attempt));
     assert!(matches!(refused, Outcome::Failed(Failure { code: ErrorCode::InvalidRequest, .. })), "{refused:?}");
@@ -439,4 +441,29 @@ fn a_bypassed_owner_that_could_not_be_told_is_told_once_it_is_back() {
     desk.step(Input::PeerState { node: NodeIndex(0), reachable: true });
     assert_eq!(desk.coordinator.heartbeat(desk.now, false).bypassed, [NodeIndex(0)]);
     assert_eq!(desk.coordinator.heartbeat(desk.now, false).bypassed, []);
+}
+
+#[test]
+fn a_put_waits_for_slow_owners_that_it_needs_anyway() {
+    let mut owners = Owners::new(Level::Available);
+    owners.put(&[0, 2], "first");
+    owners.step_ms = MARGIN_MS / 10;
+    owners.put(&[1, 0, 2], "second");
+    assert_eq!(owners.values(), ["second"]);
+}
+
+#[test]
+fn an_owner_that_is_cut_off_leaves_a_put_to_the_others_only_if_the_client_reaches_them() {
+    for has_alternative in [false, true] {
+        let mut desk = TestCoordinator::with(5, 3, |config| config.ring = ring_of(sloppy::ring()));
+        desk.cut_off(1);
+        desk.cut_off(2);
+        let (action, attempt) = Owners::new(Level::Available).call("new", Basis::Local).doubtful();
+        let operation = Operation { address: address(), consistency: at(Level::Available), action };
+        let operation = Command { operation, attempt: Attempt { has_alternative, ..attempt } };
+        let (request, deadline) = (RequestId(1), desk.now.after(MARGIN_MS));
+        desk.step(Input::Client { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+        let mints = desk.effects.iter().any(|effect| matches!(effect, Effect::LocalWrite { .. }));
+        assert_eq!(mints, !has_alternative);
+    }
 }

@@ -94,3 +94,16 @@ fn clocks_from_other_buckets_are_not_carried_to_where_the_last_writer_wins() {
     make_lww(&mut bench);
     assert_eq!([7, 8].map(|clock| put(&mut bench, clock)), [0, 7]);
 }
+
+#[test]
+fn only_a_first_attempt_says_that_other_owners_could_take_it() {
+    let mut bench = Bench { wall_ms: NODE_MS, ..Bench::with(5, 1024, None, false) };
+    for key in 0..50 {
+        bench.put(&key.to_string(), 5_000);
+        bench.answer(0, &stored());
+    }
+    bench.put("k", 5_000);
+    assert!(last_attempt(&bench).has_alternative);
+    bench.answer(0, &failed(ErrorCode::Unavailable));
+    assert!(!last_attempt(&bench).has_alternative);
+}
