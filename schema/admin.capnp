@@ -50,7 +50,7 @@ interface Admin @0xb94f1c8e60d7a253 {
   # Raises the cluster version to the newest one that the members support, after which no node can go back to an older
   # release. Every member must reply and support it. Any node of release 0.2.0 or later will do; it may be repeated.
   reaping @20 (request :JsonRequest) -> (reply :JsonReply);
-  # The state of automatic reaping on this node; starts an audit, on request (server/src/reap_report.rs).
+  # The state of automatic reaping on this node; starts an audit, on request (schema/reports/src/reap.rs).
   settings @21 (request :JsonRequest) -> (reply :JsonReply);
   # The cluster settings. Changes one of them first, on request. Any node takes changes, and passes them on.
   bucketUsage @22 (request :JsonRequest) -> (reply :JsonReply);
@@ -60,13 +60,13 @@ interface Admin @0xb94f1c8e60d7a253 {
   compact @24 (request :JsonRequest) -> (reply :JsonReply);
   # Returns the free space in this node's data files to the file system, and reports the progress.
   backups @25 (request :JsonRequest) -> (reply :JsonReply);
-  # The cluster's backup history; begins or finishes a restore, on request (server/src/backup_report.rs).
+  # The cluster's backup history; begins or finishes a restore, on request (schema/reports/src/backup.rs).
   exportRecords @26 (request :ExportRequest) -> (reply :ExportReply);
   # A page of this node's records, from a partition that it owns completely.
   importRecords @27 (request :ImportRequest) -> (reply :ImportReply);
   # Durably merges records into this node's replicas. Only during a restore.
   autopilot @28 (request :JsonRequest) -> (reply :JsonReply);
-  # The state of the autopilot. Changes its policy or makes a request for nodes first (server/src/autopilot_report.rs).
+  # The state of the autopilot. Changes its policy or makes a request for nodes first (schema/reports/src/autopilot.rs).
   load @29 (request :JsonRequest) -> (reply :JsonReply);
   # Reports this node's operation counts and latencies over the last hour.
   regions @30 (request :JsonRequest) -> (reply :JsonReply);

@@ -580,6 +580,24 @@ struct StatusReply @0xd4a19e6fb8307c52 {
   # that have a problem.
   omittedDownPartners @18 :List(UInt16);
   # The omitted peers that are down and share a partition with this node.
+  codedWarnings @19 :List(Warning);
+  # The same warnings as in `warnings`, with codes. Releases up to 0.2.0 leave it empty.
+}
+
+struct Warning @0xc7e41b9a52d8f306 {
+  code @0 :WarningCode;
+  node @1 :Text;
+  # The name of the peer that it concerns, if any.
+  text @2 :Text;
+}
+
+enum WarningCode @0xe95a3d7c18b6f420 {
+  other @0;
+  # Treat unknown codes like this one.
+  restoring @1;
+  slowDisk @2;
+  peerUnreachable @3;
+  reapingBlocked @4;
 }
 
 struct PeerCount @0xa3d85f17c94e6b20 {

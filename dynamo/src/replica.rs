@@ -291,6 +291,12 @@ impl Limits {
 /// replicate, the whole object.
 pub const OBJECT_BYTES_MAX: u64 = 4 << 20;
 
+/// A store that is this full rejects values from clients. Peers may still replicate the values that they accepted.
+pub const SOFT_PERCENT: u64 = 85;
+
+/// A store that is this full accepts only deletes.
+pub const HARD_PERCENT: u64 = 95;
+
 /// Why a replica refused an operation without executing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Refusal {

@@ -75,8 +75,9 @@ pub use records::{
 pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};
 pub use status::{
-    COUNTER_CLUSTER, Counter, PeerCount, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, decode_scan,
-    decode_scan_page, decode_status, encode_scan, encode_scan_page, encode_status,
+    COUNTER_CLUSTER, Counter, PeerCount, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, Warning,
+    decode_scan, decode_scan_page, decode_status, decode_warnings, encode_scan, encode_scan_page, encode_status,
+    encode_warnings,
 };
 pub use trace::TraceContext;
 pub use tree::{

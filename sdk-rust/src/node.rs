@@ -117,6 +117,12 @@ impl Node {
 
     /// Returns the node's self-reported status.
     pub async fn status(&self) -> Result<Status, Error> {
+        Ok(self.status_with_warnings().await?.0)
+    }
+
+    /// For `quorate status`; not a stable API.
+    #[doc(hidden)]
+    pub async fn status_with_warnings(&self) -> Result<(Status, Vec<convert::Warning>), Error> {
         let (id, budget) = (self.id().await?, self.timeout);
         self.client.shared().on_thread(0, move |driver| driver.status(id, budget)).await?
     }

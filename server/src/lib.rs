@@ -10,43 +10,30 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
-pub mod autopilot_report;
-pub mod backup_report;
 mod buckets;
 pub mod certificates;
 mod clock;
-pub mod cluster_settings;
-pub mod compact_report;
 pub mod config;
 mod counters;
 pub mod gossip;
 pub mod init;
 mod lifecycle;
-pub mod load_history;
 pub mod log;
 mod maintenance;
 mod membership;
 pub mod metrics;
-pub mod name_list;
 mod node;
 mod peer;
-pub mod peer_warnings;
-pub mod reap_report;
 mod reap_state;
-pub mod reap_warnings;
 mod reaper;
 mod region_handle;
-pub mod region_report;
 mod regions;
-pub mod release;
 mod rpc;
 pub mod signals;
 mod traces;
-pub mod units;
-pub mod upgrade_state;
 mod worker;
 
-pub use membership::{founding::first_layout, naming::is_later_name, tolerance};
+pub use membership::founding::first_layout;
 pub use node::{NodeView, RunningNode, ServeError, run, run_with};
 pub use traces::TraceSpan;
 pub use worker::{LocalCall, LocalCaller, WorkerHandle};

@@ -39,7 +39,6 @@ mod ring_snapshot;
 pub(crate) mod rollout;
 pub(crate) mod secrets;
 mod staged;
-pub mod tolerance;
 pub(crate) mod upgrading;
 mod versions;
 
@@ -55,10 +54,11 @@ use dynamo::{
     ring::Ring,
     tick::Tick,
 };
+use reports::autopilot::Activity;
 use store::{OpenError, Store};
 use tokio::sync::watch;
 
-use crate::{autopilot_report::Activity, clock::Clock, config::Config};
+use crate::{clock::Clock, config::Config};
 
 pub(crate) use self::{
     apply_layouts::recall,

@@ -10,17 +10,16 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     regions::LinkReport,
 };
+use reports::{backup::BackupHistory, release, upgrade::Stage};
 use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
 
 use crate::{
     access::Stored,
-    backup_report::BackupHistory,
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    reaper, release,
+    reaper,
     rpc::{self, peer_report::PeerReport},
-    upgrade_state::Stage,
     worker::{NodeParts, OperationMetrics},
 };
 

@@ -11,13 +11,12 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     reap::{Job, Notes, Participant, Policy, Scope, Ticket},
 };
-use tokio::sync::{Notify, oneshot};
-
-use crate::{
-    name_list::list,
-    reap_report::{ReapRun, ReapTotals},
+use reports::{
+    names::list,
+    reap::{ReapRun, ReapTotals},
     units::duration,
 };
+use tokio::sync::{Notify, oneshot};
 
 /// Operators' audits that are remembered, queued ones included. A command reads its result within a second.
 const RUNS_MAX: usize = 64;

@@ -14,10 +14,9 @@ use dynamo::{
     regions::{Call, LinkReport, Origin, Response},
     tick::Tick,
 };
+use reports::regions::{RegionAction, RegionsReport};
 use schema::convert::SetBucket;
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::region_report::{RegionAction, RegionsReport};
 
 /// Most bytes of streamed records that wait for the thread. Other messages are bounded by admission control.
 const WAITING_BYTES_MAX: usize = 16 << 20;

@@ -86,6 +86,8 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ),
     // A file format and its I/O: it knows nothing of what the records say.
     ("server/journal", &["rustix", "thiserror", "xxhash-rust"]),
+    // Shared by the node and the tools that query it.
+    ("schema/reports", &["quorate-dynamo", "quorate-schema", "serde", "serde_json"]),
     // Neither the client nor what only the command needs.
     (
         "server",
@@ -102,6 +104,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "quorate-dynamo",
             "quorate-import",
             "quorate-otlp",
+            "quorate-reports",
             "quorate-schema",
             "quorate-store",
             "quorate-wire",
@@ -131,8 +134,8 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "getrandom",
             "quorate",
             "quorate-dynamo",
-            "quorate-node",
-            "quorate-store",
+            "quorate-reports",
+            "quorate-wire",
             "serde",
             "serde_json",
             "time",

@@ -88,17 +88,17 @@ pub enum State {
 /// What a node tells its peers' autopilots. They ask for it with the request `null`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeReport {
-    pub(crate) release: String,
-    pub(crate) address: String,
-    pub(crate) unreachable: Vec<u128>,
+pub struct NodeReport {
+    pub release: String,
+    pub address: String,
+    pub unreachable: Vec<u128>,
     /// `None` unless it leads and has finished a round.
-    pub(crate) activity: Option<Activity>,
+    pub activity: Option<Activity>,
 }
 
 impl AutopilotAction {
     /// Refuses what is wrong in any cluster.
-    pub(crate) fn check(&self) -> Result<(), Failure> {
+    pub fn check(&self) -> Result<(), Failure> {
         match self {
             Self::Set { min_nodes: Some(count), .. } if !(1..=NODES_MAX).contains(&(*count as usize)) => {
                 Err(refused(format!("min-nodes must be between 1 and {NODES_MAX}")))
@@ -119,7 +119,7 @@ impl AutopilotAction {
 }
 
 impl Activity {
-    pub(crate) fn new(state: State, reason: &str, message: impl Into<String>) -> Self {
+    pub fn new(state: State, reason: &str, message: impl Into<String>) -> Self {
         let reason = matches!(state, State::Waiting | State::Blocked).then(|| reason.to_owned());
         Self { state, reason, message: message.into() }
     }
@@ -155,7 +155,7 @@ impl State {
     }
 }
 
-pub(crate) fn refused(why: impl std::fmt::Display) -> Failure {
+pub fn refused(why: impl std::fmt::Display) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, format!("{why}; nothing was changed"))
 }
 

@@ -5,17 +5,17 @@ use dynamo::settings::Settings;
 use serde::{Deserialize, Serialize};
 
 /// The cluster setting with the latest backups, as JSON.
-pub(crate) const SETTING_HISTORY: &str = "backup.history";
+pub const SETTING_HISTORY: &str = "backup.history";
 
 /// The cluster setting with the id of the backup that is being restored; empty otherwise.
-pub(crate) const SETTING_RESTORING: &str = "backup.restoring";
+pub const SETTING_RESTORING: &str = "backup.restoring";
 
 /// The cluster setting with the id of the backup whose import has begun. From then on, no other can be restored.
-pub(crate) const SETTING_IMPORTING: &str = "backup.importing";
+pub const SETTING_IMPORTING: &str = "backup.importing";
 
 /// The cluster setting with a random id that a cluster shares with those restored from it. The ring's id won't do: a new
 /// cluster with the same configuration has the same one.
-pub(crate) const SETTING_LINEAGE: &str = "backup.lineage";
+pub const SETTING_LINEAGE: &str = "backup.lineage";
 
 /// The error of clients, and the warning in a node's status, during a restore.
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
@@ -102,13 +102,13 @@ pub struct BackupSummary {
 }
 
 impl BackupHistory {
-    pub(crate) fn of(settings: &Settings) -> Self {
+    pub fn of(settings: &Settings) -> Self {
         let backups = settings.get(SETTING_HISTORY).and_then(|json| serde_json::from_slice(json).ok());
         Self { restoring: restoring(settings), backups: backups.unwrap_or_default() }
     }
 
     /// The value of [`SETTING_HISTORY`] with one more backup.
-    pub(crate) fn with(mut self, mut backup: BackupSummary) -> Vec<u8> {
+    pub fn with(mut self, mut backup: BackupSummary) -> Vec<u8> {
         for text in [&mut backup.id, &mut backup.location, &mut backup.cluster] {
             *text = text.chars().take(TEXT_CHARS_MAX).collect();
         }
@@ -119,11 +119,11 @@ impl BackupHistory {
     }
 }
 
-pub(crate) fn restoring(settings: &Settings) -> Option<String> {
+pub fn restoring(settings: &Settings) -> Option<String> {
     text_of(settings, SETTING_RESTORING)
 }
 
-pub(crate) fn text_of(settings: &Settings, name: &str) -> Option<String> {
+pub fn text_of(settings: &Settings, name: &str) -> Option<String> {
     settings.get(name).filter(|text| !text.is_empty()).map(|text| String::from_utf8_lossy(text).into_owned())
 }
 

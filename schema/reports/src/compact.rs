@@ -1,7 +1,6 @@
 //! The JSON of `Admin.compact`: an operator's request to shrink a node's data files, and its progress.
 
 use serde::{Deserialize, Serialize};
-use store::CompactionStatus;
 
 /// Both requests are answered at once, by a [`CompactReport`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,11 +24,4 @@ pub struct CompactReport {
     pub freed_bytes: u64,
     /// Why files were not compacted, one message for each.
     pub errors: Vec<String>,
-}
-
-impl From<CompactionStatus> for CompactReport {
-    fn from(status: CompactionStatus) -> Self {
-        let CompactionStatus { id, is_running, copied_bytes, total_bytes, freed_bytes, errors } = status;
-        Self { id, is_running, copied_bytes, total_bytes, freed_bytes, errors }
-    }
 }

@@ -20,7 +20,7 @@ pub const WINDOW_MAX: Duration = Duration::from_secs(3_600);
 pub const STEPS: u64 = 60;
 
 /// Shorter than the intervals of the console's most detailed chart.
-pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
+pub const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The longest window may end up to one interval ago.
 const RETAINED_MS: u64 = WINDOW_MAX.as_millis() as u64 / STEPS * (STEPS + 1);
@@ -67,13 +67,13 @@ pub struct Latencies(pub [u64; 20]);
 
 /// The totals since the node started.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sample {
-    pub(crate) uptime_ms: u64,
-    pub(crate) totals: LoadCounts,
+pub struct Sample {
+    pub uptime_ms: u64,
+    pub totals: LoadCounts,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct LoadHistory(Mutex<VecDeque<Sample>>);
+pub struct LoadHistory(Mutex<VecDeque<Sample>>);
 
 impl LoadRequest {
     /// How long ago an interval began. That of interval [`STEPS`] is the end of the last one.
@@ -117,7 +117,7 @@ impl Latencies {
 
 impl LoadHistory {
     /// Adds a sample. They must be at least [`SAMPLE_INTERVAL`] apart.
-    pub(crate) fn record(&self, sample: Sample) {
+    pub fn record(&self, sample: Sample) {
         let mut samples = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if samples.len() == SAMPLES_MAX {
             samples.pop_front();
@@ -126,7 +126,7 @@ impl LoadHistory {
     }
 
     /// The operations in each interval. Those between two samples are spread evenly over that time.
-    pub(crate) fn report(&self, request: LoadRequest, now: &Sample) -> Result<NodeLoad, Failure> {
+    pub fn report(&self, request: LoadRequest, now: &Sample) -> Result<NodeLoad, Failure> {
         if request.age_ms(0) > RETAINED_MS {
             return Err(Failure::new(ErrorCode::InvalidRequest, "a node keeps only one hour of load history"));
         }

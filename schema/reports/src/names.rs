@@ -1,6 +1,6 @@
-//! Names of nodes in a sentence.
+//! Node names: lists for messages, and the names of successors.
 
-/// Most names that are spelled out.
+/// Longer lists are truncated.
 const NAMED_MAX: usize = 5;
 
 /// "n1", "n1 and n2", "n1, n2, n3, n4, n5 and 7 others".
@@ -16,6 +16,12 @@ pub fn list(names: &[String]) -> String {
 /// The names as the subject of a verb: "n1 runs", "n1 and n2 run".
 pub fn subject(names: &[String], singular: &str, plural: &str) -> String {
     format!("{} {}", list(names), if names.len() > 1 { plural } else { singular })
+}
+
+/// Whether a name is one that a node named `first` takes when it returns without its data.
+pub fn is_later_name(name: &str, first: &str) -> bool {
+    let number = name.strip_prefix(first).and_then(|rest| rest.strip_prefix('.'));
+    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 #[cfg(test)]

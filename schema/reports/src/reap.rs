@@ -83,7 +83,7 @@ pub struct ReapRun {
 
 impl ReapRun {
     /// Adds an audit. It finds again what earlier ones have kept, so only removals add up.
-    pub(crate) fn count(&mut self, tally: &Tally) {
+    pub fn count(&mut self, tally: &Tally) {
         let (keys, bytes) = match self.dry_run {
             true => (tally.due.saturating_sub(tally.differing), tally.due_bytes),
             false => (tally.removed, tally.removed_bytes),

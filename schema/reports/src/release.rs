@@ -1,4 +1,4 @@
-//! The name of this program's release, for people and for other nodes.
+//! The version of this build.
 
 use std::sync::OnceLock;
 
@@ -22,7 +22,7 @@ pub fn split(version: &str) -> (&str, Option<&str>) {
     version.split_once('+').map_or((version, None), |(number, commit)| (number, Some(commit)))
 }
 
-/// What this node calls itself in the handshake.
-pub(crate) fn software() -> String {
+/// The software identifier in the handshake.
+pub fn software() -> String {
     format!("quorate/{}", version())
 }

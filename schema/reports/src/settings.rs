@@ -71,9 +71,9 @@ pub struct Setting {
 
 /// A validated change.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Change {
-    pub(crate) name: &'static str,
-    pub(crate) value_ms: Option<u64>,
+pub struct Change {
+    pub name: &'static str,
+    pub value_ms: Option<u64>,
 }
 
 struct Definition {
@@ -89,7 +89,7 @@ pub fn show(value_ms: Option<u64>) -> String {
     value_ms.map_or_else(|| "off".to_owned(), duration)
 }
 
-pub(crate) fn list(settings: &Settings) -> Vec<Setting> {
+pub fn list(settings: &Settings) -> Vec<Setting> {
     let setting = |definition: &Definition| Setting {
         name: definition.name.to_owned(),
         value_ms: Policy::duration_ms(settings, definition.name, definition.default_ms),
@@ -101,7 +101,7 @@ pub(crate) fn list(settings: &Settings) -> Vec<Setting> {
 
 impl SettingsAction {
     /// The change that this asks for, if any.
-    pub(crate) fn change(&self) -> Result<Option<Change>, Failure> {
+    pub fn change(&self) -> Result<Option<Change>, Failure> {
         let (Self::Set { name, .. } | Self::Reset { name }) = self else { return Ok(None) };
         let invalid =
             |why: String| Failure::with_message(ErrorCode::InvalidRequest, format!("{why}; nothing was changed"));
@@ -128,7 +128,7 @@ impl SettingsAction {
 
 impl Change {
     /// The value as it is stored.
-    pub(crate) fn encode(&self) -> String {
+    pub fn encode(&self) -> String {
         self.value_ms.map_or_else(|| "off".to_owned(), |ms| ms.to_string())
     }
 }

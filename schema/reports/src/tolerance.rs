@@ -1,5 +1,4 @@
-//! Warns before the commit of a plan that makes a cluster less fault-tolerant: it gives keys fewer owners, or leaves so few nodes that none
-//! can be a fallback.
+//! Warnings for a plan that reduces fault tolerance: it lowers the replication factor, or leaves no fallback nodes.
 
 use dynamo::{
     layout::{Layout, MemberState},

@@ -1,9 +1,7 @@
-//! Quantities as people read and write them, in the same way in the command and in a node.
-
-pub use wire::{TIMES, parse_seconds};
+//! Human-readable sizes and durations.
 
 /// A year, as for every duration that the command accepts.
-pub(crate) const DURATION_MS_MAX: u64 = 365 * 86_400_000;
+pub const DURATION_MS_MAX: u64 = 365 * 86_400_000;
 
 /// A number of bytes in the unit that leaves one to four digits: 512 B, 3.4 MiB.
 pub fn bytes(count: u64) -> String {

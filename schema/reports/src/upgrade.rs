@@ -1,10 +1,10 @@
-//! How far a rolling upgrade is, judged from what the members report: by a node for its metrics and errors, and by the command.
+//! The progress of a rolling upgrade, derived from the members' reports.
 
 use std::collections::BTreeMap;
 
 use dynamo::upgrade::{ClusterVersion, NodeVersions, Obstacle, obstacle};
 
-use crate::name_list::{list, subject};
+use crate::names::{list, subject};
 
 /// The counters in the status of a node that carry its [`NodeVersions`].
 pub use schema::convert::COUNTER_CLUSTER;
@@ -40,7 +40,7 @@ pub enum Stage {
 }
 
 impl Program {
-    /// The release for people. Two releases have the number 0.1.0, and are told apart by their commits.
+    /// The display name. Two releases have the number 0.1.0, and are told apart by their commits.
     pub fn name(&self) -> String {
         let commit = commit_of(self.versions.supported);
         commit.map_or_else(|| self.release.clone(), |commit| format!("{} ({commit})", self.release))

@@ -127,6 +127,15 @@ pub struct PeerCount {
     pub count: u32,
 }
 
+/// An entry of [`Status::warnings`] with its code. It is separate because programs construct [`Status`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Warning {
+    pub code: wire::WarningCode,
+    /// The name of the peer that it concerns, or empty.
+    pub node: String,
+    pub text: String,
+}
+
 /// A number that never decreases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Counter {
@@ -350,6 +359,26 @@ pub fn decode_status(wire: wire::status_reply::Reader<'_>) -> Result<Status, Fai
             .collect(),
     };
     Ok(status.with_omitted(omitted, down.iter().take(STATUS_ENTRIES_MAX).map(NodeIndex)))
+}
+
+pub fn encode_warnings(wire: wire::status_reply::Builder<'_>, warnings: &[Warning]) {
+    let mut list = wire.init_coded_warnings(list_length(warnings.len()));
+    for (at, warning) in (0..).zip(warnings) {
+        let mut entry = list.reborrow().get(at);
+        entry.set_code(warning.code);
+        entry.set_node(&warning.node);
+        entry.set_text(&warning.text);
+    }
+}
+
+pub fn decode_warnings(wire: wire::status_reply::Reader<'_>) -> Result<Vec<Warning>, Failure> {
+    let list = wire.get_coded_warnings().map_err(|error| malformed("codedWarnings", error))?;
+    let warnings = list.iter().take(STATUS_ENTRIES_MAX).map(|entry| Warning {
+        code: entry.get_code().unwrap_or(wire::WarningCode::Other),
+        node: lenient_text(entry.get_node()),
+        text: lenient_text(entry.get_text()),
+    });
+    Ok(warnings.collect())
 }
 
 #[cfg(test)]

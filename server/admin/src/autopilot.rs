@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-pub use server::autopilot_report::{Activity, AutopilotAction, AutopilotReport, State};
-use server::name_list::{list, subject};
+pub use reports::autopilot::{Activity, AutopilotAction, AutopilotReport, State};
+use reports::names::{list, subject};
 
 use crate::{
     AdminError, ErrorKind,

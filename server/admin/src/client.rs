@@ -16,6 +16,7 @@ use dynamo::{
 };
 use futures_util::future::join_all;
 use quorate::{Builder, Client, Delete, Put};
+use reports::warnings::{self, Warning};
 use serde_json::{Value, json};
 
 use crate::{AdminError, ErrorKind};
@@ -107,6 +108,7 @@ pub struct NodeStatus {
     pub name: String,
     pub address: String,
     pub answer: Result<StatusAnswer, Error>,
+    pub warnings: Vec<Warning>,
     pub repair: Option<RepairStatus>,
 }
 
@@ -281,12 +283,14 @@ impl ClusterConnection {
         let present = nodes.iter().filter_map(|index| Some((*index, layout.member(*index)?)));
         join_all(present.map(|(index, member)| async move {
             let node = self.client.node(index);
-            let (answer, repair) = futures_util::future::join(node.status(), node.repair_status()).await;
+            let (answer, repair) = futures_util::future::join(node.status_with_warnings(), node.repair_status()).await;
+            let warnings = answer.iter().flat_map(|(status, coded)| warnings::resolve(coded.clone(), &status.warnings));
             NodeStatus {
                 index,
                 name: member.name.clone(),
                 address: member.addresses.join(" "),
-                answer,
+                warnings: warnings.collect(),
+                answer: answer.map(|(status, _)| status),
                 repair: repair.ok(),
             }
         }))

@@ -10,7 +10,8 @@ use time::{
     format_description::well_known::{Rfc2822, Rfc3339},
 };
 
-pub use server::units::{bytes, parse_seconds};
+pub use reports::units::bytes;
+pub use wire::parse_seconds;
 
 /// A number with its thousands separated: 1,234,567.
 pub fn grouped(number: impl Into<u64>) -> String {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use reports::load::{Latencies, LoadCounts, LoadRequest, NodeLoad, STEPS, WINDOW_MAX};
 use serde_json::{Value, json};
-use server::load_history::{Latencies, LoadCounts, LoadRequest, NodeLoad, STEPS, WINDOW_MAX};
 
 use crate::{
     AdminError,

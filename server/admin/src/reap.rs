@@ -5,8 +5,8 @@ pub mod keys;
 use std::time::Duration;
 
 use dynamo::{reap::leader, upgrade::Feature};
-pub use server::reap_report::ReapRun;
-use server::{name_list::list, reap_report::ReapRequest, upgrade_state::COUNTER_CLUSTER};
+pub use reports::reap::ReapRun;
+use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
 
 use crate::{
     AdminError, ErrorKind,

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-pub use server::region_report::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};
+pub use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};
 
 use crate::{
     AdminError, ErrorKind,

@@ -1,6 +1,6 @@
 //! Lists and changes the settings that apply to the whole cluster.
 
-pub use server::cluster_settings::{SettingsAction, SettingsReport, show};
+pub use reports::settings::{SettingsAction, SettingsReport, show};
 
 use crate::{
     AdminError, ErrorKind,

@@ -13,8 +13,10 @@ use dynamo::{
     ring::topology::LISTED_PEERS_MAX,
 };
 use futures_util::future::join3;
+use health::OwnerCoverage;
+use isolation::Isolation;
+use reports::{release, upgrade::UpgradeState, warnings::WarningCode};
 use serde_json::{Value, json};
-use server::{reap_warnings, release, upgrade_state::UpgradeState};
 
 use crate::{
     AdminError, ErrorKind,
@@ -23,8 +25,6 @@ use crate::{
     ring::names::Names,
     upgrade,
 };
-use health::OwnerCoverage;
-use isolation::Isolation;
 
 pub use clocks::ClockOffset;
 pub use health::Health;
@@ -145,8 +145,8 @@ pub fn is_serving(node: &NodeStatus) -> bool {
 
 /// The names of the nodes that reaping is waiting for, according to any node.
 pub fn reaping_waits_for(nodes: &[NodeStatus]) -> Vec<String> {
-    let warnings = nodes.iter().filter_map(|node| node.answer.as_ref().ok()).flat_map(|answer| &answer.warnings);
-    let names: BTreeSet<&str> = warnings.filter_map(|warning| reap_warnings::awaited(warning)).collect();
+    let blocked = nodes.iter().flat_map(|node| &node.warnings).filter(|it| it.code == WarningCode::ReapingBlocked);
+    let names: BTreeSet<&str> = blocked.map(|warning| warning.node.as_str()).collect();
     names.into_iter().map(str::to_owned).collect()
 }
 

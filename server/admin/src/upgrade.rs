@@ -1,11 +1,11 @@
 //! The state of a rolling upgrade, and its last step.
 
 use dynamo::upgrade::{ClusterVersion, NodeVersions};
-use serde_json::{Value, json};
-use server::{
+use reports::{
     release,
-    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED, Program, UpgradeState},
+    upgrade::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED, Program, UpgradeState},
 };
+use serde_json::{Value, json};
 
 use crate::{
     AdminError, ErrorKind,

@@ -6,7 +6,7 @@ use admin::{
     settings::show,
 };
 use clap::{Args, Subcommand};
-use server::name_list::list;
+use reports::names::list;
 
 use crate::{
     arguments::{self, Cluster},

@@ -4,11 +4,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use dynamo::operation::{ErrorCode, Failure};
+use reports::names::list;
 use serde_json::json;
 use server::{
     config::{Secret, Source},
     init::{self, Outcome},
-    name_list::list,
 };
 use tokio::task::LocalSet;
 use wire::{Tls, TlsFiles};

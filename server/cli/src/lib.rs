@@ -46,8 +46,8 @@ use exit::conclude;
 const COMMIT: &str = env!("BUILD_COMMIT");
 
 static VERSION: LazyLock<String> = LazyLock::new(|| match COMMIT {
-    "" => server::release::NUMBER.to_owned(),
-    commit => format!("{} ({commit})", server::release::NUMBER),
+    "" => reports::release::NUMBER.to_owned(),
+    commit => format!("{} ({commit})", reports::release::NUMBER),
 });
 
 /// A replicated key-value store based on Amazon's Dynamo.
@@ -133,7 +133,7 @@ Examples:
 impl Cli {
     pub fn run(self) -> ExitCode {
         if !COMMIT.is_empty() {
-            server::release::set_commit(COMMIT);
+            reports::release::set_commit(COMMIT);
         }
         match self.command {
             Command::Serve(serve) => serve.run(),

@@ -2,7 +2,7 @@
 
 use admin::settings::{self, SettingsAction, show};
 use clap::{Args, Subcommand};
-use server::name_list::list;
+use reports::names::list;
 
 use crate::{
     arguments::{self, Cluster},

@@ -8,7 +8,7 @@ use admin::{
 };
 use clap::Args;
 use dynamo::layout::MemberState;
-use server::{name_list::list, upgrade_state::Stage};
+use reports::{names::list, upgrade::Stage};
 
 use super::{
     arguments::Cluster,

@@ -3,8 +3,8 @@
 use admin::upgrade;
 use clap::{Args, Subcommand};
 use dynamo::upgrade::Feature;
+use reports::upgrade::{Program, UpgradeState};
 use serde_json::json;
-use server::upgrade_state::{Program, UpgradeState};
 
 use crate::{
     arguments::Cluster,

@@ -5,13 +5,14 @@ use dynamo::{
     layout::{Member, MemberState},
     operation::{ErrorCode, Failure},
 };
+use reports::autopilot::AutopilotAction;
 use schema::{
     admin_capnp::json_reply,
     convert::{ReplyHeader, encode_json_reply},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{autopilot_report::AutopilotAction, config::Secret};
+use crate::config::Secret;
 
 const KEY_CONTEXT: &str = "quorate 2026-12 init key, version 1";
 

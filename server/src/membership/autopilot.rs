@@ -18,6 +18,10 @@ use dynamo::{
     settings::Settings,
 };
 use futures_util::{StreamExt, future::join, stream};
+use reports::{
+    autopilot::{Activity, NodeReport, State},
+    release,
+};
 use schema::convert::StageReply;
 use tokio::time::{sleep, timeout};
 
@@ -27,11 +31,7 @@ use super::{
     unblocked,
     upgrading::exchange_settings,
 };
-use crate::{
-    autopilot_report::{Activity, NodeReport, State},
-    clock::wall_ms,
-    release,
-};
+use crate::clock::wall_ms;
 
 /// The pause between rounds grows with the ring, because a round calls every member. The maximum is well below
 /// [`dynamo::autopilot::ROUND_GAP_MS_MAX`].

@@ -7,6 +7,7 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, Member, MemberState},
 };
+use reports::names::is_later_name;
 
 use crate::config::Config;
 
@@ -83,12 +84,6 @@ fn former_self<'l>(config: &Config, layout: &'l Layout) -> Option<&'l Member> {
     // A node that has left may return at any address.
     let is_taken = |member: &Member| member.state == MemberState::Active && is_called(config, &member.name);
     at_address.or_else(|| present(layout, &config.name).filter(|_| !layout.members.iter().any(is_taken)))
-}
-
-/// Whether a name is one that a node named `first` takes when it returns without its data.
-pub fn is_later_name(name: &str, first: &str) -> bool {
-    let number = name.strip_prefix(first).and_then(|rest| rest.strip_prefix('.'));
-    number.is_some_and(|number| !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 fn rename(config: &mut Config, name: String) {

@@ -3,12 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use dynamo::{ident::NodeId, layout::Layout, planner::Plan};
+use dynamo::{
+    ident::NodeId,
+    layout::Layout,
+    planner::Plan,
+    replica::{HARD_PERCENT, SOFT_PERCENT},
+};
+use reports::units;
 use schema::convert::StageReply;
 
 use super::member_reports::MemberReports;
-use crate::units;
-use store::{HARD_PERCENT, SOFT_PERCENT};
 
 /// The size of a partition's copies, and the space that nodes have.
 #[derive(Debug)]

@@ -12,6 +12,7 @@ use dynamo::{
     ring::Ring,
     staging::{Change, StagingError},
 };
+use reports::{tolerance, upgrade::STRONG_BUCKET_WARNING};
 use schema::convert::{LoadRange, PlanNode, PlanReport, StagedPlan};
 
 use super::{
@@ -19,9 +20,7 @@ use super::{
     member_reports::{MemberReports, collect_reports},
     newcomers::{self, Newcomers},
     node_space::Weights,
-    tolerance,
 };
-use crate::upgrade_state::STRONG_BUCKET_WARNING;
 
 /// The staged changes of the cluster, and the plan for them.
 pub(crate) async fn staging(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<StagedPlan, Failure> {

@@ -9,8 +9,9 @@ use dynamo::{
     layout::{Layout, MemberState},
     operation::Failure,
 };
+use reports::names::is_later_name;
 
-use super::{Membership, naming::is_later_name, unblocked};
+use super::{Membership, unblocked};
 use crate::clock::wall_ms;
 
 /// How often a node checks whether it has left and is invited. Settings reach it within seconds.

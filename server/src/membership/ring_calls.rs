@@ -2,10 +2,10 @@
 //! and sends it.
 
 use dynamo::{acceptor::AcceptorReply, layout::Member, operation::Failure};
+use reports::autopilot::NodeReport;
 use schema::convert::{BallotRequest, LayoutPiece, LayoutRequest, SettingsReply, SettingsRequest, StageReply};
 
 use super::{Membership, fetching::Source};
-use crate::autopilot_report::NodeReport;
 
 pub(crate) trait RingCalls {
     /// Requests a piece of a decided layout.

@@ -14,10 +14,10 @@ use dynamo::{
     ident::NodeId,
     operation::{ErrorCode, Failure},
 };
+use reports::names::subject;
 use schema::convert::CommitResult;
 
 use super::{Membership, RingCalls, member_reports::collect_reports_from};
-use crate::name_list::subject;
 
 /// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(4);

@@ -9,6 +9,10 @@ use dynamo::{
     upgrade::{ClusterVersion, Feature, Obstacle},
 };
 use futures_util::{StreamExt, stream};
+use reports::{
+    names::{list, subject},
+    upgrade::UpgradeState,
+};
 use schema::convert::SettingsRequest;
 
 use super::{
@@ -16,10 +20,6 @@ use super::{
     committing::catch_up,
     member_reports::{MemberReports, collect_reports},
     unblocked,
-};
-use crate::{
-    name_list::{list, subject},
-    upgrade_state::UpgradeState,
 };
 
 const SURVEY_ROUNDS: usize = 2;

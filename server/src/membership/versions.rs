@@ -16,17 +16,17 @@ use dynamo::{
     settings::Settings,
     upgrade::{ClusterVersion, Feature, NodeVersions, RaiseStep, agreed},
 };
+use reports::{
+    backup::{RESTORING, restoring},
+    release,
+    upgrade::{Program, UpgradeState},
+};
 use schema::convert::{SETTINGS_BYTES_MAX, SettingsReply, SettingsRequest};
 use store::{OpenError, Store};
 use tokio::sync::watch;
 
 use super::{Membership, is_asked};
-use crate::{
-    backup_report::{RESTORING, restoring},
-    clock::wall_ms,
-    release,
-    upgrade_state::{Program, UpgradeState},
-};
+use crate::clock::wall_ms;
 
 pub(super) struct Versions {
     /// Durable before they are published.

@@ -14,6 +14,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     upgrade::Feature,
 };
+use reports::autopilot::AutopilotAction;
 use schema::{
     convert::{HelloReply, HelloRequest, ReplyHeader, decode_json_request},
     node_capnp::node,
@@ -30,7 +31,6 @@ use wire::{Budget, Limits, Socket, Tls};
 
 use super::ServeError;
 use crate::{
-    autopilot_report::AutopilotAction,
     config::{ClusterMember, Config},
     init::{
         MESSAGE_BYTES_MAX,

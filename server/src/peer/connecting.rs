@@ -15,6 +15,7 @@ use dynamo::{
     upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use reports::release;
 use schema::{
     admin_capnp::admin,
     convert::{HelloReply, HelloRequest, PeerIntroduction, ReplyHeader, Role},
@@ -31,7 +32,6 @@ use crate::{
         DirectoryState, PeerHealth, ProcessId,
         founding::{cluster_id, peer_proof},
     },
-    release,
 };
 
 /// The time for connecting and introducing this node: many round trips, even across an ocean.

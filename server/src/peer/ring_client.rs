@@ -13,6 +13,7 @@ use dynamo::{
     upgrade::{ClusterVersion, NodeVersions},
 };
 use futures_util::future::join_all;
+use reports::autopilot::NodeReport;
 use schema::convert::{
     BallotRequest, LayoutPiece, LayoutRequest, RequestHeader, Role, SettingsReply, SettingsRequest, StageReply,
     decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
@@ -24,10 +25,7 @@ use super::{
     Connector,
     connecting::{ConnectError, PeerConnection, open_to},
 };
-use crate::{
-    autopilot_report::NodeReport,
-    membership::{RingCalls, staging_digest},
-};
+use crate::membership::{RingCalls, staging_digest};
 
 /// The time for connecting and introducing this node, as for any connection between nodes.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,6 +11,7 @@ use dynamo::{
     reap::{Job, JobResult, Strip, Ticket},
 };
 use futures_util::future::try_join_all;
+use reports::reap::ReapStatus;
 use store::Pressure;
 use tokio::{sync::oneshot, time::sleep};
 
@@ -21,14 +22,13 @@ use super::{
 };
 use crate::{
     membership::unblocked,
-    reap_report::ReapStatus,
     reap_state::FULL_STRIP_INTERVAL_MS,
     region_handle::Message,
     worker::{Driver, NodeParts},
 };
 
 /// A bucket or user with a storage limit counts as short of space from this share of it, as the store does.
-const NEARLY_FULL_PERCENT: u64 = store::SOFT_PERCENT;
+const NEARLY_FULL_PERCENT: u64 = dynamo::replica::SOFT_PERCENT;
 
 /// The pause after a pass of stripping is at least this many times its duration. A pass reads the tombstones too.
 const STRIP_PAUSE_FACTOR: u32 = 4;

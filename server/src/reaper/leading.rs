@@ -14,14 +14,13 @@ use dynamo::{
     reap::{self, Audit, AuditPlan, Blocked, Policy, Scope, Tally},
     ring::topology::LISTED_PEERS_MAX,
 };
+use reports::{names::list, reap::ReapRun};
 use tokio::time::{sleep, timeout};
 
 use super::tasks;
 use crate::{
     clock::jitter,
     membership::{PeerHealth, unblocked},
-    name_list::list,
-    reap_report::ReapRun,
     reap_state::BarrierRequest,
     worker::NodeParts,
 };

@@ -11,12 +11,12 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     upgrade::Feature,
 };
+use reports::reap::{ReapRequest, ReapRun, ReapStatus};
 use serde_json::{Value, json};
 
 use crate::{
     clock::{jitter, wall_ms},
     membership::{unblocked, upgrading},
-    reap_report::{ReapRequest, ReapRun, ReapStatus},
     worker::NodeParts,
 };
 

@@ -5,12 +5,10 @@ use dynamo::{
     regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},
     upgrade::Feature,
 };
+use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};
 
 use super::Shared;
-use crate::{
-    membership::upgrading,
-    region_report::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport},
-};
+use crate::membership::upgrading;
 
 pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<RegionsReport, Failure> {
     let command = match action {

@@ -21,6 +21,11 @@ use dynamo::{
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     upgrade::Feature,
 };
+use reports::{
+    compact::{CompactReport, CompactRequest},
+    reap::ReapRequest,
+    settings::SettingsAction,
+};
 use schema::{
     admin_capnp::{admin, plan_reply},
     bucket_report::{DropRequest, UsageRequest},
@@ -32,7 +37,7 @@ use schema::{
         encode_forgotten, encode_history, encode_imported, encode_reapable, encode_reaped,
     },
 };
-use store::CompactionScope;
+use store::{CompactionScope, CompactionStatus};
 use tokio::sync::Mutex;
 use wire::ConnectionHandle;
 
@@ -40,10 +45,7 @@ use super::{Arrival, unreadable};
 use crate::{
     access::{Caller, audit, describe, hide_from},
     buckets::BucketPages,
-    cluster_settings::SettingsAction,
-    compact_report::{CompactReport, CompactRequest},
     membership::{bucket_changes, change_descriptions, committing, overview, planning, rollout, unblocked, upgrading},
-    reap_report::ReapRequest,
     reaper,
     worker::Driver,
 };
@@ -524,13 +526,14 @@ impl admin::Server for Admin {
         let request = decode_json_request(params.get()?.get_request()?);
         let handle = async |request: CompactRequest| {
             let compactor = self.driver.node.store.compactor();
-            Ok(CompactReport::from(match request {
+            let CompactionStatus { id, is_running, copied_bytes, total_bytes, freed_bytes, errors } = match request {
                 CompactRequest::Start => {
                     self.note(Some("compact".to_owned()));
                     compactor.request(CompactionScope::All)
                 }
                 CompactRequest::Status => compactor.status(),
-            }))
+            };
+            Ok(CompactReport { id, is_running, copied_bytes, total_bytes, freed_bytes, errors })
         };
         self.answer_json(request, wire.get().init_reply(), handle).await;
         Ok(())

@@ -14,6 +14,7 @@ use dynamo::{
     operation::{ErrorCode, Failure},
     upgrade::{ClusterVersion, Feature, NodeVersions},
 };
+use reports::release;
 use schema::{
     convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role},
     node_capnp::{PROTOCOL_VERSION, node},
@@ -37,7 +38,6 @@ use crate::{
         founding::{is_of_name, peer_proof},
     },
     peer::LinkOwner,
-    release,
     worker::{AdmissionLimit, ConnectionQuota, Driver, Intake, NodeParts},
 };
 

@@ -17,7 +17,6 @@ use schema::{
         ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanPage, StoredChange, TraceContext,
         decode_delete, decode_get, decode_list_query, decode_operations, decode_put, decode_scan, encode_changes_page,
         encode_delta, encode_failure, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page,
-        encode_status,
     },
     kv_capnp::kv,
 };
@@ -291,8 +290,7 @@ impl kv::Server for Kv {
 
     async fn status(self: Rc<Self>, _: kv::StatusParams, mut wire: kv::StatusResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.intake.driver);
-        let status = status::status(&self.intake.driver.node, arrival.reply_header(self.admission()));
-        encode_status(wire.get().init_reply(), &status);
+        status::encode(&self.intake.driver.node, arrival.reply_header(self.admission()), wire.get().init_reply());
         Ok(())
     }
 }

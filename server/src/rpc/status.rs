@@ -9,21 +9,30 @@ use dynamo::{
     ring::topology::LISTED_PEERS_MAX,
     upgrade::{ClusterVersion, NodeVersions},
 };
-use schema::convert::{Counter, ReplyHeader, Status};
+use reports::{
+    backup::RESTORING,
+    names::list,
+    release,
+    units::duration,
+    upgrade::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED},
+    warnings::{Warning, WarningCode, coded},
+};
+use schema::{
+    convert::{Counter, ReplyHeader, Status, encode_status, encode_warnings},
+    kv_capnp::status_reply,
+};
+use store::{self, Health, HintStatus, Pressure};
 
 use super::peer_report::{PeerReport, PeerView};
 use crate::{
     certificates,
     counters::Counters,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    name_list::list,
-    peer_warnings, reap_warnings, reaper, release,
-    upgrade_state::{COUNTER_CLUSTER, COUNTER_PREPARED, COUNTER_SUPPORTED},
+    reaper,
     worker::NodeParts,
 };
-use store::{self, Health, HintStatus, Pressure};
 
-pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
+pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_reply::Builder<'_>) {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());
     let mut counters = counters(node);
     counters.extend(store_counters(&store));
@@ -35,7 +44,8 @@ pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
     counters.extend(background_counters(node));
     counters.extend(reap_counters(node));
     counters.extend(version_counters(node.membership.own_versions()));
-    Status {
+    let warnings = warnings(node, &known, &store, &hints, &peers);
+    let status = Status {
         header,
         node: node.membership.me().map_or(u16::MAX, |me| me.0),
         name: node.config.name.clone(),
@@ -49,11 +59,13 @@ pub(super) fn status(node: &NodeParts, header: ReplyHeader) -> Status {
         disk_bytes_max: node.config.max_bytes,
         resident_bytes: resident_bytes(),
         connections: u32::try_from(node.connections()).unwrap_or(u32::MAX),
-        warnings: warnings(node, &known, &store, &hints, &peers),
+        warnings: warnings.iter().map(|warning| warning.text.clone()).collect(),
         peers: peers.listed.iter().map(PeerView::status).collect(),
         counters,
     }
-    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)))
+    .with_omitted(peers.omitted_counts(), peers.omitted_down().filter(|peer| known.is_partner(*peer)));
+    encode_status(wire.reborrow(), &status);
+    encode_warnings(wire, &warnings);
 }
 
 /// What `status` calls the state of a node.
@@ -98,13 +110,7 @@ fn security_warnings(node: &NodeParts) -> Vec<String> {
     warnings
 }
 
-fn warnings(
-    node: &NodeParts,
-    known: &RingSnapshot,
-    store: &store::StoreStatus,
-    hints: &HintStatus,
-    peers: &PeerReport<'_>,
-) -> Vec<String> {
+fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
     let mut warnings = Vec::new();
     let layout = known.layout();
     let nodes = layout.members.iter().filter(|member| member.state == MemberState::Active).count();
@@ -134,93 +140,120 @@ fn warnings(
             "this node is not a member of the ring yet: `quorate ring plan`, then `quorate ring commit`".to_owned(),
         ),
     }
-    warnings.extend(security_warnings(node));
-    warnings.extend(node.membership.check_open().err().map(|failure| failure.message.into_owned()));
-    for (region, _) in node.regions.links.borrow().iter().filter(|(_, link)| !link.is_up) {
-        warnings.push(format!(
-            "region {region} can't be reached, so its data may be missing here: `quorate region status`"
-        ));
+    warnings
+}
+
+fn warnings(
+    node: &NodeParts,
+    known: &RingSnapshot,
+    store: &store::StoreStatus,
+    hints: &HintStatus,
+    peers: &PeerReport<'_>,
+) -> Vec<Warning> {
+    let other = |text| coded(WarningCode::Other, "", text);
+    let mut warnings: Vec<_> =
+        membership_warnings(node, known).into_iter().chain(security_warnings(node)).map(other).collect();
+    match node.membership.regions.role().check_open() {
+        Err(closed) => warnings.push(other(closed.message.into_owned())),
+        Ok(()) if node.membership.is_restoring() => warnings.push(coded(WarningCode::Restoring, "", RESTORING.into())),
+        Ok(()) => {}
     }
-    warnings.extend(unenforced(node, known));
+    for (region, _) in node.regions.links.borrow().iter().filter(|(_, link)| !link.is_up) {
+        warnings.push(other(format!(
+            "region {region} can't be reached, so its data may be missing here: `quorate region status`"
+        )));
+    }
+    warnings.extend(unenforced(node, known).map(other));
     if node.config.gossip.enabled && !node.gossip.is_running() {
-        warnings.push(
+        warnings.push(other(
             "gossip is not running, so node failures and recoveries are detected only through calls; see the log"
                 .to_owned(),
-        );
+        ));
     }
     let silent: Vec<String> = node.gossip.silent().iter().map(|id| known.name_of(*id).to_owned()).collect();
     if !silent.is_empty() {
-        warnings.push(format!(
+        warnings.push(other(format!(
             "{} answer(s) over TCP, but no gossip arrives over UDP: allow UDP on port {} too",
             if silent.len() > LISTED_PEERS_MAX { list(&silent) } else { silent.join(", ") },
             node.config.listen.port()
-        ));
+        )));
     }
     if node.gossip.has_twin() {
-        warnings.push("another process is running with this node's identity; stop one of the two".to_owned());
+        warnings.push(other("another process is running with this node's identity; stop one of the two".to_owned()));
     }
     for (number, shard) in store.shards.iter().enumerate() {
         match &shard.health {
             Health::Sound => {}
-            Health::Damaged(what) => warnings.push(format!(
+            Health::Damaged(what) => warnings.push(other(format!(
                 "shard {number} is damaged ({what}): intact records are still readable, but writes are refused; \
                  restart the node, and replace it if the damage persists"
-            )),
-            Health::Failed(what) => warnings.push(format!(
+            ))),
+            Health::Failed(what) => warnings.push(other(format!(
                 "shard {number} can't commit ({what}): it is read-only until the node restarts; check the disk"
-            )),
+            ))),
         }
     }
     if is_read_only(store) {
-        warnings.push(format!(
+        warnings.push(other(format!(
             "storage is (nearly) full: writes are refused, but reads and deletes still work; free disk space or \
              delete keys. {}",
             node.reaping.outlook()
-        ));
+        )));
     }
-    warnings.extend(slow_disk(node.store.disk_wait_ms(), known));
+    warnings.extend(slow_disk(node.store.disk_wait_ms(), known).map(|text| coded(WarningCode::SlowDisk, "", text)));
     match &hints.health {
         Health::Sound => {}
-        Health::Damaged(what) | Health::Failed(what) => warnings.push(format!(
+        Health::Damaged(what) | Health::Failed(what) => warnings.push(other(format!(
             "the hint store is unusable ({what}), so this node cannot act as a fallback; keep the directory, \
              because a hint may be the only copy of a write"
-        )),
+        ))),
     }
     if hints.aside > 0 {
-        warnings.push(format!(
+        warnings.push(other(format!(
             "{} hint(s) are damaged and were quarantined; `quorate repair run --exchange` syncs their owners with \
              the other replicas",
             hints.aside
-        ));
+        )));
     }
     // A node that was force-removed, has left or was replaced is expected to be down; `quorate status` counts what still needs it.
     let is_expected = |peer: &PeerView<'_>| peer.member.state == MemberState::Lost || peer.has_departed;
     for PeerView { member, health, .. } in peers.listed.iter().filter(|peer| !is_expected(peer)) {
         let name = &member.name;
-        match health {
-            PeerHealth::Down => warnings.push(peer_warnings::down(name)),
-            PeerHealth::Suspect => warnings.push(peer_warnings::late(name)),
-            PeerHealth::Unknown | PeerHealth::Up => {}
-        }
+        let state = match health {
+            PeerHealth::Down => "is down",
+            PeerHealth::Suspect => "does not answer in time",
+            PeerHealth::Unknown | PeerHealth::Up => continue,
+        };
+        warnings.push(coded(WarningCode::PeerUnreachable, name, format!("node {name} {state}, as seen from here")));
     }
     warnings.extend(reaping(node, known));
     warnings
 }
 
 /// Names the nodes that reaping is waiting for, or says why else it has stalled.
-fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
+fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
     let status = reaper::status(node);
     if status.waiting_for.is_empty() {
         let error = status.error.filter(|_| status.is_stalled);
-        return error.map(|error| format!("reaping has stalled: {error}")).into_iter().collect();
+        return Vec::from_iter(
+            error.map(|error| coded(WarningCode::Other, "", format!("reaping has stalled: {error}"))),
+        );
     }
-    let lock_out_after_ms = node.reaping.progress().policy.and_then(|policy| policy.lock_out_after_ms);
+    let advice = match node.reaping.progress().policy.and_then(|policy| policy.lock_out_after_ms) {
+        Some(ms) => format!("It will be locked out after {} without a response. Lock it out now", duration(ms)),
+        None => "Lock it out".to_owned(),
+    };
     let is_replaced = |member: &Member| node.membership.departure_of(member.id) == Some(Departure::Replaced);
-    let warning =
-        |name: &String| match known.layout().members.iter().any(|member| member.name == *name && is_replaced(member)) {
-            true => reap_warnings::waiting_for_replaced(name, lock_out_after_ms),
-            false => reap_warnings::waiting(name),
+    let warning = |name: &String| {
+        let why = match known.layout().members.iter().any(|member| member.name == *name && is_replaced(member)) {
+            true => format!(
+                "it was replaced, but may still return with writes that no other node has. {advice} with \
+                 `quorate reap --yes`"
+            ),
+            false => "deleted and expired keys are kept until it is back, replaced or force-removed".to_owned(),
         };
+        coded(WarningCode::ReapingBlocked, name, format!("reaping is waiting for {name}: {why}"))
+    };
     status.waiting_for.iter().map(warning).collect()
 }
 

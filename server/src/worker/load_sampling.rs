@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use dynamo::operation::Failure;
+use reports::load::{LoadCounts, LoadRequest, NodeLoad, SAMPLE_INTERVAL, Sample};
 
 use super::{NodeParts, OperationMetrics};
-use crate::load_history::{LoadCounts, LoadRequest, NodeLoad, SAMPLE_INTERVAL, Sample};
 
 /// Samples the node's load until its worker stops.
 pub(super) async fn run(node: Arc<NodeParts>) {

@@ -1,11 +1,12 @@
 //! The parts of the node that its workers use, and the limits that all workers share: of operations and bytes in flight, and of connections.
 
-use dynamo::command::SeenClocks;
 use std::sync::{
     Arc, Mutex,
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
+use dynamo::command::SeenClocks;
+use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
 use store::Store;
 
@@ -21,7 +22,6 @@ use crate::{
     counters::Counters,
     gossip::MembershipView,
     lifecycle::Lifecycle,
-    load_history::LoadHistory,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::Membership,
     peer::{Connector, PEER_BYTES_MAX, RingClient},

@@ -72,10 +72,7 @@ pub use hints::{
     scrub::HintScrubReport,
 };
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
-pub use lmdb::{
-    raw::RawEngine,
-    space::{HARD_PERCENT, Pressure, SOFT_PERCENT},
-};
+pub use lmdb::{raw::RawEngine, space::Pressure};
 pub use recent_writes::{RecentWrite, RecentWrites};
 pub use scrub::{full::ScrubReport, incremental::ScrubStep};
 pub use shard::view_feed::ViewFeed;

@@ -11,7 +11,7 @@ use dynamo::{
     layout::{MemberState, NodeIndex},
 };
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
-use server::{is_later_name, upgrade_state::COUNTER_CLUSTER};
+use reports::{names::is_later_name, upgrade::COUNTER_CLUSTER};
 
 use super::{
     ClusterConnection, ClusterOverview, Departure, Duration, Error, NodeOverview, RepairStatus, StagedPlan,

@@ -1,12 +1,11 @@
 //! Lists of nodes, from specifications or a configuration file, and changes to them.
 
-use std::{collections::BTreeSet, path::Path, str::FromStr};
+use std::{collections::BTreeSet, str::FromStr};
 
 use dynamo::{
     ident::{Id, NodeId},
     layout::{Member, MemberState, NODES_MAX},
 };
-use server::config::Source;
 
 use crate::AdminError;
 
@@ -132,7 +131,7 @@ pub fn append(cluster: &str, members: &mut Vec<Member>, arguments: &[NodeSpec]) 
     Ok(())
 }
 
-fn member(cluster: &str, name: String, zone: String, weight: u32, addresses: Vec<String>) -> Member {
+pub fn member(cluster: &str, name: String, zone: String, weight: u32, addresses: Vec<String>) -> Member {
     // The same digest by which nodes of a configured cluster get their identity.
     let id = NodeId(u128::from_be_bytes(Id::of(cluster.as_bytes(), name.as_bytes()).0));
     Member { id, name, zone, weight, addresses, state: MemberState::Active }
@@ -146,25 +145,11 @@ pub struct NodeList {
     pub members: Vec<Member>,
 }
 
-impl NodeList {
-    pub fn read(path: &Path) -> Result<Self, AdminError> {
-        let config = Source::defaults().file(path).load().map_err(|error| {
-            AdminError::invalid(error.to_string()).next(format!("quorate config check {}", path.display()))
-        })?;
-        let members = config
-            .members()
-            .into_iter()
-            .map(|node| member(&config.cluster.name, node.name, node.zone, node.weight, vec![node.address]))
-            .collect();
-        Ok(Self { cluster: config.cluster.name, replicas: config.cluster.replicas, members })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use dynamo::layout::MemberState;
 
-    use super::{Changes, NodeList, NodeSpec, append, new_weight};
+    use super::{Changes, NodeSpec, append, new_weight};
 
     fn parse(text: &str) -> Result<NodeSpec, String> {
         text.parse()
@@ -211,30 +196,5 @@ mod tests {
         assert_eq!([changed[0].state, changed[1].state], [MemberState::Leaving, MemberState::Lost]);
         let error = Changes { remove: vec!["x".into()], ..Changes::default() }.apply("c", &members).unwrap_err();
         assert!(error.message.contains("a, b, c"), "{error}");
-    }
-
-    #[test]
-    fn the_nodes_of_a_configuration_file_are_read() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let text = r#"
-            name = "n1"
-            [cluster]
-            name = "shop"
-            replicas = 2
-            secret = "long enough for a test"
-            members = [
-                { name = "n1", address = "127.0.0.1:7601", zone = "a", weight = 4 },
-                { name = "n2", address = "127.0.0.1:7602", zone = "b" },
-            ]
-        "#;
-        std::fs::write(file.path(), text).unwrap();
-        let configured = NodeList::read(file.path()).unwrap();
-        assert_eq!((configured.cluster.as_str(), configured.replicas), ("shop", 2));
-        let nodes: Vec<_> = configured.members.iter().map(|node| (node.name.as_str(), node.zone.as_str())).collect();
-        assert_eq!(nodes, [("n1", "a"), ("n2", "b")]);
-        assert_eq!(configured.members[0].weight, 4);
-        std::fs::write(file.path(), "nonsense = 1").unwrap();
-        let error = NodeList::read(file.path()).unwrap_err();
-        assert!(error.message.contains("nonsense") && error.next.is_some(), "{error}");
     }
 }

@@ -6,8 +6,8 @@ use dynamo::{
     planner::{self, Balance, Desired, Plan},
     rebalance_progress::RebalanceProgress,
 };
+use reports::tolerance;
 use serde_json::{Value, json};
-use server::tolerance;
 
 use super::members::{Changes, NodeList};
 use crate::AdminError;

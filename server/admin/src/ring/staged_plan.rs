@@ -1,8 +1,7 @@
 //! Staging changes of the ring, and the plan that they make. Nothing moves before the plan is committed.
 
-use dynamo::layout::Layout;
+use dynamo::{layout::Layout, replica::HARD_PERCENT};
 use serde_json::{Value, json};
-use store::HARD_PERCENT;
 
 use super::names::Names;
 use crate::{

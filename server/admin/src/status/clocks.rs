@@ -57,15 +57,14 @@ impl fmt::Display for ClockOffset {
 
 #[cfg(test)]
 mod tests {
-    use dynamo::ident::NodeId;
+    use dynamo::{ident::NodeId, layout::Layout};
 
     use super::deviations;
     use crate::client::{ClusterOverview, NodeOverview};
-    use server::{config::Config, first_layout};
 
     /// Which of three nodes have a wrong clock, and by how much, when the first is asked.
     fn off(ahead_ms: [i64; 3], here_ms: u64) -> Vec<(String, i64)> {
-        let mut layout = first_layout(&Config::default(), NodeId(0)).unwrap();
+        let mut layout = Layout::round_robin(1, 8, 3);
         let member = layout.members.remove(0);
         let named = |id: u128| dynamo::layout::Member { id: NodeId(id), name: format!("n{id}"), ..member.clone() };
         layout.members = (0..3).map(named).collect();

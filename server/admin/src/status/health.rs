@@ -10,8 +10,8 @@ use dynamo::{
     rebalance_progress::RebalanceProgress,
     staging::Change,
 };
+use reports::{backup::RESTORING, names::list, warnings::WarningCode};
 use serde_json::{Value, json};
-use server::{backup_report::RESTORING, name_list::list};
 
 use super::isolation::Isolation;
 use crate::{
@@ -67,9 +67,6 @@ fn silent(nodes: &[NodeStatus]) -> impl Iterator<Item = &NodeStatus> {
 /// The states in which a node accepts no writes.
 const WITHOUT_WRITES: [&str; 2] = ["read-only", "failed"];
 
-/// Part of the warning of a node whose disk is much slower than those of others.
-const SLOW_DISK: &str = "disk is slow";
-
 impl OwnerCoverage {
     /// Determines what fails without the missing nodes; sends no request if none is missing.
     pub(super) async fn query(connection: &ClusterConnection, layout: &Layout, nodes: &[NodeStatus]) -> Self {
@@ -123,8 +120,7 @@ impl Missing<'_> {
 
     /// Which operations fail now, and what to do about it.
     fn outage(&self) -> Option<String> {
-        let answers = self.nodes.iter().filter_map(|node| node.answer.as_ref().ok());
-        if answers.flat_map(|answer| &answer.warnings).any(|warning| warning == RESTORING) {
+        if self.nodes.iter().flat_map(|node| &node.warnings).any(|warning| warning.code == WarningCode::Restoring) {
             return Some(RESTORING.to_owned());
         }
         let OwnerCoverage { away, writes, clients, .. } = self.losses;
@@ -204,9 +200,7 @@ impl Missing<'_> {
                 list(&drained)
             ));
         }
-        let is_slow = |node: &&NodeStatus| {
-            node.answer.iter().flat_map(|answer| &answer.warnings).any(|warning| warning.contains(SLOW_DISK))
-        };
+        let is_slow = |node: &&NodeStatus| node.warnings.iter().any(|warning| warning.code == WarningCode::SlowDisk);
         let slow = names(self.nodes.iter().filter(is_slow));
         (!slow.is_empty()).then(|| {
             format!(
@@ -331,34 +325,57 @@ fn describe_healthy(layout: &Layout) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Health, OwnerCoverage, QuorumCoverage};
-    use crate::client::{Error, NodeStatus};
     use dynamo::{
-        ident::NodeId,
-        layout::NodeIndex,
+        layout::{Layout, NodeIndex},
         operation::{ErrorCode, Failure},
         staging::Change,
     };
-    use server::{config::Config, first_layout};
+    use reports::warnings::{WarningCode, coded};
+
+    use super::{Health, OwnerCoverage, QuorumCoverage, RESTORING, Risk};
+    use crate::client::{Error, NodeStatus};
 
     fn node(state: &str) -> NodeStatus {
         let answer = crate::client::StatusAnswer { state: state.to_owned(), ..Default::default() };
-        NodeStatus { index: NodeIndex(0), name: "n1".into(), address: String::new(), answer: Ok(answer), repair: None }
+        NodeStatus {
+            index: NodeIndex(0),
+            name: "n1".into(),
+            address: String::new(),
+            answer: Ok(answer),
+            warnings: Vec::new(),
+            repair: None,
+        }
     }
 
     fn say(state: &str, losses: OwnerCoverage) -> String {
-        let layout = first_layout(&Config::default(), NodeId(1)).unwrap();
+        let layout = Layout::round_robin(1, 8, 3);
         Health::new(&layout, &[node(state)], &losses, None, &[]).to_string()
     }
 
     #[test]
+    fn rewording_a_warning_changes_no_verdict() {
+        for text in ["reworded", RESTORING, "this node's disk is slow", "reaping is waiting for n3: why"] {
+            for (code, risk, awaited) in [
+                (WarningCode::Restoring, Risk::Outage, ""),
+                (WarningCode::SlowDisk, Risk::Degraded, ""),
+                (WarningCode::ReapingBlocked, Risk::Nothing, "n2"),
+                (WarningCode::Other, Risk::Nothing, ""),
+            ] {
+                let nodes = [NodeStatus { warnings: vec![coded(code, "n2", text.into())], ..node("serving") }];
+                let health = Health::new(&Layout::round_robin(1, 8, 3), &nodes, &OwnerCoverage::default(), None, &[]);
+                assert_eq!((health.risk, &*crate::status::reaping_waits_for(&nodes).concat()), (risk, awaited));
+            }
+        }
+    }
+
+    #[test]
     fn a_node_whose_new_address_is_staged_need_not_be_started() {
-        let layout = first_layout(&Config::default(), NodeId(1)).unwrap();
+        let layout = Layout::round_robin(1, 8, 3);
         let silent = [NodeStatus {
             answer: Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer"))),
             ..node("")
         }];
-        let moved = Change::Addresses { node: NodeId(1), addresses: vec!["127.0.0.1:7605".into()] };
+        let moved = Change::Addresses { node: layout.members[0].id, addresses: vec!["127.0.0.1:7605".into()] };
         let say =
             |staged: &[Change]| Health::new(&layout, &silent, &OwnerCoverage::default(), None, staged).to_string();
         assert!(say(&[moved]).contains("staged for n1 fixes this: commit it (quorate ring plan)"));

@@ -10,7 +10,7 @@ use dynamo::{
     layout::{Layout, MemberState, NodeIndex},
     quorum::majority,
 };
-use server::name_list::list;
+use reports::names::list;
 
 use crate::client::NodeStatus;
 
@@ -85,26 +85,14 @@ fn has_majority(layout: &Layout, partition: u32, is_reached: impl Fn(NodeIndex) 
 
 #[cfg(test)]
 mod tests {
-    use dynamo::{ident::NodeId, layout::NodeIndex};
+    use dynamo::layout::{Layout, NodeIndex};
 
     use super::Isolation;
     use crate::client::{NodeStatus, PeerStatus, StatusAnswer};
-    use server::{
-        config::{ClusterMember, Config},
-        first_layout,
-    };
 
     /// What is found when each of three nodes does not reach these.
     fn found(unreached: [&[u16]; 3]) -> Option<(String, u32)> {
-        let member = |number: u16| ClusterMember {
-            name: format!("n{number}"),
-            address: format!("127.0.0.1:{}", 7601 + number),
-            zone: "z".into(),
-            weight: 100,
-        };
-        let mut config = Config { name: "n0".into(), ..Config::default() };
-        config.cluster.members = (0..3).map(member).collect();
-        let layout = first_layout(&config, NodeId(0)).unwrap();
+        let layout = Layout::round_robin(3, 8, 3);
         let peer = |state: &str, node: u16| PeerStatus {
             node: NodeIndex(node),
             state: state.to_owned(),
@@ -118,7 +106,14 @@ mod tests {
             let peers = (0..3).filter(|other| *other != number).map(|other| peer(state(other), other)).collect();
             let answer = Ok(StatusAnswer { peers, ..StatusAnswer::default() });
             let index = NodeIndex(number);
-            NodeStatus { index, name: format!("n{number}"), address: String::new(), answer, repair: None }
+            NodeStatus {
+                index,
+                name: format!("n{number}"),
+                address: String::new(),
+                answer,
+                warnings: Vec::new(),
+                repair: None,
+            }
         };
         let nodes: Vec<NodeStatus> = (0..).zip(unreached).map(node).collect();
         Isolation::of(&layout, &nodes).map(|found| (found.describe(), found.partitions))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use server::{name_list::list, peer_warnings};
+use reports::{names::list, warnings::WarningCode};
 
 use crate::{client::NodeStatus, format};
 
@@ -13,7 +13,7 @@ pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
         None => texts.push((text, vec![name.to_owned()])),
     };
     let silent = nodes.iter().filter(|node| node.answer.is_err());
-    let redundant: BTreeSet<String> = silent.flat_map(|node| peer_warnings::about(&node.name)).collect();
+    let silent: BTreeSet<&String> = silent.map(|node| &node.name).collect();
     for node in nodes {
         if let Some(repair) = node.repair.as_ref().filter(|repair| repair.unreadable > 0) {
             let text = format!(
@@ -22,10 +22,10 @@ pub fn of(nodes: &[NodeStatus]) -> Vec<String> {
             );
             tell(text, &node.name);
         }
-        for warning in node.answer.iter().flat_map(|answer| &answer.warnings) {
+        for warning in &node.warnings {
             // If a node does not answer here either, a peer's warning about it repeats the same fact.
-            if !redundant.contains(warning) {
-                tell(warning.clone(), &node.name);
+            if warning.code != WarningCode::PeerUnreachable || !silent.contains(&warning.node) {
+                tell(warning.text.clone(), &node.name);
             }
         }
     }
@@ -63,29 +63,27 @@ mod tests {
         layout::NodeIndex,
         operation::{ErrorCode, Failure},
     };
+    use reports::warnings::resolve;
 
     use super::of;
     use crate::client::{Error, NodeStatus, StatusAnswer};
-    use server::peer_warnings;
 
     fn node(number: u16, warnings: &[&str]) -> NodeStatus {
         NodeStatus {
             index: NodeIndex(number),
             name: format!("n{number}"),
             address: String::new(),
-            answer: Ok(StatusAnswer {
-                warnings: warnings.iter().map(|&warning| warning.to_owned()).collect(),
-                ..StatusAnswer::default()
-            }),
+            answer: Ok(StatusAnswer::default()),
+            warnings: resolve(Vec::new(), &warnings.iter().map(|&text| text.to_owned()).collect::<Vec<_>>()),
             repair: None,
         }
     }
 
     #[test]
     fn that_a_node_does_not_answer_is_not_repeated_by_its_peers() {
-        for warning in [peer_warnings::down("n9"), peer_warnings::late("n9")] {
+        for warning in ["node n9 is down, as seen from here", "node n9 does not answer in time, as seen from here"] {
             let answer = Err(Error::from_failure(Failure::new(ErrorCode::Unavailable, "no answer")));
-            let texts = of(&[node(1, &[&warning, "own"]), NodeStatus { answer, ..node(9, &[]) }]);
+            let texts = of(&[node(1, &[warning, "own"]), NodeStatus { answer, ..node(9, &[]) }]);
             assert_eq!(texts.len(), 2, "{texts:?}");
             assert!(texts[0].starts_with("n9 is not responding: ") && texts[1] == "warning: n1: own", "{texts:?}");
         }

@@ -3,7 +3,7 @@
 
 use admin::bucket::old_clients::connected;
 use dynamo::layout::{BucketProperties, ConflictRule};
-use server::upgrade_state::STRONG_BUCKET_WARNING;
+use reports::upgrade::STRONG_BUCKET_WARNING;
 
 use crate::client::ClusterConnection;
 

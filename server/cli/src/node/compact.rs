@@ -8,11 +8,11 @@ use admin::{
 };
 use clap::Args;
 use dynamo::layout::NodeIndex;
-use serde::Serialize;
-use server::{
-    compact_report::{CompactReport, CompactRequest},
+use reports::{
+    compact::{CompactReport, CompactRequest},
     units,
 };
+use serde::Serialize;
 
 use crate::{
     arguments::Cluster,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use admin::autopilot::{self, AutopilotAction, State};
 use clap::Args;
-use server::name_list::list;
+use reports::names::list;
 
 use crate::{
     arguments::{self, Cluster},

@@ -4,7 +4,7 @@ use std::io;
 
 use admin::regions::{self, RegionStatus, RegionsReport};
 use clap::Args;
-use server::name_list::subject;
+use reports::names::subject;
 
 use crate::{
     arguments::Cluster,

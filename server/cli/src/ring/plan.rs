@@ -1,20 +1,27 @@
 //! `quorate ring plan`: what the staged changes would do; or the layout that the planner would make of a list of nodes,
 //! or of changes to one, with a cluster or without. Nothing is changed.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
-use admin::ring::{
-    members::{self, Changes, NodeList, NodeSpec, new_weight},
-    percent,
-    plan::{as_json, simulate},
-    staged_plan::{StagingReport, query},
+use admin::{
+    AdminError,
+    ring::{
+        members::{self, Changes, NodeList, NodeSpec, new_weight},
+        percent,
+        plan::{as_json, simulate},
+        staged_plan::{StagingReport, query},
+    },
 };
 use clap::Args;
 use dynamo::{
     layout::{Layout, PARTITION_BITS_MAX, REPLICAS_MAX},
     planner::{Balance, Plan},
 };
-use server::tolerance;
+use reports::tolerance;
+use server::config::Source;
 
 use super::{
     CLUSTER_IMAGINED,
@@ -141,7 +148,7 @@ impl PlanCommand {
             return Ok((NodeList { cluster, replicas: layout.replicas, members }, Some(layout)));
         }
         if let Some(path) = &self.config {
-            return Ok((NodeList::read(path)?, None));
+            return Ok((read_nodes(path)?, None));
         }
         let mut nodes = Vec::new();
         members::append(CLUSTER_IMAGINED, &mut nodes, &self.nodes)?;
@@ -223,4 +230,47 @@ fn moves(plan: &Plan) -> String {
         percent(summary.moved, summary.slots),
         output::grouped(summary.moved_lower_bound),
     )
+}
+
+/// Reads the members from a configuration file.
+fn read_nodes(path: &Path) -> Result<NodeList, AdminError> {
+    let config = Source::defaults().file(path).load().map_err(|error| {
+        AdminError::invalid(error.to_string()).next(format!("quorate config check {}", path.display()))
+    })?;
+    let members = config
+        .members()
+        .into_iter()
+        .map(|node| members::member(&config.cluster.name, node.name, node.zone, node.weight, vec![node.address]))
+        .collect();
+    Ok(NodeList { cluster: config.cluster.name, replicas: config.cluster.replicas, members })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::read_nodes;
+
+    #[test]
+    fn the_nodes_of_a_configuration_file_are_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = r#"
+            name = "n1"
+            [cluster]
+            name = "shop"
+            replicas = 2
+            secret = "long enough for a test"
+            members = [
+                { name = "n1", address = "127.0.0.1:7601", zone = "a", weight = 4 },
+                { name = "n2", address = "127.0.0.1:7602", zone = "b" },
+            ]
+        "#;
+        std::fs::write(file.path(), text).unwrap();
+        let configured = read_nodes(file.path()).unwrap();
+        assert_eq!((configured.cluster.as_str(), configured.replicas), ("shop", 2));
+        let nodes: Vec<_> = configured.members.iter().map(|node| (node.name.as_str(), node.zone.as_str())).collect();
+        assert_eq!(nodes, [("n1", "a"), ("n2", "b")]);
+        assert_eq!(configured.members[0].weight, 4);
+        std::fs::write(file.path(), "nonsense = 1").unwrap();
+        let error = read_nodes(file.path()).unwrap_err();
+        assert!(error.message.contains("nonsense") && error.next.is_some(), "{error}");
+    }
 }

@@ -1,8 +1,7 @@
 //! Parses sizes and times: whole numbers in the unit of the key, or texts with a unit of their own, such as "20GB" and "5s".
 
 use toml::Value;
-
-use crate::units::TIMES;
+use wire::TIMES;
 
 /// A unit, and its factor.
 type Unit = (&'static str, f64);

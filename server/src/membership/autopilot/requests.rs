@@ -9,14 +9,14 @@ use dynamo::{
     staging::{Change, Subject},
     upgrade::Feature,
 };
+use reports::{
+    autopilot::{Activity, AutopilotAction, AutopilotReport, State, refused},
+    names::is_later_name,
+};
 
 use super::{ask, settings};
-use crate::{
-    autopilot_report::{Activity, AutopilotAction, AutopilotReport, State, refused},
-    membership::{
-        Membership, RingCalls, committing::catch_up, is_asked, member_reports::collect_reports, naming::is_later_name,
-        unblocked, upgrading,
-    },
+use crate::membership::{
+    Membership, RingCalls, committing::catch_up, is_asked, member_reports::collect_reports, unblocked, upgrading,
 };
 
 /// Carries out an action, and passes it to the other members.

@@ -1,14 +1,12 @@
 //! `Admin.autopilot`: requests of operators, and the reports that nodes ask each other for.
 
 use dynamo::operation::Failure;
+use reports::autopilot::{AutopilotAction, AutopilotReport, NodeReport};
 use serde::Serialize;
 use serde_json::json;
 
 use super::Admin;
-use crate::{
-    autopilot_report::{AutopilotAction, AutopilotReport, NodeReport},
-    membership::autopilot::requests,
-};
+use crate::membership::autopilot::requests;
 
 #[derive(Serialize)]
 #[serde(untagged)]

@@ -14,18 +14,20 @@ use dynamo::{
     upgrade::Feature,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
+use reports::{
+    backup::{
+        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
+        SETTING_RESTORING, text_of,
+    },
+    names::list,
+};
 use schema::convert::{ExportPage, ExportRequest};
 
 use super::Admin;
 use crate::{
-    backup_report::{
-        BackupAction, BackupHistory, BackupReport, BackupSummary, SETTING_HISTORY, SETTING_IMPORTING, SETTING_LINEAGE,
-        SETTING_RESTORING, text_of,
-    },
     clock::wall_ms,
     maintenance::compare_users,
     membership::{unblocked, upgrading},
-    name_list::list,
     rpc::listing::check_owner_of,
 };
 

@@ -1,14 +1,12 @@
 //! The `Admin` requests that concern all regions.
 
 use dynamo::operation::Failure;
+use reports::regions::{RegionAction, RegionsReport};
 use schema::convert::{CommitResult, SetBucket};
 use serde_json::json;
 
 use super::Admin;
-use crate::{
-    region_handle::Message,
-    region_report::{RegionAction, RegionsReport},
-};
+use crate::region_handle::Message;
 
 impl Admin {
     pub(super) async fn answer_regions(&self, action: RegionAction) -> Result<RegionsReport, Failure> {

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use dynamo::{operation::Failure, upgrade::Feature};
+use reports::settings::{self, SettingsAction, SettingsReport};
 
 use super::Admin;
-use crate::{
-    cluster_settings::{self, SettingsAction, SettingsReport},
-    membership::{unblocked, upgrading},
-};
+use crate::membership::{unblocked, upgrading};
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {
@@ -17,7 +15,7 @@ impl Admin {
         if let Some(change) = action.change()? {
             node.membership.regions.role().check_open()?;
             upgrading::require(&node.membership, &node.ring_client(), Feature::Reaping, false).await?;
-            let act = format!("set {} to {}", change.name, cluster_settings::show(change.value_ms));
+            let act = format!("set {} to {}", change.name, settings::show(change.value_ms));
             let membership = Arc::clone(&node.membership);
             unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
             self.note(Some(act));
@@ -26,7 +24,7 @@ impl Admin {
         let membership = Arc::clone(&node.membership);
         let settings = unblocked(move || Ok(membership.settings())).await?;
         let in_effect = settings.version() >= Feature::Reaping.since();
-        Ok(SettingsReport { settings: cluster_settings::list(&settings), in_effect, unconfirmed })
+        Ok(SettingsReport { settings: settings::list(&settings), in_effect, unconfirmed })
     }
 
     /// Returns the names of the members that did not confirm.

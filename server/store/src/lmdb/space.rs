@@ -14,16 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dynamo::replica::{HARD_PERCENT, SOFT_PERCENT};
 use rustix::io::Errno;
 
 use super::{pages::Pages, schema::BLOCKS, traits::Journalled};
 use crate::{disk::filesystem, error::is_out_of_space};
-
-/// From here on clients may not write values; peers may still replicate values that they have accepted.
-pub const SOFT_PERCENT: u64 = 85;
-
-/// From here on only deletes are accepted.
-pub const HARD_PERCENT: u64 = 95;
 
 /// Space is reserved in steps of this size, so that few commits pay for it.
 const STEP_BYTES_MAX: u64 = 64 << 20;
