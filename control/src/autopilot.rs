@@ -1,7 +1,7 @@
 //! The driver of [`dynamo::autopilot`]: on the leading node it collects reports, and carries out each decision.
 //! Operators' requests are in [`requests`].
 
-pub(crate) mod requests;
+pub mod requests;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -23,15 +23,14 @@ use reports::{
     release,
 };
 use schema::convert::StageReply;
-use tokio::time::{sleep, timeout};
 
-use super::{
-    Membership, PeerHealth, RingCalls, RingSnapshot, committing,
-    member_reports::{ANSWER_TIMEOUT, MemberReports, collect_reports},
-    unblocked,
-    upgrading::exchange_settings,
+use crate::{
+    ClusterState, Host,
+    ring::commit,
+    survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
+    sync::lock,
+    upgrade::exchange_settings,
 };
-use crate::clock::wall_ms;
 
 /// The pause between rounds grows with the ring, because a round calls every member. The maximum is well below
 /// [`dynamo::autopilot::ROUND_GAP_MS_MAX`].
@@ -40,145 +39,91 @@ const INTERVAL_MIN: Duration = Duration::from_millis(500);
 const INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the autopilot whenever it is on and this node leads. Never returns.
-pub(crate) async fn run(node: Arc<Membership>, peers: impl RingCalls) {
-    let (mut autopilot, mut epoch) = (Autopilot::default(), 0);
+pub async fn run(host: &impl Host, mut autopilot: Autopilot) {
+    let mut epoch = 0;
     loop {
         // Closes the connections to former members, too.
-        if std::mem::replace(&mut epoch, node.epoch()) != epoch {
-            peers.disconnect();
+        if std::mem::replace(&mut epoch, host.ring().epoch()) != epoch {
+            host.disconnect();
         }
-        let activity = step(&node, &peers, &mut autopilot).await;
+        let activity = step(host, &mut autopilot).await;
         let activity = activity.unwrap_or_else(|failure| Some(Activity::new(State::Blocked, "error", failure.message)));
-        let before = node.autopilot.send_replace(activity.clone()).and_then(|before| before.reason);
+        let before = host.state().autopilot_activity().and_then(|before| before.reason);
+        lock(&host.state().autopilot).clone_from(&activity);
         if let Some(now) = activity.filter(|now| now.reason.is_some() && now.reason != before) {
-            tracing::info!(state = now.state.word(), "autopilot: {}", now.message);
+            tracing::info!(target: "server::membership::autopilot", state = now.state.word(), "autopilot: {}", now.message);
         }
-        sleep((INTERVAL_PER_MEMBER * node.layout().members.len() as u32).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
+        host.sleep((INTERVAL_PER_MEMBER * host.layout().members.len() as u32).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
     }
 }
 
-impl Membership {
-    /// The result of the last round; `None` if another node leads.
-    pub(crate) fn autopilot_activity(&self) -> Option<Activity> {
-        self.autopilot.borrow().clone()
-    }
-
-    pub(crate) fn autopilot_report(&self) -> NodeReport {
-        let known = self.ring_snapshot();
-        // Only the acceptors' lists count, and those of all nodes would grow with the square of the ring.
-        let is_witness = !known.is_large() || known.is_acceptor(self.id);
-        let unreachable = known.others().map(|(_, member)| member.id).filter(|id| is_witness && is_down(&known, *id));
-        NodeReport {
-            release: release::NUMBER.to_owned(),
-            address: self.config.own_address(),
-            unreachable: unreachable.map(|id| id.0).collect(),
-            activity: self.autopilot_activity().filter(|last| !matches!(last.state, State::Off | State::Paused)),
-        }
-    }
-
-    /// The node that runs the autopilot, by this node's failure detector.
-    fn autopilot_leader(&self, settings: &Settings) -> Result<Member, Wait> {
-        Policy::in_force(settings)?;
-        let known = self.ring_snapshot();
-        let layout = known.layout();
-        leader(layout, |id| id == self.id || !is_down(&known, id)).cloned().ok_or_else(|| {
-            let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-            Wait::NoMajority(acceptors.map(|member| member.name.clone()).collect())
-        })
-    }
-
-    /// Writes all entries or none. Blocks.
-    fn write_entries(&self, entries: &[Entry]) -> Result<(), Failure> {
-        let write =
-            |settings: &mut Settings| entries.iter().for_each(|entry| entry.write(settings, wall_ms(), self.id));
-        self.edit_settings(None, write).map(drop)
-    }
-
-    fn store_update(&self, update: Update) -> Result<(), Failure> {
-        match update {
-            Update::Setting(entry) => self.write_entries(&[entry]),
-            Update::Stage(change) => self.stage_changes(vec![change]).map(drop),
-            Update::Replaced(node) => self.note_departure(node, Departure::Replaced),
-        }
-    }
-}
-
-async fn step(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    autopilot: &mut Autopilot,
-) -> Result<Option<Activity>, Failure> {
-    match node.autopilot_leader(&settings(node).await?) {
-        Ok(leader) if leader.id == node.id => round(node, peers, autopilot).await.map(Some),
+async fn step(host: &impl Host, autopilot: &mut Autopilot) -> Result<Option<Activity>, Failure> {
+    match current_leader(host, &settings(host).await?) {
+        Ok(leader) if leader.id == host.id() => round(host, autopilot).await.map(Some),
         other => {
             autopilot.stand_by();
-            peers.disconnect();
+            host.disconnect();
             Ok(other.err().map(Activity::from))
         }
     }
 }
 
-async fn round(node: &Arc<Membership>, peers: &impl RingCalls, autopilot: &mut Autopilot) -> Result<Activity, Failure> {
+async fn round(host: &impl Host, autopilot: &mut Autopilot) -> Result<Activity, Failure> {
     // Taken first, so that every member of this layout is asked.
-    let ring = node.ring();
+    let ring = host.ring();
     let layout = Arc::clone(ring.newest());
-    let gathered = collect_reports(node, peers).await?;
-    committing::catch_up(node, gathered.epoch()).await;
-    let reports = observe(node, peers, &layout, &gathered).await;
-    let (deciding, mut timers) = (Arc::clone(node), std::mem::take(autopilot));
-    let (decision, timers) = unblocked(move || {
-        let decision = timers.decide(&Observation {
-            me: deciding.id,
-            now: deciding.now(),
-            wall_ms: wall_ms(),
-            ring: &ring,
-            settings: &deciding.settings(),
-            staged: &deciding.staged()?,
-            departures: &gathered.departures,
-            progress: &gathered.rebalance_progress(ring.newest()),
-            reports: &reports,
-        });
-        Ok((decision, timers))
-    })
-    .await?;
+    let survey = collect_reports(host).await?;
+    catch_up(host, survey.epoch()).await;
+    let reports = observe(host, &layout, &survey).await;
+    let mut timers = std::mem::take(autopilot);
+    let (decision, timers) = host
+        .blocking(move |host| {
+            let decision = timers.decide(&Observation {
+                me: host.id(),
+                now: host.now(),
+                wall_ms: host.wall_ms(),
+                ring: &ring,
+                settings: &host.settings(),
+                staged: &host.staged()?,
+                departures: &survey.departures,
+                progress: &survey.rebalance_progress(ring.newest()),
+                reports: &reports,
+            });
+            Ok((decision, timers))
+        })
+        .await?;
     *autopilot = timers;
     match decision {
-        _ if node.epoch() != layout.epoch => return Ok(Wait::Behind.into()),
+        _ if host.ring().epoch() != layout.epoch => return Ok(Wait::Behind.into()),
         Decision::Idle => return Ok(Activity::new(State::Idle, "", "nothing to do")),
         Decision::Wait(wait) => return Ok(wait.into()),
         Decision::Store(updates) => {
-            let storing = Arc::clone(node);
-            unblocked(move || updates.into_iter().try_for_each(|update| storing.store_update(update))).await?;
+            host.blocking(move |host| updates.into_iter().try_for_each(|update| store_update(&**host, update))).await?;
         }
-        Decision::Commit(decided) => commit(node, peers, layout, &decided).await?,
+        Decision::Commit(decided) => commit(host, layout, &decided).await?,
     }
     Ok(Activity::new(State::Waiting, "committing", "a ring change is being committed"))
 }
 
 /// The reports of the members that answered, and of the nodes that ask to join.
-async fn observe(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    layout: &Layout,
-    gathered: &MemberReports,
-) -> BTreeMap<NodeId, Report> {
-    let probed = nodes_to_probe(layout, &gathered.staged);
-    let members = stream::iter(&gathered.answers).map(async |(id, answer)| {
+async fn observe(host: &impl Host, layout: &Layout, survey: &MemberReports) -> BTreeMap<NodeId, Report> {
+    let probed = nodes_to_probe(layout, &survey.staged);
+    let members = stream::iter(&survey.answers).map(async |(id, answer)| {
         let member = layout.member(layout.index_of(*id)?)?;
-        let mut report = report(answer, ask(node, peers, member).await?);
+        let mut report = report(answer, ask(host, member).await?);
         // A pause or a mark may have reached only this member.
-        timeout(ANSWER_TIMEOUT, exchange_settings(node, peers, member, None)).await.ok()?.ok()?;
+        host.timeout(ANSWER_TIMEOUT, exchange_settings(host, member, None)).await?.ok()?;
         if let Some(moved) = probed.iter().find(|moved| moved.id == *id)
-            && !peers.accepts_connections(moved).await
+            && !host.accepts_connections(moved).await
         {
             report.address = None;
         }
         Some((*id, report))
     });
-    let (staged, departures) = (gathered.staged.encode(), gathered.departures.encode());
+    let (staged, departures) = (survey.staged.encode(), survey.departures.encode());
     let newcomers = stream::iter(probed.iter().filter(|new| layout.index_of(new.id).is_none())).map(async |new| {
-        let answer = timeout(ANSWER_TIMEOUT, peers.stage(new, &staged, &departures)).await.ok()?.ok()?;
-        Some((new.id, report(&answer, ask(node, peers, new).await?)))
+        let answer = host.timeout(ANSWER_TIMEOUT, host.stage(new, &staged, &departures)).await?.ok()?;
+        Some((new.id, report(&answer, ask(host, new).await?)))
     });
     let (members, newcomers): (Vec<_>, Vec<_>) = join(
         members.buffer_unordered(fan_out(layout.members.len())).collect(),
@@ -188,10 +133,10 @@ async fn observe(
     members.into_iter().chain(newcomers).flatten().collect()
 }
 
-async fn ask(node: &Membership, peers: &impl RingCalls, member: &Member) -> Option<NodeReport> {
-    match member.id == node.id {
-        true => Some(node.autopilot_report()),
-        false => timeout(ANSWER_TIMEOUT, peers.autopilot(member)).await.ok()?.ok(),
+async fn ask(host: &impl Host, member: &Member) -> Option<NodeReport> {
+    match member.id == host.id() {
+        true => Some(node_report(host)),
+        false => host.timeout(ANSWER_TIMEOUT, host.autopilot(member)).await?.ok(),
     }
 }
 
@@ -206,28 +151,57 @@ fn report(answer: &StageReply, own: NodeReport) -> Report {
     }
 }
 
-async fn commit(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    layout: Arc<Layout>,
-    commit: &Commit,
-) -> Result<(), Failure> {
-    let decided = committing::decide(node, peers, layout, &commit.plan).await?;
+async fn commit(host: &impl Host, layout: Arc<Layout>, commit: &Commit) -> Result<(), Failure> {
+    let decided = commit::decide(host, layout, &commit.plan).await?;
     if !decided.is_conflict {
         let (epoch, action) = (decided.epoch, commit.action.code());
         tracing::info!(target: "audit", user = "autopilot", epoch, action, "audit: commit: {}", decided.changes.join("; "));
-        let (writing, entry) = (Arc::clone(node), node.ring().layout(epoch).map(|layout| authorship(layout)));
-        unblocked(move || writing.write_entries(entry.as_slice())).await?;
+        let entry = host.ring().layout(epoch).map(|layout| authorship(layout));
+        host.blocking(move |host| write_entries(&**host, entry.as_slice())).await?;
     }
     // The request carries the new epoch, so its receivers fetch the layout without waiting for gossip.
-    collect_reports(node, peers).await.map(drop)
+    collect_reports(host).await.map(drop)
 }
 
-async fn settings(node: &Arc<Membership>) -> Result<Settings, Failure> {
-    let reading = Arc::clone(node);
-    unblocked(move || Ok(reading.settings())).await
+async fn settings(host: &impl Host) -> Result<Settings, Failure> {
+    host.blocking(move |host| Ok(host.settings())).await
 }
 
-fn is_down(known: &RingSnapshot, node: NodeId) -> bool {
-    known.index_of(node).is_none_or(|index| known.gauges(index).all(|gauge| gauge.health() == PeerHealth::Down))
+pub fn node_report(host: &impl Host) -> NodeReport {
+    let known = host.members();
+    // Only the acceptors' lists count, and those of all nodes would grow with the square of the ring.
+    let is_witness = !known.is_large() || known.is_acceptor(host.id());
+    let unreachable = known.others().map(|(_, member)| member.id).filter(|id| is_witness && host.is_down(*id));
+    NodeReport {
+        release: release::NUMBER.to_owned(),
+        address: host.address(),
+        unreachable: unreachable.map(|id| id.0).collect(),
+        activity: host.state().autopilot_activity().filter(|last| !matches!(last.state, State::Off | State::Paused)),
+    }
+}
+
+/// The node that runs the autopilot, by this node's failure detector.
+fn current_leader(host: &impl Host, settings: &Settings) -> Result<Member, Wait> {
+    Policy::in_force(settings)?;
+    let known = host.members();
+    let layout = known.layout();
+    leader(layout, |id| id == host.id() || !host.is_down(id)).cloned().ok_or_else(|| {
+        let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+        Wait::NoMajority(acceptors.map(|member| member.name.clone()).collect())
+    })
+}
+
+/// Writes all entries or none. Blocks.
+fn write_entries(local: &impl ClusterState, entries: &[Entry]) -> Result<(), Failure> {
+    let write =
+        |settings: &mut Settings| entries.iter().for_each(|entry| entry.write(settings, local.wall_ms(), local.id()));
+    local.edit_settings(None, write).map(drop)
+}
+
+fn store_update(local: &impl ClusterState, update: Update) -> Result<(), Failure> {
+    match update {
+        Update::Setting(entry) => write_entries(local, &[entry]),
+        Update::Stage(change) => local.stage_changes(vec![change]).map(drop),
+        Update::Replaced(node) => local.note_departure(node, Departure::Replaced),
+    }
 }

@@ -1,41 +1,122 @@
-//! The requests about the ring that this node sends to other nodes. This module decides what is asked; [`crate::peer`] has the connections
-//! and sends it.
+//! Everything that the procedures need from their node.
 
-use dynamo::{acceptor::AcceptorReply, layout::Member, operation::Failure};
+#![expect(async_fn_in_trait, reason = "the futures stay on one thread")]
+
+use std::{ops::Deref, pin::pin, time::Duration};
+
+use bytes::Bytes;
+use dynamo::{
+    acceptor::AcceptorReply,
+    hint::{HintKey, HintOperation},
+    ident::{NodeId, StoreKey},
+    layout::{Layout, Member, View},
+    operation::Failure,
+    reap::{self, Answer, Filter, Notes, RegionAsk},
+    replica::{ReplicaReply, ReplicaRequest, WriteOperation},
+    staging::Change,
+    tick::Tick,
+};
+use futures_util::future::{Either, select};
 use reports::autopilot::NodeReport;
-use schema::convert::{BallotRequest, LayoutPiece, LayoutRequest, SettingsReply, SettingsRequest, StageReply};
+use schema::convert::{BallotRequest, SettingsReply, SettingsRequest, StageReply};
 
-use super::{Membership, fetching::Source};
+use crate::state::{ClusterState, reaping::ReapState};
 
-pub(crate) trait RingCalls {
-    /// Requests a piece of a decided layout.
-    async fn layout(&self, to: &Member, question: LayoutRequest) -> Result<LayoutPiece, Failure>;
+/// One task's handle to its node.
+pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static {
+    /// The monotonic clock.
+    fn uptime(&self) -> Duration;
+    fn random(&self) -> u64;
+    /// With zero, yields to other tasks.
+    async fn sleep(&self, duration: Duration);
+    /// Runs slow or disk-bound work off this thread. It completes even if the caller is cancelled. A panic is an error.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure>;
+    /// Another handle to this node. Its connections close when it is dropped.
+    fn fork(&self) -> Self;
+    fn address(&self) -> String;
+    /// Whether all connections to a node have failed, or it is not a member.
+    fn is_down(&self, node: NodeId) -> bool;
+    /// Whether broadcasts skip a member: the ring is large, and gossip confirms that it is down.
+    fn is_skipped(&self, node: NodeId) -> bool;
+    /// Starts to fetch the layouts up to an epoch.
+    fn request_layout(&self, epoch: u64);
+    /// Stores and adopts a decided layout. Blocks.
+    fn apply_layout(&self, layout: Layout) -> Result<(), Failure>;
+    async fn wait_for_layout(&self, holds: impl Fn(&Layout) -> bool);
+    /// Rejects a ring change that the other regions rule out.
+    fn check_change(&self, change: &Change) -> Result<(), Failure>;
 
+    fn now(&self) -> Tick {
+        Tick(u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX))
+    }
+
+    fn elapsed(&self, since: Duration) -> Duration {
+        self.uptime().saturating_sub(since)
+    }
+
+    /// Cancels the future and returns `None` after `limit`.
+    async fn timeout<T>(&self, limit: Duration, future: impl Future<Output = T>) -> Option<T> {
+        match select(pin!(future), pin!(self.sleep(limit))).await {
+            Either::Left((output, _)) => Some(output),
+            Either::Right(_) => None,
+        }
+    }
+
+    /// Like [`Self::blocking`], but a panic propagates.
+    async fn offload<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        self.blocking(|host| Ok(work(host))).await.expect("offloaded work does not panic")
+    }
+}
+
+/// A host's calls to other nodes. Each has a timeout.
+pub trait Peers {
+    /// Fetches the successor of a layout.
+    async fn next_layout(&self, from: &Member, parent: &Layout) -> Result<Layout, Failure>;
+    async fn reap(&self, to: &Member, request: &reap::Request) -> Result<reap::Reply, Failure>;
     /// Exchanges staged changes and departures with another node; the reply has the merged ones, or no changes if it adds none.
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure>;
-
     /// Exchanges cluster settings with another node; the reply has the merged ones.
-    async fn settings(&self, to: &Member, request: &SettingsRequest) -> Result<SettingsReply, Failure>;
-
+    async fn send_settings(&self, to: &Member, request: &SettingsRequest) -> Result<SettingsReply, Failure>;
     /// Asks a node for what the autopilot needs beyond [`Self::stage`].
     async fn autopilot(&self, to: &Member) -> Result<NodeReport, Failure>;
-
-    /// Asks an acceptor for a promise, or to accept a layout.
-    async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure>;
-
+    /// Asks an acceptor, which may be this node, for a promise, or to accept a layout.
+    async fn vote(&self, to: &Member, request: &BallotRequest) -> Result<AcceptorReply, Failure>;
     /// Whether a node accepts connections at one of its addresses.
     async fn accepts_connections(&self, member: &Member) -> bool;
-
     /// Closes the connections that the requests have left open.
     fn disconnect(&self);
 }
 
-/// Another node as a source of layouts.
-pub(super) fn source<'a>(
-    node: &'a Membership,
-    peers: &'a impl RingCalls,
-    member: &'a Member,
-) -> Source<'a, impl AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> {
-    let ask = async move |question| peers.layout(member, question).await;
-    Source { name: &member.name, ask, fetches: &node.fetches }
+/// A host's records, hints and replication, for the reaper.
+pub trait Replica {
+    fn reaping(&self) -> &ReapState;
+    /// Reads from one snapshot.
+    fn reader(&self) -> impl FnMut(&ReplicaRequest) -> ReplicaReply;
+    /// Returns an [`Answer::Page`].
+    fn scan(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<Answer, Failure>;
+    async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>>;
+    /// Whether the store, or a bucket or user with a storage limit, is nearly full.
+    fn is_short_of_space(&self) -> bool;
+    /// Schedules anti-entropy.
+    fn sync_partitions(&self, partitions: &[u32]);
+    /// Fails while the node shuts down.
+    fn check_serving(&self) -> Result<(), Failure>;
+    /// Adds the keys of all stored hints to `notes`, and tracks new hints until [`Self::flush`].
+    async fn note_hints(&self, notes: Notes) -> Result<Notes, Failure>;
+    /// Waits for the operations, repairs and region transfers in flight.
+    async fn drain(&self) -> Result<(), Failure>;
+    /// Waits until all admitted writes are durable. Returns the keys of the tracked hints.
+    async fn flush(&self) -> Result<Notes, Failure>;
+    fn hint_targets(&self) -> Vec<NodeId>;
+    /// The next page of hints; empty at the end.
+    fn scan_hints(&self, target: NodeId, after: Option<HintKey>) -> Result<Vec<(HintKey, Bytes)>, Failure>;
+    /// Waits until all have completed. Fails only if they could not be submitted.
+    async fn write_hints(&self, operations: Vec<HintOperation>) -> Result<(), Failure>;
+    async fn ask_regions(&self, ask: RegionAsk) -> Result<reap::Reply, Failure>;
+    /// Schedules a sync with the other regions for the partitions of these keys.
+    fn sync_with_regions(&self, keys: Vec<StoreKey>);
+    fn unreachable_regions(&self) -> Vec<String>;
 }

@@ -1,28 +1,21 @@
-//! The reaper thread of a node: it carries out what [`dynamo::reap`] decides. It does this node's jobs in audits, leads
-//! the audits if this node is the leader, and strips expired values while audits can't complete.
-//!
-//! It has a thread of its own because its scans may wait for the disk, and its own connections, opened for each task.
+//! Drives [`dynamo::reap`]: runs this node's jobs in audits, leads audits if it is the leader, and strips expired
+//! values while audits can't complete.
 
 mod hints;
 mod jobs;
-mod leading;
+mod leader;
 mod leftovers;
 mod requests;
 mod tasks;
 
-use std::sync::Arc;
+use futures_util::future::join4;
 
-pub(crate) use self::requests::{answer, answer_operator, status};
-use crate::{lifecycle::NodePhase, worker::NodeParts};
+use crate::Host;
 
-/// The body of the thread. It ends when the node drains, and the audit with it.
-pub(crate) async fn serve(node: &Arc<NodeParts>) {
-    let mut phase = node.lifecycle.phase();
-    tokio::select! {
-        _ = phase.wait_for(|phase| *phase != NodePhase::Serving) => {}
-        () = jobs::run_jobs(node) => {}
-        () = jobs::strip_when_needed(node) => {}
-        () = leading::lead(node) => {}
-        () = leftovers::sync_leftovers(node) => {}
-    }
+pub use self::requests::{answer, poll_run, request_run, scope};
+
+/// Never returns. Scans may block on the disk, so this needs a thread of its own.
+pub async fn run(host: &impl Host) {
+    join4(jobs::run_jobs(host), jobs::strip_when_needed(host), leader::lead(host), leftovers::sync_leftovers(host))
+        .await;
 }

@@ -1,11 +1,7 @@
-//! Collects from all nodes what an operator's plan is based on: the staged changes, and what each node reports about itself. All nodes are
-//! asked at once; one that does not answer is named in the result, never waited for.
+//! Surveys the members concurrently for the inputs of a plan: staged changes, departures and rebalance progress.
+//! Members that time out are listed in the result.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use dynamo::{
     departures::{Departure, Departures},
@@ -18,16 +14,17 @@ use dynamo::{
 };
 use futures_util::{StreamExt, stream};
 use schema::convert::StageReply;
-use tokio::time::timeout;
 
-use super::{Membership, RingCalls, staged::staging_failure};
-use crate::clock::wall_ms;
+use crate::{ClusterState, Host, members::is_present, state::staging_failure};
 
 /// How long a node may take to send what it has staged, connecting included.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
 
-/// The same for a node that has left the ring, which is switched off as a rule: a running one can be connected to within this time.
+/// The same for a node that has left the ring, which is usually shut down.
 const DEPARTED_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// How long a node with an older ring waits for the missing layouts before it answers.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
 pub(crate) struct MemberReports {
@@ -42,15 +39,15 @@ pub(crate) struct MemberReports {
     /// The nodes that have left the ring.
     pub(crate) departures: Departures,
     /// How the clocks of the other nodes differ from this node's.
-    pub(crate) clocks: BTreeMap<NodeId, Reading>,
+    pub(crate) clocks: BTreeMap<NodeId, ClockOffset>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Reading {
+pub(crate) struct ClockOffset {
     /// How far the node's clock is ahead of this node's.
     pub(crate) ahead_ms: i64,
     /// The error of that measurement: half the time that the answer took.
-    pub(crate) blur_ms: u32,
+    pub(crate) uncertainty_ms: u32,
 }
 
 impl MemberReports {
@@ -96,98 +93,106 @@ impl MemberReports {
         RebalanceProgress::Reported(reported)
     }
 
-    /// The number of moving partitions, as the node reports it that knows of most.
+    /// The number of moving partitions, as the maximum over all reports.
     pub(crate) fn moving(&self) -> u32 {
         self.answers.iter().map(|(_, answer)| answer.unstable).max().unwrap_or(0)
     }
 }
 
-impl Reading {
+impl ClockOffset {
     /// Compares the time in a reply with this node's clock; `asked_ms` is the time of the request, `took` the duration of the call. Nodes
     /// of earlier versions report no time.
     fn new(answer: &StageReply, asked_ms: u64, took: Duration) -> Option<Self> {
-        let blur_ms = u32::try_from(took.as_millis() / 2).unwrap_or(u32::MAX);
-        let expected = i128::from(asked_ms) + i128::from(blur_ms);
+        let uncertainty_ms = u32::try_from(took.as_millis() / 2).unwrap_or(u32::MAX);
+        let expected = i128::from(asked_ms) + i128::from(uncertainty_ms);
         let ahead = i128::from(answer.wall_ms) - expected;
         let ahead_ms = i64::try_from(ahead).unwrap_or(if ahead > 0 { i64::MAX } else { i64::MIN });
-        (answer.wall_ms > 0).then_some(Self { ahead_ms, blur_ms })
+        (answer.wall_ms > 0).then_some(Self { ahead_ms, uncertainty_ms })
     }
 }
 
 /// Asks all nodes, sends them what is staged here, and keeps what they have staged.
-pub(crate) async fn collect_reports(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<MemberReports, Failure> {
-    collect_reports_from(node, peers, |_| true).await
+pub(crate) async fn collect_reports(host: &impl Host) -> Result<MemberReports, Failure> {
+    collect_reports_from(host, |_| true).await
 }
 
 /// The same for some of the members. The others count neither as answering nor as away.
-pub(super) async fn collect_reports_from(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
+pub(crate) async fn collect_reports_from(
+    host: &impl Host,
     is_wanted: impl Fn(NodeId) -> bool,
 ) -> Result<MemberReports, Failure> {
-    let mine = node.staged()?;
-    let known = node.ring_snapshot();
-    let (bytes, departures) = (mine.encode(), node.departures());
+    let mine = host.staged()?;
+    let known = host.members();
+    let (bytes, departures) = (mine.encode(), host.departures());
     let departures_bytes = departures.encode();
     let wanted =
-        known.others().map(|(_, member)| member).filter(|member| super::is_asked(member.state) && is_wanted(member.id));
-    let (skipped, asked): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| known.is_skipped(member.id));
+        known.others().map(|(_, member)| member).filter(|member| is_present(member.state) && is_wanted(member.id));
+    let (skipped, asked): (Vec<&Member>, Vec<&Member>) = wanted.partition(|member| host.is_skipped(member.id));
     // The lists of staged changes grow with the ring and are mostly equal, so each distinct one is kept and merged only once.
     let mut lists: BTreeMap<Vec<u8>, &Member> = BTreeMap::new();
     let answers = stream::iter(asked)
         .map(|member| {
             let limit = if departures.of(member.id).is_some() { DEPARTED_TIMEOUT } else { ANSWER_TIMEOUT };
-            let answer = timeout(limit, peers.stage(member, &bytes, &departures_bytes));
+            let answer = host.timeout(limit, host.stage(member, &bytes, &departures_bytes));
             async move {
-                let asked_at = (wall_ms(), Instant::now());
+                let asked_at = (host.wall_ms(), host.uptime());
                 let answer = answer.await;
-                (member, answer, asked_at.0, asked_at.1.elapsed())
+                (member, answer, asked_at.0, host.elapsed(asked_at.1))
             }
         })
         .buffer_unordered(fan_out(known.nodes()))
         .map(|(member, mut answer, asked_ms, took)| {
-            if let Ok(Ok(answer)) = &mut answer {
+            if let Some(Ok(answer)) = &mut answer {
                 lists.insert(std::mem::take(&mut answer.changes).to_vec(), member);
             }
             (member, answer, asked_ms, took)
         })
         .collect::<Vec<_>>()
         .await;
-    let mut gathered = MemberReports {
+    let mut survey = MemberReports {
         staged: mine,
         answers: Vec::new(),
         away: skipped.iter().map(|member| (member.name.clone(), member.id)).collect(),
         departures: departures.clone(),
         clocks: BTreeMap::new(),
     };
-    gathered.answers.extend(known.me.map(|_| (node.id, node.stage_reply(&gathered.staged))));
-    let mut is_news = false;
+    survey.answers.extend(known.me.map(|_| (host.id(), host.stage_reply(&survey.staged))));
+    let mut has_changed = false;
     for (list, member) in lists {
         let theirs = StagedChanges::decode(&list).map_err(|error| staging_failure(&member.name, &error))?;
-        is_news |= gathered.staged.join(&theirs);
+        has_changed |= survey.staged.join(&theirs);
     }
     for (member, answer, asked_ms, took) in answers {
         match answer {
-            Ok(Ok(answer)) => {
-                gathered.departures.join(&answer.departures);
-                gathered.clocks.extend(Reading::new(&answer, asked_ms, took).map(|reading| (member.id, reading)));
-                gathered.answers.push((member.id, answer));
+            Some(Ok(answer)) => {
+                survey.departures.join(&answer.departures);
+                survey.clocks.extend(ClockOffset::new(&answer, asked_ms, took).map(|reading| (member.id, reading)));
+                survey.answers.push((member.id, answer));
             }
-            Ok(Err(failure)) => {
-                tracing::debug!(node = member.name, why = %failure.message, "a node did not send its staged changes");
-                gathered.away.push((member.name.clone(), member.id));
+            Some(Err(failure)) => {
+                tracing::debug!(target: "server::membership::member_reports", node = member.name, why = %failure.message, "a node did not send its staged changes");
+                survey.away.push((member.name.clone(), member.id));
             }
-            Err(_) => gathered.away.push((member.name.clone(), member.id)),
+            None => survey.away.push((member.name.clone(), member.id)),
         }
     }
-    gathered.away.sort_unstable();
-    if gathered.departures != departures {
-        gathered.departures = node.join_departures(&gathered.departures)?;
+    survey.away.sort_unstable();
+    if survey.departures != departures {
+        survey.departures = host.join_departures(&survey.departures)?;
     }
-    let MemberReports { away, departures, .. } = &mut gathered;
+    let MemberReports { away, departures, .. } = &mut survey;
     away.retain(|(_, node)| departures.of(*node).is_none());
-    if is_news {
-        gathered.staged = node.join_staged(&gathered.staged)?;
+    if has_changed {
+        survey.staged = host.join_staged(&survey.staged)?;
     }
-    Ok(gathered)
+    Ok(survey)
+}
+
+/// Waits a moment for layouts that other nodes have and this one lacks.
+pub(crate) async fn catch_up(host: &impl Host, epoch: u64) {
+    let until = host.uptime() + CATCH_UP_TIMEOUT;
+    while host.ring().epoch() < epoch && host.uptime() < until {
+        host.request_layout(epoch);
+        host.sleep(Duration::from_millis(20)).await;
+    }
 }

@@ -1,6 +1,4 @@
-//! What an operator's requests have to do with the cluster version: finalizing an upgrade, and refusing a feature that a member lacks.
-
-use std::sync::Arc;
+//! Finalizes upgrades, gates features on the cluster version, and propagates the cluster settings.
 
 use dynamo::{
     layout::Member,
@@ -15,11 +13,9 @@ use reports::{
 };
 use schema::convert::SettingsRequest;
 
-use super::{
-    Membership, RingCalls,
-    committing::catch_up,
-    member_reports::{MemberReports, collect_reports},
-    unblocked,
+use crate::{
+    ClusterState, Host,
+    survey::{MemberReports, catch_up, collect_reports},
 };
 
 const SURVEY_ROUNDS: usize = 2;
@@ -27,15 +23,11 @@ const SURVEY_ROUNDS: usize = 2;
 const NEEDS_ALL: &str = "finalizing requires the new release on every member";
 
 /// Fails unless every member supports `target`, by default the newest version that any of them supports. Returns it.
-pub(crate) async fn check(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    target: Option<ClusterVersion>,
-) -> Result<ClusterVersion, Failure> {
-    let gathered = survey(node, peers).await?;
-    let state = node.upgrade_state(|member| gathered.is_away(member));
+pub async fn check(host: &impl Host, target: Option<ClusterVersion>) -> Result<ClusterVersion, Failure> {
+    let survey = survey_latest(host).await?;
+    let state = host.upgrade_state(|member| survey.is_away(member));
     let target = target.unwrap_or_else(|| state.target());
-    match state.obstacle(target).filter(|_| node.own_versions().cluster < target) {
+    match state.obstacle(target).filter(|_| host.own_versions().cluster < target) {
         Some(Obstacle::TooOld(_)) => Err(too_old(&state, NEEDS_ALL, target)),
         Some(Obstacle::Absent(names)) => Err(absent(&names, NEEDS_ALL)),
         Some(Obstacle::Unprepared(_)) | None => Ok(target),
@@ -43,47 +35,33 @@ pub(crate) async fn check(
 }
 
 /// Prepares the directories of all members for `target`.
-pub(crate) async fn prepare(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    target: ClusterVersion,
-) -> Result<(), Failure> {
-    if node.own_versions().cluster >= target {
+pub async fn prepare(host: &impl Host, target: ClusterVersion) -> Result<(), Failure> {
+    if host.own_versions().cluster >= target {
         return Ok(());
     }
-    let failure = exchange_with_all(node, peers, Some(target)).await.into_iter().next();
-    if node.agreed_version() >= target {
+    let failure = exchange_with_all(host, Some(target)).await.into_iter().next();
+    if host.agreed_version() >= target {
         return Ok(());
     }
     Err(failure.unwrap_or_else(|| Failure::new(ErrorCode::Unavailable, "the ring changed concurrently")))
 }
 
 /// Raises the cluster version. The members of all regions must be prepared for it.
-pub(crate) async fn raise(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    target: ClusterVersion,
-) -> Result<(), Failure> {
-    let raising = Arc::clone(node);
-    unblocked(move || raising.raise_version(target)).await?;
+pub async fn raise(host: &impl Host, target: ClusterVersion) -> Result<(), Failure> {
+    host.blocking(move |host| host.raise_version(target)).await?;
     // A member that misses this hears of the version in its next handshake.
-    exchange_with_all(node, peers, None).await;
+    exchange_with_all(host, None).await;
     Ok(())
 }
 
 /// Fails unless the cluster version has a feature. `is_in_use`: the cluster has used it since before it had a version.
-pub(crate) async fn require(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    feature: Feature,
-    is_in_use: bool,
-) -> Result<(), Failure> {
+pub async fn require(host: &impl Host, feature: Feature, is_in_use: bool) -> Result<(), Failure> {
     let version = feature.since();
-    if node.own_versions().cluster >= version {
+    if host.own_versions().cluster >= version {
         return Ok(());
     }
-    survey(node, peers).await?;
-    let (state, own) = (node.upgrade_state(|_| false), node.own_versions());
+    survey_latest(host).await?;
+    let (state, own) = (host.upgrade_state(|_| false), host.own_versions());
     let what = format!("{feature} need cluster version {version}");
     // No member has to prepare for this version. Where nothing suggests a member that lacks it, as in a ring that this release has
     // founded, an absent one does not block; if it lacks the version after all, it is refused when it returns.
@@ -97,52 +75,46 @@ pub(crate) async fn require(
                 format!("{what}, and {who} not prepared for it; nothing was changed. Finalize the upgrade first");
             Err(Failure::with_message(ErrorCode::Unsupported, message))
         }
-        None if node.regions.role().is_linked => node.check_enabled(feature),
-        Some(Obstacle::Absent(_)) | None => {
-            let raising = Arc::clone(node);
-            unblocked(move || raising.raise_version(version)).await
-        }
+        None if host.region_role().is_linked => host.check_enabled(feature),
+        Some(Obstacle::Absent(_)) | None => host.blocking(move |host| host.raise_version(version)).await,
     }
 }
 
 /// Sends this node's settings to a member and merges the reply. A member of a release without settings is sent nothing.
-pub(crate) async fn exchange_settings(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
+pub async fn exchange_settings(
+    host: &impl Host,
     member: &Member,
     prepare: Option<ClusterVersion>,
 ) -> Result<(), Failure> {
-    let reading = Arc::clone(node);
-    let settings = unblocked(move || Ok(reading.settings())).await?;
+    let settings = host.blocking(move |host| Ok(host.settings())).await?;
     let request = SettingsRequest { settings, prepare };
-    let request = match member.id == node.id {
+    let request = match member.id == host.id() {
         true => request,
-        false => SettingsRequest { settings: peers.settings(member, &request).await?.settings, prepare: None },
+        false => SettingsRequest { settings: host.send_settings(member, &request).await?.settings, prepare: None },
     };
-    let merging = Arc::clone(node);
-    unblocked(move || merging.join_settings(&request).map(drop)).await
+    host.blocking(move |host| host.join_settings(&request).map(drop)).await
 }
 
 /// Exchanges settings with all members. Returns the names of those that did not confirm.
-pub(crate) async fn spread_settings(node: &Arc<Membership>, peers: &impl RingCalls) -> Vec<String> {
-    let known = node.ring_snapshot();
+pub async fn spread_settings(host: &impl Host) -> Vec<String> {
+    let known = host.members();
     let layout = known.layout();
-    let exchanges = stream::iter(node.counted_members(layout)).map(async |member| {
-        let has_failed = known.is_skipped(member.id) || exchange_settings(node, peers, member, None).await.is_err();
+    let exchanges = stream::iter(host.counted_members(layout)).map(async |member| {
+        let has_failed = host.is_skipped(member.id) || exchange_settings(host, member, None).await.is_err();
         has_failed.then(|| member.name.clone())
     });
     exchanges.buffered(fan_out(layout.members.len())).filter_map(std::future::ready).collect().await
 }
 
-/// Hears from the members of the newest layout that any of them has. A member that is merely busy may miss one round.
-async fn survey(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<MemberReports, Failure> {
+/// Surveys the members of the newest layout that any of them has. A member that is merely busy may miss one round.
+async fn survey_latest(host: &impl Host) -> Result<MemberReports, Failure> {
     for round in 1..=SURVEY_ROUNDS {
-        let epoch = node.ring().epoch();
-        let gathered = collect_reports(node, peers).await?;
-        catch_up(node, gathered.epoch()).await;
-        let is_current = gathered.epoch().max(node.ring().epoch()) == epoch;
-        if is_current && (gathered.away.is_empty() || round == SURVEY_ROUNDS) {
-            return Ok(gathered);
+        let epoch = host.ring().epoch();
+        let survey = collect_reports(host).await?;
+        catch_up(host, survey.epoch()).await;
+        let is_current = survey.epoch().max(host.ring().epoch()) == epoch;
+        if is_current && (survey.away.is_empty() || round == SURVEY_ROUNDS) {
+            return Ok(survey);
         }
     }
     let message = "this node does not have the latest layout yet; nothing was changed. Try again";
@@ -150,14 +122,9 @@ async fn survey(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<Member
 }
 
 /// Returns the failures.
-async fn exchange_with_all(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    prepare: Option<ClusterVersion>,
-) -> Vec<Failure> {
-    let layout = node.layout();
-    let exchanges =
-        stream::iter(node.counted_members(&layout)).map(|member| exchange_settings(node, peers, member, prepare));
+async fn exchange_with_all(host: &impl Host, prepare: Option<ClusterVersion>) -> Vec<Failure> {
+    let layout = host.layout();
+    let exchanges = stream::iter(host.counted_members(&layout)).map(|member| exchange_settings(host, member, prepare));
     exchanges
         .buffer_unordered(fan_out(layout.members.len()))
         .filter_map(async |exchanged| exchanged.err())

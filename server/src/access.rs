@@ -10,10 +10,11 @@ mod pending;
 mod rates;
 
 use std::sync::{
-    Arc, Mutex, PoisonError, RwLock,
+    Arc, PoisonError, RwLock,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use control::{ClusterState, tables::Table};
 use dynamo::{
     access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
@@ -31,9 +32,10 @@ pub(crate) use self::{
     full_buckets::Stored,
     pending::ends_pending,
 };
+use store::{OpenError, Store};
+
 use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
 use crate::{clock::wall_ms, config::Config, membership::Membership};
-use store::{OpenError, Store};
 
 const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop one node and run `quorate auth recover \
     NAME --data DIRECTORY`";
@@ -48,8 +50,7 @@ pub(crate) struct Access {
     version: AtomicU64,
     is_open: AtomicBool,
     pending: Pending,
-    /// Held while the table is changed and made durable.
-    changing: Mutex<()>,
+    table: Table<AccessTable>,
     /// Notified when the other nodes should get a change at once.
     pub(crate) changed: Notify,
     pub(crate) clients: Clients,
@@ -59,7 +60,7 @@ pub(crate) struct Access {
 
 /// The table as callers are checked by it.
 pub(crate) struct Snapshot {
-    pub(crate) table: AccessTable,
+    pub(crate) table: Arc<AccessTable>,
     version: u64,
     /// Whether there are no users, so that nobody is restricted.
     is_open: bool,
@@ -70,7 +71,7 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    fn new(table: AccessTable, version: u64) -> Arc<Self> {
+    fn new(table: Arc<AccessTable>, version: u64) -> Arc<Self> {
         let of_buckets = || table.limited_buckets().map(|(_, limits)| limits);
         let limits = || table.users().map(|(_, user)| user.limits).chain(of_buckets());
         let has_rates = limits().any(|limits| limits.has_rates());
@@ -82,7 +83,8 @@ impl Snapshot {
 impl Access {
     /// Reads the table that this node has stored.
     pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
-        let snapshot = Snapshot::new(store.access()?, 1);
+        let table = Table::new(store.access()?);
+        let snapshot = Snapshot::new(table.get(), 1);
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
             is_open: AtomicBool::new(snapshot.is_open),
@@ -91,7 +93,7 @@ impl Access {
             store,
             me: NodeId(membership.id.0 ^ membership.layout().cluster),
             membership,
-            changing: Mutex::default(),
+            table,
             changed: Notify::new(),
             clients: Clients::default(),
             rates: Rates::default(),
@@ -273,17 +275,16 @@ impl Access {
 
     /// Changes the table, durably before anybody is checked by it. Returns whether it was another one before.
     fn edit(&self, edit: impl FnOnce(&mut AccessTable) -> Result<(), Failure>) -> Result<bool, Failure> {
-        let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = self.snapshot();
-        let mut table = before.table.clone();
-        edit(&mut table)?;
-        if table == before.table {
-            return Ok(false);
-        }
-        self.store.put_access(&table.encode()).map_err(|error| {
+        let mut transaction = self.table.begin();
+        edit(&mut transaction.draft)?;
+        let has_changed = transaction.commit(&*self.membership).map_err(|error| {
             let message = format!("could not persist users and permissions on this node: {error}; nothing was changed");
             Failure::with_message(ErrorCode::Internal, message)
         })?;
+        if !has_changed {
+            return Ok(false);
+        }
+        let (before, table) = (self.snapshot(), self.table.get());
         if table.lacks_operator() && !before.table.lacks_operator() {
             tracing::error!("{NO_OPERATOR}");
         }

@@ -10,12 +10,14 @@
 //! * `membership` is what this node knows of its ring and the other members.
 
 mod access;
+mod background;
 mod buckets;
 pub mod certificates;
 mod clock;
 pub mod config;
 mod counters;
 pub mod gossip;
+mod host;
 pub mod init;
 mod lifecycle;
 pub mod log;
@@ -24,8 +26,6 @@ mod membership;
 pub mod metrics;
 mod node;
 mod peer;
-mod reap_state;
-mod reaper;
 mod region_handle;
 mod regions;
 mod rpc;

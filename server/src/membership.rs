@@ -1,45 +1,25 @@
-//! What a node knows of its ring and of the other members: the layouts, which it fetches, applies and votes on; the peers that it has met;
-//! and the changes of the ring that operators stage, plan and commit. What a layout means for the data is up to [`store`] and
-//! [`crate::maintenance`].
-//!
-//! This module opens no connections. Where it needs answers of other nodes, it takes a [`RingCalls`].
+//! What a node knows of its ring: the layouts that it applies and votes on, its peers, and the replicated tables.
+//! This module opens no connections. The procedures that change the ring are in [`control`].
 
 mod acceptor;
 mod alive_peers;
 mod apply_layouts;
-pub(crate) mod autopilot;
-pub(crate) mod bucket_changes;
 pub(crate) mod catch_up;
-pub(crate) mod change_descriptions;
-pub(crate) mod committing;
-pub(crate) mod decommission;
+mod cluster_state;
 mod deltas;
-mod departed;
 mod encoded_layouts;
-mod fetching;
+pub(crate) mod fetching;
 pub(crate) mod founding;
 mod gauges;
 mod known_peers;
 mod layout_fetch_queue;
-pub(crate) mod layout_fetcher;
-mod member_reports;
 pub(crate) mod naming;
-mod newcomers;
-mod node_space;
-pub(crate) mod overview;
-pub(crate) mod own_changes;
 mod peer_addresses;
-pub(crate) mod planning;
-mod proposing;
 pub(crate) mod reachable;
 mod regions;
 pub(crate) mod rejoining;
-mod ring_calls;
 mod ring_snapshot;
-pub(crate) mod rollout;
 pub(crate) mod secrets;
-mod staged;
-pub(crate) mod upgrading;
 mod versions;
 
 use std::sync::{
@@ -49,39 +29,34 @@ use std::sync::{
 
 use dynamo::{
     ident::NodeId,
-    layout::{Layout, MemberState, NodeIndex},
+    layout::{Layout, NodeIndex},
     operation::{ErrorCode, Failure},
     ring::Ring,
-    tick::Tick,
 };
-use reports::autopilot::Activity;
 use store::{OpenError, Store};
 use tokio::sync::watch;
 
-use crate::{clock::Clock, config::Config};
+use crate::config::Config;
 
 pub(crate) use self::{
     apply_layouts::recall,
-    departed::forgotten,
     gauges::{PeerGauge, PeerHealth},
     known_peers::{DirectoryState, PeerRejection, ProcessId},
-    ring_calls::RingCalls,
     ring_snapshot::RingSnapshot,
-    staged::staging_digest,
 };
 
+use control::state::State;
+
 use self::{
-    acceptor::LocalAcceptor, alive_peers::AlivePeers, decommission::DecommissionState, departed::DepartedNodes,
-    encoded_layouts::EncodedLayoutCache, fetching::FetchCounters, known_peers::KnownPeers,
-    layout_fetch_queue::LayoutFetchQueue, peer_addresses::PeerAddresses, secrets::Secrets, staged::LocalStagedChanges,
+    acceptor::LocalAcceptor, alive_peers::AlivePeers, encoded_layouts::EncodedLayoutCache, fetching::FetchCounters,
+    known_peers::KnownPeers, layout_fetch_queue::LayoutFetchQueue, peer_addresses::PeerAddresses, secrets::Secrets,
     versions::Versions,
 };
 
 /// This node as a member of its ring.
 pub(crate) struct Membership {
-    config: Arc<Config>,
+    pub(crate) config: Arc<Config>,
     store: Arc<Store>,
-    clock: Clock,
     /// The identity of this node; it never changes.
     pub(crate) id: NodeId,
     /// The identity of the data directory.
@@ -92,9 +67,6 @@ pub(crate) struct Membership {
     ring_snapshot: watch::Sender<Arc<RingSnapshot>>,
     /// Held while a layout is applied, so that layouts are applied one at a time.
     deciding: Mutex<()>,
-    bucket_queue: bucket_changes::BucketQueue,
-    /// Held while a large ring confirms a layout, so that concurrent changes share the result.
-    confirmed: tokio::sync::Mutex<rollout::Confirmed>,
     /// The longest record that is accepted from another node; recomputed when the ring changes.
     record_bytes_max: AtomicUsize,
     /// The epoch of the current ring.
@@ -107,17 +79,12 @@ pub(crate) struct Membership {
     /// Peers to which the maintenance thread connects at once.
     pub(crate) alive_peers: AlivePeers,
     /// Layouts that this node lacks and fetches.
-    layout_fetch_queue: LayoutFetchQueue,
+    pub(crate) layout_fetch_queue: LayoutFetchQueue,
     /// Counts the layouts that were fetched.
     pub(crate) fetches: FetchCounters,
     /// Encoded layouts for the peers that fetch them.
     pub(crate) encoded_layouts: EncodedLayoutCache,
-    /// The staged changes that this node knows.
-    staged_here: LocalStagedChanges,
-    /// The nodes that have left the ring.
-    departed: DepartedNodes,
-    /// How far this node's own decommissioning is.
-    pub(crate) decommission: DecommissionState,
+    pub(crate) state: State,
     /// What this node has promised and accepted as a Paxos acceptor.
     acceptor: LocalAcceptor,
     /// The cluster version and settings, and what the members run.
@@ -126,9 +93,7 @@ pub(crate) struct Membership {
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
     /// Whether this process has found that the ring needs no new address for it.
-    is_address_current: AtomicBool,
-    /// The result of the autopilot's last round on this node.
-    autopilot: watch::Sender<Option<Activity>>,
+    pub(crate) is_address_current: AtomicBool,
 }
 
 impl Membership {
@@ -137,12 +102,11 @@ impl Membership {
     pub(crate) fn open(
         config: Arc<Config>,
         store: Arc<Store>,
-        clock: Clock,
         (id, ring): (NodeId, Ring),
         random: u64,
     ) -> Result<Self, OpenError> {
         let known_peers = KnownPeers::recall(&store, random)?;
-        let departed = DepartedNodes::recall(&store, &ring)?;
+        let state = cluster_state::load(&store, id, &ring)?;
         let known = RingSnapshot::first(Arc::new(ring), id, config.worker_count());
         Ok(Self {
             id,
@@ -152,8 +116,6 @@ impl Membership {
             epoch: AtomicU64::new(known.ring.epoch()),
             ring_snapshot: watch::Sender::new(Arc::new(known)),
             deciding: Mutex::new(()),
-            bucket_queue: bucket_changes::BucketQueue::default(),
-            confirmed: tokio::sync::Mutex::default(),
             known_peers,
             peer_addresses: PeerAddresses::default(),
             secrets: Secrets::new(&config.cluster),
@@ -161,18 +123,14 @@ impl Membership {
             layout_fetch_queue: LayoutFetchQueue::default(),
             fetches: FetchCounters::default(),
             encoded_layouts: EncodedLayoutCache::default(),
-            staged_here: LocalStagedChanges::default(),
-            decommission: DecommissionState::new(departed.of(id)),
-            departed,
+            state,
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
             regions: regions::KnownRegions::of(&store.settings()?),
             moving_partitions: AtomicU32::new(0),
             is_address_current: AtomicBool::new(false),
-            autopilot: watch::Sender::new(Some(Activity::default())),
             config,
             store,
-            clock,
         })
     }
 
@@ -197,10 +155,6 @@ impl Membership {
 
     pub(crate) fn layout(&self) -> Arc<Layout> {
         Arc::clone(self.ring_snapshot.borrow().layout())
-    }
-
-    fn now(&self) -> Tick {
-        self.clock.now()
     }
 
     /// The newest epoch, without a lock. It is set just before its snapshot is published.
@@ -288,7 +242,8 @@ impl Membership {
 pub(crate) async fn unblocked<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work)
+    // Boxed, so that the task machinery is instantiated once per result type.
+    tokio::task::spawn_blocking(Box::new(work) as Box<dyn FnOnce() -> Result<T, Failure> + Send>)
         .await
         .unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
 }
@@ -302,12 +257,4 @@ fn record_bytes_max(config: &Config, known: &RingSnapshot) -> usize {
 
 fn object_bytes_max(config: &Config) -> usize {
     schema::convert::BATCH_BYTES_MAX.max(config.value_bytes_max as usize)
-}
-
-/// Whether a node in this state takes part in changes of the ring: one that was force-removed or has left does not.
-fn is_asked(state: MemberState) -> bool {
-    match state {
-        MemberState::Active | MemberState::Leaving => true,
-        MemberState::Lost | MemberState::Gone => false,
-    }
 }

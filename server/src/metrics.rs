@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use control::ClusterState;
 use dynamo::{
     layout::MemberState,
     planner::{QuorumCoverage, coverage},
@@ -18,7 +19,6 @@ use crate::{
     counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    reaper,
     rpc::{self, peer_report::PeerReport},
     worker::{NodeParts, OperationMetrics},
 };
@@ -423,7 +423,7 @@ fn about_regions(node: &NodeParts) -> [Metric; 8] {
 }
 
 fn about_autopilot(node: &NodeParts) -> Metric {
-    let activity = node.membership.autopilot_activity();
+    let activity = node.membership.state.autopilot_activity();
     let (state, reason) = activity.map_or(("standby", None), |activity| (activity.state.word(), activity.reason));
     let labels = vec![("state", state.to_owned()), ("reason", reason.unwrap_or_else(|| "none".to_owned()))];
     Metric {
@@ -434,7 +434,7 @@ fn about_autopilot(node: &NodeParts) -> Metric {
 }
 
 fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
-    let (status, departures) = (reaper::status(node), node.membership.departures());
+    let (status, departures) = (node.reaping.status(node.clock.uptime()), node.membership.departures());
     let members = participants(known.layout(), &departures).filter_map(|(index, _)| known.layout().member(index));
     let waiting =
         members.map(|member| (vec![("node", member.name.clone())], yes(status.waiting_for.contains(&member.name))));

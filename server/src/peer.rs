@@ -12,7 +12,6 @@ mod outbox;
 mod peer_connections;
 mod region_client;
 mod relay;
-mod ring_client;
 mod timeouts;
 
 use std::{
@@ -32,7 +31,6 @@ pub(crate) use self::{
     peer_connections::PeerConnections,
     region_client::RegionClient,
     relay::{Caller, Mailbox, Notice},
-    ring_client::RingClient,
 };
 
 /// What it takes to connect to other nodes in the name of this one.

@@ -10,20 +10,20 @@ use dynamo::regions::{Config, Host, Replicator};
 use schema::convert::SetBucket;
 use tokio::{sync::oneshot, time::sleep};
 
-use self::host::NodeHost;
+use self::host::RegionHost;
 use crate::{lifecycle::NodePhase, region_handle::Message, worker::NodeParts};
 
 /// How often a stopping node checks whether its queues are empty.
 const FLUSH_POLL_MS: u64 = 5;
 
-type Shared = Rc<Replicator<NodeHost>>;
+type Shared = Rc<Replicator<RegionHost>>;
 
 /// The body of the thread. It ends when the node has stopped.
 pub(crate) async fn serve(node: &Arc<NodeParts>) {
     let Some(mut messages) = node.regions.take_receiver() else { return };
     let (mut phase, mut lists) = (node.lifecycle.phase(), node.membership.regions.known.subscribe());
     let queue_bytes_max = node.config.memory.scale(Config::DEFAULT.queue_bytes_max);
-    let replicator = Replicator::start(NodeHost::new(node), Config { queue_bytes_max, ..Config::DEFAULT });
+    let replicator = Replicator::start(RegionHost::new(node), Config { queue_bytes_max, ..Config::DEFAULT });
     let receiving = async {
         loop {
             let message = tokio::select! {
@@ -80,7 +80,7 @@ fn handle(replicator: &Shared, message: Message) {
     }
 }
 
-fn answer<T: 'static>(host: &NodeHost, to: oneshot::Sender<T>, work: impl Future<Output = T> + 'static) {
+fn answer<T: 'static>(host: &RegionHost, to: oneshot::Sender<T>, work: impl Future<Output = T> + 'static) {
     host.spawn(Box::pin(async { drop(to.send(work.await)) }));
 }
 

@@ -110,7 +110,6 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("lifecycle", 0),
     ("signals", 0),
     ("config", 1),
-    ("reap_state", 2),
     ("region_handle", 2),
     ("certificates", 2),
     ("log", 2),
@@ -122,12 +121,27 @@ const SERVER_RANKS: &[(&str, u8)] = &[
     ("init", 5),
     ("maintenance", 6),
     ("worker", 7),
-    ("reaper", 8),
-    ("regions", 8),
-    ("buckets", 8),
-    ("rpc", 9),
-    ("metrics", 10),
-    ("node", 11),
+    ("host", 8),
+    ("background", 9),
+    ("regions", 9),
+    ("buckets", 9),
+    ("rpc", 10),
+    ("metrics", 11),
+    ("node", 12),
+];
+
+/// The same inside `control`.
+const CONTROL_RANKS: &[(&str, u8)] = &[
+    ("sync", 0),
+    ("members", 0),
+    ("tables", 1),
+    ("state", 2),
+    ("host", 3),
+    ("survey", 4),
+    ("upgrade", 5),
+    ("ring", 6),
+    ("reaper", 6),
+    ("autopilot", 7),
 ];
 
 /// The layers of the store, by the same rule. Its `lib.rs` describes them.
@@ -215,6 +229,11 @@ fn modules_of_the_client_build_on_each_other_in_one_direction() {
 #[test]
 fn modules_of_the_server_import_each_other_in_one_direction() {
     check_ranks("server/src/", SERVER_RANKS);
+}
+
+#[test]
+fn modules_of_control_import_each_other_in_one_direction() {
+    check_ranks("control/src/", CONTROL_RANKS);
 }
 
 #[test]

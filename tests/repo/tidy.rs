@@ -88,6 +88,11 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
     ("server/journal", &["rustix", "thiserror", "xxhash-rust"]),
     // Shared by the node and the tools that query it.
     ("schema/reports", &["quorate-dynamo", "quorate-schema", "serde", "serde_json"]),
+    // No runtime, sockets or storage engine, so that a simulator can run it.
+    (
+        "control",
+        &["bytes", "futures-util", "quorate-dynamo", "quorate-reports", "quorate-schema", "tracing", "xxhash-rust"],
+    ),
     // Neither the client nor what only the command needs.
     (
         "server",
@@ -101,6 +106,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "futures-util",
             "getrandom",
             "if-addrs",
+            "quorate-control",
             "quorate-dynamo",
             "quorate-import",
             "quorate-otlp",

@@ -9,10 +9,9 @@ use dynamo::{
     peer::TreePath,
     reap::{Answer, Ask, Filter, Horizon, Next, Purpose, Scope, Task},
 };
-use tokio::time::sleep;
 
 use super::{requests::with_state, tasks};
-use crate::worker::NodeParts;
+use crate::{ClusterState, Host};
 
 /// A record counts as passed over when this many audits have completed since it was due.
 const AUDITS: u64 = 3;
@@ -28,12 +27,12 @@ struct Search {
 }
 
 /// Searches after every few audits, forever.
-pub(super) async fn sync_leftovers(node: &Arc<NodeParts>) {
+pub(super) async fn sync_leftovers(host: &impl Host) {
     let mut searched_at = 0;
     loop {
-        sleep(POLL_INTERVAL).await;
+        host.sleep(POLL_INTERVAL).await;
         let (policy, audits) = {
-            let progress = node.reaping.progress();
+            let progress = host.reaping().progress();
             (progress.policy.filter(|_| !progress.has_backlog), progress.totals.audits)
         };
         if policy.is_some() && audits < searched_at + AUDITS {
@@ -41,21 +40,21 @@ pub(super) async fn sync_leftovers(node: &Arc<NodeParts>) {
         }
         searched_at = audits;
         let Some(overdue_ms) = policy.map(|policy| policy.after_ms + AUDITS * policy.interval_ms()) else { continue };
-        let (mut search, layout) = with_state(node, |state, layout| {
+        let (mut search, layout) = with_state(host, |state, layout| {
             let horizon = Horizon::agreed(vec![state.wall_ms], overdue_ms);
             let views = state.rows.iter().filter(|row| !row.is_moved).map(|row| row.view).collect();
             let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Remove };
             (Search { filter, views, found: Vec::new() }, Arc::clone(layout))
         });
-        let partitions = tasks::run(node, &layout, &mut search, || true).await.unwrap_or_default();
+        let partitions = tasks::run(host, &layout, &mut search, || true).await.unwrap_or_default();
         if !partitions.is_empty() {
-            node.maintenance.sync_partitions(&partitions);
+            host.sync_partitions(&partitions);
             // Only the primary region lists dead records, and it may lack these.
-            if !node.membership.regions.role().is_primary {
+            if !host.region_role().is_primary {
                 let ranges = partitions.iter().map(|at| TreePath::of_partition(*at, layout.partition_bits));
-                node.regions.stream(ranges.map(|range| (range.first_key(), None)).collect());
+                host.sync_with_regions(ranges.map(|range| range.first_key()).collect());
             }
-            node.reaping.progress().overdue_ms = Some(overdue_ms);
+            host.reaping().progress().overdue_ms = Some(overdue_ms);
         }
     }
 }

@@ -2,7 +2,7 @@
 //! layout, so in a large ring, requests that wait at one node share an epoch.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+    Arc, MutexGuard, OnceLock, PoisonError, Weak,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -16,52 +16,34 @@ use dynamo::{
 use schema::convert::{CommitResult, SetBucket};
 
 use super::{
-    Membership, RingCalls, change_descriptions,
-    committing::{catch_up, decide, decision, refused},
-    member_reports::{MemberReports, collect_reports_from},
-    planning::{no_plan, planned},
-    unblocked,
+    commit::{decide, decision, refused},
+    descriptions,
+    plan::{no_plan, planned},
 };
-use crate::clock::wall_ms;
+use crate::{
+    ClusterState, Host,
+    state::{BucketQueue, BucketRequest},
+    survey::{MemberReports, catch_up, collect_reports_from},
+};
 
 /// How often the properties of a bucket are proposed while other changes are decided first. Each time another caller has succeeded.
 const ATTEMPTS: usize = 16;
-
-#[derive(Default)]
-pub(super) struct BucketQueue {
-    /// Held during a proposal, so that concurrent requests do not preempt each other.
-    turn: tokio::sync::Mutex<()>,
-    requests: Mutex<Vec<Weak<Request>>>,
-}
-
-struct Request {
-    change: SetBucket,
-    author: String,
-    /// Whether a proposal that included it may still be decided.
-    is_in_doubt: AtomicBool,
-    result: OnceLock<CommitResult>,
-}
 
 /// Has the properties of a bucket decided; the result has no changes if it has them already. The caller announces the layout
 /// ([`super::rollout`]).
 ///
 /// Staged changes stay staged, but the operator's plan is outdated. So while anything is staged, a bucket may only get its first
 /// properties, which applications do when they start.
-pub(crate) async fn set_bucket(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    change: SetBucket,
-    author: &str,
-) -> Result<CommitResult, Failure> {
-    let request = Arc::new(Request {
+pub async fn set_bucket(host: &impl Host, change: SetBucket, author: &str) -> Result<CommitResult, Failure> {
+    let request = Arc::new(BucketRequest {
         change,
         author: author.to_owned(),
         is_in_doubt: AtomicBool::new(false),
         result: OnceLock::new(),
     });
-    staged(node, std::slice::from_ref(&request))?;
-    node.bucket_queue.requests().push(Arc::downgrade(&request));
-    let failure = match commit(node, peers, &request).await {
+    staged(host, std::slice::from_ref(&request))?;
+    host.state().bucket_queue.requests().push(Arc::downgrade(&request));
+    let failure = match commit(host, &request).await {
         Ok(result) => return Ok(result),
         Err(failure) => failure,
     };
@@ -77,47 +59,42 @@ pub(crate) async fn set_bucket(
     Err(Failure { retryable: true, maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, message) })
 }
 
-async fn commit(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    request: &Arc<Request>,
-) -> Result<CommitResult, Failure> {
+async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<CommitResult, Failure> {
     for _ in 0..ATTEMPTS {
         // The acceptors know the latest epoch and what is staged. The others can only add the progress of moves.
-        let known = node.ring_snapshot();
+        let known = host.members();
         let asks_all = !known.is_large() || !is_settled(known.layout());
-        let gathered = collect_reports_from(node, peers, |member| asks_all || known.is_acceptor(member)).await?;
-        catch_up(node, gathered.epoch()).await;
-        let _turn = node.bucket_queue.turn.lock().await;
+        let survey = collect_reports_from(host, |member| asks_all || known.is_acceptor(member)).await?;
+        catch_up(host, survey.epoch()).await;
+        let _turn = host.state().bucket_queue.turn.lock().await;
         if let Some(result) = request.result.get() {
             return Ok(result.clone());
         }
-        let ring = node.ring();
-        let (layout, pending) = (ring.newest(), gathered.staged.pending(ring.newest()));
+        let ring = host.ring();
+        let (layout, pending) = (ring.newest(), survey.staged.pending(ring.newest()));
         if !request.is_needed(layout, &pending)? {
-            return Ok(CommitResult { changes: Vec::new(), ..decision(node, layout, false) });
+            return Ok(CommitResult { changes: Vec::new(), ..decision(host, layout, false) });
         }
         if !asks_all && !is_settled(layout) {
             continue;
         }
         let mut batch = vec![Arc::clone(request)];
         if known.is_large() {
-            node.bucket_queue.fill(&mut batch, layout, &pending);
+            host.state().bucket_queue.fill(&mut batch, layout, &pending);
         }
-        let mut plan = plan_batch(node, &ring, &gathered, &batch).await;
+        let mut plan = plan_batch(host, &ring, &survey, &batch).await;
         if plan.is_err() && batch.len() > 1 {
             // Another request must not make this one fail.
             batch.truncate(1);
-            plan = plan_batch(node, &ring, &gathered, &batch).await;
+            plan = plan_batch(host, &ring, &survey, &batch).await;
         }
         let plan = plan?;
         // Properties that were once staged for a bucket, and committed, would be part of the next plan again.
         let undo = batch.iter().map(|one| Change::Undo(Subject::Bucket(one.change.bucket.clone()))).collect();
-        let staging = Arc::clone(node);
-        unblocked(move || staging.stage_changes(undo)).await?;
+        host.blocking(move |host| host.stage_changes(undo)).await?;
         // Beforehand, because this call may be cancelled.
         let were_in_doubt: Vec<bool> = batch.iter().map(|one| one.is_in_doubt.swap(true, Ordering::Relaxed)).collect();
-        let decided = decide(node, peers, Arc::clone(layout), &plan).await;
+        let decided = decide(host, Arc::clone(layout), &plan).await;
         for (one, was_in_doubt) in batch.iter().zip(were_in_doubt) {
             let is_in_doubt = was_in_doubt || decided.as_ref().is_err_and(|failure| failure.maybe_applied);
             one.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);
@@ -135,13 +112,13 @@ async fn commit(
 }
 
 async fn plan_batch(
-    node: &Membership,
+    host: &impl Host,
     ring: &Arc<Ring>,
-    gathered: &MemberReports,
-    batch: &[Arc<Request>],
+    survey: &MemberReports,
+    batch: &[Arc<BucketRequest>],
 ) -> Result<Plan, Failure> {
-    let gathered = MemberReports { staged: staged(node, batch)?, ..gathered.clone() };
-    let plan = planned(ring, &gathered).await.map_err(|error| no_plan(&error))?;
+    let survey = MemberReports { staged: staged(host, batch)?, ..survey.clone() };
+    let plan = planned(host, ring, &survey).await.map_err(|error| no_plan(&error))?;
     if plan.summary.below_quorum > 0 {
         return Err(refused(
             "the ring has lost nodes; nothing was done. An operator must commit a plan first".to_owned(),
@@ -150,11 +127,11 @@ async fn plan_batch(
     Ok(plan)
 }
 
-fn staged(node: &Membership, batch: &[Arc<Request>]) -> Result<StagedChanges, Failure> {
+fn staged(host: &impl Host, batch: &[Arc<BucketRequest>]) -> Result<StagedChanges, Failure> {
     let mut staged = StagedChanges::default();
     for SetBucket { bucket, properties, .. } in batch.iter().map(|request| &request.change) {
         let change = Change::Bucket { name: bucket.clone(), properties: properties.clone() };
-        let stamp = staged.next_stamp(wall_ms(), node.id);
+        let stamp = staged.next_stamp(host.wall_ms(), host.id());
         staged.stage(change, stamp).map_err(|error| refused(format!("{error}; nothing was done")))?;
     }
     Ok(staged)
@@ -168,7 +145,7 @@ fn is_settled(layout: &Layout) -> bool {
 
 impl BucketQueue {
     /// Adds the waiting requests that can be decided together with a batch.
-    fn fill(&self, batch: &mut Vec<Arc<Request>>, layout: &Layout, pending: &[Change]) {
+    fn fill(&self, batch: &mut Vec<Arc<BucketRequest>>, layout: &Layout, pending: &[Change]) {
         for other in self.requests().iter().filter_map(Weak::upgrade) {
             let is_open = other.result.get().is_none() && other.is_needed(layout, pending).unwrap_or(false);
             if is_open && batch.iter().all(|request| request.can_share_with(&other)) {
@@ -178,14 +155,14 @@ impl BucketQueue {
     }
 
     /// The requests whose callers still wait.
-    fn requests(&self) -> MutexGuard<'_, Vec<Weak<Request>>> {
+    fn requests(&self) -> MutexGuard<'_, Vec<Weak<BucketRequest>>> {
         let mut requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         requests.retain(|request| request.strong_count() > 0);
         requests
     }
 }
 
-impl Request {
+impl BucketRequest {
     /// Whether the bucket lacks these properties. Fails if it must not get them now.
     fn is_needed(&self, layout: &Layout, pending: &[Change]) -> Result<bool, Failure> {
         let SetBucket { bucket: name, properties, before } = &self.change;
@@ -216,9 +193,6 @@ impl Request {
     }
 
     fn share_of(&self, decided: &CommitResult) -> CommitResult {
-        CommitResult {
-            changes: vec![change_descriptions::bucket(&self.change.bucket, &self.change.properties)],
-            ..*decided
-        }
+        CommitResult { changes: vec![descriptions::bucket(&self.change.bucket, &self.change.properties)], ..*decided }
     }
 }

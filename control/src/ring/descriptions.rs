@@ -3,7 +3,7 @@
 use dynamo::layout::{BucketProperties, ConflictRule, Layout, Member, MemberState};
 
 /// The changes from `old` to `new`; without `old` they are not known.
-pub(crate) fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
+pub fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
     let Some(old) = old else { return first(new) };
     let mut words = Vec::new();
     for (at, member) in new.members.iter().enumerate() {
@@ -40,7 +40,7 @@ pub(crate) fn changes(old: Option<&Layout>, new: &Layout) -> Vec<String> {
 }
 
 /// The new properties of a bucket.
-pub(crate) fn bucket(name: &str, BucketProperties { level, r, w, conflict_rule }: &BucketProperties) -> String {
+pub fn bucket(name: &str, BucketProperties { level, r, w, conflict_rule }: &BucketProperties) -> String {
     let counts = [("r", r), ("w", w)].into_iter().filter(|(_, count)| **count > 0);
     let level = format!("{level:?}").to_lowercase()
         + &counts.map(|(what, count)| format!(" {what}={count}")).collect::<String>();
@@ -53,13 +53,13 @@ pub(crate) fn bucket(name: &str, BucketProperties { level, r, w, conflict_rule }
 }
 
 /// The number of partitions that got other owners with a layout.
-pub(crate) fn changed_partitions(layout: &Layout) -> u32 {
+pub fn changed_partitions(layout: &Layout) -> u32 {
     let changed = (0..layout.partitions()).filter(|partition| layout.spans.of(*partition).since == layout.epoch);
     u32::try_from(changed.count()).unwrap_or(u32::MAX)
 }
 
 /// The number of members that have not left.
-pub(crate) fn nodes(layout: &Layout) -> u32 {
+pub fn nodes(layout: &Layout) -> u32 {
     let present = layout.members.iter().filter(|member| member.state != MemberState::Gone);
     u32::try_from(present.count()).unwrap_or(u32::MAX)
 }
@@ -115,13 +115,13 @@ fn acceptor_names(layout: &Layout) -> Vec<&str> {
 
 #[cfg(test)]
 mod tests {
+    use dynamo::layout::MemberState;
+
     use super::{changed_partitions, changes, nodes};
-    use crate::{config::Config, membership::founding::first_layout};
-    use dynamo::{ident::NodeId, layout::MemberState};
 
     #[test]
-    fn a_layout_is_told_as_what_was_done() {
-        let old = first_layout(&Config::default(), NodeId(1)).unwrap();
+    fn each_change_of_a_layout_is_described() {
+        let old = super::Layout::round_robin(1, 8, 3);
         assert_eq!(changes(None, &old), [format!("founded with {}", old.members[0].name)]);
         let mut new = old.clone();
         new.epoch = 2;

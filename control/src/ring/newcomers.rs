@@ -6,15 +6,14 @@ use dynamo::{
 };
 use futures_util::future::join_all;
 use schema::convert::StageReply;
-use tokio::time::timeout;
 
-use super::{
-    RingCalls,
-    member_reports::{ANSWER_TIMEOUT, MemberReports},
+use crate::{
+    Host,
+    survey::{ANSWER_TIMEOUT, MemberReports},
 };
 
 /// Most new nodes that are checked; if a plan adds more, the others are not.
-const KNOCKS_MAX: usize = 64;
+const PROBES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Newcomers<'a> {
@@ -25,24 +24,27 @@ pub(super) struct Newcomers<'a> {
 }
 
 /// Checks the nodes that are in `new` but not in `old`, and sends them what the members know.
-pub(super) async fn look<'a>(
-    peers: &impl RingCalls,
-    gathered: &MemberReports,
+pub(super) async fn probe<'a>(
+    host: &impl Host,
+    survey: &MemberReports,
     old: &Layout,
     new: &'a Layout,
 ) -> Newcomers<'a> {
-    let (staged, departures) = (&gathered.staged.encode(), &gathered.departures.encode());
-    let newcomers = new.members.iter().filter(|member| old.index_of(member.id).is_none()).take(KNOCKS_MAX);
-    let looks = newcomers.map(|member| async move {
-        let is_there = peers.accepts_connections(member).await;
-        let answer =
-            if is_there { timeout(ANSWER_TIMEOUT, peers.stage(member, staged, departures)).await.ok() } else { None };
-        (member, is_there, answer.and_then(Result::ok))
+    let (staged, departures) = (&survey.staged.encode(), &survey.departures.encode());
+    let newcomers = new.members.iter().filter(|member| old.index_of(member.id).is_none()).take(PROBES_MAX);
+    let probes = newcomers.map(|member| async move {
+        let is_reachable = host.accepts_connections(member).await;
+        let answer = if is_reachable {
+            host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await
+        } else {
+            None
+        };
+        (member, is_reachable, answer.and_then(Result::ok))
     });
     let mut found = Newcomers::default();
-    for (member, is_there, answer) in join_all(looks).await {
+    for (member, is_reachable, answer) in join_all(probes).await {
         found.answers.extend(answer.map(|answer| (member.id, answer)));
-        if !is_there {
+        if !is_reachable {
             found.unreachable.push(member);
         }
     }

@@ -16,28 +16,31 @@ use reports::{tolerance, upgrade::STRONG_BUCKET_WARNING};
 use schema::convert::{LoadRange, PlanNode, PlanReport, StagedPlan};
 
 use super::{
-    Membership, RingCalls, is_asked,
-    member_reports::{MemberReports, collect_reports},
     newcomers::{self, Newcomers},
-    node_space::Weights,
+    space::SpaceEstimate,
+};
+use crate::{
+    ClusterState, Host,
+    members::is_present,
+    survey::{MemberReports, collect_reports},
 };
 
 /// The staged changes of the cluster, and the plan for them.
-pub(crate) async fn staging(node: &Arc<Membership>, peers: &impl RingCalls) -> Result<StagedPlan, Failure> {
-    let gathered = collect_reports(node, peers).await?;
-    let ring = node.ring();
+pub async fn staging(host: &impl Host) -> Result<StagedPlan, Failure> {
+    let survey = collect_reports(host).await?;
+    let ring = host.ring();
     let layout = ring.newest();
     let mut staging = StagedPlan {
         epoch: layout.epoch,
-        staged: gathered.staged.pending(layout),
+        staged: survey.staged.pending(layout),
         plan: None,
-        moving: gathered.moving(),
-        away: gathered.away_names(),
-        bytes: gathered.bytes(),
+        moving: survey.moving(),
+        away: survey.away_names(),
+        bytes: survey.bytes(),
         problem: String::new(),
     };
-    match planned(&ring, &gathered).await {
-        Ok(plan) => staging.plan = Some(report(peers, &ring, &gathered, plan).await),
+    match planned(host, &ring, &survey).await {
+        Ok(plan) => staging.plan = Some(report(host, &ring, &survey, plan).await),
         Err(PlanError::NothingStaged) => {}
         Err(error) => staging.problem = error.to_string(),
     }
@@ -45,46 +48,45 @@ pub(crate) async fn staging(node: &Arc<Membership>, peers: &impl RingCalls) -> R
 }
 
 /// Plans the staged changes of all nodes.
-pub(crate) async fn planned(ring: &Arc<Ring>, gathered: &MemberReports) -> Result<Plan, PlanError> {
-    plan_with(ring, gathered, MemberReports::rebalance_progress).await
+pub(super) async fn planned(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports) -> Result<Plan, PlanError> {
+    plan_with(host, ring, survey, MemberReports::rebalance_progress).await
 }
 
 /// The same, with another judgement of which partitions are confirmed as stable. For thousands of nodes this takes a while, so it runs on
 /// another thread.
-pub(crate) async fn plan_with(
+pub(super) async fn plan_with(
+    host: &impl Host,
     ring: &Arc<Ring>,
-    gathered: &MemberReports,
-    proven: fn(&MemberReports, &Layout) -> RebalanceProgress,
+    survey: &MemberReports,
+    progress: fn(&MemberReports, &Layout) -> RebalanceProgress,
 ) -> Result<Plan, PlanError> {
-    // The join may have been staged before the node was forgotten.
-    let is_forgotten = |id| gathered.departures.of(id) == Some(Departure::Rejected);
-    let taken_back = gathered.staged.pending(ring.newest()).into_iter().find_map(|change| match change {
-        Change::Join(member) => Some(member.id).filter(|id| is_forgotten(*id)),
+    // The join may have been staged before the node was locked out.
+    let is_locked_out = |id| survey.departures.of(id) == Some(Departure::Rejected);
+    let rejoining = survey.staged.pending(ring.newest()).into_iter().find_map(|change| match change {
+        Change::Join(member) => Some(member.id).filter(|id| is_locked_out(*id)),
         _ => None,
     });
-    if let Some(id) = taken_back {
+    if let Some(id) = rejoining {
         return Err(PlanError::Staging(StagingError::NodeRemoved(id)));
     }
-    let (ring, gathered) = (Arc::clone(ring), gathered.clone());
+    let (ring, survey) = (Arc::clone(ring), survey.clone());
     // With the earlier layouts, the partitions of an undone change go back to the nodes they came from.
-    let planning =
-        tokio::task::spawn_blocking(move || plan_change(&ring, &gathered.staged, &proven(&gathered, ring.newest())));
-    planning.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    host.offload(move |_| plan_change(&ring, &survey.staged, &progress(&survey, ring.newest()))).await
 }
 
 /// The error for a commit when there is no plan.
-pub(crate) fn no_plan(error: &PlanError) -> Failure {
+pub(super) fn no_plan(error: &PlanError) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, error.to_string())
 }
 
-async fn report(peers: &impl RingCalls, ring: &Arc<Ring>, gathered: &MemberReports, plan: Plan) -> PlanReport {
+async fn report(host: &impl Host, ring: &Arc<Ring>, survey: &MemberReports, plan: Plan) -> PlanReport {
     let (old, plan) = (ring.newest(), Arc::new(plan));
     let (layout, summary) = (&plan.layout, &plan.summary);
-    let Newcomers { unreachable, answers } = newcomers::look(peers, gathered, old, layout).await;
-    let weights = Weights::new(old, gathered, &answers, &plan);
-    let unavailable = unavailable_partitions(ring, gathered, &plan, &unreachable).await;
+    let Newcomers { unreachable, answers } = newcomers::probe(host, survey, old, layout).await;
+    let space = SpaceEstimate::new(old, survey, &answers, &plan);
+    let unavailable = unavailable_partitions(host, ring, survey, &plan, &unreachable).await;
     let nodes = layout.members.iter().zip(&summary.nodes).map(|(member, node)| {
-        let (used_bytes, capacity_bytes) = weights.usage(member.id);
+        let (used_bytes, capacity_bytes) = space.usage(member.id);
         PlanNode {
             name: member.name.clone(),
             zone: member.zone.clone(),
@@ -94,14 +96,14 @@ async fn report(peers: &impl RingCalls, ring: &Arc<Ring>, gathered: &MemberRepor
             after: node.partitions,
             gained: node.gained,
             ideal: node.ideal,
-            incoming_bytes: weights.records(u64::from(node.gained)),
+            incoming_bytes: space.records(u64::from(node.gained)),
             used_bytes,
             capacity_bytes,
         }
     });
-    let mut warnings = weights.warnings(&plan);
+    let mut warnings = space.warnings(&plan);
     warnings.extend(tolerance::warnings(Some(old), layout));
-    warnings.extend(self::warnings(old, gathered, layout, &unreachable));
+    warnings.extend(self::warnings(old, survey, layout, &unreachable));
     PlanReport {
         epoch: layout.epoch,
         hash: plan_hash(old, layout),
@@ -110,7 +112,7 @@ async fn report(peers: &impl RingCalls, ring: &Arc<Ring>, gathered: &MemberRepor
         slots: summary.slots,
         moved: summary.moved,
         moved_bound: summary.moved_lower_bound,
-        moved_bytes: weights.records(summary.moved),
+        moved_bytes: space.records(summary.moved),
         balance: extremes(summary.balance),
         balance_before: extremes(summary.balance_before.unwrap_or(summary.balance)),
         balance_by_weight: extremes(summary.balance_by_weight),
@@ -126,26 +128,27 @@ async fn report(peers: &impl RingCalls, ring: &Arc<Ring>, gathered: &MemberRepor
 /// The partitions where operations at `quorum` fail while unresponsive nodes stay so: members that did not answer, and new nodes that
 /// accept no connection.
 async fn unavailable_partitions(
+    host: &impl Host,
     ring: &Arc<Ring>,
-    gathered: &MemberReports,
+    survey: &MemberReports,
     plan: &Arc<Plan>,
     unreachable: &[&Member],
 ) -> UnavailablePartitions {
     let mut silent: BTreeSet<NodeId> = unreachable.iter().map(|member| member.id).collect();
     // By identity: a node that replaces another may have its name.
-    let answered: BTreeSet<NodeId> = gathered.answers.iter().map(|(id, _)| *id).collect();
-    let asked = ring.newest().members.iter().filter(|member| is_asked(member.state));
+    let answered: BTreeSet<NodeId> = survey.answers.iter().map(|(id, _)| *id).collect();
+    let asked = ring.newest().members.iter().filter(|member| is_present(member.state));
     silent.extend(asked.map(|member| member.id).filter(|id| !answered.contains(id)));
-    let (ring, gathered, plan) = (Arc::clone(ring), gathered.clone(), Arc::clone(plan));
-    let counting = tokio::task::spawn_blocking(move || {
-        let proven = gathered.rebalance_progress(ring.newest());
-        unavailable(&*ring, &proven, &plan.layout, |member| silent.contains(&member.id))
+    let (ring, survey, plan) = (Arc::clone(ring), survey.clone(), Arc::clone(plan));
+    let counting = host.offload(move |_| {
+        let progress = survey.rebalance_progress(ring.newest());
+        unavailable(&*ring, &progress, &plan.layout, |member| silent.contains(&member.id))
     });
-    counting.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    counting.await
 }
 
 /// What an operator should know before the commit.
-fn warnings(old: &Layout, gathered: &MemberReports, layout: &Layout, unreachable: &[&Member]) -> Vec<String> {
+fn warnings(old: &Layout, survey: &MemberReports, layout: &Layout, unreachable: &[&Member]) -> Vec<String> {
     let mut warnings = Vec::new();
     let active: Vec<&Member> = layout.members.iter().filter(|member| member.state == MemberState::Active).collect();
     if active.len() < usize::from(layout.replicas) {
@@ -169,11 +172,11 @@ fn warnings(old: &Layout, gathered: &MemberReports, layout: &Layout, unreachable
     if layout.has_strong_bucket() && !old.has_strong_bucket() {
         warnings.push(STRONG_BUCKET_WARNING.to_owned());
     }
-    let silent = |member: &Member| gathered.is_away(member.id);
+    let silent = |member: &Member| survey.is_away(member.id);
     for member in &old.members {
         let after = layout.members.iter().find(|after| after.id == member.id).map(|after| after.state);
         match after {
-            Some(MemberState::Lost) if is_asked(member.state) && gathered.may_have_sole_copies(member.id) => {
+            Some(MemberState::Lost) if is_present(member.state) && survey.may_have_sole_copies(member.id) => {
                 warnings.push(format!("{} answers, but is force-removed: data that only it has is lost", member.name))
             }
             Some(MemberState::Active) if silent(member) => {
@@ -221,22 +224,10 @@ mod tests {
     use schema::convert::StageReply;
 
     use super::{MemberReports, warnings};
-    use crate::{
-        config::{ClusterMember, Config},
-        membership::founding::first_layout,
-    };
 
     /// A ring of the nodes n0 to n3.
     fn ring() -> Layout {
-        let member = |number: u16| ClusterMember {
-            name: format!("n{number}"),
-            address: format!("127.0.0.1:{}", 7601 + number),
-            zone: "z".into(),
-            weight: 100,
-        };
-        let mut config = Config { name: "n0".into(), ..Config::default() };
-        config.cluster.members = (0..4).map(member).collect();
-        first_layout(&config, NodeId(0)).unwrap()
+        Layout::round_robin(4, 8, 3)
     }
 
     fn reports(answered: &[NodeId], away: &[(&str, NodeId)], departures: Departures) -> MemberReports {

@@ -4,11 +4,7 @@
 //! A member that lacks a strong bucket accepts writes without a majority's decision, and can do so alone. Nothing can stop it from afar, so
 //! making a bucket strong succeeds only if every member confirms it. Other properties promise nothing that an absent member could break.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
 use dynamo::{
     ident::NodeId,
@@ -17,7 +13,7 @@ use dynamo::{
 use reports::names::subject;
 use schema::convert::CommitResult;
 
-use super::{Membership, RingCalls, member_reports::collect_reports_from};
+use crate::{ClusterState, Host, survey::collect_reports_from};
 
 /// How long members that answer may take to fetch and apply a layout. With the decision itself, it fits into the 10 s that a command waits.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -29,23 +25,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How often a member that does not answer is asked to confirm a strong bucket: one that is merely busy may miss a round.
 const SILENT_ROUNDS: u32 = 2;
 
-/// The latest epochs that were confirmed to this node.
-#[derive(Default)]
-pub(super) struct Confirmed {
-    by_all: u64,
-    by_responding: u64,
-}
-
 /// Waits for the members after a commit, if its layout changes buckets.
-pub(crate) async fn confirm_commit(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    decision: &CommitResult,
-) -> Result<(), Failure> {
+pub async fn confirm_commit(host: &impl Host, decision: &CommitResult) -> Result<(), Failure> {
     if decision.is_conflict {
         return Ok(());
     }
-    let (ring, epoch) = (node.ring(), decision.epoch);
+    let (ring, epoch) = (host.ring(), decision.epoch);
     let Some((before, after)) = ring.layout(epoch.saturating_sub(1)).zip(ring.layout(epoch)) else {
         let message = format!("epoch {epoch} is committed, but this node could not apply it yet; try another node");
         let failure = Failure::with_message(ErrorCode::Unavailable, message);
@@ -55,32 +40,24 @@ pub(crate) async fn confirm_commit(
         return Ok(());
     }
     let strong = after.buckets.keys().find(|name| after.is_strong(name) && !before.is_strong(name));
-    confirm(node, peers, epoch, strong.map(String::as_str)).await
+    confirm(host, epoch, strong.map(String::as_str)).await
 }
 
 /// Waits until the members that answer have applied an epoch. If it has the `strong` bucket, fails unless all members have.
-pub(crate) async fn confirm(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    epoch: u64,
-    strong: Option<&str>,
-) -> Result<(), Failure> {
-    let (until, mut rounds) = (Instant::now() + ROLLOUT_TIMEOUT, 0);
-    let known = node.ring_snapshot();
+pub async fn confirm(host: &impl Host, epoch: u64, strong: Option<&str>) -> Result<(), Failure> {
+    let (until, mut rounds) = (host.uptime() + ROLLOUT_TIMEOUT, 0);
+    let known = host.members();
     // A caller that has waited for long proceeds by itself, so that a queue can't outlast its timeout.
-    let mut shared = match known.is_large() {
-        true => tokio::time::timeout(ROLLOUT_TIMEOUT / 2, node.confirmed.lock()).await.ok(),
-        false => None,
-    };
-    let mut confirmed =
-        shared.as_deref_mut().map(|all| if strong.is_some() { &mut all.by_all } else { &mut all.by_responding });
-    if confirmed.as_deref().is_some_and(|confirmed| *confirmed >= epoch) {
+    let rollout = &host.state().rollout;
+    let turn = if known.is_large() { host.timeout(ROLLOUT_TIMEOUT / 2, rollout.turn.lock()).await } else { None };
+    let confirmed = turn.as_ref().map(|_| if strong.is_some() { &rollout.by_all } else { &rollout.by_responding });
+    if confirmed.is_some_and(|confirmed| confirmed.load(Ordering::Relaxed) >= epoch) {
         return Ok(());
     }
     let mut done = BTreeSet::new();
     let why = loop {
         // The request carries this node's epoch, which makes its receivers fetch the layout.
-        let reports = match collect_reports_from(node, peers, |member: NodeId| !done.contains(&member)).await {
+        let reports = match collect_reports_from(host, |member: NodeId| !done.contains(&member)).await {
             Ok(reports) => reports,
             Err(failure) => break format!("could not query the members ({})", failure.message),
         };
@@ -94,18 +71,18 @@ pub(crate) async fn confirm(
         let behind: Vec<String> = behind.iter().map(|(id, _)| known.name_of(*id).to_owned()).collect();
         let silent = if strong.is_some() { reports.away_names() } else { Vec::new() };
         if behind.is_empty() && silent.is_empty() {
-            if let Some(confirmed) = confirmed.take() {
-                *confirmed = epoch;
+            if let Some(confirmed) = confirmed {
+                confirmed.store(epoch, Ordering::Relaxed);
             }
             return Ok(());
         }
-        if Instant::now() >= until || (behind.is_empty() && rounds >= SILENT_ROUNDS) {
+        if host.uptime() >= until || (behind.is_empty() && rounds >= SILENT_ROUNDS) {
             break format!("{} not confirmed it", subject(&[behind, silent].concat(), "has", "have"));
         }
-        tokio::time::sleep(POLL_INTERVAL.min(POLL_STEP * rounds)).await;
+        host.sleep(POLL_INTERVAL.min(POLL_STEP * rounds)).await;
     };
     let Some(bucket) = strong else {
-        tracing::warn!(epoch, %why, "some members may still be using the previous bucket properties");
+        tracing::warn!(target: "server::membership::rollout", epoch, %why, "some members may still be using the previous bucket properties");
         return Ok(());
     };
     let message = format!(

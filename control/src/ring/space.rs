@@ -12,11 +12,11 @@ use dynamo::{
 use reports::units;
 use schema::convert::StageReply;
 
-use super::member_reports::MemberReports;
+use crate::survey::MemberReports;
 
 /// The size of a partition's copies, and the space that nodes have.
 #[derive(Debug)]
-pub(super) struct Weights {
+pub(super) struct SpaceEstimate {
     /// Bytes of the records in all copies on the nodes that answered.
     bytes: u64,
     /// The disk pages that records take: bytes of pages, and bytes of the records in them, of the nodes that reported both.
@@ -36,21 +36,21 @@ struct NodeSpace {
     is_moving: bool,
 }
 
-impl Weights {
+impl SpaceEstimate {
     /// From the reports of members and new nodes, for a plan that follows `old`.
-    pub(super) fn new(old: &Layout, gathered: &MemberReports, newcomers: &[(NodeId, StageReply)], plan: &Plan) -> Self {
+    pub(super) fn new(old: &Layout, survey: &MemberReports, newcomers: &[(NodeId, StageReply)], plan: &Plan) -> Self {
         let mut answered = vec![false; old.members.len()];
-        for index in gathered.answers.iter().filter_map(|(id, _)| old.index_of(*id)) {
+        for index in survey.answers.iter().filter_map(|(id, _)| old.index_of(*id)) {
             answered[usize::from(index.0)] = true;
         }
         let held = old.slots.iter().filter(|slot| answered.get(usize::from(**slot)).copied().unwrap_or(false)).count();
         let doublings = plan.layout.partition_bits.saturating_sub(old.partition_bits);
         let with_capacity =
-            || gathered.answers.iter().map(|(_, answer)| answer).filter(|answer| answer.capacity_bytes > 0);
+            || survey.answers.iter().map(|(_, answer)| answer).filter(|answer| answer.capacity_bytes > 0);
         let sum = |count: fn(&StageReply) -> u64| with_capacity().map(count).sum::<u64>();
-        let all = gathered.answers.iter().chain(newcomers).filter(|(_, answer)| answer.capacity_bytes > 0);
+        let all = survey.answers.iter().chain(newcomers).filter(|(_, answer)| answer.capacity_bytes > 0);
         Self {
-            bytes: gathered.bytes(),
+            bytes: survey.bytes(),
             pages: (sum(|answer| answer.used_bytes), sum(|answer| answer.bytes)),
             copies: (held as u64) << doublings,
             nodes: all.map(|(id, answer)| (*id, NodeSpace::of(answer))).collect(),
@@ -77,7 +77,7 @@ impl Weights {
             let incoming = self.records(u64::from(node.gained)).max(owed.saturating_sub(space.records_bytes));
             // Merkle trees, partition statuses and half-empty pages come with the records.
             let pages = share(self.pages.0.max(self.pages.1), incoming, self.pages.1);
-            if pages > 0 { too_much(&member.name, pages, space.used_bytes, space.capacity_bytes) } else { None }
+            if pages > 0 { space_warning(&member.name, pages, space.used_bytes, space.capacity_bytes) } else { None }
         });
         warnings.collect()
     }
@@ -95,7 +95,7 @@ impl NodeSpace {
 }
 
 /// The warning for a node whose store can't take so many bytes, or takes no values from clients afterwards.
-fn too_much(name: &str, incoming: u64, used: u64, capacity: u64) -> Option<String> {
+fn space_warning(name: &str, incoming: u64, used: u64, capacity: u64) -> Option<String> {
     let left = |percent: u64| share(capacity, percent, 100).saturating_sub(used);
     let begin = format!("{name} would get about {}, but its store has space for only", units::bytes(incoming));
     let help = "free disk space there, raise its max_bytes, or lower its weight";
@@ -117,12 +117,12 @@ fn share(sum: u64, part: u64, whole: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::too_much;
+    use super::space_warning;
 
     #[test]
-    fn whoever_gets_more_than_fits_is_named_with_what_helps() {
+    fn a_node_without_enough_space_gets_a_warning() {
         let warning =
-            |incoming: u64, used: u64| too_much("n3", incoming << 20, used << 20, 1000 << 20).unwrap_or_default();
+            |incoming: u64, used: u64| space_warning("n3", incoming << 20, used << 20, 1000 << 20).unwrap_or_default();
         assert_eq!(warning(100, 700), "");
         let soft = warning(200, 700);
         assert!(

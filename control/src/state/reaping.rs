@@ -4,7 +4,7 @@
 use std::{
     collections::VecDeque,
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
-    time::Instant,
+    time::Duration,
 };
 
 use dynamo::{
@@ -13,10 +13,11 @@ use dynamo::{
 };
 use reports::{
     names::list,
-    reap::{ReapRun, ReapTotals},
+    reap::{ReapRun, ReapStatus, ReapTotals},
     units::duration,
 };
-use tokio::sync::{Notify, oneshot};
+
+use crate::sync::{Notify, lock};
 
 /// Operators' audits that are remembered, queued ones included. A command reads its result within a second.
 const RUNS_MAX: usize = 64;
@@ -24,7 +25,7 @@ const RUNS_MAX: usize = 64;
 /// How often a node that is short of space strips expired values, unless a pass takes long.
 pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 2_000;
 
-pub(crate) struct ReapState {
+pub struct ReapState {
     participant: RwLock<Participant>,
     /// The job of the current audit, until the reaper thread takes it.
     job: Mutex<Option<(Ticket, Job)>>,
@@ -33,12 +34,12 @@ pub(crate) struct ReapState {
     pub(crate) run_requested: Notify,
 }
 
-#[derive(Debug)]
-pub(crate) struct Progress {
+#[derive(Default)]
+pub struct Progress {
     /// `None` while automatic reaping is off.
-    pub(crate) policy: Option<Policy>,
+    pub policy: Option<Policy>,
     /// When this node last completed an audit; before the first, when it started or reaping was switched on.
-    pub(crate) audited_at: Instant,
+    pub(crate) audited_at: Duration,
     /// The names of the nodes that audits are waiting for.
     pub(crate) waiting_for: Vec<String>,
     /// Why the last audit that this node led has failed.
@@ -47,44 +48,32 @@ pub(crate) struct Progress {
     pub(crate) has_backlog: bool,
     /// Records that have been dead for this long are still here, and are to be stripped.
     pub(crate) overdue_ms: Option<u64>,
-    pub(crate) totals: ReapTotals,
+    pub totals: ReapTotals,
     /// Operators' audits, the oldest first.
     pub(crate) runs: VecDeque<(ReapRun, Scope)>,
     pub(crate) barrier: Option<BarrierRequest>,
 }
 
 /// The primary region's request for an [`Audit::barrier`](dynamo::reap::Audit::barrier).
-#[derive(Debug)]
 pub(crate) struct BarrierRequest {
     pub(crate) salt: u64,
     pub(crate) bits: u8,
-    pub(crate) answer: oneshot::Sender<Result<Notes, Failure>>,
+    pub(crate) answer: Box<dyn FnOnce(Result<Notes, Failure>) + Send>,
 }
 
 impl ReapState {
     /// `process` is the number of this start of the data directory.
-    pub(crate) fn new(process: u64) -> Self {
-        let progress = Progress {
-            policy: None,
-            audited_at: Instant::now(),
-            waiting_for: Vec::new(),
-            error: None,
-            has_backlog: false,
-            overdue_ms: None,
-            totals: ReapTotals::default(),
-            runs: VecDeque::new(),
-            barrier: None,
-        };
+    pub fn new(process: u64, uptime: Duration) -> Self {
         Self {
             participant: RwLock::new(Participant::new(process)),
             job: Mutex::default(),
-            job_given: Notify::new(),
-            progress: Mutex::new(progress),
-            run_requested: Notify::new(),
+            job_given: Notify::default(),
+            progress: Mutex::new(Progress { audited_at: uptime, ..Progress::default() }),
+            run_requested: Notify::default(),
         }
     }
 
-    pub(crate) fn participant(&self) -> RwLockReadGuard<'_, Participant> {
+    pub fn participant(&self) -> RwLockReadGuard<'_, Participant> {
         self.participant.read().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -93,23 +82,23 @@ impl ReapState {
     }
 
     /// The mark for a call that leaves its queue now. The peer knows the process from the handshake.
-    pub(crate) fn mark(&self) -> u64 {
+    pub fn mark(&self) -> u64 {
         self.participant().mark().count
     }
 
-    pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn progress(&self) -> MutexGuard<'_, Progress> {
+        lock(&self.progress)
     }
 
     /// Passes a job to the reaper thread. One that still waits belongs to an abandoned audit.
     pub(crate) fn give_job(&self, ticket: Ticket, job: Job) {
-        *self.job.lock().unwrap_or_else(PoisonError::into_inner) = Some((ticket, job));
+        *lock(&self.job) = Some((ticket, job));
         self.job_given.notify_one();
     }
 
     pub(crate) async fn next_job(&self) -> (Ticket, Job) {
         loop {
-            if let Some(job) = self.job.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            if let Some(job) = lock(&self.job).take() {
                 return job;
             }
             self.job_given.notified().await;
@@ -132,15 +121,28 @@ impl ReapState {
         Ok(())
     }
 
-    pub(crate) fn request_barrier(&self, salt: u64, bits: u8) -> oneshot::Receiver<Result<Notes, Failure>> {
-        let (answer, answered) = oneshot::channel();
-        self.progress().barrier = Some(BarrierRequest { salt, bits, answer });
+    /// Replaces a queued request, whose `answer` is then dropped.
+    pub fn request_barrier(&self, salt: u64, bits: u8, answer: impl FnOnce(Result<Notes, Failure>) + Send + 'static) {
+        self.progress().barrier = Some(BarrierRequest { salt, bits, answer: Box::new(answer) });
         self.run_requested.notify_one();
-        answered
+    }
+
+    pub fn status(&self, uptime: Duration) -> ReapStatus {
+        let progress = self.progress();
+        let since_audit_ms = u64::try_from(uptime.saturating_sub(progress.audited_at).as_millis()).unwrap_or(u64::MAX);
+        ReapStatus {
+            after_ms: progress.policy.map(|policy| policy.after_ms),
+            interval_ms: progress.policy.map(|policy| policy.interval_ms()),
+            since_audit_ms,
+            is_stalled: progress.policy.is_some_and(|policy| policy.is_stalled(since_audit_ms)),
+            waiting_for: progress.waiting_for.clone(),
+            error: progress.error.clone(),
+            totals: progress.totals,
+        }
     }
 
     /// Says in a `storage_full` error when space comes back.
-    pub(crate) fn outlook(&self) -> String {
+    pub fn outlook(&self) -> String {
         let progress = self.progress();
         let Some(policy) = progress.policy else {
             return "Automatic reaping is off: `quorate reap --yes` removes deleted and expired keys".to_owned();
@@ -168,7 +170,7 @@ mod tests {
     fn a_finished_run_makes_room_and_waiting_ones_do_not() {
         use super::{ErrorCode, RUNS_MAX, ReapRun, ReapState, Scope};
 
-        let state = ReapState::new(1);
+        let state = ReapState::new(1, std::time::Duration::ZERO);
         let request = |id| state.request_run(ReapRun { id, ..ReapRun::default() }, Scope::All);
         (0..RUNS_MAX as u64).for_each(|id| request(id).unwrap());
         assert_eq!(request(100).unwrap_err().code, ErrorCode::Overloaded);

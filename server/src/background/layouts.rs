@@ -1,9 +1,10 @@
 //! Fetches the layouts that this node lacks, one after the other, first from the nodes that reported them and then from any: newer ones,
 //! and older ones that a new member needs to know the earlier owners of partitions. Each must follow the one before it by its hash, so a
-//! node that has one right layout has only right ones. Of a newer layout only the difference is fetched, if possible ([`super::fetching`]).
+//! node that has one right layout has only right ones. Of a newer layout only the difference is fetched, if possible ([`crate::membership::fetching`]).
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
+use control::{Host, Peers};
 use dynamo::{
     ident::NodeId,
     layout::{Layout, Member},
@@ -13,8 +14,9 @@ use dynamo::{
 use schema::convert::LayoutRequest;
 use tokio::time::{sleep, timeout};
 
-use super::{Membership, RingCalls, ring_calls::source};
-use crate::clock::jitter;
+use crate::{clock::jitter, host::NodeHost};
+
+const LOG: &str = "server::membership::layout_fetcher";
 
 /// Nodes that are asked for one layout beside those that reported it, before a pause.
 const ASKED_MAX: usize = 5;
@@ -23,10 +25,10 @@ const ASKED_MAX: usize = 5;
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// How often to ask a random node for its newest epoch although none reported a newer one: for rings without gossip and requests.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The same for a node that is not in the ring yet: no node sends it anything, and it waits for the commit that adds it.
-const LOOK_EVERY_OUTSIDE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL_OUTSIDE: Duration = Duration::from_millis(500);
 
 /// The layout to fetch next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,57 +48,56 @@ struct NotFetched {
 }
 
 /// Fetches missing layouts, for ever.
-pub(crate) async fn fetch_missing_layouts(node: Arc<Membership>, peers: impl RingCalls) {
+pub(crate) async fn fetch_missing_layouts(host: &NodeHost) {
     let (mut newest, mut sources) = (0, BTreeSet::new());
     loop {
-        let wanted = node.layout_fetch_queue.take();
+        let wanted = host.layout_fetch_queue.take();
         if wanted.epoch > newest {
             sources.clear();
         }
         newest = newest.max(wanted.epoch);
         sources.extend(wanted.sources);
-        let Some(missing) = missing(&node.ring(), newest) else {
+        let Some(missing) = missing(&host.ring(), newest) else {
             sources.clear();
-            rest(&node, &peers).await;
+            idle(host).await;
             continue;
         };
-        if let Err(failure) = fetch(&node, &peers, &sources, missing).await {
-            tracing::debug!(?missing, why = %failure.message, "a layout could not be fetched yet");
-            let _ = timeout(PAUSE, node.layout_fetch_queue.notified()).await;
+        if let Err(failure) = fetch(host, &sources, missing).await {
+            tracing::debug!(target: LOG, ?missing, why = %failure.message, "a layout could not be fetched yet");
+            let _ = timeout(PAUSE, host.layout_fetch_queue.notified()).await;
             sleep(PAUSE.mul_f64((jitter() % 100) as f64 / 1_000.0)).await;
         }
     }
 }
 
 /// Waits until a layout is requested, or until it is time to ask for the newest epoch.
-async fn rest(node: &Arc<Membership>, peers: &impl RingCalls) {
-    let pause = match node.me() {
+async fn idle(host: &NodeHost) {
+    let pause = match host.me() {
         Some(_) => {
             // The next request may come much later.
-            peers.disconnect();
-            LOOK_EVERY
+            host.disconnect();
+            POLL_INTERVAL
         }
-        None => LOOK_EVERY_OUTSIDE,
+        None => POLL_INTERVAL_OUTSIDE,
     };
-    if timeout(pause, node.layout_fetch_queue.notified()).await.is_ok() {
+    if timeout(pause, host.layout_fetch_queue.notified()).await.is_ok() {
         return;
     }
-    let known = node.ring_snapshot();
+    let known = host.ring_snapshot();
     let others: Vec<&Member> = known.others().map(|(_, member)| member).collect();
     if let Some(member) = others.get(jitter() as usize % others.len().max(1)) {
         let question = LayoutRequest { epoch: known.ring.epoch(), offset: u64::MAX, parent_hash: None };
-        match peers.layout(member, question).await {
-            Ok(piece) if piece.newest > known.ring.epoch() => node.fetch_layout(piece.newest, Some(member.id)),
+        match host.layout_piece(member, question).await {
+            Ok(piece) if piece.newest > known.ring.epoch() => host.fetch_layout(piece.newest, Some(member.id)),
             Ok(_) => {}
             Err(failure) => {
-                tracing::debug!(peer = member.name, why = %failure.message, "a node did not return its latest epoch")
+                tracing::debug!(target: LOG, peer = member.name, why = %failure.message, "a node did not return its latest epoch")
             }
         }
     }
-    node.encoded_layouts.forget_idle();
-    let forgetter = Arc::clone(node);
-    if let Ok(Err(failure)) = tokio::task::spawn_blocking(move || forgetter.forget_old_layouts()).await {
-        tracing::warn!(why = %failure.message, "old layouts could not be deleted");
+    host.encoded_layouts.forget_idle();
+    if let Err(failure) = host.blocking(move |host| host.forget_old_layouts()).await {
+        tracing::warn!(target: LOG, why = %failure.message, "old layouts could not be deleted");
     }
 }
 
@@ -113,63 +114,50 @@ fn missing(ring: &Ring, newest: u64) -> Option<Missing> {
 }
 
 /// Fetches one layout and applies it.
-async fn fetch(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    sources: &BTreeSet<NodeId>,
-    missing: Missing,
-) -> Result<(), Failure> {
-    let layout = match fetch_from_any(node, peers, sources, missing).await {
+async fn fetch(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) -> Result<(), Failure> {
+    let layout = match fetch_from_any(host, sources, missing).await {
         Ok(layout) => layout,
         Err(failed) => match (missing, failed.forgotten_by) {
-            (Missing::Newer(_), Some(member)) => return skip_to_newest(node, peers, &member).await,
+            (Missing::Newer(_), Some(member)) => return skip_to_newest(host, &member).await,
             (Missing::Newer(_), None) | (Missing::Older(_), _) => return Err(failed.last),
         },
     };
-    let taker = Arc::clone(node);
     // This waits for the disk, and the thread has other tasks.
-    let taken = tokio::task::spawn_blocking(move || match missing {
-        Missing::Newer(_) => taker.apply_layout(layout),
-        Missing::Older(_) => taker.backfill_layout(layout),
+    let applied = host.blocking(move |host| match missing {
+        Missing::Newer(_) => host.apply_layout(layout),
+        Missing::Older(_) => host.backfill_layout(layout),
     });
-    taken.await.unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
+    applied.await
 }
 
 /// Continues with the newest layout of a node, because no node has the next one any more.
-async fn skip_to_newest(node: &Arc<Membership>, peers: &impl RingCalls, from: &Member) -> Result<(), Failure> {
-    let newest = newest_epoch(peers, from).await?;
-    let layout = source(node, peers, from).whole(newest).await?;
-    let taker = Arc::clone(node);
-    let taken = tokio::task::spawn_blocking(move || taker.skip_to_layout(layout));
-    taken.await.unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
+async fn skip_to_newest(host: &NodeHost, from: &Member) -> Result<(), Failure> {
+    let newest = newest_epoch(host, from).await?;
+    let layout = host.layout_source(from).whole(newest).await?;
+    host.blocking(move |host| host.skip_to_layout(layout)).await
 }
 
 /// The epoch of the newest layout that a node has.
-async fn newest_epoch(peers: &impl RingCalls, of: &Member) -> Result<u64, Failure> {
+async fn newest_epoch(host: &NodeHost, of: &Member) -> Result<u64, Failure> {
     let question = LayoutRequest { epoch: 0, offset: u64::MAX, parent_hash: None };
-    Ok(peers.layout(of, question).await?.newest)
+    Ok(host.layout_piece(of, question).await?.newest)
 }
 
 /// Fetches the missing layout from the first node that returns it.
-async fn fetch_from_any(
-    node: &Arc<Membership>,
-    peers: &impl RingCalls,
-    sources: &BTreeSet<NodeId>,
-    missing: Missing,
-) -> Result<Layout, NotFetched> {
-    let known = node.ring_snapshot();
+async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) -> Result<Layout, NotFetched> {
+    let known = host.ring_snapshot();
     let (epoch, before) = match missing {
         Missing::Newer(epoch) => (epoch, epoch.checked_sub(1).and_then(|before| known.ring.layout(before))),
         Missing::Older(epoch) => (epoch, None),
     };
-    let (showed, others): (Vec<&Member>, Vec<&Member>) =
+    let (reporters, others): (Vec<&Member>, Vec<&Member>) =
         known.others().map(|(_, member)| member).partition(|member| sources.contains(&member.id));
     let first = jitter() as usize % others.len().max(1);
     let others = others.iter().cycle().skip(first).take(others.len().min(ASKED_MAX)).copied();
     let last = Failure::new(ErrorCode::Unavailable, "there is no other node to ask");
     let mut failed = NotFetched { last, forgotten_by: None };
-    for member in showed.into_iter().chain(others) {
-        let source = source(node, peers, member);
+    for member in reporters.into_iter().chain(others) {
+        let source = host.layout_source(member);
         let layout = match before {
             Some(before) => source.next(before).await,
             None => source.whole(epoch).await,
@@ -179,7 +167,7 @@ async fn fetch_from_any(
             Err(failure) => failed.last = failure,
         }
         let has_not = failed.last.code == ErrorCode::StaleView;
-        if has_not && newest_epoch(peers, member).await.is_ok_and(|newest| newest > epoch) {
+        if has_not && newest_epoch(host, member).await.is_ok_and(|newest| newest > epoch) {
             failed.forgotten_by = Some(member.clone());
         }
     }

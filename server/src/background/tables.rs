@@ -3,11 +3,9 @@
 //!
 //! In a large ring, a node contacts only its [`topology::successors`], and each node whose users change does the same.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use control::{Host, upgrade::exchange_settings};
 use dynamo::{
     layout::{Member, NodeIndex},
     operation::{ErrorCode, Failure},
@@ -17,15 +15,12 @@ use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{
-    access::{self, Access},
-    clock::jitter,
-    membership::{Membership, RingSnapshot, unblocked, upgrading::exchange_settings},
-    peer::{Connector, RingClient},
-};
+use crate::{access, clock::jitter, host::NodeHost, membership::RingSnapshot};
+
+const LOG: &str = "server::maintenance::spread";
 
 /// How often this node compares its table with another one's. With a change that reached nobody, others are behind for about this time.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The pause of a node whose table is pending is this fraction of the time it has waited, within the limits below. Founders that
 /// start together serve at once, and a long wait costs little.
@@ -37,16 +32,17 @@ const PENDING_PAUSE_MAX: Duration = Duration::from_millis(500);
 const PENDING_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How many nodes are told of a change at the same time.
-const AT_ONCE: usize = 32;
+const CALLS_MAX: usize = 32;
 
 /// Keeps the tables of all nodes the same, for ever.
-pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, connector: Arc<Connector>) {
+pub(crate) async fn spread(host: &NodeHost) {
+    let (access, membership) = (&host.node.access, &host.node.membership);
     let (mut is_first, started) = (true, Instant::now());
     let (mut warned, mut is_overdue) = (started, false);
     loop {
         let known = membership.ring_snapshot();
         let others: Vec<&Member> = known.others().map(|(_, member)| member).collect();
-        let client = RingClient::new(Arc::clone(&connector));
+        let client = host.fork();
         let mut answers: Vec<Option<bool>> = Vec::new();
         if is_first || access.is_pending() {
             let asks_all = match access.is_pending() {
@@ -55,25 +51,23 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
                 false => !access.is_relayed(),
             };
             let asked = if asks_all { others.clone() } else { successors(&known) };
-            let compared = stream::iter(asked).map(|member| compare(&access, &membership, &client, member));
-            answers = compared.buffer_unordered(AT_ONCE).collect().await;
+            let compared = stream::iter(asked).map(|member| compare(&client, member));
+            answers = compared.buffer_unordered(CALLS_MAX).collect().await;
             // The majority is counted over all members, not only those asked.
             answers.resize(others.len(), None);
         } else if !others.is_empty() {
-            compare(&access, &membership, &client, others[jitter() as usize % others.len()]).await;
+            compare(&client, others[jitter() as usize % others.len()]).await;
         }
         // The last member that was not prepared may have left the ring.
-        let advancing = Arc::clone(&membership);
-        if let Err(failure) = unblocked(move || advancing.advance_version()).await {
-            tracing::warn!("{}", failure.message);
+        if let Err(failure) = host.blocking(|host| host.advance_version()).await {
+            tracing::warn!(target: LOG, "{}", failure.message);
         }
         if access.is_pending() && access::ends_pending(&answers, known.me.is_some()) {
-            let ending = Arc::clone(&access);
-            if let Err(failure) = unblocked(move || ending.end_pending()).await {
-                tracing::warn!("{}", failure.message);
+            if let Err(failure) = host.blocking(|host| host.node.access.end_pending()).await {
+                tracing::warn!(target: LOG, "{}", failure.message);
             }
         }
-        let mut pause = COMPARE_EVERY;
+        let mut pause = SYNC_INTERVAL;
         if access.is_pending() {
             pause = (started.elapsed() / PENDING_PAUSE_DIVISOR).clamp(PENDING_PAUSE_MIN, PENDING_PAUSE_MAX);
             if known.is_large() {
@@ -82,6 +76,7 @@ pub(crate) async fn spread(access: Arc<Access>, membership: Arc<Membership>, con
             if warned.elapsed() >= PENDING_WARNING_INTERVAL {
                 (warned, is_overdue) = (Instant::now(), true);
                 tracing::warn!(
+                    target: LOG,
                     "this node started on an empty disk and will not serve clients until it knows whether its \
                      cluster has users; start the other nodes. If the cluster is new and most of its founding nodes \
                      are down, restart this node once with --found"
@@ -104,21 +99,22 @@ fn successors(known: &RingSnapshot) -> Vec<&Member> {
 }
 
 /// Returns whether the node's table is pending; `None` if the tables could not be compared. The node is asked again later.
-async fn compare(access: &Access, membership: &Arc<Membership>, client: &RingClient, member: &Member) -> Option<bool> {
-    let users = compare_users(access, client, member).await;
+async fn compare(client: &NodeHost, member: &Member) -> Option<bool> {
+    let users = compare_users(client, member).await;
     let is_pending = users.as_ref().ok().copied();
     let compared = match users {
         Err(failure) if failure.code == ErrorCode::Unavailable => Err(failure),
-        compared => compared.and(exchange_settings(membership, client, member, None).await),
+        compared => compared.and(exchange_settings(client, member, None).await),
     };
     if let Err(failure) = compared {
-        tracing::debug!(peer = member.name, why = %failure.message, "could not sync users and settings");
+        tracing::debug!(target: LOG, peer = member.name, why = %failure.message, "could not sync users and settings");
     }
     is_pending
 }
 
 /// Sends the table to a node that has another one, and merges that. Returns whether the node's table is pending.
-pub(crate) async fn compare_users(access: &Access, client: &RingClient, member: &Member) -> Result<bool, Failure> {
+pub(crate) async fn compare_users(client: &NodeHost, member: &Member) -> Result<bool, Failure> {
+    let access = &client.node.access;
     let table = access.snapshot().table.encode();
     let hash = xxh3_128(&table);
     let (mut theirs, mut is_pending) = client.access(member, hash, &[]).await?;

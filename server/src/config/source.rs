@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use store::Store;
 use toml::{Table, Value};
 
 use super::{
@@ -17,7 +18,6 @@ use super::{
     unknown::unknown_setting,
     variables,
 };
-use store::Store;
 
 /// The sources of a configuration.
 #[derive(Clone, Debug, Default)]

@@ -1,13 +1,12 @@
-//! Requests to other nodes about the ring: layouts, staged changes and votes. They are rare, so connections are opened when they are needed
-//! and closed with the [`RingClient`] that opened them; they belong to the thread that asks.
+//! The control plane's calls to other nodes. They are rare, so a host connects on demand and disconnects when dropped.
 
-use std::{cell::RefCell, collections::BTreeMap, rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
+use control::{Peers, state::staging_digest};
 use dynamo::{
     acceptor::AcceptorReply,
     departures::Departures,
-    ident::NodeId,
-    layout::Member,
+    layout::{Layout, Member},
     operation::{ErrorCode, Failure},
     reap,
     upgrade::{ClusterVersion, NodeVersions},
@@ -21,53 +20,33 @@ use schema::convert::{
 };
 use tokio::time::timeout;
 
-use super::{
-    Connector,
-    connecting::{ConnectError, PeerConnection, open_to},
+use super::NodeHost;
+use crate::{
+    membership::fetching::Source,
+    peer::connecting::{ConnectError, PeerConnection, open_to},
 };
-use crate::membership::{RingCalls, staging_digest};
 
-/// The time for connecting and introducing this node, as for any connection between nodes.
-const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for the connection and handshake, as for any connection between nodes.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an answer may take: several flushes of a busy disk, and a megabyte over a slow network.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to accept a connection before it counts as unreachable.
-const KNOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Staged changes and departures that are longer than this together are sent only to nodes that have different ones. Shorter ones are
 /// not worth a second round trip.
 const UNASKED_BYTES_MAX: usize = 4 << 10;
 
-type FindConnection = dyn Fn(NodeId) -> Option<Rc<PeerConnection>>;
-
-/// One thread's connections for requests about the ring.
-pub(crate) struct RingClient {
-    connector: Arc<Connector>,
-    connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
-    find_open: Box<FindConnection>,
-}
-
-impl RingClient {
-    /// Starts without connections.
-    pub(crate) fn new(connector: Arc<Connector>) -> Self {
-        Self { connector, connections: RefCell::default(), find_open: Box::new(|_| None) }
-    }
-
-    /// Prefers the connections that the thread has open anyway, which saves two or three round trips. Without a new handshake, the
-    /// requests do not refresh what this node knows of a peer's versions.
-    pub(crate) fn reusing(self, find_open: impl Fn(NodeId) -> Option<Rc<PeerConnection>> + 'static) -> Self {
-        Self { find_open: Box::new(find_open), ..self }
-    }
-
+impl NodeHost {
     /// The connection to a node; a new one if the last has ended.
     async fn connection(&self, to: &Member) -> Result<Rc<PeerConnection>, Failure> {
         let known = self.connections.borrow().get(&to.id).map(Rc::clone);
         if let Some(connection) = known.or_else(|| (self.find_open)(to.id)) {
             return Ok(connection);
         }
-        let opened = timeout(INTRODUCTION_TIMEOUT, open_to(&self.connector, to, Role::PeerBulk)).await;
+        let opened = timeout(HANDSHAKE_TIMEOUT, open_to(&self.node.connector, to, Role::PeerBulk)).await;
         let connection =
             Rc::new(opened.unwrap_or(Err(ConnectError::TimedOut)).map_err(|error| unreachable(to, &error))?);
         self.connections.borrow_mut().insert(to.id, Rc::clone(&connection));
@@ -93,18 +72,24 @@ impl RingClient {
 
     fn header(&self) -> RequestHeader {
         let budget_ms = u32::try_from(CALL_TIMEOUT.as_millis()).unwrap_or(u32::MAX);
-        RequestHeader { epoch: self.connector.membership.ring().epoch(), budget_ms, ..RequestHeader::default() }
+        RequestHeader { epoch: self.ring().epoch(), budget_ms, ..RequestHeader::default() }
     }
-}
 
-impl RingClient {
-    /// Sends a request about reaping.
-    pub(crate) async fn reap(&self, to: &Member, question: &reap::Request) -> Result<reap::Reply, Failure> {
+    pub(crate) async fn layout_piece(&self, to: &Member, question: LayoutRequest) -> Result<LayoutPiece, Failure> {
         let connection = self.connection(to).await?;
-        let mut request = connection.capabilities.peer.audit_request();
-        encode_audit_request(&self.header(), question, request.get().init_request());
+        let mut request = connection.capabilities.peer.layout_request();
+        question.encode(&self.header(), request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
-        decode_audit_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
+        let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
+        LayoutPiece::decode(reply)
+    }
+
+    pub(crate) fn layout_source<'a>(
+        &'a self,
+        member: &'a Member,
+    ) -> Source<'a, impl AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> {
+        let ask = async move |request| self.layout_piece(member, request).await;
+        Source { name: &member.name, ask, fetches: &self.fetches }
     }
 
     /// Compares users and rights with a node: returns its table, merged with this one if that is sent, or nothing if both are the same;
@@ -131,14 +116,17 @@ impl RingClient {
     }
 }
 
-impl RingCalls for RingClient {
-    async fn layout(&self, to: &Member, question: LayoutRequest) -> Result<LayoutPiece, Failure> {
+impl Peers for NodeHost {
+    async fn next_layout(&self, from: &Member, parent: &Layout) -> Result<Layout, Failure> {
+        self.layout_source(from).next(parent).await
+    }
+
+    async fn reap(&self, to: &Member, question: &reap::Request) -> Result<reap::Reply, Failure> {
         let connection = self.connection(to).await?;
-        let mut request = connection.capabilities.peer.layout_request();
-        question.encode(&self.header(), request.get().init_request());
+        let mut request = connection.capabilities.peer.audit_request();
+        encode_audit_request(&self.header(), question, request.get().init_request());
         let reply = self.reply(to, request.send().promise).await?;
-        let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
-        LayoutPiece::decode(reply)
+        decode_audit_reply(reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?)
     }
 
     async fn stage(&self, to: &Member, changes: &[u8], departures: &[u8]) -> Result<StageReply, Failure> {
@@ -168,12 +156,12 @@ impl RingCalls for RingClient {
             // The two releases that report no versions answer `hello` alike, but only the later one sends its time here.
             let supported = if reply.wall_ms > 0 { ClusterVersion::USERS } else { ClusterVersion::FIRST };
             let (versions, epoch) = (NodeVersions::unreported(supported), reply.rebalance_report.epoch);
-            self.connector.membership.note_program(to.id, &connection.software, versions, epoch)?;
+            self.note_program(to.id, &connection.software, versions, epoch)?;
         }
         Ok(reply)
     }
 
-    async fn settings(&self, to: &Member, question: &SettingsRequest) -> Result<SettingsReply, Failure> {
+    async fn send_settings(&self, to: &Member, question: &SettingsRequest) -> Result<SettingsReply, Failure> {
         let connection = self.connection(to).await?;
         if !connection.reports_versions {
             let message = format!("node {} runs a release without cluster settings; the request was not sent", to.name);
@@ -184,7 +172,7 @@ impl RingCalls for RingClient {
         let reply = self.reply(to, request.send().promise).await?;
         let reply = reply.get().and_then(|reply| reply.get_reply()).map_err(|error| self.lost(to, &error))?;
         let (header, reply) = SettingsReply::decode(reply)?;
-        self.connector.membership.note_program(to.id, &connection.software, reply.versions, header.epoch)?;
+        self.note_program(to.id, &connection.software, reply.versions, header.epoch)?;
         Ok(reply)
     }
 
@@ -199,6 +187,9 @@ impl RingCalls for RingClient {
     }
 
     async fn vote(&self, to: &Member, question: &BallotRequest) -> Result<AcceptorReply, Failure> {
+        if to.id == self.id {
+            return self.node.membership.answer_proposer(question.clone()).await;
+        }
         let connection = self.connection(to).await?;
         if question.layout.is_some() {
             let mut request = connection.capabilities.peer.accept_request();
@@ -215,8 +206,8 @@ impl RingCalls for RingClient {
     }
 
     async fn accepts_connections(&self, member: &Member) -> bool {
-        let addresses = member.addresses.iter().map(|address| timeout(KNOCK_TIMEOUT, wire::open(address, None)));
-        join_all(addresses).await.iter().any(|knock| matches!(knock, Ok(Ok(_))))
+        let addresses = member.addresses.iter().map(|address| timeout(PROBE_TIMEOUT, wire::open(address, None)));
+        join_all(addresses).await.iter().any(|probe| matches!(probe, Ok(Ok(_))))
     }
 
     fn disconnect(&self) {

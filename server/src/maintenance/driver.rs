@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use control::ClusterState;
 use dynamo::{
     coordinator::CallId,
     layout::NodeIndex,
@@ -18,6 +19,7 @@ use dynamo::{
     round::{RoundAnswer, RoundRequest},
     tick::Tick,
 };
+use store::{Completion, CompletionQueue, Progress, Submission};
 use tokio::{
     sync::{Notify, oneshot},
     time::sleep,
@@ -31,9 +33,8 @@ use super::{
 };
 use crate::{
     membership::RingSnapshot,
-    peer::{PeerConnections, RingClient},
+    peer::{PeerConnections, connecting::FindConnection},
 };
-use store::{Completion, CompletionQueue, Progress, Submission};
 
 /// How often a drain checks for the end of the tasks that it waits for.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -121,10 +122,9 @@ impl Driver {
         }
     }
 
-    /// A client for requests about the ring that uses this thread's open connections where it can.
-    pub(super) fn ring_client(self: &Rc<Self>) -> RingClient {
+    pub(super) fn open_connections(self: &Rc<Self>) -> FindConnection {
         let driver = Rc::clone(self);
-        RingClient::new(Arc::clone(&self.node.connector)).reusing(move |node| {
+        Box::new(move |node| {
             driver.state.borrow().links.connection(driver.node.membership.ring_snapshot().index_of(node)?)
         })
     }

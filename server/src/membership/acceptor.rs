@@ -19,9 +19,7 @@ impl Membership {
     /// Answers a proposer. The answer is durable before it is sent; the wait for the disk happens on another thread.
     pub(crate) async fn answer_proposer(self: &Arc<Self>, request: BallotRequest) -> Result<AcceptorReply, Failure> {
         let acceptor = Arc::clone(self);
-        tokio::task::spawn_blocking(move || acceptor.vote_now(&request))
-            .await
-            .unwrap_or_else(|error| Err(Failure::with_message(ErrorCode::Internal, error.to_string())))
+        super::unblocked(move || acceptor.vote_now(&request)).await
     }
 
     fn vote_now(&self, request: &BallotRequest) -> Result<AcceptorReply, Failure> {

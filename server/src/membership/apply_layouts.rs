@@ -4,16 +4,17 @@
 
 use std::sync::{Arc, PoisonError};
 
+use control::ClusterState;
 use dynamo::{
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
     ring::{LayoutMismatch, Ring},
 };
+use store::{OpenError, Store};
 
 use super::{Membership, RingSnapshot, record_bytes_max};
 use crate::clock::wall_ms;
-use store::{OpenError, Store};
 
 /// Layouts that are kept although no partition here needs them, so that a node that was away during as many changes of the ring can still
 /// follow them one by one.
@@ -166,22 +167,6 @@ impl Membership {
         let mut layouts = layouts.iter().filter_map(|(_, bytes)| Layout::decode(bytes).ok());
         // Its layouts may have been deleted since, but only members get partitions.
         layouts.any(|layout| layout.index_of(self.id).is_some()) || !self.partition_statuses().is_empty()
-    }
-
-    /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes need.
-    pub(crate) fn has_handed_over(&self) -> bool {
-        let known = self.ring_snapshot();
-        let layout = known.layout();
-        let is_owner =
-            (0..layout.partitions()).any(|partition| layout.owners(partition).any(|owner| Some(owner) == known.me));
-        !is_owner
-            && self.partition_statuses().iter().all(|row| row.is_moved)
-            && self.store.hints().status().backlog.iter().all(|(_, kept)| kept.records == 0)
-    }
-
-    /// The status of every partition in this node's store.
-    pub(crate) fn partition_statuses(&self) -> Vec<PartitionStatus> {
-        self.store.partition_statuses()
     }
 
     fn publish(&self, known: RingSnapshot) {

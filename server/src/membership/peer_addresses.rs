@@ -8,7 +8,9 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use dynamo::ident::NodeId;
+use dynamo::{ident::NodeId, layout::Member};
+
+use super::Membership;
 
 /// Most addresses that are kept for a node beside those in the ring: it is at one of them, and the others are from before it moved.
 const FOUND_MAX: usize = 4;
@@ -53,5 +55,24 @@ impl PeerAddresses {
 
     fn by_node(&self) -> MutexGuard<'_, BTreeMap<NodeId, KnownAddresses>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Membership {
+    /// The addresses at which another node may be reached: those in the ring, the staged ones, and those at which it was found. Never this
+    /// node's own: the ring may have it for the node that this one was before it lost its data.
+    pub(crate) fn addresses_of(&self, member: &Member) -> Vec<String> {
+        let mut addresses = member.addresses.clone();
+        // If the staged changes can't be read, the callers that depend on them report it.
+        let staged =
+            self.state.staged.as_ref().ok().and_then(|staged| Some(staged.get().addresses(member.id)?.to_vec()));
+        for address in staged.unwrap_or_default().into_iter().chain(self.peer_addresses.of(member.id)) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        let own = [self.config.own_address(), self.config.listen.to_string()];
+        addresses.retain(|address| !own.contains(address));
+        addresses
     }
 }

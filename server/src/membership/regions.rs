@@ -6,6 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
 };
 
+use control::ClusterState;
 use dynamo::{
     layout::NodeIndex,
     operation::{ErrorCode, Failure},

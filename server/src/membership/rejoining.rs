@@ -2,17 +2,19 @@
 //! just before it is switched off. `quorate node join` stores an invitation in the cluster settings, with the current
 //! epoch, so that it does not outlast the node's next membership.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use control::{ClusterState, autopilot::requests::invitations, ring::decommission};
 use dynamo::{
+    autopilot::Policy,
     departures::Departure,
     layout::{Layout, MemberState},
-    operation::Failure,
 };
-use reports::names::is_later_name;
 
 use super::{Membership, unblocked};
-use crate::clock::wall_ms;
 
 /// How often a node checks whether it has left and is invited. Settings reach it within seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -31,25 +33,8 @@ impl Membership {
         }
     }
 
-    /// Invites the node with this name, whether it runs or not. Blocks until that is durable.
-    pub(crate) fn invite(&self, name: &str) -> Result<(), Failure> {
-        self.set_setting(&invitation(name), &[self.epoch().to_be_bytes(), wall_ms().to_be_bytes()].concat())
-    }
-
-    /// Revokes the invitations of the nodes with these names in the ring. Blocks until that is durable.
-    pub(super) fn revoke_invitations(&self, names: &[&str]) -> Result<(), Failure> {
-        let revoked = self.edit_settings(None, |settings| {
-            for entry in names.iter().copied().flat_map(invitations) {
-                if settings.get(&entry).is_some_and(|value| !value.is_empty()) {
-                    settings.set(&entry, &[], wall_ms(), self.id);
-                }
-            }
-        });
-        revoked.map(drop)
-    }
-
     /// The epoch and the time of this node's latest invitation. Waits while the settings are written.
-    pub(super) fn own_invitation(&self) -> Option<(u64, u64)> {
+    pub(crate) fn own_invitation(&self) -> Option<(u64, u64)> {
         let settings = self.settings();
         let read = |entry: String| {
             let (epoch, time) = settings.get(&entry)?.split_first_chunk()?;
@@ -69,7 +54,7 @@ impl Membership {
             && !stored.iter().any(|(epoch, bytes)| *epoch >= invited && Layout::decode(bytes).is_ok_and(is_active));
         // Its own word, or a layout without it, which needs that word or an operator's.
         let is_released = self.me().is_none() || self.departure_of(self.id) == Some(Departure::Left);
-        is_current && is_released && !self.is_departure_unconfirmed() && self.was_member() && self.has_handed_over()
+        is_current && is_released && !decommission::is_unconfirmed(self) && self.was_member() && self.has_handed_over()
     }
 }
 
@@ -88,12 +73,14 @@ pub(crate) async fn invited(node: &Arc<Membership>) {
     }
 }
 
-/// The entries that may invite a node: under its name in the ring, and under its configured name.
-fn invitations(name: &str) -> impl Iterator<Item = String> {
-    let configured = name.rsplit_once('.').map(|(first, _)| first).filter(|first| is_later_name(name, first));
-    configured.into_iter().chain([name]).map(invitation)
-}
-
-fn invitation(name: &str) -> String {
-    format!("invitation.{name}")
+impl Membership {
+    /// Whether clients can't find this node until the autopilot has committed its new address. Without the autopilot, a script may
+    /// wait for readiness before it commits.
+    pub(crate) fn awaits_address_change(&self) -> bool {
+        let layout = self.layout();
+        let me = layout.index_of(self.id).and_then(|index| layout.member(index));
+        !self.is_address_current.load(Ordering::Relaxed)
+            && me.is_some_and(|me| !me.addresses.contains(&self.config.own_address()))
+            && Policy::of(&self.settings()).is_some()
+    }
 }

@@ -1,14 +1,12 @@
 //! A snapshot of the ring, with everything that is indexed by the layout's nodes. It is immutable, so that node indexes, owners and gauges
 //! always belong together. A change of the ring makes a new snapshot; each worker keeps the latest one and takes no lock to read it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, ops::Deref, sync::Arc};
 
+use control::members::Members;
 use dynamo::{
     ident::NodeId,
-    layout::{Layout, Member, MemberState, NodeIndex},
+    layout::NodeIndex,
     ring::{Ring, topology},
 };
 
@@ -20,17 +18,13 @@ use super::{
 /// A snapshot of the ring.
 #[derive(Debug)]
 pub(crate) struct RingSnapshot {
-    pub(crate) ring: Arc<Ring>,
+    pub(super) members: Arc<Members>,
     /// The hash of the newest layout.
     pub(crate) layout_hash: [u8; 16],
-    /// This node's index in the newest layout; `None` before it has joined, and after it has left.
-    pub(crate) me: Option<NodeIndex>,
     /// Whether only one worker connects to each peer, and the others relay through it. It is set once the ring is large, and stays
     /// set until the process ends.
     pub(crate) shares_links: bool,
     workers: usize,
-    /// The members that have not left.
-    indexes: BTreeMap<NodeId, NodeIndex>,
     /// `None` in a small ring, where every peer is a partner.
     partners: Option<BTreeSet<NodeIndex>>,
     /// By node index: one for each worker that connects to the node, beginning with its [`Self::link_worker`].
@@ -52,46 +46,28 @@ impl RingSnapshot {
 
     fn new(ring: Arc<Ring>, id: NodeId, workers: usize, before: Option<&Self>) -> Self {
         let layout = ring.newest();
-        let members = || (0..).map(NodeIndex).zip(&layout.members);
-        let present = members().filter(|(_, member)| member.state != MemberState::Gone);
-        let indexes: BTreeMap<_, _> = present.map(|(index, member)| (member.id, index)).collect();
-        let (me, is_large) = (indexes.get(&id).copied(), topology::is_large(layout));
+        let members = Arc::new(Members::new(Arc::clone(&ring), id));
+        let (me, is_large) = (members.me, members.is_large());
         let shares_links = is_large || before.is_some_and(|before| before.shares_links);
-        let gauges = members().map(|(index, member)| {
+        let gauges = (0..).map(NodeIndex).zip(&layout.members).map(|(index, member)| {
             let same = before.filter(|before| before.layout().member(index).is_some_and(|old| old.id == member.id));
             let kept = same.into_iter().flat_map(|before| &before.gauges[usize::from(index.0)]).cloned();
             kept.chain(std::iter::repeat_with(Arc::default)).take(if shares_links { 1 } else { workers }).collect()
         });
         Self {
             layout_hash: layout.hash(),
-            me,
+            members,
             shares_links,
             workers,
-            indexes,
             partners: is_large.then(|| me.map(|me| topology::partners(&ring, me)).unwrap_or_default()),
             gauges: gauges.collect(),
             deltas: Deltas::default(),
-            ring,
         }
-    }
-
-    /// The number of members that have not left.
-    pub(crate) fn nodes(&self) -> usize {
-        self.indexes.len()
-    }
-
-    /// See [`topology::is_large`].
-    pub(crate) fn is_large(&self) -> bool {
-        self.partners.is_some()
     }
 
     /// Whether this node stays connected to a peer even when idle ([`topology::partners`]).
     pub(crate) fn is_partner(&self, node: NodeIndex) -> bool {
         self.partners.as_ref().is_none_or(|partners| partners.contains(&node))
-    }
-
-    pub(crate) fn is_acceptor(&self, node: NodeId) -> bool {
-        self.index_of(node).is_some_and(|index| self.layout().electors.contains(&index))
     }
 
     /// The worker that connects to a peer in a ring of any size.
@@ -104,26 +80,6 @@ impl RingSnapshot {
     pub(crate) fn is_skipped(&self, node: NodeId) -> bool {
         let is_down = |gauge: &PeerGauge| gauge.health() == PeerHealth::Down && !gauge.is_alive_in_gossip();
         self.is_large() && self.index_of(node).is_some_and(|index| self.gauges(index).all(is_down))
-    }
-
-    pub(crate) fn layout(&self) -> &Arc<Layout> {
-        self.ring.newest()
-    }
-
-    /// All other members of the ring.
-    pub(crate) fn others(&self) -> impl Iterator<Item = (NodeIndex, &Member)> {
-        let members = (0..).map(NodeIndex).zip(&self.layout().members);
-        members.filter(|(index, member)| Some(*index) != self.me && member.state != MemberState::Gone)
-    }
-
-    /// The index of a member in the newest layout.
-    pub(crate) fn index_of(&self, node: NodeId) -> Option<NodeIndex> {
-        self.indexes.get(&node).copied()
-    }
-
-    pub(crate) fn name_of(&self, node: NodeId) -> &str {
-        let member = self.layout().index_of(node).and_then(|index| self.layout().member(index));
-        member.map_or("?", |member| &member.name)
     }
 
     pub(crate) fn gauge(&self, worker: usize, node: NodeIndex) -> Option<&Arc<PeerGauge>> {
@@ -148,5 +104,13 @@ impl RingSnapshot {
         let layout = self.layout();
         let is_mine = |partition: &u32| layout.owners(*partition).any(|owner| Some(owner) == self.me);
         (0..layout.partitions()).filter(is_mine)
+    }
+}
+
+impl Deref for RingSnapshot {
+    type Target = Members;
+
+    fn deref(&self) -> &Members {
+        &self.members
     }
 }

@@ -3,6 +3,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
+use control::{ClusterState, state::reaping::ReapState};
 use dynamo::{ident::NodeId, layout::Layout, operation::Failure};
 use store::{CompactionScope, Store, StoreConfig};
 use wire::Tls;
@@ -23,7 +24,6 @@ use crate::{
         recall,
     },
     peer::Connector,
-    reap_state::ReapState,
     worker,
 };
 
@@ -77,7 +77,7 @@ impl Node {
             log_founding(ring.newest(), &config);
         }
         let (config, store, clock) = (Arc::new(config), Arc::new(store), Clock::start());
-        let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), clock, (id, ring), random()?)?;
+        let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random()?)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
         // The founders of a ring need no way back. It has their version as soon as they have all met.
         if is_founder {
@@ -120,7 +120,7 @@ impl Node {
         let connector = Connector::new(Arc::clone(&config), tls, Arc::clone(&membership), Arc::clone(&lifecycle));
         let workers = config.worker_count();
         let maintenance = maintenance::NodeParts {
-            reaping: Arc::new(ReapState::new(membership.known_peers.me().start())),
+            reaping: Arc::new(ReapState::new(membership.known_peers.me().start(), clock.uptime())),
             config,
             store,
             clock,
@@ -139,7 +139,7 @@ impl Node {
 /// `init` has checked that all founders have the same version, so they need not meet first.
 fn finish_init(membership: &Membership, config: &Config, reservation: &Reservation) -> Result<(), Failure> {
     membership.raise_version(config.cluster.version)?;
-    reservation.autopilot.iter().try_for_each(|action| membership.change_autopilot(action))
+    reservation.autopilot.iter().try_for_each(|action| control::autopilot::requests::store(membership, action))
 }
 
 /// Compacts data files before the node serves. A file that can't be compacted is logged, and used as it is.

@@ -10,11 +10,12 @@ use tokio::{
 
 use super::{Node, NodeView, ServeError, StartCancellation};
 use crate::{
+    background,
     config::Config,
     gossip::{self, Gossip},
     maintenance,
     membership::rejoining,
-    reaper, regions,
+    regions,
     rpc::accepting,
     signals::TerminationSignals,
     worker::{NodeParts, Worker},
@@ -24,8 +25,7 @@ pub struct RunningNode {
     node: Node,
     workers: Vec<Worker>,
     gossip: Option<Gossip>,
-    maintenance: Option<maintenance::Thread>,
-    /// The reaper and regions threads.
+    /// The maintenance, reaper and regions threads.
     threads: Vec<thread::JoinHandle<()>>,
     address: SocketAddr,
 }
@@ -163,7 +163,7 @@ impl RunningNode {
             let worker = match Worker::start(Arc::clone(&parts), number, address, accepting::start) {
                 Ok(worker) => worker,
                 Err(error) => {
-                    Self { node, workers, gossip: None, maintenance: None, threads: Vec::new(), address }.end()?;
+                    Self { node, workers, gossip: None, threads: Vec::new(), address }.end()?;
                     return Err(ServeError::Listen(error));
                 }
             };
@@ -178,7 +178,7 @@ impl RunningNode {
         if !parts.config.listen.ip().is_loopback() && (!parts.config.tls.is_on() || parts.config.tls.optional) {
             tracing::warn!("the address is reachable without TLS; use it only on a trusted network");
         }
-        let mut running = Self { node, workers, gossip, maintenance: None, threads: Vec::new(), address };
+        let mut running = Self { node, workers, gossip, threads: Vec::new(), address };
         match running.start_background_threads() {
             Ok(()) => Ok(running),
             Err(error) => {
@@ -189,8 +189,9 @@ impl RunningNode {
     }
 
     fn start_background_threads(&mut self) -> io::Result<()> {
-        self.maintenance = Some(maintenance::Thread::start(Arc::clone(&self.node.maintenance))?);
-        self.start_thread("reaper", reaper::serve)?;
+        let parts = Arc::clone(&self.node.maintenance);
+        self.start_thread("maintenance", async move |node| background::maintain(node, parts).await)?;
+        self.start_thread("reaper", background::reap)?;
         self.start_thread("regions", regions::serve)
     }
 
@@ -235,9 +236,6 @@ impl RunningNode {
             is_well &= worker.join().is_ok();
         }
         self.gossip.into_iter().for_each(Gossip::join);
-        if let Some(maintenance) = self.maintenance {
-            is_well &= maintenance.join().is_ok();
-        }
         for thread in self.threads {
             is_well &= thread.join().is_ok();
         }

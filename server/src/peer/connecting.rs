@@ -6,6 +6,7 @@
 
 use std::{pin::pin, rc::Rc, time::Duration};
 
+use control::ClusterState;
 use dynamo::{
     ident::NodeId,
     layout::{Member, NodeIndex},
@@ -52,6 +53,9 @@ const EARLY_PINGS: u32 = 4;
 /// and a new connection can take another one.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
+/// Looks up a thread's open connection to a node.
+pub(crate) type FindConnection = Box<dyn Fn(NodeId) -> Option<Rc<PeerConnection>>>;
+
 /// An open connection to a peer.
 pub(crate) struct PeerConnection {
     pub(crate) connection: Closing,
@@ -59,12 +63,12 @@ pub(crate) struct PeerConnection {
     pub(crate) node: node::Client,
     /// The capabilities that the peer gave to this node.
     pub(crate) capabilities: Capabilities,
-    pub(super) admin: capnp::Result<admin::Client>,
-    pub(super) regions: capnp::Result<regions::Client>,
+    pub(crate) admin: capnp::Result<admin::Client>,
+    pub(crate) regions: capnp::Result<regions::Client>,
     /// What the peer calls itself.
-    pub(super) software: String,
+    pub(crate) software: String,
     /// Whether it runs release 0.2.0 or later.
-    pub(super) reports_versions: bool,
+    pub(crate) reports_versions: bool,
     /// How long the peer took to answer the introduction.
     round_trip: Duration,
 }
@@ -187,7 +191,7 @@ pub(crate) async fn open(connector: &Connector, to: NodeIndex, role: Role) -> Re
 }
 
 /// Connects to a member at any of its known addresses, and introduces this node.
-pub(super) async fn open_to(
+pub(crate) async fn open_to(
     connector: &Connector,
     member: &Member,
     role: Role,
@@ -270,7 +274,7 @@ async fn open_at(
     })
 }
 
-pub(super) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
+pub(crate) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
     let Connector { config, membership, budgets, .. } = connector;
     let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
     let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
@@ -279,7 +283,7 @@ pub(super) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::C
 }
 
 /// The introduction of this node to the member that it expects at the address.
-pub(super) fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
+pub(crate) fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
     let Connector { config, membership, .. } = connector;
     let (known, me, directory) = (membership.ring_snapshot(), membership.id, membership.directory);
     let cluster = known.layout().cluster;

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use control::ClusterState;
 use dynamo::{
     ident::NodeId,
     layout::{Member, MemberState},

@@ -3,6 +3,10 @@
 use std::{panic::AssertUnwindSafe, pin::Pin, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use control::{
+    ClusterState,
+    ring::{buckets, rollout},
+};
 use dynamo::{
     access::AccessTable,
     departures::Departures,
@@ -27,18 +31,19 @@ use tokio::{
 
 use crate::{
     clock::jitter,
+    host::NodeHost,
     maintenance::read_all,
-    membership::{PeerHealth, bucket_changes, catch_up, rollout, unblocked},
+    membership::{PeerHealth, catch_up, unblocked},
     peer::RegionClient,
     worker::{self, Driver, NodeParts, OwnOperations, WriteCall},
 };
 
-pub(super) struct NodeHost {
+pub(super) struct RegionHost {
     pub(super) node: Arc<NodeParts>,
     pub(super) client: RegionClient,
 }
 
-impl NodeHost {
+impl RegionHost {
     pub(super) fn new(node: &Arc<NodeParts>) -> Self {
         Self { node: Arc::clone(node), client: RegionClient::new(Arc::clone(&node.connector)) }
     }
@@ -57,7 +62,7 @@ impl NodeHost {
     }
 }
 
-impl Host for NodeHost {
+impl Host for RegionHost {
     type Write = WriteCall;
 
     fn now(&self) -> Tick {
@@ -219,7 +224,9 @@ impl Host for NodeHost {
     }
 
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {
-        self.node.reaping.request_barrier(salt, bits).await.map_err(internal)?
+        let (answer, answered) = oneshot::channel();
+        self.node.reaping.request_barrier(salt, bits, |notes| drop(answer.send(notes)));
+        answered.await.map_err(internal)?
     }
 
     fn tables(&self) -> Vec<Bytes> {
@@ -246,9 +253,9 @@ impl Host for NodeHost {
         let strong = (after.conflict_rule == ConflictRule::Strong).then(|| name.to_owned());
         let change = SetBucket { bucket: name.to_owned(), properties: after, before };
         let set = async move |driver: Rc<Driver>| {
-            let (membership, peers) = (&driver.node.membership, driver.ring_client());
-            let decided = bucket_changes::set_bucket(membership, &peers, change, "").await?;
-            rollout::confirm(membership, &peers, decided.epoch, strong.as_deref()).await?;
+            let host = NodeHost::reusing(&driver.node, driver.open_connections());
+            let decided = buckets::set_bucket(&host, change, "").await?;
+            rollout::confirm(&host, decided.epoch, strong.as_deref()).await?;
             Ok(!decided.changes.is_empty())
         };
         self.on_worker(0, set).await

@@ -1,5 +1,6 @@
 //! Answers `Admin.regions`.
 
+use control::upgrade;
 use dynamo::{
     operation::{ErrorCode, Failure},
     regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},
@@ -8,7 +9,7 @@ use dynamo::{
 use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};
 
 use super::Shared;
-use crate::membership::upgrading;
+use crate::host::NodeHost;
 
 pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<RegionsReport, Failure> {
     let command = match action {
@@ -30,7 +31,7 @@ pub(super) async fn answer(replicator: &Shared, action: RegionAction) -> Result<
         let message = "this region is still joining; nothing was changed. Send the command to an active region";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     }
-    upgrading::require(&node.membership, &node.ring_client(), Feature::Regions, false).await?;
+    upgrade::require(&NodeHost::new(node), Feature::Regions, false).await?;
     replicator.command(command).await.map_err(|failure| match failure.code {
         // It concerns the other region's endpoints, not the caller's connection.
         ErrorCode::WrongCluster => Failure { code: ErrorCode::InvalidRequest, ..failure },

@@ -12,6 +12,10 @@ mod settings;
 use std::{cell::Cell, rc::Rc, sync::Arc};
 
 use capnp::Error;
+use control::{
+    ring::{buckets, commit, descriptions, overview, plan, rollout},
+    upgrade,
+};
 use dynamo::{
     access::{Limits, Role},
     ident::NodeId,
@@ -45,8 +49,8 @@ use super::{Arrival, unreadable};
 use crate::{
     access::{Caller, audit, describe, hide_from},
     buckets::BucketPages,
-    membership::{bucket_changes, change_descriptions, committing, overview, planning, rollout, unblocked, upgrading},
-    reaper,
+    host::NodeHost,
+    membership::unblocked,
     worker::Driver,
 };
 
@@ -92,13 +96,16 @@ impl Admin {
         if let Some(caller) = &self.caller {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
-        let act = change_descriptions::bucket(&change.bucket, &change.properties);
+        let act = descriptions::bucket(&change.bucket, &change.properties);
         if node.membership.regions.role().is_linked {
             return self.set_bucket_in_regions(change, act).await;
         }
         let strong = (change.properties.conflict_rule == ConflictRule::Strong).then(|| change.bucket.clone());
-        let (peers, author) = (self.driver.ring_client(), self.caller.as_ref().map_or("", |caller| caller.user()));
-        let decision = bucket_changes::set_bucket(&node.membership, &peers, change, author).await;
+        let (host, author) = (
+            NodeHost::reusing(node, self.driver.open_connections()),
+            self.caller.as_ref().map_or("", |caller| caller.user()),
+        );
+        let decision = buckets::set_bucket(&host, change, author).await;
         match &decision {
             Ok(decided) if decided.changes.is_empty() => {}
             Ok(_) => {
@@ -110,19 +117,18 @@ impl Admin {
             }
         }
         let decided = decision?;
-        rollout::confirm(&node.membership, &peers, decided.epoch, strong.as_deref()).await?;
+        rollout::confirm(&host, decided.epoch, strong.as_deref()).await?;
         Ok(decided)
     }
 
     async fn decide_plan(&self, commit: CommitRequest) -> Result<CommitResult, Failure> {
-        let node = &self.driver.node;
-        let (membership, peers) = (Arc::clone(&node.membership), node.ring_client());
-        let decision = committing::commit(&membership, &peers, commit).await;
+        let host = NodeHost::new(&self.driver.node);
+        let decision = commit::commit(&host, commit).await;
         self.note_author(&decision).await;
         let decided = decision?;
-        rollout::confirm_commit(&membership, &peers, &decided).await?;
-        if membership.ring_snapshot().is_large() {
-            tokio::task::spawn_local(async move { committing::announce(&membership, &peers).await });
+        rollout::confirm_commit(&host, &decided).await?;
+        if host.ring_snapshot().is_large() {
+            tokio::task::spawn_local(async move { commit::announce(&host).await });
         }
         Ok(decided)
     }
@@ -141,7 +147,7 @@ impl Admin {
             UsersRequest::Bucket { limits, .. } => *limits != Limits::default(),
         };
         if adds {
-            upgrading::require(&node.membership, &node.ring_client(), Feature::Users, node.access.is_in_use()).await?;
+            upgrade::require(&NodeHost::new(node), Feature::Users, node.access.is_in_use()).await?;
         }
         let (access, act) = (Arc::clone(&node.access), describe(&request));
         // Afterwards: only then are the names in it known to be names.
@@ -152,7 +158,7 @@ impl Admin {
         self.caller.as_ref().map_or(Ok(()), |caller| caller.check(Role::Operator, "*"))?;
         let node = &self.driver.node;
         node.membership.regions.role().check_open()?;
-        upgrading::require(&node.membership, &node.ring_client(), Feature::TokenOnlyUsers, false).await?;
+        upgrade::require(&NodeHost::new(node), Feature::TokenOnlyUsers, false).await?;
         let method = if change.is_token_only { "token" } else { "any" };
         let (access, act) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
         let changed = unblocked(move || access.set_token_only(&change).and_then(|()| access.users(UsersRequest::List)));
@@ -420,7 +426,7 @@ impl admin::Server for Admin {
         let request = decode_json_request(params.get()?.get_request()?);
         let handle = async |request: ReapRequest| {
             let act = matches!(request, ReapRequest::Run { dry_run: false, .. }).then(|| "reap".to_owned());
-            reaper::answer_operator(&self.driver.node, request).await.inspect(|_| self.note(act))
+            self.answer_reaping(request).await.inspect(|_| self.note(act))
         };
         self.answer_json(request, wire.get().init_reply(), handle).await;
         Ok(())
@@ -554,7 +560,7 @@ impl admin::Server for Admin {
 
     async fn plan(self: Rc<Self>, _: admin::PlanParams, mut wire: admin::PlanResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
-        let staging = planning::staging(&self.driver.node.membership, &self.driver.node.ring_client()).await;
+        let staging = plan::staging(&NodeHost::new(&self.driver.node)).await;
         self.tell(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
@@ -643,7 +649,7 @@ impl admin::Server for Admin {
         let overview = match absent {
             Ok(absent) => {
                 let node = &self.driver.node;
-                overview::overview(&node.membership, &node.ring_client(), absent).await
+                overview::overview(&NodeHost::new(node), absent).await
             }
             Err(failure) => Err(failure),
         };

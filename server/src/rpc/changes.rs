@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use control::ClusterState;
 use dynamo::{
     ident::{is_items_name, user_key},
     layout::{Member, MemberState, NodeIndex, View},

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use control::{ClusterState, upgrade};
 use dynamo::{
     operation::{ErrorCode, Failure},
     regions::Region,
@@ -10,41 +11,41 @@ use dynamo::{
 };
 use futures_util::future::try_join_all;
 
-use crate::{membership::upgrading, peer::RegionClient, worker::NodeParts};
+use crate::{host::NodeHost, peer::RegionClient, worker::NodeParts};
 
 /// Raises the cluster version to the newest that the members support. Repeating it completes an interrupted run.
-pub(super) async fn finalize(node: &NodeParts) -> Result<ClusterVersion, Failure> {
-    let (membership, peers) = (&node.membership, node.ring_client());
-    let target = upgrading::check(membership, &peers, None).await?;
+pub(super) async fn finalize(node: &Arc<NodeParts>) -> Result<ClusterVersion, Failure> {
+    let (membership, host) = (&node.membership, NodeHost::new(node));
+    let target = upgrade::check(&host, None).await?;
     let term = membership.regions.term();
     let regions = if membership.own_versions().cluster < target { other_regions(node) } else { Vec::new() };
     let client = RegionClient::new(Arc::clone(&node.connector));
     let ask_regions = |step| try_join_all(regions.iter().map(|region| client.finalize(region, step, target)));
     ask_regions(FinalizeStep::Check).await?;
     let raised = async {
-        upgrading::prepare(membership, &peers, target).await?;
+        upgrade::prepare(&host, target).await?;
         ask_regions(FinalizeStep::Prepare).await?;
         if membership.regions.term() != term {
             return Err(Failure::new(ErrorCode::Unavailable, "the regions changed concurrently"));
         }
         // This ring is last, so that a repeated command still finds work to do.
         ask_regions(FinalizeStep::Raise).await?;
-        upgrading::raise(membership, &peers, target).await
+        upgrade::raise(&host, target).await
     };
     raised.await.map(|()| target).map_err(|cause| interrupted(&cause))
 }
 
 /// Runs one step in this ring for the region that coordinates.
-pub(super) async fn run_step(node: &NodeParts, step: FinalizeStep, target: ClusterVersion) -> Result<(), Failure> {
-    let (membership, peers) = (&node.membership, node.ring_client());
+pub(super) async fn run_step(node: &Arc<NodeParts>, step: FinalizeStep, target: ClusterVersion) -> Result<(), Failure> {
+    let host = NodeHost::new(node);
     match step {
-        FinalizeStep::Check => upgrading::check(membership, &peers, Some(target)).await.map(drop),
-        FinalizeStep::Prepare => upgrading::prepare(membership, &peers, target).await,
-        FinalizeStep::Raise => upgrading::raise(membership, &peers, target).await,
+        FinalizeStep::Check => upgrade::check(&host, Some(target)).await.map(drop),
+        FinalizeStep::Prepare => upgrade::prepare(&host, target).await,
+        FinalizeStep::Raise => upgrade::raise(&host, target).await,
     }
 }
 
-fn other_regions(node: &NodeParts) -> Vec<Region> {
+fn other_regions(node: &Arc<NodeParts>) -> Vec<Region> {
     let regions = &node.membership.regions;
     let Some(known) = regions.get().filter(|_| !regions.is_removed()) else { return Vec::new() };
     known.list.regions.iter().filter(|region| region.id != known.me).cloned().collect()

@@ -8,6 +8,7 @@ use std::{
 };
 
 use capnp::Error;
+use control::ClusterState;
 use dynamo::{
     departures::Departure,
     ident::NodeId,
@@ -34,7 +35,7 @@ use crate::{
     access::{self, Origin},
     init::messages::Reply,
     membership::{
-        DirectoryState, PeerRejection, ProcessId, RingSnapshot, forgotten,
+        DirectoryState, PeerRejection, ProcessId, RingSnapshot,
         founding::{is_of_name, peer_proof},
     },
     peer::LinkOwner,
@@ -150,7 +151,7 @@ impl HelloService {
         let known = Arc::clone(&self.driver.ring_snapshot());
         check_peer(node, &known, peer)?;
         if node.membership.departure_of(peer.node) == Some(Departure::Rejected) {
-            return Err(forgotten(known.name_of(peer.node)));
+            return Err(locked_out(known.name_of(peer.node)));
         }
         self.driver.note_reported_epoch(peer.epoch, Some(peer.node));
         let (versions, own) = (versions_of(peer), node.membership.own_versions());
@@ -471,4 +472,16 @@ fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -
         return Err(node.membership.rejected(peer.node, &PeerRejection::OtherDirectory { known: former }));
     }
     other_rings::check(node, known, peer)
+}
+
+/// The error for a node that is rejected because it was replaced and locked out. The node stops when it receives it.
+fn locked_out(name: &str) -> Failure {
+    Failure::with_message(
+        ErrorCode::Corrupt,
+        format!(
+            "node {name} is rejected: it was replaced and locked out, because it may hold deleted values whose \
+             tombstones have been reaped. Keep its directory if it may have writes that no other node has. To rejoin, \
+             start it on an empty directory: quorate serve --join HOST:PORT"
+        ),
+    )
 }

@@ -4,6 +4,7 @@ use std::{rc::Rc, sync::Arc};
 
 use bytes::Bytes;
 use capnp::Error;
+use control::ClusterState;
 use dynamo::{
     command::Command,
     group::{OwnerList, Query},

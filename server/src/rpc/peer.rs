@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use capnp::Error;
+use control::{ClusterState, reaper};
 use dynamo::{
     acceptor::AcceptorReply,
     departures::Departures,
@@ -33,9 +34,9 @@ use schema::{
 
 use super::{Arrival, list_length, results};
 use crate::{
+    host::NodeHost,
     membership::{ProcessId, catch_up, unblocked},
     peer::LinkOwner,
-    reaper,
     traces::{Kind, TraceSpan},
     worker::{Admitted, ConnectionQuota, Driver, ReplicaRequests, Results, Sender},
 };
@@ -85,7 +86,7 @@ impl Peer {
         let operations = request.get_operations().map_err(|error| super::unreadable(&error))?;
         let mut admitted = self.share.admit(operations.len() as usize)?;
         let mut operations = decode_peer_operations(operations, self.driver.node.membership.record_bytes_max())?;
-        if self.driver.node.membership.decommission.refuses_hints() {
+        if self.driver.node.membership.state.refuses_hints() {
             operations.iter_mut().for_each(refuse_hint);
         }
         admitted.grow(operations.iter().flatten().map(peer_operation_bytes).sum());
@@ -357,7 +358,7 @@ impl peer::Server for Peer {
         let reply = match request {
             Ok((header, request)) => {
                 self.note_header(&header);
-                reaper::answer(&self.driver.node, request).await
+                reaper::answer(&NodeHost::new(&self.driver.node), request).await
             }
             Err(failure) => Err(failure),
         };

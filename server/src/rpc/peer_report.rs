@@ -5,6 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
+use control::ClusterState;
 use dynamo::{
     hint::HintUsage,
     layout::{Member, MemberState, NodeIndex},

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use capnp::Error;
+use control::ClusterState;
 use dynamo::{
     operation::{ErrorCode, Failure},
     regions::{Call, Codec, Origin, Response},

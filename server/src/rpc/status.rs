@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use control::ClusterState;
 use dynamo::{
     coordinator::is_disk_slower,
     departures::Departure,
@@ -28,7 +29,6 @@ use crate::{
     certificates,
     counters::Counters,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    reaper,
     worker::NodeParts,
 };
 
@@ -123,7 +123,7 @@ fn membership_warnings(node: &NodeParts, known: &RingSnapshot) -> Vec<String> {
     let mine = layout.members.iter().find(|member| member.id == node.membership.id);
     match mine.map(|member| member.state) {
         Some(MemberState::Active) => {}
-        Some(MemberState::Leaving) if node.membership.decommission.is_confirmed() => {
+        Some(MemberState::Leaving) if node.membership.state.is_departure_confirmed() => {
             warnings.push("this node has left the ring and may be stopped; all its data is on other nodes".to_owned());
         }
         Some(MemberState::Leaving) => {
@@ -232,7 +232,7 @@ fn warnings(
 
 /// Names the nodes that reaping is waiting for, or says why else it has stalled.
 fn reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Warning> {
-    let status = reaper::status(node);
+    let status = node.reaping.status(node.clock.uptime());
     if status.waiting_for.is_empty() {
         let error = status.error.filter(|_| status.is_stalled);
         return Vec::from_iter(
@@ -330,7 +330,7 @@ fn background_counters(node: &NodeParts) -> Vec<Counter> {
 }
 
 fn reap_counters(node: &NodeParts) -> [Counter; 4] {
-    let totals = reaper::status(node).totals;
+    let totals = node.reaping.status(node.clock.uptime()).totals;
     [
         counter("reap_audits", totals.audits, "reaping audits completed"),
         counter("reap_removed", totals.removed, "keys reaped; each counts on its first owner only"),

@@ -28,6 +28,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
@@ -39,6 +40,7 @@ use dynamo::{
     upgrade::ClusterVersion,
 };
 use schema::convert::TraceContext;
+use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 use tokio::sync::Notify;
 
 use self::{
@@ -63,7 +65,6 @@ use crate::{
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
     traces::TraceSpan,
 };
-use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 
 /// Most answered operations that may wait for late replies of replicas: they only serve read repair, and each keeps its record in memory.
 const LINGERING_MAX: usize = 16_384;

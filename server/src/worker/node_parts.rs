@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
+use control::state::reaping::ReapState;
 use dynamo::command::SeenClocks;
 use reports::load::LoadHistory;
 use schema::convert::RepairStatus;
@@ -24,8 +25,7 @@ use crate::{
     lifecycle::Lifecycle,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::Membership,
-    peer::{Connector, PEER_BYTES_MAX, RingClient},
-    reap_state::ReapState,
+    peer::{Connector, PEER_BYTES_MAX},
     region_handle::RegionHandle,
 };
 
@@ -136,11 +136,6 @@ impl NodeParts {
             regions: RegionHandle::new(),
             client_latencies: Arc::clone(client_latencies),
         }
-    }
-
-    /// A client for requests about the ring, without connections yet.
-    pub(crate) fn ring_client(&self) -> RingClient {
-        RingClient::new(Arc::clone(&self.connector))
     }
 
     /// What this node reports of its maintenance.

@@ -5,6 +5,7 @@
 
 use std::{cell::RefCell, mem, rc::Rc, sync::Arc};
 
+use control::ClusterState;
 use dynamo::{
     hint::HintOperation,
     ident::{NodeId, StoreKey},
@@ -13,6 +14,7 @@ use dynamo::{
     reap::{self, Mark},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
+use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 
 use super::{
     Driver, NodeParts,
@@ -20,7 +22,6 @@ use super::{
     pending_calls::{PendingCalls, Results, Ticket},
 };
 use crate::{counters::Counters, maintenance::read_all, membership::catch_up};
-use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 
 /// Requests of other nodes that are not answered yet.
 pub(crate) struct ReplicaRequests {

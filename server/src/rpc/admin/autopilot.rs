@@ -1,12 +1,13 @@
 //! `Admin.autopilot`: requests of operators, and the reports that nodes ask each other for.
 
+use control::autopilot::requests;
 use dynamo::operation::Failure;
 use reports::autopilot::{AutopilotAction, AutopilotReport, NodeReport};
 use serde::Serialize;
 use serde_json::json;
 
 use super::Admin;
-use crate::membership::autopilot::requests;
+use crate::host::NodeHost;
 
 #[derive(Serialize)]
 #[serde(untagged)]
@@ -17,13 +18,13 @@ pub(super) enum Reply {
 
 impl Admin {
     pub(super) async fn answer_autopilot(&self, action: Option<AutopilotAction>) -> Result<Reply, Failure> {
-        let (membership, peers) = (&self.driver.node.membership, &self.driver.node.ring_client());
+        let host = NodeHost::new(&self.driver.node);
         match action {
-            None => Ok(Reply::Node(membership.autopilot_report())),
-            Some(AutopilotAction::Status) => requests::status(membership, peers).await.map(Reply::Cluster),
+            None => Ok(Reply::Node(control::autopilot::node_report(&host))),
+            Some(AutopilotAction::Status) => requests::status(&host).await.map(Reply::Cluster),
             Some(action) => {
                 self.note(Some(format!("autopilot {}", json!(action))));
-                requests::apply(membership, peers, action).await.map(Reply::Cluster)
+                requests::apply(&host, action).await.map(Reply::Cluster)
             }
         }
     }

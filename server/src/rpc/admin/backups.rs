@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use control::{ClusterState, upgrade};
 use dynamo::{
     access::AccessTable,
     ident::StoreKey,
@@ -25,9 +26,7 @@ use schema::convert::{ExportPage, ExportRequest};
 
 use super::Admin;
 use crate::{
-    clock::wall_ms,
-    maintenance::compare_users,
-    membership::{unblocked, upgrading},
+    background::tables::compare_users, clock::wall_ms, host::NodeHost, membership::unblocked,
     rpc::listing::check_owner_of,
 };
 
@@ -99,7 +98,7 @@ impl Admin {
     pub(super) async fn answer_backups(&self, action: BackupAction) -> Result<BackupReport, Failure> {
         let (node, mut users) = (&self.driver.node, String::new());
         if !matches!(action, BackupAction::Status | BackupAction::Users | BackupAction::Identify { .. }) {
-            upgrading::require(&node.membership, &node.ring_client(), Feature::Restores, false).await?;
+            upgrade::require(&NodeHost::new(node), Feature::Restores, false).await?;
         }
         match action {
             BackupAction::Status => {}
@@ -173,9 +172,9 @@ impl Admin {
         self.note(Some(format!("finish restoring backup {:?}", backup.id)));
         unblocked(move || access.restore(&table)).await?;
         // A node that admitted clients before it had the users would be open to everyone.
-        let (layout, peers) = (node.membership.layout(), node.ring_client());
+        let (layout, peers) = (node.membership.layout(), NodeHost::new(node));
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
-        let told = stream::iter(others).map(|member| compare_users(&node.access, &peers, member));
+        let told = stream::iter(others).map(|member| compare_users(&peers, member));
         told.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
         self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;

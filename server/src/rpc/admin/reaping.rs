@@ -1,11 +1,9 @@
-//! `Admin.reapMany`: checks thousands of keys in one request, or removes them without an audit, in shared commits. It
-//! applies the same checks as the request for a single key, but returns no reasons.
+//! `Admin.reaping`, and `Admin.reapMany`, which checks or removes thousands of keys without an audit. It applies the
+//! same checks as the request for a single key, but returns no reasons.
 
-use std::{
-    collections::{BTreeMap, btree_map::Entry},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::{BTreeMap, btree_map::Entry};
 
+use control::reaper;
 use dynamo::{
     hlc,
     layout::View,
@@ -13,20 +11,38 @@ use dynamo::{
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
 };
+use reports::reap::ReapRequest;
 use schema::convert::{Reap, ReapCheck, ReapManyRequest};
+use serde_json::{Value, json};
 
 use super::Admin;
+use crate::host::NodeHost;
 
 /// Keys that are checked before the worker's other calls have their turn: less than a millisecond's work.
 const KEYS_PER_TURN: usize = 64;
 
 /// The clock by which values expire on this node.
 pub(super) fn clock_now() -> u64 {
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    hlc::clock_of(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
+    hlc::clock_of(crate::clock::wall_ms())
 }
 
 impl Admin {
+    pub(super) async fn answer_reaping(&self, request: ReapRequest) -> Result<Value, Failure> {
+        let host = NodeHost::new(&self.driver.node);
+        match request {
+            ReapRequest::Status => Ok(json!(host.node.reaping.status(host.node.clock.uptime()))),
+            ReapRequest::Poll { id } => Ok(json!(reaper::poll_run(&host, id)?)),
+            ReapRequest::Run { bucket, key, dry_run } => {
+                let scope = reaper::scope(bucket, key)?;
+                if let Some(known) = host.regions.get().filter(|known| known.me != known.list.primary) {
+                    let primary = known.list.name(known.list.primary);
+                    host.regions.check_unlinked(&format!("Run it in {primary}, the primary, which reaps for all"))?;
+                }
+                Ok(json!(reaper::request_run(&host, scope, dry_run).await?))
+            }
+        }
+    }
+
     /// Checks whether records can be reaped, and reaps them if the request says so.
     pub(super) async fn look_or_remove(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
         self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;

@@ -1,8 +1,13 @@
 //! Requests of operators that change the ring: staging, planning and committing changes; and those that show its history and the moving
-//! partitions. [`crate::membership`] does the work.
+//! partitions. [`control::ring`] does the work.
 
 use std::sync::Arc;
 
+use control::{
+    ClusterState,
+    ring::{decommission, descriptions, plan},
+    upgrade,
+};
 use dynamo::{
     autopilot::is_author,
     departures::Departure,
@@ -15,7 +20,8 @@ use dynamo::{
 use schema::convert::{HistoryEntry, StagedPlan, TRANSFERS_MAX, Transfer, Transfers};
 
 use crate::{
-    membership::{PeerHealth, change_descriptions, planning, unblocked, upgrading},
+    host::NodeHost,
+    membership::{PeerHealth, unblocked},
     worker::NodeParts,
 };
 
@@ -26,12 +32,11 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
     // Not only at the commit: a member that does not know the conflict rule could not read the staged changes.
     let is_strong = |change: &Change| matches!(change, Change::Bucket { properties, .. } if properties.conflict_rule == ConflictRule::Strong);
     if changes.iter().any(is_strong) {
-        upgrading::require(&node.membership, &node.ring_client(), Feature::StrongBuckets, layout.has_strong_bucket())
-            .await?;
+        upgrade::require(&NodeHost::new(node), Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
     let taker = Arc::clone(node);
     unblocked(move || taker.membership.stage_changes(changes)).await?;
-    let staged = planning::staging(&node.membership, &node.ring_client()).await;
+    let staged = plan::staging(&NodeHost::new(node)).await;
     staged.map_err(|failure| unplanned("the changes are staged", failure))
 }
 
@@ -44,10 +49,10 @@ fn unplanned(done: &str, failure: Failure) -> Failure {
 /// Discards all staged changes of the nodes that can be reached.
 pub(super) async fn clear(node: &Arc<NodeParts>) -> Result<StagedPlan, Failure> {
     // First collects the changes that other nodes have staged: a change that this node does not know can't be discarded.
-    planning::staging(&node.membership, &node.ring_client()).await?;
+    plan::staging(&NodeHost::new(node)).await?;
     let taker = Arc::clone(node);
     unblocked(move || taker.membership.clear_staged()).await?;
-    let staged = planning::staging(&node.membership, &node.ring_client()).await;
+    let staged = plan::staging(&NodeHost::new(node)).await;
     staged.map_err(|failure| unplanned("the staged changes are discarded", failure))
 }
 
@@ -128,7 +133,7 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
         epoch: totals.epoch,
         coming: totals.coming,
         // A leaving node counts as moving until another node has confirmed its departure.
-        going: totals.going.max(u32::from(node.membership.is_departure_unconfirmed())),
+        going: totals.going.max(u32::from(decommission::is_unconfirmed(&*node.membership))),
         unsettled: totals.unstable,
         bytes_in: totals.bytes_in,
         bytes_per_second: totals.bytes_per_second,
@@ -182,11 +187,11 @@ fn read_history(node: &NodeParts) -> Result<Vec<HistoryEntry>, Failure> {
             epoch,
             hash: layout.hash(),
             learned_ms: node.store.learned_ms(epoch).ok().flatten().filter(|learned_ms| *learned_ms > 0),
-            nodes: change_descriptions::nodes(&layout),
+            nodes: descriptions::nodes(&layout),
             partition_bits: layout.partition_bits,
             replicas: layout.replicas,
-            changes: change_descriptions::changes(parent, &layout),
-            changed_partitions: if epoch > 1 { change_descriptions::changed_partitions(&layout) } else { 0 },
+            changes: descriptions::changes(parent, &layout),
+            changed_partitions: if epoch > 1 { descriptions::changed_partitions(&layout) } else { 0 },
             author: access
                 .table
                 .author(epoch)

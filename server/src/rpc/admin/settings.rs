@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use control::{ClusterState, upgrade};
 use dynamo::{operation::Failure, upgrade::Feature};
 use reports::settings::{self, SettingsAction, SettingsReport};
 
 use super::Admin;
-use crate::membership::{unblocked, upgrading};
+use crate::{host::NodeHost, membership::unblocked};
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {
@@ -14,7 +15,7 @@ impl Admin {
         let mut unconfirmed = Vec::new();
         if let Some(change) = action.change()? {
             node.membership.regions.role().check_open()?;
-            upgrading::require(&node.membership, &node.ring_client(), Feature::Reaping, false).await?;
+            upgrade::require(&NodeHost::new(node), Feature::Reaping, false).await?;
             let act = format!("set {} to {}", change.name, settings::show(change.value_ms));
             let membership = Arc::clone(&node.membership);
             unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
@@ -29,6 +30,6 @@ impl Admin {
 
     /// Returns the names of the members that did not confirm.
     pub(super) async fn spread_settings(&self) -> Vec<String> {
-        upgrading::spread_settings(&self.driver.node.membership, &self.driver.node.ring_client()).await
+        upgrade::spread_settings(&NodeHost::new(&self.driver.node)).await
     }
 }

@@ -1,5 +1,6 @@
 //! Refuses the operations that the cluster version does not have yet, before any other node hears of them.
 
+use control::ClusterState;
 use dynamo::{
     command::Command,
     condition::Condition,

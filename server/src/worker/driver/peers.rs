@@ -13,7 +13,7 @@ use super::{Driver, State};
 use crate::{
     counters::Counters,
     membership::{PeerGauge, RingSnapshot},
-    peer::{Caller, Connector, LinkOwner, Links, Notice, RingClient},
+    peer::{Caller, Connector, LinkOwner, Links, Notice, connecting::FindConnection},
 };
 
 impl Driver {
@@ -22,10 +22,9 @@ impl Driver {
         self.state.borrow().coordinator.distance_ms()
     }
 
-    /// A client for requests about the ring that uses this worker's open connections where it can.
-    pub(crate) fn ring_client(self: &Rc<Self>) -> RingClient {
+    pub(crate) fn open_connections(self: &Rc<Self>) -> FindConnection {
         let driver = Rc::clone(self);
-        self.node.ring_client().reusing(move |node| driver.links(|links| links.connection(node)))
+        Box::new(move |node| driver.links(|links| links.connection(node)))
     }
 
     /// Receives what other workers relay, for ever.

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, rc::Rc, time::Instant};
 
+use control::ClusterState;
 use dynamo::{
     command::Command,
     coordinator::stale_stamp,

@@ -147,8 +147,8 @@ impl Store {
     }
 
     /// Stores the cluster settings durably.
-    pub fn put_settings(&self, settings: &Settings) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_SETTINGS, &settings.encode())
+    pub fn put_settings(&self, settings: &[u8]) -> Result<(), OpenError> {
+        self.directory.put_stamp(STAMP_SETTINGS, settings)
     }
 
     /// The cluster version that a program had to support to open the directory, when this one did.

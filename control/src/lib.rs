@@ -1,0 +1,20 @@
+//! The control plane: the procedures that change the ring, upgrade the cluster and remove dead records.
+//!
+//! They are `async` functions over a [`Host`], which supplies time, randomness, storage and the network. Given a
+//! deterministic host, they are deterministic. The rules that they apply are in [`dynamo`].
+//!
+//! Log events have explicit `server::` targets, because operators filter on them.
+
+pub mod autopilot;
+mod host;
+pub mod members;
+pub mod reaper;
+pub mod ring;
+pub mod state;
+mod survey;
+mod sync;
+pub mod tables;
+pub mod upgrade;
+
+pub use host::{Host, Peers, Replica};
+pub use state::ClusterState;

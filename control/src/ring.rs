@@ -1,0 +1,13 @@
+//! Ring changes: staging, planning, commit and rollout, and the departure of a leaving node.
+
+pub mod buckets;
+pub mod commit;
+pub mod decommission;
+pub mod descriptions;
+mod newcomers;
+pub mod overview;
+pub mod own_changes;
+pub mod plan;
+mod proposal;
+pub mod rollout;
+mod space;

@@ -1,0 +1,41 @@
+//! The bodies of the maintenance and reaper threads. Both end when the node drains.
+
+mod layouts;
+mod own_changes;
+pub(crate) mod tables;
+
+use std::sync::Arc;
+
+use control::{autopilot, reaper, ring::decommission};
+use dynamo::autopilot::Autopilot;
+
+use crate::{
+    host::NodeHost, lifecycle::NodePhase, maintenance, membership::secrets, peer::discovery, worker::NodeParts,
+};
+
+pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::NodeParts>) {
+    let (mut tasks, open_connections) = maintenance::start(parts);
+    let fetcher = NodeHost::reusing(node, open_connections);
+    let [announcer, spreader, leaver, pilot] = [node; 4].map(NodeHost::new);
+    tasks.spawn_local(async move { layouts::fetch_missing_layouts(&fetcher).await });
+    tasks.spawn_local(async move { own_changes::announce(&announcer).await });
+    tasks.spawn_local(discovery::discover_peers(Arc::clone(&node.connector)));
+    tasks.spawn_local(secrets::follow(Arc::clone(&node.membership)));
+    tasks.spawn_local(async move { tables::spread(&spreader).await });
+    tasks.spawn_local(async move { decommission::run(&leaver).await });
+    tasks.spawn_local(async move { autopilot::run(&pilot, Autopilot::default()).await });
+    while_serving(node, tasks.join_next()).await;
+}
+
+pub(crate) async fn reap(node: &Arc<NodeParts>) {
+    while_serving(node, reaper::run(&NodeHost::new(node))).await;
+}
+
+/// `work` ends only if one of its tasks has panicked.
+async fn while_serving(node: &NodeParts, work: impl Future) {
+    let mut phase = node.lifecycle.phase();
+    tokio::select! {
+        _ = phase.wait_for(|phase| *phase != NodePhase::Serving) => {}
+        _ = work => panic!("a maintenance task ended"),
+    }
+}

@@ -1,0 +1,228 @@
+//! The node as the control plane's [`Host`].
+
+mod peers;
+
+use std::{cell::RefCell, collections::BTreeMap, ops::Deref, rc::Rc, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use control::{Host, Replica, state::reaping::ReapState};
+use dynamo::{
+    hint::{HintKey, HintOperation},
+    ident::{NodeId, StoreKey},
+    layout::{Layout, View},
+    operation::{ErrorCode, Failure},
+    reap::{self, Answer, Filter, Notes, RegionAsk},
+    replica::{ReplicaReply, ReplicaRequest, SOFT_PERCENT, WriteOperation},
+    staging::Change,
+};
+use futures_util::future::try_join_all;
+use store::{CompletionQueue, HintSubmission, Pressure, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SweepPage};
+use tokio::sync::oneshot;
+
+use crate::{
+    clock::jitter,
+    membership::{Membership, PeerHealth, unblocked},
+    peer::connecting::{FindConnection, PeerConnection},
+    region_handle::Message,
+    worker::{Driver, NodeParts},
+};
+
+pub(crate) struct NodeHost {
+    pub(crate) node: Arc<NodeParts>,
+    connections: RefCell<BTreeMap<NodeId, Rc<PeerConnection>>>,
+    find_open: FindConnection,
+}
+
+impl NodeHost {
+    pub(crate) fn new(node: &Arc<NodeParts>) -> Self {
+        Self::reusing(node, Box::new(|_| None))
+    }
+
+    /// Prefers the thread's open connections, which saves a handshake but does not refresh the peer's versions.
+    pub(crate) fn reusing(node: &Arc<NodeParts>, find_open: FindConnection) -> Self {
+        Self { node: Arc::clone(node), connections: RefCell::default(), find_open }
+    }
+}
+
+impl Deref for NodeHost {
+    type Target = Membership;
+
+    fn deref(&self) -> &Membership {
+        &self.node.membership
+    }
+}
+
+impl Host for NodeHost {
+    fn uptime(&self) -> Duration {
+        self.node.clock.uptime()
+    }
+
+    fn random(&self) -> u64 {
+        jitter()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        if duration.is_zero() { tokio::task::yield_now().await } else { tokio::time::sleep(duration).await }
+    }
+
+    async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let node = Arc::clone(&self.node);
+        unblocked(move || work(&Self::new(&node))).await
+    }
+
+    fn fork(&self) -> Self {
+        Self::new(&self.node)
+    }
+
+    fn address(&self) -> String {
+        self.node.config.own_address()
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        let known = self.ring_snapshot();
+        known.index_of(node).is_none_or(|index| known.gauges(index).all(|gauge| gauge.health() == PeerHealth::Down))
+    }
+
+    fn is_skipped(&self, node: NodeId) -> bool {
+        self.ring_snapshot().is_skipped(node)
+    }
+
+    fn request_layout(&self, epoch: u64) {
+        self.fetch_layout(epoch, None);
+    }
+
+    fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
+        self.node.membership.apply_layout(layout)
+    }
+
+    async fn wait_for_layout(&self, holds: impl Fn(&Layout) -> bool) {
+        // This host keeps the sender alive, so the wait cannot fail.
+        drop(self.changes().wait_for(|known| holds(known.layout())).await);
+    }
+
+    fn check_change(&self, change: &Change) -> Result<(), Failure> {
+        self.regions.check_change(change)
+    }
+}
+
+impl Replica for NodeHost {
+    fn reaping(&self) -> &ReapState {
+        &self.node.reaping
+    }
+
+    fn reader(&self) -> impl FnMut(&ReplicaRequest) -> ReplicaReply {
+        let mut snapshot = self.node.store.snapshot();
+        move |request| snapshot.read(request)
+    }
+
+    fn scan(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<Answer, Failure> {
+        self.node
+            .store
+            .sweep(view, after, filter)
+            .map(|SweepPage { candidates, next }| Answer::Page { candidates, next })
+    }
+
+    async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>> {
+        self.node.store.write_all(operations).await
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        let node = &self.node;
+        let mut limits = node.access.stored_by_buckets().into_iter().chain(node.access.stored_by_users());
+        node.store.status().shards.iter().any(|shard| shard.pressure != Pressure::Free)
+            || limits.any(|stored| stored.bytes.is_some_and(|bytes| bytes >= stored.bytes_max / 100 * SOFT_PERCENT))
+    }
+
+    fn sync_partitions(&self, partitions: &[u32]) {
+        self.node.maintenance.sync_partitions(partitions);
+    }
+
+    fn check_serving(&self) -> Result<(), Failure> {
+        self.node.lifecycle.check_serving()
+    }
+
+    async fn note_hints(&self, notes: Notes) -> Result<Notes, Failure> {
+        self.blocking(move |host| host.node.store.hints().start_noting(notes)).await
+    }
+
+    async fn drain(&self) -> Result<(), Failure> {
+        let node = &self.node;
+        let maintenance = async { node.maintenance.drain().await.map_err(|_| stopping()) };
+        let drain_workers = || {
+            on_workers(node, |driver, done| {
+                let driver = Rc::clone(driver);
+                tokio::task::spawn_local(async move {
+                    driver.drain().await;
+                    let _ = done.send(());
+                });
+            })
+        };
+        let workers = async {
+            drain_workers().await?;
+            // A worker may have relayed a write to one that had finished draining. It must leave under the old mark too.
+            if node.membership.ring_snapshot().shares_links { drain_workers().await } else { Ok(()) }
+        };
+        tokio::try_join!(maintenance, workers)?;
+        node.regions.ask(Message::Drain).await
+    }
+
+    async fn flush(&self) -> Result<Notes, Failure> {
+        let node = &self.node;
+        // A worker checks the fence and submits the write in one turn, so after its next turn both are done.
+        on_workers(node, |_, done| {
+            let _ = done.send(());
+        })
+        .await?;
+        node.regions.ask(Message::Turn).await?;
+        self.blocking(|host| host.node.store.wait_for_submitted().map(|()| host.node.store.hints().stop_noting())).await
+    }
+
+    fn hint_targets(&self) -> Vec<NodeId> {
+        self.node.store.hints().backlog().into_iter().map(|(target, _)| target).collect()
+    }
+
+    fn scan_hints(&self, target: NodeId, after: Option<HintKey>) -> Result<Vec<(HintKey, Bytes)>, Failure> {
+        self.node.store.hints().scan(target, after, SCAN_RECORDS_MAX, SCAN_BYTES_MAX)
+    }
+
+    async fn write_hints(&self, operations: Vec<HintOperation>) -> Result<(), Failure> {
+        let (completions, mut arrived, count) = (CompletionQueue::new(), Vec::new(), operations.len());
+        let batch =
+            Vec::from_iter(operations.into_iter().map(|operation| HintSubmission { token: Some(0), operation }));
+        self.node.store.hints().submit(&completions, batch).map_err(|rejected| rejected.failure)?;
+        while arrived.len() < count {
+            completions.arrived().await;
+            completions.drain(&mut arrived);
+        }
+        Ok(())
+    }
+
+    async fn ask_regions(&self, ask: RegionAsk) -> Result<reap::Reply, Failure> {
+        self.node.regions.ask(|answer| Message::Audit(ask, answer)).await
+    }
+
+    fn sync_with_regions(&self, keys: Vec<StoreKey>) {
+        self.node.regions.stream(keys.into_iter().map(|key| (key, None)).collect());
+    }
+
+    fn unreachable_regions(&self) -> Vec<String> {
+        self.node.regions.links.borrow().iter().filter(|(_, link)| !link.is_up).map(|(name, _)| name.clone()).collect()
+    }
+}
+
+/// Gives every worker a task, and waits until each has reported its end.
+async fn on_workers(node: &NodeParts, task: fn(&Rc<Driver>, oneshot::Sender<()>)) -> Result<(), Failure> {
+    let on_worker = async |worker| {
+        let (done, ended) = oneshot::channel();
+        node.worker_tasks.give(worker, move |driver| task(driver, done)).await;
+        ended.await.map_err(|_| stopping())
+    };
+    try_join_all((0..node.counters.len()).map(on_worker)).await.map(drop)
+}
+
+fn stopping() -> Failure {
+    Failure::new(ErrorCode::ShuttingDown, "the node is shutting down")
+}
