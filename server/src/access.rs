@@ -25,7 +25,7 @@ use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
 
-pub(crate) use self::{
+pub use self::{
     acts::describe,
     caller::{Caller, Origin, audit},
     delegation::delegated_token,
@@ -35,12 +35,12 @@ pub(crate) use self::{
 use store::{OpenError, Store};
 
 use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
-use crate::{clock::wall_ms, config::Config, membership::Membership};
+use crate::{config::Config, membership::Membership, process::clock::wall_ms};
 
 const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop one node and run `quorate auth recover \
     NAME --data DIRECTORY`";
 
-pub(crate) struct Access {
+pub struct Access {
     store: Arc<Store>,
     membership: Arc<Membership>,
     /// Identifies this node in stamps. It includes the ring, because nodes of different regions can have the same id.
@@ -52,15 +52,15 @@ pub(crate) struct Access {
     pending: Pending,
     table: Table<AccessTable>,
     /// Notified when the other nodes should get a change at once.
-    pub(crate) changed: Notify,
-    pub(crate) clients: Clients,
+    pub changed: Notify,
+    pub clients: Clients,
     rates: Rates,
     full_buckets: FullBuckets,
 }
 
 /// The table as callers are checked by it.
-pub(crate) struct Snapshot {
-    pub(crate) table: Arc<AccessTable>,
+pub struct Snapshot {
+    pub table: Arc<AccessTable>,
     version: u64,
     /// Whether there are no users, so that nobody is restricted.
     is_open: bool,
@@ -82,7 +82,7 @@ impl Snapshot {
 
 impl Access {
     /// Reads the table that this node has stored.
-    pub(crate) fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
+    pub fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
         let table = Table::new(store.access()?);
         let snapshot = Snapshot::new(table.get(), 1);
         Ok(Self {
@@ -101,7 +101,7 @@ impl Access {
         })
     }
 
-    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+    pub fn snapshot(&self) -> Arc<Snapshot> {
         Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -110,18 +110,18 @@ impl Access {
     }
 
     /// Whether the cluster is known to have no users, so that nobody is restricted.
-    pub(crate) fn is_open(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         !self.is_pending() && self.is_open.load(Ordering::Acquire)
     }
 
     /// Whether there are users or limits.
-    pub(crate) fn is_in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         let snapshot = self.snapshot();
         !snapshot.is_open || snapshot.has_rates || snapshot.limits_storage
     }
 
     /// What concurrent changes of users have left for an operator to resolve.
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub fn warning(&self) -> Option<String> {
         let table = &self.snapshot().table;
         if table.lacks_operator() {
             return Some(NO_OPERATOR.to_owned());
@@ -143,7 +143,7 @@ impl Access {
     }
 
     /// Refuses a token that is nobody's.
-    pub(crate) fn check_token(&self, token: &[u8]) -> Result<(), Failure> {
+    pub fn check_token(&self, token: &[u8]) -> Result<(), Failure> {
         self.check_not_pending()?;
         self.user_of(token).map(drop)
     }
@@ -167,7 +167,7 @@ impl Access {
     }
 
     /// Returns the table, after a change if one is asked for. Blocks until that is durable.
-    pub(crate) fn users(&self, request: UsersRequest) -> Result<Users, Failure> {
+    pub fn users(&self, request: UsersRequest) -> Result<Users, Failure> {
         match request {
             UsersRequest::List => {}
             UsersRequest::User(change) => {
@@ -194,7 +194,7 @@ impl Access {
     }
 
     /// Says whether a user must show a token. Blocks until that is durable.
-    pub(crate) fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
+    pub fn set_token_only(&self, change: &TokenOnly) -> Result<(), Failure> {
         if change.is_token_only && change.user == ANONYMOUS {
             let message = "`anonymous` represents clients without a token, so it can't require one; nothing was done";
             return Err(Failure::new(ErrorCode::InvalidRequest, message));
@@ -206,7 +206,7 @@ impl Access {
     }
 
     /// The users who must show a token, if the caller is an operator or another node.
-    pub(crate) fn token_only_users(&self, caller: Option<&Caller>) -> Vec<String> {
+    pub fn token_only_users(&self, caller: Option<&Caller>) -> Vec<String> {
         if caller.is_some_and(|caller| !caller.may(Role::Operator, "*")) {
             return Vec::new();
         }
@@ -215,12 +215,12 @@ impl Access {
     }
 
     /// Adds the users and limits of a backup. Blocks until that is durable.
-    pub(crate) fn restore(&self, backup: &AccessTable) -> Result<(), Failure> {
+    pub fn restore(&self, backup: &AccessTable) -> Result<(), Failure> {
         self.change(|table| table.restore(backup, wall_ms(), self.me).map_err(refused))
     }
 
     /// Remembers who committed a layout. If it can't be stored, only the name in the history is lost.
-    pub(crate) fn note_commit(&self, epoch: u64, user: &str) {
+    pub fn note_commit(&self, epoch: u64, user: &str) {
         let noted = self.change(|table| {
             table.note_commit(epoch, user, wall_ms(), self.me);
             Ok(())
@@ -231,7 +231,7 @@ impl Access {
     }
 
     /// Merges the table of another node, and returns this node's if it differs from that.
-    pub(crate) fn join(&self, hash: u128, theirs: &[u8]) -> Result<Vec<u8>, Failure> {
+    pub fn join(&self, hash: u128, theirs: &[u8]) -> Result<Vec<u8>, Failure> {
         let ours = self.snapshot().table.encode();
         if xxh3_128(&ours) == hash {
             return Ok(Vec::new());
@@ -244,7 +244,7 @@ impl Access {
         Ok(if xxh3_128(&merged) == hash { Vec::new() } else { merged })
     }
 
-    pub(crate) fn merge(&self, theirs: &[u8]) -> Result<(), Failure> {
+    pub fn merge(&self, theirs: &[u8]) -> Result<(), Failure> {
         let theirs = AccessTable::decode(theirs).map_err(|error| {
             let message = format!("cannot read the other node's users and permissions: {error}; nothing was changed");
             Failure::with_message(ErrorCode::InvalidRequest, message)
@@ -261,7 +261,7 @@ impl Access {
     }
 
     /// Whether each node passes a change of the table on to a few others.
-    pub(crate) fn is_relayed(&self) -> bool {
+    pub fn is_relayed(&self) -> bool {
         topology::relays_users(&self.membership.layout(), self.membership.own_versions().prepared)
     }
 
@@ -298,7 +298,7 @@ impl Access {
 
 /// Leaves of the table what concerns the buckets of a caller that is no operator: their limits, and who may use them. Of others it
 /// leaves the names, so that they can be given rights.
-pub(crate) fn hide_from(caller: &Caller, table: &mut Users) {
+pub fn hide_from(caller: &Caller, table: &mut Users) {
     if caller.may(Role::Operator, "*") {
         return;
     }

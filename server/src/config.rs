@@ -1,32 +1,14 @@
-//! The configuration of one node: each setting with its meaning, its unit, how to choose it and what it depends on. A [`Config`] has always
-//! been checked; `config/source.rs` is the only way to make one from a file, the environment and flags.
-//!
-//! Precedence, lowest first: built-in defaults, the file, `QUORATE_*` variables, flags. The variable of a key is its name in capitals with
-//! `_` for `.`: `deadlines.default_ms` is `QUORATE_DEADLINES_DEFAULT_MS`.
+//! A node's settings, with their units and constraints. The daemon loads them from files, variables and flags.
 
-mod check;
-mod fields;
-mod file;
+pub mod check;
 mod memory;
-mod nearest;
-mod paths;
-mod source;
-#[cfg(test)]
-mod tests;
-mod unknown;
-mod variables;
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use dynamo::{layout::BucketProperties, upgrade::ClusterVersion};
 use wire::{Tls, TlsError, TlsFiles};
 
-pub(crate) use self::file::{read_secret, read_secrets};
-pub use self::{
-    fields::{default_file, parse_bytes},
-    memory::{MemoryError, MemoryLimit},
-    source::{ConfigError, Source},
-};
+pub use self::memory::{MemoryError, MemoryLimit};
 
 /// The secret of a cluster that sets none. It is public, so `status` warns about it.
 pub const SECRET_DEFAULT: &str = "quorate-development-secret";
@@ -352,7 +334,7 @@ impl Config {
     }
 
     /// Whether busy threads stay awake. With a single processor, what one waits for can't happen while it polls.
-    pub(crate) fn polls(&self) -> bool {
+    pub fn polls(&self) -> bool {
         self.busy_poll && cores() > 1
     }
 
@@ -365,7 +347,7 @@ impl Config {
     }
 
     /// Loads and verifies the files for TLS, if it is on.
-    pub(crate) fn load_tls(&self) -> Result<Option<Arc<Tls>>, TlsError> {
+    pub fn load_tls(&self) -> Result<Option<Arc<Tls>>, TlsError> {
         let has_peers = self.cluster.members.len() > 1 || !self.join.through.is_empty();
         self.tls.load(has_peers.then(|| self.own_address()))
     }
@@ -391,10 +373,10 @@ impl Config {
 }
 
 /// The zone of members that set none.
-const ZONE_DEFAULT: &str = "default";
+pub const ZONE_DEFAULT: &str = "default";
 
 /// The weight of members that set none: large enough to express smaller nodes in whole numbers.
-const WEIGHT_DEFAULT: u32 = 100;
+pub const WEIGHT_DEFAULT: u32 = 100;
 
 fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)

@@ -27,6 +27,8 @@ use std::{
 };
 
 use dynamo::ident::NodeId;
+use silence::Silence;
+use store::Store;
 use tokio::{
     net::UdpSocket,
     runtime,
@@ -34,18 +36,17 @@ use tokio::{
 };
 
 use crate::{
-    clock::{jitter, wall_ms},
     config::{Config, Secret},
-    lifecycle::{Lifecycle, NodePhase},
     membership::{Membership, PeerGauge, PeerHealth, ProcessId, RingSnapshot},
+    process::{
+        clock::{jitter, wall_ms},
+        lifecycle::{Lifecycle, NodePhase},
+    },
 };
-use store::Store;
-
-use silence::Silence;
 
 pub use envelope::NodeReport;
 pub use identity::Identity;
-pub(crate) use membership_view::MembershipView;
+pub use membership_view::MembershipView;
 pub use seal::Seal;
 pub use swim::{GossipEvent, GossipStats, Liveness, MemberAddresses, PACKET_BYTES_MAX, ProbeConfig, Swim, SwimConfig};
 
@@ -60,21 +61,21 @@ const LOCATE_EVERY: Duration = Duration::from_secs(60);
 const PACKETS_AT_ONCE: usize = 1_024;
 
 /// The parts of the node that gossip works with.
-pub(crate) struct NodeParts {
-    pub(crate) config: Arc<Config>,
-    pub(crate) store: Arc<Store>,
-    pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) membership: Arc<Membership>,
+pub struct NodeParts {
+    pub config: Arc<Config>,
+    pub store: Arc<Store>,
+    pub lifecycle: Arc<Lifecycle>,
+    pub membership: Arc<Membership>,
     /// What gossip says about the peers, for the rest of the node.
-    pub(crate) view: Arc<MembershipView>,
+    pub view: Arc<MembershipView>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Gossip(thread::JoinHandle<()>);
+pub struct Gossip(thread::JoinHandle<()>);
 
 impl Gossip {
     /// Starts gossip over UDP on `address`. Returns when the socket is open.
-    pub(crate) fn start(node: Arc<NodeParts>, address: SocketAddr) -> io::Result<Self> {
+    pub fn start(node: Arc<NodeParts>, address: SocketAddr) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
         let body = move || {
@@ -93,7 +94,7 @@ impl Gossip {
     }
 
     /// Waits until the thread has ended. A panic was logged already, and does not make the node fail.
-    pub(crate) fn join(self) {
+    pub fn join(self) {
         let _ = self.0.join();
     }
 }

@@ -1,39 +1,23 @@
-//! One Quorate node: everything that touches a socket, a disk or a clock. The protocol itself is in the crate `dynamo`, which does no I/O.
+//! The request path of a node, and replica repair. The protocol is in [`dynamo`]; startup and administration are in
+//! the daemon.
 //!
-//! Its modules import downwards only (`SERVER_RANKS` in `tests/repo/layers.rs`). From above:
-//! * `node` makes the parts of a node, starts their threads, and stops them.
-//! * `metrics` measures them.
-//! * `rpc` decodes requests, hands them on, and encodes the answers.
-//! * `worker` carries out the requests of clients, and those of other nodes to this one's replica.
-//! * `maintenance` does what no request waits for: hinted handoff, sync, rebalance, scrub.
-//! * `peer` has the connections to other nodes, `gossip` tells which of them are alive.
-//! * `membership` is what this node knows of its ring and the other members.
+//! Modules import only lower layers (`SERVER_RANKS` in `tests/repo/layers.rs`). From the top:
+//! * `rpc` decodes `Kv` and `Peer` requests, and encodes the replies.
+//! * `worker` coordinates client requests, and serves this node's replica.
+//! * `maintenance` runs hinted handoff, anti-entropy, rebalancing and scrubs.
+//! * `peer` connects to other nodes, and `gossip` detects their failures.
+//! * `membership` is this node's view of the ring.
 
-mod access;
-mod background;
-mod buckets;
-pub mod certificates;
-mod clock;
+pub mod access;
 pub mod config;
-mod counters;
 pub mod gossip;
-mod host;
-pub mod init;
-mod lifecycle;
-pub mod log;
-mod maintenance;
-mod membership;
-pub mod metrics;
-mod node;
-mod peer;
-mod region_handle;
-mod regions;
-mod rpc;
-pub mod signals;
-mod traces;
-mod worker;
+pub mod maintenance;
+pub mod membership;
+pub mod peer;
+pub mod process;
+pub mod rpc;
+pub mod worker;
 
 pub use membership::founding::first_layout;
-pub use node::{NodeView, RunningNode, ServeError, run, run_with};
-pub use traces::TraceSpan;
+pub use process::traces::TraceSpan;
 pub use worker::{LocalCall, LocalCaller, WorkerHandle};

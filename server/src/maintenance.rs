@@ -21,7 +21,7 @@ use store::Store;
 
 use crate::peer::connecting::FindConnection;
 
-pub(crate) use self::{
+pub use self::{
     handle::MaintenanceHandle,
     latency::{Distribution, LatencyHistogram},
     reading::read_all,
@@ -31,28 +31,32 @@ use control::state::reaping::ReapState;
 
 use self::driver::Driver;
 use crate::{
-    access::Access, clock::Clock, config::Config, lifecycle::Lifecycle, membership::Membership, peer::Connector,
+    access::Access,
+    config::Config,
+    membership::Membership,
+    peer::Connector,
+    process::{clock::Clock, lifecycle::Lifecycle},
 };
 
 /// The parts of the node that maintenance works with.
-pub(crate) struct NodeParts {
-    pub(crate) config: Arc<Config>,
-    pub(crate) store: Arc<Store>,
-    pub(crate) clock: Clock,
-    pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) membership: Arc<Membership>,
-    pub(crate) connector: Arc<Connector>,
+pub struct NodeParts {
+    pub config: Arc<Config>,
+    pub store: Arc<Store>,
+    pub clock: Clock,
+    pub lifecycle: Arc<Lifecycle>,
+    pub membership: Arc<Membership>,
+    pub connector: Arc<Connector>,
     /// The users and their rights.
-    pub(crate) access: Arc<Access>,
+    pub access: Arc<Access>,
     /// How the other threads reach the maintenance thread.
-    pub(crate) maintenance: Arc<MaintenanceHandle>,
-    pub(crate) reaping: Arc<ReapState>,
+    pub maintenance: Arc<MaintenanceHandle>,
+    pub reaping: Arc<ReapState>,
     /// Latencies of clients' calls, by worker.
-    pub(crate) client_latencies: Arc<[LatencyHistogram]>,
+    pub client_latencies: Arc<[LatencyHistogram]>,
 }
 
 /// Stops the node if a background thread panics: its replicas would fall behind or its disk fill up unnoticed.
-pub(crate) struct TellWhenPanicking(pub(crate) Arc<Lifecycle>);
+pub struct TellWhenPanicking(pub Arc<Lifecycle>);
 
 impl Drop for TellWhenPanicking {
     fn drop(&mut self) {
@@ -64,7 +68,7 @@ impl Drop for TellWhenPanicking {
 }
 
 /// Starts the repair tasks on this thread. They never end; work that is cancelled is found again after a restart.
-pub(crate) fn start(node: Arc<NodeParts>) -> (tokio::task::JoinSet<()>, FindConnection) {
+pub fn start(node: Arc<NodeParts>) -> (tokio::task::JoinSet<()>, FindConnection) {
     let driver = Driver::new(node);
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn_local(Rc::clone(&driver).complete_writes());

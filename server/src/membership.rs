@@ -4,22 +4,20 @@
 mod acceptor;
 mod alive_peers;
 mod apply_layouts;
-pub(crate) mod catch_up;
+pub mod catch_up;
 mod cluster_state;
 mod deltas;
 mod encoded_layouts;
-pub(crate) mod fetching;
-pub(crate) mod founding;
+pub mod fetching;
+pub mod founding;
 mod gauges;
 mod known_peers;
 mod layout_fetch_queue;
-pub(crate) mod naming;
 mod peer_addresses;
-pub(crate) mod reachable;
 mod regions;
-pub(crate) mod rejoining;
+pub mod rejoining;
 mod ring_snapshot;
-pub(crate) mod secrets;
+pub mod secrets;
 mod versions;
 
 use std::sync::{
@@ -38,7 +36,7 @@ use tokio::sync::watch;
 
 use crate::config::Config;
 
-pub(crate) use self::{
+pub use self::{
     apply_layouts::recall,
     gauges::{PeerGauge, PeerHealth},
     known_peers::{DirectoryState, PeerRejection, ProcessId},
@@ -54,15 +52,15 @@ use self::{
 };
 
 /// This node as a member of its ring.
-pub(crate) struct Membership {
-    pub(crate) config: Arc<Config>,
+pub struct Membership {
+    pub config: Arc<Config>,
     store: Arc<Store>,
     /// The identity of this node; it never changes.
-    pub(crate) id: NodeId,
+    pub id: NodeId,
     /// The identity of the data directory.
-    pub(crate) directory: u128,
+    pub directory: u128,
     /// How many changes each shard of the store had made durable in total when this process started.
-    pub(crate) positions_at_start: Vec<u64>,
+    pub positions_at_start: Vec<u64>,
     /// The current ring.
     ring_snapshot: watch::Sender<Arc<RingSnapshot>>,
     /// Held while a layout is applied, so that layouts are applied one at a time.
@@ -72,34 +70,34 @@ pub(crate) struct Membership {
     /// The epoch of the current ring.
     epoch: AtomicU64,
     /// What this node remembers of the peers that connected to it.
-    pub(crate) known_peers: KnownPeers,
+    pub known_peers: KnownPeers,
     /// Addresses at which peers were found.
-    pub(crate) peer_addresses: PeerAddresses,
-    pub(crate) secrets: Secrets,
+    pub peer_addresses: PeerAddresses,
+    pub secrets: Secrets,
     /// Peers to which the maintenance thread connects at once.
     pub(crate) alive_peers: AlivePeers,
     /// Layouts that this node lacks and fetches.
-    pub(crate) layout_fetch_queue: LayoutFetchQueue,
+    pub layout_fetch_queue: LayoutFetchQueue,
     /// Counts the layouts that were fetched.
-    pub(crate) fetches: FetchCounters,
+    pub fetches: FetchCounters,
     /// Encoded layouts for the peers that fetch them.
-    pub(crate) encoded_layouts: EncodedLayoutCache,
-    pub(crate) state: State,
+    pub encoded_layouts: EncodedLayoutCache,
+    pub state: State,
     /// What this node has promised and accepted as a Paxos acceptor.
     acceptor: LocalAcceptor,
     /// The cluster version and settings, and what the members run.
     versions: Versions,
-    pub(crate) regions: regions::KnownRegions,
+    pub regions: regions::KnownRegions,
     /// The partitions of this node that are not stable, as the maintenance thread counted them last.
     moving_partitions: AtomicU32,
     /// Whether this process has found that the ring needs no new address for it.
-    pub(crate) is_address_current: AtomicBool,
+    pub is_address_current: AtomicBool,
 }
 
 impl Membership {
     /// Loads what the store remembers of the peers, and counts this start of the data directory. `ring` has the layouts of the store, and
     /// `random` tells this process from others on copies of the directory.
-    pub(crate) fn open(
+    pub fn open(
         config: Arc<Config>,
         store: Arc<Store>,
         (id, ring): (NodeId, Ring),
@@ -135,35 +133,35 @@ impl Membership {
     }
 
     /// The current ring. For work that is done per connection or less often: workers keep a copy of their own.
-    pub(crate) fn ring_snapshot(&self) -> Arc<RingSnapshot> {
+    pub fn ring_snapshot(&self) -> Arc<RingSnapshot> {
         Arc::clone(&self.ring_snapshot.borrow())
     }
 
     /// Receives every change of the ring.
-    pub(crate) fn changes(&self) -> watch::Receiver<Arc<RingSnapshot>> {
+    pub fn changes(&self) -> watch::Receiver<Arc<RingSnapshot>> {
         self.ring_snapshot.subscribe()
     }
 
-    pub(crate) fn ring(&self) -> Arc<Ring> {
+    pub fn ring(&self) -> Arc<Ring> {
         Arc::clone(&self.ring_snapshot.borrow().ring)
     }
 
     /// This node's index in the newest layout, if it is a member.
-    pub(crate) fn me(&self) -> Option<NodeIndex> {
+    pub fn me(&self) -> Option<NodeIndex> {
         self.ring_snapshot.borrow().me
     }
 
-    pub(crate) fn layout(&self) -> Arc<Layout> {
+    pub fn layout(&self) -> Arc<Layout> {
         Arc::clone(self.ring_snapshot.borrow().layout())
     }
 
     /// The newest epoch, without a lock. It is set just before its snapshot is published.
-    pub(crate) fn epoch(&self) -> u64 {
+    pub fn epoch(&self) -> u64 {
         self.epoch.load(Ordering::Acquire)
     }
 
     /// The longest record that is accepted from another node.
-    pub(crate) fn record_bytes_max(&self) -> usize {
+    pub fn record_bytes_max(&self) -> usize {
         self.record_bytes_max.load(Ordering::Relaxed) + self.regions.remote_owners() * object_bytes_max(&self.config)
     }
 
@@ -177,7 +175,7 @@ impl Membership {
     }
 
     /// A peer called, so it is alive: workers and the maintenance thread that wait before they reconnect to it do so at once.
-    pub(crate) fn note_peer_alive(&self, known: &RingSnapshot, node: NodeIndex) {
+    pub fn note_peer_alive(&self, known: &RingSnapshot, node: NodeIndex) {
         if known.wake_reconnecting(node) {
             self.alive_peers.add(node);
         }
@@ -197,17 +195,17 @@ impl Membership {
     }
 
     /// Fetches the layout of an epoch that this node does not have, first from the peer that reported it.
-    pub(crate) fn fetch_layout(&self, epoch: u64, from: Option<NodeId>) {
+    pub fn fetch_layout(&self, epoch: u64, from: Option<NodeId>) {
         self.layout_fetch_queue.add(epoch, from);
     }
 
     /// Accepts a peer, or rejects it because it has lost data. [`Self::remember`] must follow.
-    pub(crate) fn meet(&self, peer: NodeId, claim: &DirectoryState<'_>) -> Result<(), Failure> {
+    pub fn meet(&self, peer: NodeId, claim: &DirectoryState<'_>) -> Result<(), Failure> {
         self.known_peers.admit(peer, claim).map_err(|rejection| self.rejected(peer, &rejection))
     }
 
     /// Waits until the process of a peer that was met is durable. Concurrent handshakes share a flush.
-    pub(crate) async fn remember(self: &Arc<Self>, peer: NodeId) -> Result<(), Failure> {
+    pub async fn remember(self: &Arc<Self>, peer: NodeId) -> Result<(), Failure> {
         if self.known_peers.is_durable(peer) {
             return Ok(());
         }
@@ -224,7 +222,7 @@ impl Membership {
     }
 
     /// The failure for a peer that is rejected.
-    pub(crate) fn rejected(&self, peer: NodeId, rejection: &PeerRejection) -> Failure {
+    pub fn rejected(&self, peer: NodeId, rejection: &PeerRejection) -> Failure {
         let code = match rejection {
             // The peer stops when `hello` returns this code. If it went on, clients that still take it for the
             // old owner would read at consistency `one` that a key does not exist.
@@ -239,7 +237,7 @@ impl Membership {
 }
 
 /// Runs work that waits for the disk on another thread: this one serves clients.
-pub(crate) async fn unblocked<T: Send + 'static>(
+pub async fn unblocked<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
     // Boxed, so that the task machinery is instantiated once per result type.

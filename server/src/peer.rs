@@ -4,13 +4,11 @@
 
 mod budgets;
 mod calls;
-pub(crate) mod connecting;
-pub(crate) mod discovery;
+pub mod connecting;
 mod link_owner;
 mod links;
 mod outbox;
 mod peer_connections;
-mod region_client;
 mod relay;
 mod timeouts;
 
@@ -21,35 +19,38 @@ use std::{
 
 use wire::{Socket, Tls};
 
-use crate::{config::Config, lifecycle::Lifecycle, membership::Membership, traces::Traces};
+use crate::{
+    config::Config,
+    membership::Membership,
+    process::{lifecycle::Lifecycle, traces::Traces},
+};
 
+pub use self::{budgets::fit_records, link_owner::LinkOwner, relay::Caller};
 pub(crate) use self::{
-    budgets::{Budgets, PEER_BYTES_MAX, fit_records},
-    link_owner::LinkOwner,
+    budgets::{Budgets, PEER_BYTES_MAX},
     links::{Capabilities, Links, OutgoingCall},
     outbox::Urgency,
     peer_connections::PeerConnections,
-    region_client::RegionClient,
-    relay::{Caller, Mailbox, Notice},
+    relay::{Mailbox, Notice},
 };
 
 /// What it takes to connect to other nodes in the name of this one.
-pub(crate) struct Connector {
-    config: Arc<Config>,
-    pub(crate) membership: Arc<Membership>,
+pub struct Connector {
+    pub config: Arc<Config>,
+    pub membership: Arc<Membership>,
     /// Stops this node if a peer rejects it for a permanent reason.
     lifecycle: Arc<Lifecycle>,
     /// For encrypted connections, if the configuration has TLS.
-    pub(crate) tls: Option<Arc<Tls>>,
+    pub tls: Option<Arc<Tls>>,
     /// Memory for received messages, by the role of the sender.
-    pub(crate) budgets: Budgets,
-    pub(crate) traces: Traces,
+    pub budgets: Budgets,
+    pub traces: Traces,
     /// By worker.
     pub(crate) mailboxes: Arc<[Mailbox]>,
 }
 
 impl Connector {
-    pub(crate) fn new(
+    pub fn new(
         config: Arc<Config>,
         tls: Option<Arc<Tls>>,
         membership: Arc<Membership>,
@@ -60,13 +61,13 @@ impl Connector {
         Self { config, membership, lifecycle, tls, budgets, traces, mailboxes }
     }
 
-    async fn dial(&self, address: &str) -> io::Result<Socket> {
+    pub async fn dial(&self, address: &str) -> io::Result<Socket> {
         dial(address, self.tls.as_deref(), self.config.tls.optional).await
     }
 }
 
 /// Connects to another node, with TLS if this one has it. If that is optional, a node without TLS is reached as well.
-pub(crate) async fn dial(address: &str, tls: Option<&Tls>, is_optional: bool) -> io::Result<Socket> {
+pub async fn dial(address: &str, tls: Option<&Tls>, is_optional: bool) -> io::Result<Socket> {
     match wire::open(address, tls).await {
         // What a node without TLS does: it ends the connection.
         Err(error) if is_optional && matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {

@@ -1,45 +1,37 @@
-//! The RPC interfaces of `schema/*.capnp`. A handler decodes a request, admits it, passes it to its worker's driver, waits, and encodes the
+//! The `Kv` and `Peer` interfaces. A handler decodes a request, admits it, passes it to its worker's driver, waits, and encodes the
 //! reply; it makes no decisions. If the caller goes away, the handler is dropped, but the operations that it has started still finish.
 
-pub(crate) mod accepting;
-mod admin;
 mod changes;
-mod finalize;
-mod hello;
-mod kv;
-mod listing;
-mod other_rings;
-mod peer;
-pub(crate) mod peer_report;
-mod regions;
-mod rules;
-mod status;
+pub mod kv;
+pub mod listing;
+pub mod peer;
+pub mod rules;
 
 use std::{rc::Rc, time::Instant};
 
+use capnp::capability::Client;
 use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::ReplyHeader;
 use tokio::sync::oneshot;
+use wire::{Budget, ConnectionHandle, Limits, Socket};
 
 use crate::{
-    lifecycle::Lifecycle,
+    process::lifecycle::Lifecycle,
     worker::{AdmissionLimit, Driver, Results},
 };
 
-pub(crate) use status::{resident_bytes, state};
-
 /// A request at its arrival: the worker's driver, and the time from which the duration of the request counts.
-struct Arrival<'d> {
+pub struct Arrival<'d> {
     driver: &'d Rc<Driver>,
     at: Instant,
 }
 
 impl<'d> Arrival<'d> {
-    fn now(driver: &'d Rc<Driver>) -> Self {
+    pub fn now(driver: &'d Rc<Driver>) -> Self {
         Self { driver, at: Instant::now() }
     }
 
-    fn reply_header(&self, admission: &AdmissionLimit) -> ReplyHeader {
+    pub fn reply_header(&self, admission: &AdmissionLimit) -> ReplyHeader {
         let known = self.driver.ring_snapshot();
         ReplyHeader {
             epoch: known.ring.epoch(),
@@ -50,12 +42,12 @@ impl<'d> Arrival<'d> {
             distance_ms: self.driver.distance_ms(),
             region_term: self.driver.node.membership.regions.term(),
             is_region_closed: self.driver.node.membership.regions.is_closed(),
-            wall_ms: crate::clock::wall_ms(),
+            wall_ms: crate::process::clock::wall_ms(),
             ..ReplyHeader::default()
         }
     }
 
-    fn lifecycle(&self) -> &Lifecycle {
+    pub fn lifecycle(&self) -> &Lifecycle {
         &self.driver.node.lifecycle
     }
 }
@@ -77,6 +69,11 @@ fn list_length(length: usize) -> u32 {
 }
 
 /// The failure of a malformed request.
-fn unreadable(error: &capnp::Error) -> Failure {
+pub fn unreadable(error: &capnp::Error) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, format!("the request is malformed ({error}); nothing was done"))
+}
+
+/// Instantiates the generic [`wire::serve`] in this crate, where it is optimized.
+pub fn serve(socket: Socket, limits: Limits, budget: Budget, bootstrap: Client) -> ConnectionHandle {
+    wire::serve(socket, limits, budget, bootstrap)
 }

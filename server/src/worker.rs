@@ -17,6 +17,7 @@ mod own_operations;
 mod pacing;
 mod pending_calls;
 mod refusal_log;
+pub mod region_handle;
 mod replica_requests;
 mod sharing;
 mod worker_tasks;
@@ -27,20 +28,22 @@ use std::{io, net::SocketAddr, rc::Rc, sync::Arc, thread, time::Duration};
 use tokio::{net::TcpListener, runtime, task::JoinHandle};
 
 use crate::{
-    lifecycle::{Lifecycle, NodePhase},
     peer::{LinkOwner, PeerConnections, connecting},
+    process::lifecycle::{Lifecycle, NodePhase},
 };
 
 pub use self::local_caller::{LocalCall, LocalCaller, WorkerHandle};
 pub(crate) use self::{
-    admission::{AdmissionLimit, Admitted, ConnectionQuota},
-    driver::{Driver, Terms, refusal},
-    intake::{Begun, Intake},
+    admission::Admitted, driver::Terms, intake::Begun, pending_calls::Results, replica_requests::ReplicaRequests,
+};
+pub use self::{
+    admission::{AdmissionLimit, ConnectionQuota},
+    driver::{Driver, refusal},
+    intake::Intake,
     node_parts::NodeParts,
     operation_metrics::OperationMetrics,
     own_operations::OwnOperations,
-    pending_calls::Results,
-    replica_requests::{ReplicaRequests, Sender},
+    replica_requests::Sender,
     writes_in_flight::WriteCall,
 };
 
@@ -48,14 +51,14 @@ pub(crate) use self::{
 pub(crate) type Accept = fn(Rc<Driver>, TcpListener) -> JoinHandle<()>;
 
 #[derive(Debug)]
-pub(crate) struct Worker {
+pub struct Worker {
     thread: thread::JoinHandle<()>,
-    pub(crate) address: SocketAddr,
+    pub address: SocketAddr,
 }
 
 impl Worker {
     /// Starts worker `number` of a node, and returns when it listens on `address`.
-    pub(crate) fn start(node: Arc<NodeParts>, number: usize, address: SocketAddr, accept: Accept) -> io::Result<Self> {
+    pub fn start(node: Arc<NodeParts>, number: usize, address: SocketAddr, accept: Accept) -> io::Result<Self> {
         let (started, result) = std::sync::mpsc::sync_channel(1);
         let body = move || {
             let _lifecycle = AliveUntilDropped(Arc::clone(&node.lifecycle));
@@ -78,8 +81,8 @@ impl Worker {
     }
 
     /// Waits until the worker has ended; an error says that it panicked.
-    pub(crate) fn join(self) -> Result<(), ()> {
-        self.thread.join().map_err(drop)
+    pub fn join(self) -> thread::Result<()> {
+        self.thread.join()
     }
 }
 

@@ -63,6 +63,6 @@ mod ring {
 }
 
 /// Nodes inside the test's process, with a client made of nothing but the schema.
-#[path = "../../server/tests/support/cluster.rs"]
+#[path = "../../server/daemon/tests/support/cluster.rs"]
 #[allow(dead_code, unreachable_pub, reason = "the tests of the node use the rest")]
 mod in_process;

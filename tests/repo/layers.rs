@@ -105,29 +105,15 @@ const SDK_RANKS: &[(&str, u8)] = &[
 
 /// The order of modules inside the server, by the same rule. What a module needs from one above it is passed to it.
 const SERVER_RANKS: &[(&str, u8)] = &[
-    ("clock", 0),
-    ("counters", 0),
-    ("lifecycle", 0),
-    ("signals", 0),
-    ("config", 1),
-    ("region_handle", 2),
-    ("certificates", 2),
-    ("log", 2),
-    ("traces", 2),
-    ("membership", 3),
-    ("gossip", 4),
-    ("peer", 4),
-    ("access", 5),
-    ("init", 5),
-    ("maintenance", 6),
-    ("worker", 7),
-    ("host", 8),
-    ("background", 9),
-    ("regions", 9),
-    ("buckets", 9),
-    ("rpc", 10),
-    ("metrics", 11),
-    ("node", 12),
+    ("config", 0),
+    ("process", 1),
+    ("membership", 2),
+    ("gossip", 3),
+    ("peer", 3),
+    ("access", 4),
+    ("maintenance", 5),
+    ("worker", 6),
+    ("rpc", 7),
 ];
 
 /// The same inside `control`.
@@ -142,6 +128,23 @@ const CONTROL_RANKS: &[(&str, u8)] = &[
     ("ring", 6),
     ("reaper", 6),
     ("autopilot", 7),
+];
+
+/// The same inside the daemon.
+const DAEMON_RANKS: &[(&str, u8)] = &[
+    ("buckets", 0),
+    ("certificates", 0),
+    ("config", 0),
+    ("host", 0),
+    ("identity", 0),
+    ("init", 0),
+    ("log", 0),
+    ("signals", 0),
+    ("background", 1),
+    ("regions", 1),
+    ("rpc", 2),
+    ("metrics", 3),
+    ("node", 4),
 ];
 
 /// The layers of the store, by the same rule. Its `lib.rs` describes them.
@@ -234,6 +237,11 @@ fn modules_of_the_server_import_each_other_in_one_direction() {
 #[test]
 fn modules_of_control_import_each_other_in_one_direction() {
     check_ranks("control/src/", CONTROL_RANKS);
+}
+
+#[test]
+fn modules_of_the_daemon_import_each_other_in_one_direction() {
+    check_ranks("server/daemon/src/", DAEMON_RANKS);
 }
 
 #[test]

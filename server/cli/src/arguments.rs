@@ -6,12 +6,12 @@ use clap::{
     Args, ValueEnum,
     builder::{EnumValueParser, OsStringValueParser, TypedValueParser},
 };
+use daemon::config::parse_bytes;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
     operation::Consistency,
 };
-use server::config::parse_bytes;
 
 use super::{client::Url, output::Output, url::UrlParser};
 

@@ -5,9 +5,9 @@ use std::{cell::RefCell, fs::File, io::Read, path::PathBuf, time::Duration};
 use admin::{AdminError, backup::BackupSummary};
 use backup::{CreateOptions, Key, Observer, Repository, RestoreOptions, Retention, Selection};
 use clap::{ArgGroup, Args, Subcommand, value_parser};
+use daemon::signals::TerminationSignals;
 use serde::Serialize;
 use serde_json::json;
-use server::signals::TerminationSignals;
 
 use crate::{
     arguments::{self, Cluster},

@@ -11,6 +11,7 @@ use std::{
 };
 
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use quorate_bench::{
     keys::Keys,
     load, processor,
@@ -27,7 +28,6 @@ use super::{
     local::{LocalCluster, NODES_MAX, Setup},
     output::{self, Output},
 };
-use server::signals::TerminationSignals;
 
 /// The default bucket: all others stay untouched.
 const BUCKET: &str = "bench";

@@ -3,8 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
-
-use server::{
+use daemon::{
     certificates,
     config::{Source, default_file},
 };

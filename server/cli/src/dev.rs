@@ -10,8 +10,8 @@ use std::{env, net::TcpStream, path::PathBuf, time::Instant};
 use admin::key_inspection::{Agreement, KeyInspection};
 use bytes::Bytes;
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use dynamo::{layout::Level, operation::Consistency};
-use server::signals::TerminationSignals;
 use tokio::{
     select,
     time::{Duration, interval},

@@ -1,15 +1,16 @@
-//! `quorate init`: founds a cluster among nodes that wait for one. The protocol is in [`server::init`].
+//! `quorate init`: founds a cluster among nodes that wait for one. The protocol is in [`daemon::init`].
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
+use daemon::{
+    config::Source,
+    init::{self, Outcome},
+};
 use dynamo::operation::{ErrorCode, Failure};
 use reports::names::list;
 use serde_json::json;
-use server::{
-    config::{Secret, Source},
-    init::{self, Outcome},
-};
+use server::config::Secret;
 use tokio::task::LocalSet;
 use wire::{Tls, TlsFiles};
 

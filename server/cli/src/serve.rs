@@ -5,12 +5,12 @@ mod notify;
 use std::{io, path::PathBuf, process::ExitCode, thread};
 
 use clap::Args;
+use daemon::{ServeError, config::Source, log};
+use notify::ServiceManager;
+use quorate_http::HttpServer;
 use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
 
 use super::{config::EXIT_CONFIGURATION, exit::CommandError};
-use notify::ServiceManager;
-use quorate_http::HttpServer;
-use server::{ServeError, config::Source, log};
 
 /// Exit code for any failure that has no code of its own.
 const EXIT_FAILED: u8 = 1;
@@ -125,7 +125,7 @@ impl Serve {
             return ExitCode::from(EXIT_FAILED);
         }
         let manager = ServiceManager::starting();
-        match server::run_with(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
+        match daemon::run_with(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 // With logging disabled, print the error to standard error.

@@ -1,5 +1,5 @@
 //! What background repair costs and how fast it is, measured on three real nodes in this process:
-//! `cargo bench -p quorate-node -- 1000000 1` (keys, and the percentage of them that one node misses). It prints what an
+//! `cargo bench -p quorate-daemon -- 1000000 1` (keys, and the percentage of them that one node misses). It prints what an
 //! exchange costs when nothing differs, how long it takes until the node that was away holds the same bytes as the
 //! others, what a difference costs, and what clients have left of their throughput meanwhile.
 

@@ -1,17 +1,18 @@
 //! The bodies of the maintenance and reaper threads. Both end when the node drains.
 
+mod discovery;
 mod layouts;
 mod own_changes;
+mod secrets;
 pub(crate) mod tables;
 
 use std::sync::Arc;
 
 use control::{autopilot, reaper, ring::decommission};
 use dynamo::autopilot::Autopilot;
+use server::{maintenance, process::lifecycle::NodePhase, worker::NodeParts};
 
-use crate::{
-    host::NodeHost, lifecycle::NodePhase, maintenance, membership::secrets, peer::discovery, worker::NodeParts,
-};
+use crate::host::NodeHost;
 
 pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::NodeParts>) {
     let (mut tasks, open_connections) = maintenance::start(parts);

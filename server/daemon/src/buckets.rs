@@ -23,16 +23,14 @@ use dynamo::{
     record::{self, Record},
 };
 use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
+use server::{
+    access::{Caller, audit},
+    membership::unblocked,
+    process::clock::wall_ms,
+    worker::{Driver, OwnOperations, region_handle::Message},
+};
 use store::Store;
 use tokio::sync::Mutex;
-
-use crate::{
-    access::{Caller, audit},
-    clock::wall_ms,
-    membership::unblocked,
-    region_handle::Message,
-    worker::{Driver, OwnOperations},
-};
 
 /// A page ends once it has read for this long, so that calls which wait behind it do not time out.
 const PAGE_TIME: Duration = Duration::from_millis(50);

@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
+use server::config::Config;
 use wire::{Certificate, DefectKind, Tls};
-
-use crate::config::Config;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -69,7 +68,7 @@ pub(crate) async fn monitor(tls: &Tls, peer_address: impl Fn() -> Option<String>
         tls.set_peer_address(peer_address());
         let current = warnings(tls);
         for warning in current.iter().filter(|warning| !logged.contains(warning)) {
-            tracing::warn!("{warning}");
+            tracing::warn!(target: "server::certificates", "{warning}");
         }
         logged = current;
         tokio::time::sleep(POLL_INTERVAL).await;

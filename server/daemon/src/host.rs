@@ -16,16 +16,14 @@ use dynamo::{
     staging::Change,
 };
 use futures_util::future::try_join_all;
-use store::{CompletionQueue, HintSubmission, Pressure, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SweepPage};
-use tokio::sync::oneshot;
-
-use crate::{
-    clock::jitter,
+use server::{
     membership::{Membership, PeerHealth, unblocked},
     peer::connecting::{FindConnection, PeerConnection},
-    region_handle::Message,
-    worker::{Driver, NodeParts},
+    process::clock::jitter,
+    worker::{Driver, NodeParts, region_handle::Message},
 };
+use store::{CompletionQueue, HintSubmission, Pressure, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SweepPage};
+use tokio::sync::oneshot;
 
 pub(crate) struct NodeHost {
     pub(crate) node: Arc<NodeParts>,

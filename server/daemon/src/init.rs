@@ -20,11 +20,11 @@ use dynamo::operation::{ErrorCode, Failure};
 use futures_util::future::join_all;
 use reports::{autopilot::AutopilotAction, names::list};
 use schema::{convert::decode_json_reply, node_capnp::node};
+use server::{config::Secret, peer::connecting::Closing};
 use tokio::time::{sleep, timeout};
 use wire::Tls;
 
 use self::messages::{Candidate, Reply, Request, malformed};
-use crate::{config::Secret, peer::connecting::Closing};
 
 /// How long a node may take for one step: a TLS handshake and a few flushes of a busy disk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,12 +13,16 @@ use std::{
     panic, thread,
 };
 
+use server::config::{Log, LogFormat};
 use tracing_subscriber::{
-    EnvFilter, fmt, fmt::writer::BoxMakeWriter, layer::SubscriberExt, registry, util::SubscriberInitExt,
+    EnvFilter,
+    fmt::{self, writer::BoxMakeWriter},
+    layer::SubscriberExt,
+    registry,
+    util::SubscriberInitExt,
 };
 
 use self::{escaping::EscapingWriter, lines::Lines, repeats::Repeats};
-use crate::config::{Log, LogFormat};
 
 /// The modules that the server had at its first release and where their messages come from today, besides the module of the same name.
 const RELEASED_MODULES: [(&str, &[&str]); 7] = [
@@ -77,7 +81,7 @@ pub fn start(log: &Log) -> Logging {
         panic::set_hook(Box::new(|info| {
             let (thread, trace) = (thread::current(), Backtrace::capture());
             let trace = if trace.status() == BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
-            tracing::error!(thread = thread.name(), "{info}{trace}");
+            tracing::error!(target: "server::log", thread = thread.name(), "{info}{trace}");
         }));
     }
     Logging(lines)

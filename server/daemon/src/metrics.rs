@@ -12,16 +12,16 @@ use dynamo::{
     regions::LinkReport,
 };
 use reports::{backup::BackupHistory, release, upgrade::Stage};
-use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
-
-use crate::{
+use server::{
     access::Stored,
-    counters::Counters,
     maintenance::Distribution,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    rpc::{self, peer_report::PeerReport},
+    process::counters::Counters,
     worker::{NodeParts, OperationMetrics},
 };
+use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
+
+use crate::rpc::{peer_report::PeerReport, status};
 
 /// A metric with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq)]
@@ -139,7 +139,7 @@ fn yes(is_so: bool) -> f64 {
 }
 
 fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Vec<Metric> {
-    let state = if known.me.is_some() { rpc::state(node, store) } else { "outside" };
+    let state = if known.me.is_some() { status::state(node, store) } else { "outside" };
     let QuorumCoverage { unavailable, .. } = coverage(&*known.ring, &RebalanceProgress::Complete, |member| {
         let is_down = |index| known.gauges(index).map(PeerGauge::health).max() == Some(PeerHealth::Down);
         member.id != node.membership.id && known.index_of(member.id).is_some_and(is_down)
@@ -154,7 +154,7 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             values: Values::Gauge(vec![(build, 1.0)]),
         },
         Metric::gauge("quorate_uptime_seconds", "Time since this node started", node.clock.uptime().as_secs_f64()),
-        Metric::gauge("quorate_memory_bytes", "Resident memory of this process", rpc::resident_bytes() as f64),
+        Metric::gauge("quorate_memory_bytes", "Resident memory of this process", status::resident_bytes() as f64),
         Metric::gauges(
             "quorate_node_state",
             "1 for the current state of this node",
@@ -379,7 +379,8 @@ fn about_maintenance(node: &NodeParts, hints: &HintStatus) -> Vec<Metric> {
 
 fn about_backups(node: &NodeParts) -> [Metric; 2] {
     let history = BackupHistory::of(&node.membership.settings());
-    let age_ms = history.backups.first().map(|backup| crate::clock::wall_ms().saturating_sub(backup.started_ms));
+    let age_ms =
+        history.backups.first().map(|backup| server::process::clock::wall_ms().saturating_sub(backup.started_ms));
     [
         Metric {
             name: "quorate_backup_age_seconds",

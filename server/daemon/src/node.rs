@@ -17,7 +17,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{gossip, maintenance, region_handle::Message, worker};
+use server::{
+    gossip, maintenance,
+    worker::{self, region_handle::Message},
+};
 
 pub use error::ServeError;
 pub use running::{RunningNode, run, run_with};
@@ -48,6 +51,7 @@ impl Node {
             }
             if Instant::now() >= until {
                 tracing::warn!(
+                    target: "server::node",
                     in_flight,
                     "operations are still in flight after deadlines.drain_ms; shutting down without replying to them"
                 );

@@ -1,6 +1,7 @@
 //! The regions thread of a node: it runs the [`Replicator`], and passes it the messages of the other threads. Without
 //! regions it sleeps.
 
+pub(crate) mod client;
 mod host;
 mod operator;
 
@@ -8,10 +9,15 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 use dynamo::regions::{Config, Host, Replicator};
 use schema::convert::SetBucket;
+use server::{
+    process::lifecycle::NodePhase,
+    worker::{NodeParts, region_handle::Message},
+};
 use tokio::{sync::oneshot, time::sleep};
 
 use self::host::RegionHost;
-use crate::{lifecycle::NodePhase, region_handle::Message, worker::NodeParts};
+
+const LOG: &str = "server::regions";
 
 /// How often a stopping node checks whether its queues are empty.
 const FLUSH_POLL_MS: u64 = 5;
@@ -103,8 +109,10 @@ async fn publish_links(replicator: Shared) {
         let before = host.node.regions.links.send_replace(named.collect());
         for (region, link) in &*host.node.regions.links.borrow() {
             match (before.iter().any(|(_, old)| old.region == link.region && old.is_up), link.is_up) {
-                (false, true) => tracing::info!(region, "connected to a region"),
-                (true, false) => tracing::warn!(region, why = link.error, "lost the connection to a region"),
+                (false, true) => tracing::info!(target: LOG, region, "connected to a region"),
+                (true, false) => {
+                    tracing::warn!(target: LOG, region, why = link.error, "lost the connection to a region")
+                }
                 (true, true) | (false, false) => {}
             }
         }

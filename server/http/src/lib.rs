@@ -28,6 +28,7 @@ mod types;
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use daemon::{NodeView, ServeError};
 use tokio::{
     runtime::{Handle, Runtime},
     sync::watch,
@@ -35,7 +36,6 @@ use tokio::{
 };
 
 use self::{memory::Memory, sessions::Sessions};
-use server::{NodeView, ServeError};
 
 /// How long requests in flight may take when the node has stopped. Most have ended by then, because it drains first.
 const SHUTDOWN: Duration = Duration::from_secs(5);

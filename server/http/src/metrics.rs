@@ -6,6 +6,7 @@ use axum::{
     body::Body,
     http::{HeaderValue, Response, Uri, header},
 };
+use daemon::metrics::{Metric, Values};
 use dynamo::access::Role;
 use prometheus_client::{
     collector::Collector,
@@ -18,7 +19,6 @@ use prometheus_client::{
 };
 
 use super::{parameters::Parameters, problem::Problem, router::Connection};
-use server::metrics::{Metric, Values};
 
 pub(super) async fn metrics(connection: &Connection, token: &[u8], uri: &Uri) -> Result<Response<Body>, Problem> {
     let Connection { gateway, caller, .. } = connection;
@@ -79,7 +79,7 @@ impl Collector for Measured {
 
 fn each<V>(
     metric: &mut MetricEncoder<'_>,
-    values: &[(server::metrics::Labels, V)],
+    values: &[(daemon::metrics::Labels, V)],
     write: impl Fn(&mut MetricEncoder<'_>, &V) -> fmt::Result,
 ) -> fmt::Result {
     for (labels, value) in values {
@@ -90,7 +90,7 @@ fn each<V>(
 
 #[cfg(test)]
 mod tests {
-    use server::metrics::{Histogram, Metric, Values};
+    use daemon::metrics::{Histogram, Metric, Values};
 
     #[test]
     fn labels_are_escaped_and_buckets_add_up() {

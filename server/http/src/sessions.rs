@@ -8,17 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use admin::client::{self, ClusterConnection, TlsOptions};
 use axum::http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use daemon::NodeView;
 use dynamo::operation::Receipt;
 use tokio::{sync::OnceCell, time::sleep};
 
 use super::{Gateway, problem::Problem};
-use admin::{
-    client::TlsOptions,
-    client::{self, ClusterConnection},
-};
-use server::NodeView;
 
 /// Clients at the same time. Each has a thread and connections to the nodes.
 const CLIENTS_MAX: usize = 256;

@@ -4,7 +4,7 @@ use dynamo::access::{Limits, Right, UserChange};
 use schema::convert::UsersRequest;
 
 /// What a request changes; `None` if it only looks.
-pub(crate) fn describe(request: &UsersRequest) -> Option<String> {
+pub fn describe(request: &UsersRequest) -> Option<String> {
     match request {
         UsersRequest::List => None,
         UsersRequest::User(change) if change.is_removal => Some(format!("delete user {}", change.name)),

@@ -25,21 +25,21 @@ use super::{
     clients::{Client, Registration},
     refused, shown,
 };
-use crate::clock::wall_ms;
+use crate::process::clock::wall_ms;
 
 /// Refusals of one connection that are in the audit log: a client that is refused a million times is one line a hundred thousand times.
 const REFUSALS_LOGGED_EACH: u64 = 100_000;
 
 /// Where a connection comes from.
 #[derive(Clone, Debug)]
-pub(crate) struct Origin {
-    pub(crate) address: SocketAddr,
-    pub(crate) is_encrypted: bool,
+pub struct Origin {
+    pub address: SocketAddr,
+    pub is_encrypted: bool,
     /// The certificate that the caller has shown; it comes from an authority that this node trusts.
-    pub(crate) certificate: Option<Certificate>,
+    pub certificate: Option<Certificate>,
 }
 
-pub(crate) struct Caller {
+pub struct Caller {
     access: Arc<Access>,
     origin: Origin,
     /// The name that its token or certificate has, whether there is such a user or not: it may be added later. Empty for one
@@ -56,7 +56,7 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// Recognises the caller of a connection by its token or certificate.
-    pub(crate) fn recognise(
+    pub fn recognise(
         access: &Arc<Access>,
         origin: &Origin,
         credentials: &[u8],
@@ -92,11 +92,11 @@ impl Caller {
     }
 
     /// Waits until an operator ends the connection.
-    pub(crate) fn ended(&self) -> impl Future<Output = ()> + 'static {
+    pub fn ended(&self) -> impl Future<Output = ()> + 'static {
         self.registration.client().ended()
     }
 
-    pub(crate) fn user(&self) -> &str {
+    pub fn user(&self) -> &str {
         &self.user
     }
 
@@ -112,7 +112,7 @@ impl Caller {
     }
 
     /// Whether the caller has a role in a bucket, or in all if that is `*`.
-    pub(crate) fn check(&self, role: Role, bucket: &str) -> Result<(), Failure> {
+    pub fn check(&self, role: Role, bucket: &str) -> Result<(), Failure> {
         self.check_known()?;
         if self.may(role, bucket) { Ok(()) } else { Err(self.forbidden(role, bucket)) }
     }
@@ -125,7 +125,7 @@ impl Caller {
     }
 
     /// Whether the caller may make a request about users. Limits are set by operators alone: an owner would lift its own.
-    pub(crate) fn check_request(&self, request: &UsersRequest) -> Result<(), Failure> {
+    pub fn check_request(&self, request: &UsersRequest) -> Result<(), Failure> {
         let snapshot = self.current()?;
         match (request, self.entry(&snapshot)) {
             (UsersRequest::List, _) => Ok(()),
@@ -147,7 +147,7 @@ impl Caller {
     }
 
     /// Whether the caller may set the properties of a bucket in this layout.
-    pub(crate) fn check_properties(&self, bucket: &str, layout: &Layout) -> Result<(), Failure> {
+    pub fn check_properties(&self, bucket: &str, layout: &Layout) -> Result<(), Failure> {
         self.check(Role::Owner, bucket)?;
         let owned = || layout.buckets.keys().filter(|name| self.may(Role::Owner, name)).count();
         if self.may(Role::Operator, "*") || layout.buckets.contains_key(bucket) || owned() < OWNED_BUCKETS_MAX {
@@ -161,7 +161,7 @@ impl Caller {
     }
 
     /// As [`Caller::check`], but that it may not is no refusal.
-    pub(crate) fn may(&self, role: Role, bucket: &str) -> bool {
+    pub fn may(&self, role: Role, bucket: &str) -> bool {
         let may = |snapshot: Arc<Snapshot>| {
             snapshot.is_open || self.entry(&snapshot).is_some_and(|user| user.may(role, bucket))
         };
@@ -170,7 +170,7 @@ impl Caller {
 
     /// Refuses the operations that the caller may not make, and all of them if it or a bucket has used its share. Returns their
     /// buckets if what they read counts for limits.
-    pub(crate) fn admit(&self, operations: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
+    pub fn admit(&self, operations: &mut [Result<Command, Failure>]) -> Result<Vec<Bytes>, Failure> {
         self.access.membership.check_open()?;
         let snapshot = self.current()?;
         if !snapshot.is_open {
@@ -332,6 +332,6 @@ impl Caller {
 }
 
 /// Notes an administrative act in the audit log. Its lines say what they are, because a log in text shows no targets.
-pub(crate) fn audit(caller: &Caller, act: &str) {
+pub fn audit(caller: &Caller, act: &str) {
     tracing::info!(target: "audit", user = shown(&caller.user), from = %caller.origin.address, "audit: {act}");
 }

@@ -15,13 +15,13 @@ use tokio::sync::Notify;
 use super::{Origin, shown};
 
 #[derive(Default)]
-pub(crate) struct Clients {
+pub struct Clients {
     entries: Arc<Mutex<BTreeMap<u64, Arc<Client>>>>,
     next: AtomicU64,
 }
 
 /// A connected client, as all threads see it.
-pub(super) struct Client {
+pub(crate) struct Client {
     user: String,
     address: String,
     client: String,
@@ -83,7 +83,7 @@ impl Clients {
     }
 
     /// The clients, after ending connections if some are named.
-    pub(crate) fn list(&self, request: &ClientsRequest) -> Vec<ConnectedClient> {
+    pub fn list(&self, request: &ClientsRequest) -> Vec<ConnectedClient> {
         let clients: Vec<Arc<Client>> = lock(&self.entries).values().map(Arc::clone).collect();
         for client in clients.iter().filter(|client| client.is_meant(request)) {
             client.is_ended.store(true, Ordering::Relaxed);

@@ -14,7 +14,7 @@ const MARK: char = '~';
 const PURPOSE: &str = "quorate 2026-12 token of a node for a user";
 
 /// The token with which a node acts for a user.
-pub(crate) fn delegated_token(secret: &Secret, user: &str) -> String {
+pub fn delegated_token(secret: &Secret, user: &str) -> String {
     format!("{user}.{MARK}{}", proof(secret, user).to_hex())
 }
 

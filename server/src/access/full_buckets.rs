@@ -40,11 +40,11 @@ pub(super) struct FullBuckets {
 struct Recent<T>(Mutex<HashMap<String, (Instant, T)>>);
 
 /// A limit of stored bytes on this node.
-pub(crate) struct Stored {
-    pub(crate) name: String,
+pub struct Stored {
+    pub name: String,
     /// `None` while that is unknown.
-    pub(crate) bytes: Option<u64>,
-    pub(crate) bytes_max: u64,
+    pub bytes: Option<u64>,
+    pub bytes_max: u64,
 }
 
 impl Access {
@@ -112,7 +112,7 @@ impl Access {
     }
 
     /// The buckets that may store only so much.
-    pub(crate) fn stored_by_buckets(&self) -> Vec<Stored> {
+    pub fn stored_by_buckets(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.limited_buckets().filter(|(_, limits)| limits.stored_bytes > 0);
         let stored =
@@ -121,7 +121,7 @@ impl Access {
     }
 
     /// The users whose buckets may store only so much.
-    pub(crate) fn stored_by_users(&self) -> Vec<Stored> {
+    pub fn stored_by_users(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.users().filter(|(_, user)| user.limits.stored_bytes > 0);
         let stored = |(name, user): (&str, &User)| Stored {

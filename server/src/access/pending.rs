@@ -46,7 +46,7 @@ impl Pending {
 
 impl Access {
     /// Whether this node does not know yet if the cluster has users.
-    pub(crate) fn is_pending(&self) -> bool {
+    pub fn is_pending(&self) -> bool {
         self.pending.is_pending.load(Ordering::Acquire)
     }
 
@@ -61,7 +61,7 @@ impl Access {
     }
 
     /// Waits until the table is no longer pending, for `limit` at most.
-    pub(crate) async fn wait_while_pending(&self, limit: Duration) {
+    pub async fn wait_while_pending(&self, limit: Duration) {
         let ended = self.pending.ended.notified();
         if self.is_pending() {
             let _ = timeout(limit, ended).await;
@@ -69,7 +69,7 @@ impl Access {
     }
 
     /// Takes the table as the cluster's from now on. Blocks until that is durable.
-    pub(crate) fn end_pending(&self) -> Result<(), Failure> {
+    pub fn end_pending(&self) -> Result<(), Failure> {
         if self.is_pending() {
             self.store.put_access_pending(false).map_err(|error| {
                 let message = format!("could not record that this node has loaded the cluster's users: {error}");
@@ -84,7 +84,7 @@ impl Access {
 
 /// Whether one round of comparisons with all other members settles a pending table. Each answer says whether that member's table
 /// is pending too; `None` stands for no answer. It is settled by a member that knows, or by a majority of new members.
-pub(crate) fn ends_pending(answers: &[Option<bool>], is_member: bool) -> bool {
+pub fn ends_pending(answers: &[Option<bool>], is_member: bool) -> bool {
     let (members, new) = (answers.len() + 1, answers.iter().flatten().count() + 1);
     answers.contains(&Some(false)) || is_member && new > members / 2
 }

@@ -15,7 +15,7 @@ use store::BUDGET_BYTES_MIN;
 const VALUE_BYTES_CEILING: u32 = 16 << 20;
 
 /// The shortest secret that can't be guessed by trying.
-pub(super) const SECRET_BYTES_MIN: usize = 16;
+pub const SECRET_BYTES_MIN: usize = 16;
 
 /// Most shards: each has a thread and two memory maps.
 const SHARDS_MAX: u8 = 16;
@@ -45,7 +45,7 @@ const DEADLINE_MS_MAX: u32 = 86_400_000;
 const SCRUB_HOURS_MAX: u32 = 8_784;
 
 /// All errors in `config`, as "key: what to do".
-pub(super) fn check(config: &Config) -> Vec<String> {
+pub fn check(config: &Config) -> Vec<String> {
     let mut errors = Vec::new();
     let mut expect = |holds: bool, error: String| {
         if !holds {

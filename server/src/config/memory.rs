@@ -44,17 +44,17 @@ pub struct MemoryError {
 impl MemoryLimit {
     pub(super) const NONE: Self = Self(u64::MAX);
 
-    pub(crate) fn of_process() -> Self {
+    pub fn of_process() -> Self {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         Self(machine_bytes().min(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX)))
     }
 
-    pub(crate) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         self.0
     }
 
     /// Whether buffers are smaller than their full sizes.
-    pub(crate) fn is_tight(self) -> bool {
+    pub fn is_tight(self) -> bool {
         self.0 < FULL_SIZE_BYTES
     }
 
@@ -63,11 +63,11 @@ impl MemoryLimit {
         (full as u128 * u128::from(self.0.min(FULL_SIZE_BYTES)) / u128::from(FULL_SIZE_BYTES)) as usize
     }
 
-    pub(crate) fn overlay_bytes(self) -> u64 {
+    pub fn overlay_bytes(self) -> u64 {
         self.0 / OVERLAY_DIVISOR
     }
 
-    pub(crate) fn queue_bytes(self) -> usize {
+    pub fn queue_bytes(self) -> usize {
         usize::try_from(self.0 / QUEUE_DIVISOR).unwrap_or(usize::MAX)
     }
 
@@ -92,7 +92,7 @@ fn machine_bytes() -> u64 {
 
 impl Config {
     /// Derives the settings that have their default values from the limit. Other values are the operator's choice, and stay.
-    pub(crate) fn fit_memory(&mut self, limit: MemoryLimit) -> Result<(), MemoryError> {
+    pub fn fit_memory(&mut self, limit: MemoryLimit) -> Result<(), MemoryError> {
         let needed_bytes = LIMIT_BYTES_MIN.max(VALUES_MIN * u64::from(self.value_bytes_max));
         if limit.0 < needed_bytes {
             return Err(MemoryError { limit_mib: limit.0 >> 20, needed_mib: needed_bytes.div_ceil(1 << 20) });

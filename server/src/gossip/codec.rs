@@ -84,7 +84,7 @@ pub(super) fn put_identity(identity: &Identity, buffer: &mut impl BufMut) {
     buffer.put_u16(identity.address.port());
 }
 
-pub(super) fn read_identity(buffer: &mut impl Buf) -> Result<Identity, Malformed> {
+pub(crate) fn read_identity(buffer: &mut impl Buf) -> Result<Identity, Malformed> {
     let (node, bump) = (NodeId(read(buffer, Buf::try_get_u128)?), read(buffer, Buf::try_get_u64)?);
     let ip: IpAddr = match read(buffer, Buf::try_get_u8)? {
         4 => Ipv4Addr::from_bits(read(buffer, Buf::try_get_u32)?).into(),
@@ -95,7 +95,7 @@ pub(super) fn read_identity(buffer: &mut impl Buf) -> Result<Identity, Malformed
 }
 
 /// Reads a number, if there are enough bytes.
-pub(super) fn read<B: Buf, T>(
+pub(crate) fn read<B: Buf, T>(
     buffer: &mut B,
     number: impl FnOnce(&mut B) -> Result<T, bytes::TryGetError>,
 ) -> Result<T, Malformed> {

@@ -11,10 +11,10 @@ use std::{
 use dynamo::ident::NodeId;
 
 use super::swim::{GossipStats, Liveness};
-use crate::counters::Count;
+use crate::process::counters::Count;
 
 #[derive(Debug, Default)]
-pub(crate) struct MembershipView {
+pub struct MembershipView {
     liveness_by_node: Mutex<BTreeMap<NodeId, Liveness>>,
     is_running: AtomicBool,
     has_twin: AtomicBool,
@@ -36,27 +36,27 @@ struct Tallies {
 
 impl MembershipView {
     /// The state of a node in gossip, if it is known there.
-    pub(crate) fn liveness(&self, node: NodeId) -> Option<Liveness> {
+    pub fn liveness(&self, node: NodeId) -> Option<Liveness> {
         self.liveness_by_node().get(&node).copied()
     }
 
     /// Whether gossip is running.
-    pub(crate) fn is_running(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         self.is_running.load(Ordering::Relaxed)
     }
 
     /// Whether another process gossips under this node's identity.
-    pub(crate) fn has_twin(&self) -> bool {
+    pub fn has_twin(&self) -> bool {
         self.has_twin.load(Ordering::Relaxed)
     }
 
     /// The nodes that answer calls but send no gossip.
-    pub(crate) fn silent(&self) -> Vec<NodeId> {
+    pub fn silent(&self) -> Vec<NodeId> {
         self.silent.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Name, value and meaning of each counter.
-    pub(crate) fn counters(&self) -> [(&'static str, u64, &'static str); 7] {
+    pub fn counters(&self) -> [(&'static str, u64, &'static str); 7] {
         let Tallies { packets_out, bytes_out, packets_in, dropped, deaths, renewals, timeout_factor } = &self.tally;
         [
             ("gossip_packets_out", packets_out.read(), "gossip packets sent"),
@@ -117,7 +117,7 @@ impl MembershipView {
 
 impl Liveness {
     /// The value in `status`.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::Alive => "alive",
             Self::Suspect => "suspect",

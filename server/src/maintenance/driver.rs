@@ -39,7 +39,7 @@ use crate::{
 /// How often a drain checks for the end of the tasks that it waits for.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(super) struct Driver {
+pub(crate) struct Driver {
     pub(super) node: Arc<NodeParts>,
     /// The ring with which the scheduler was created.
     began_with: Arc<RingSnapshot>,

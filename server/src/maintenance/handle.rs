@@ -22,7 +22,7 @@ use super::scrub::ScrubProgress;
 type Behind = Vec<(NodeIndex, Tick)>;
 
 #[derive(Debug, Default)]
-pub(crate) struct MaintenanceHandle {
+pub struct MaintenanceHandle {
     inbox: Mutex<Inbox>,
     wake: Notify,
     seen: Mutex<StatusSnapshot>,
@@ -59,18 +59,18 @@ pub(super) struct StatusSnapshot {
 
 /// The traffic of the maintenance connections since the start, both ways.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
+pub struct Traffic {
     /// Calls about Merkle trees.
-    pub(crate) tree_calls: u64,
-    pub(crate) tree_bytes: u64,
+    pub tree_calls: u64,
+    pub tree_bytes: u64,
     /// Calls that read or wrote records.
-    pub(crate) object_calls: u64,
-    pub(crate) object_bytes: u64,
+    pub object_calls: u64,
+    pub object_bytes: u64,
 }
 
 impl MaintenanceHandle {
     /// Reports a damaged record of this node, which is rebuilt from the other replicas.
-    pub(crate) fn corrupt(&self, store_key: StoreKey) {
+    pub fn corrupt(&self, store_key: StoreKey) {
         let is_new = {
             let mut inbox = self.inbox();
             // A scrub finds again what exceeds the limit.
@@ -82,7 +82,7 @@ impl MaintenanceHandle {
     }
 
     /// Starts tasks now that would otherwise run later.
-    pub(crate) fn run(&self, run: RepairRun) {
+    pub fn run(&self, run: RepairRun) {
         {
             let wanted = &mut self.inbox().run;
             wanted.exchange |= run.exchange;
@@ -93,19 +93,19 @@ impl MaintenanceHandle {
     }
 
     /// Accepts the loss of data that only the currently damaged records have.
-    pub(crate) fn accept_loss(&self) {
+    pub fn accept_loss(&self) {
         self.inbox().accepts_loss = true;
         self.wake.notify_one();
     }
 
     /// Syncs partitions with their other owners now.
-    pub(crate) fn sync_partitions(&self, partitions: &[u32]) {
+    pub fn sync_partitions(&self, partitions: &[u32]) {
         self.inbox().partitions.extend(partitions);
         self.wake.notify_one();
     }
 
     /// Completes when the tasks that are running have ended, and their calls have left the queues.
-    pub(crate) fn drain(&self) -> oneshot::Receiver<()> {
+    pub fn drain(&self) -> oneshot::Receiver<()> {
         let (done, drained) = oneshot::channel();
         self.inbox().drained = Some(done);
         self.wake.notify_one();
@@ -113,7 +113,7 @@ impl MaintenanceHandle {
     }
 
     /// Syncs with these peers, and replies at once with those that need no more syncs.
-    pub(crate) fn catch_up(&self, behind: Behind) -> oneshot::Receiver<Behind> {
+    pub fn catch_up(&self, behind: Behind) -> oneshot::Receiver<Behind> {
         let (reply, synced) = oneshot::channel();
         self.inbox().behind.push((behind, reply));
         self.wake.notify_one();
@@ -121,12 +121,12 @@ impl MaintenanceHandle {
     }
 
     /// The traffic of the maintenance connections.
-    pub(crate) fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> Traffic {
         self.seen().traffic
     }
 
     /// Whether a sync or a rebuild of this partition is running.
-    pub(crate) fn works_on(&self, partition: u32) -> bool {
+    pub fn works_on(&self, partition: u32) -> bool {
         self.at_work.lock().unwrap_or_else(PoisonError::into_inner).contains(&partition)
     }
 
@@ -136,7 +136,7 @@ impl MaintenanceHandle {
     }
 
     /// The moving partitions of this node: totals, and those that are being worked on.
-    pub(crate) fn transfers(&self) -> (TransferTotals, Vec<Transfer>) {
+    pub fn transfers(&self) -> (TransferTotals, Vec<Transfer>) {
         self.transfers.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 

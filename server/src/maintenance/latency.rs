@@ -21,7 +21,7 @@ const CALLS_MIN: u64 = 100;
 /// The calls of one worker since the start. Aligned so that the histograms of two workers share no cache line.
 #[derive(Debug)]
 #[repr(align(128))]
-pub(crate) struct LatencyHistogram {
+pub struct LatencyHistogram {
     buckets: [AtomicU64; BUCKETS],
     /// All durations together, in microseconds.
     sum: AtomicU64,
@@ -39,14 +39,14 @@ impl Default for LatencyHistogram {
 
 impl LatencyHistogram {
     /// Records the duration of a client's call.
-    pub(crate) fn note(&self, duration: Duration) {
+    pub fn note(&self, duration: Duration) {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.buckets[bucket(micros)].fetch_add(1, Ordering::Relaxed);
         self.sum.fetch_add(micros, Ordering::Relaxed);
     }
 
     /// The number of calls up to each of some durations, and the sum of all durations; for several workers together.
-    pub(crate) fn add_up<'p>(all: impl Iterator<Item = &'p Self> + Clone) -> Distribution {
+    pub fn add_up<'p>(all: impl Iterator<Item = &'p Self> + Clone) -> Distribution {
         let counted = Counted::of(all.clone());
         let up_to = |doublings: usize| counted.0[..doublings * STEPS].iter().sum();
         Distribution {
@@ -59,11 +59,11 @@ impl LatencyHistogram {
 
 /// Durations as metrics show them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Distribution {
+pub struct Distribution {
     /// How many were shorter than each of these.
-    pub(crate) counts: Vec<(Duration, u64)>,
-    pub(crate) count: u64,
-    pub(crate) sum: Duration,
+    pub counts: Vec<(Duration, u64)>,
+    pub count: u64,
+    pub sum: Duration,
 }
 
 impl Counted {

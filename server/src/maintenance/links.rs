@@ -30,11 +30,11 @@ use tokio::{
 
 use super::{Driver, local::Answered};
 use crate::{
-    clock::jitter,
     peer::{
         Capabilities,
         connecting::{self, ConnectError, PeerConnection},
     },
+    process::clock::jitter,
 };
 
 /// Most questions or operations of one call: what a peer's worker can answer between two calls of its clients.

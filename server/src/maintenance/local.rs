@@ -17,7 +17,7 @@ use super::{MaintenanceHandle, read_all};
 
 /// Requests that have not been carried out yet.
 #[derive(Default)]
-pub(super) struct Local {
+pub(crate) struct Local {
     reads: Vec<(CallId, ReplicaRequest)>,
     writes: Vec<Vec<Submission>>,
     hints: Vec<HintSubmission>,
@@ -86,7 +86,7 @@ pub(super) fn targets(store: &Store) -> RoundAnswer {
 }
 
 /// A page of the hints for one node.
-pub(super) fn scan(store: &Store, target: NodeId, after: Option<HintKey>, records: u32, bytes: u32) -> RoundAnswer {
+pub(crate) fn scan(store: &Store, target: NodeId, after: Option<HintKey>, records: u32, bytes: u32) -> RoundAnswer {
     match store.hints().scan(target, after, records as usize, bytes as usize) {
         Ok(kept) => {
             let hints: Vec<Hint> = kept.into_iter().map(|(key, record)| Hint { key, record }).collect();

@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 512 << 10;
 
 /// Appends the results of reads to `results`, in their order and from one snapshot. Damaged records are reported to the maintenance thread,
 /// which has them rebuilt.
-pub(crate) fn read_all(
+pub fn read_all(
     store: &Store,
     maintenance: &MaintenanceHandle,
     operations: &[ReplicaRequest],

@@ -12,7 +12,7 @@ use crate::membership::RingSnapshot;
 
 impl MaintenanceHandle {
     /// What this node reports of its maintenance; it has the hints of `store`.
-    pub(crate) fn status(&self, store: &Store, known: &RingSnapshot, now: Tick) -> RepairStatus {
+    pub fn status(&self, store: &Store, known: &RingSnapshot, now: Tick) -> RepairStatus {
         let super::handle::StatusSnapshot { status, scrub, traffic: _ } = self.seen();
         let kept = backlogs(store, known);
         let mut hints = task("hints", &status.hints, now);

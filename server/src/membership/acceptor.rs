@@ -17,7 +17,7 @@ pub(crate) struct LocalAcceptor(Mutex<Option<Acceptor>>);
 
 impl Membership {
     /// Answers a proposer. The answer is durable before it is sent; the wait for the disk happens on another thread.
-    pub(crate) async fn answer_proposer(self: &Arc<Self>, request: BallotRequest) -> Result<AcceptorReply, Failure> {
+    pub async fn answer_proposer(self: &Arc<Self>, request: BallotRequest) -> Result<AcceptorReply, Failure> {
         let acceptor = Arc::clone(self);
         super::unblocked(move || acceptor.vote_now(&request)).await
     }

@@ -14,7 +14,7 @@ use dynamo::{
 use store::{OpenError, Store};
 
 use super::{Membership, RingSnapshot, record_bytes_max};
-use crate::clock::wall_ms;
+use crate::process::clock::wall_ms;
 
 /// Layouts that are kept although no partition here needs them, so that a node that was away during as many changes of the ring can still
 /// follow them one by one.
@@ -23,7 +23,7 @@ const LAYOUTS_KEPT: u64 = 32;
 impl Membership {
     /// Applies the next layout. Blocks until it is durable here and the store has taken in its partitions; a layout that is here already is
     /// no error. If anything fails, the layout stays decided and is fetched again.
-    pub(crate) fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
+    pub fn apply_layout(&self, layout: Layout) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
@@ -51,7 +51,7 @@ impl Membership {
     /// owns there are two cases: its owners did not change meanwhile, or it is not stable yet. A partition becomes stable only after every
     /// owner has reported that it is complete, so layouts that lead to an unstable one are kept by the other nodes and fetched afterwards.
     /// All other partitions here are of configurations that the layout proves retired. Blocks.
-    pub(crate) fn skip_to_layout(&self, layout: Layout) -> Result<(), Failure> {
+    pub fn skip_to_layout(&self, layout: Layout) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();
         if layout.epoch <= known.ring.epoch() {
@@ -75,7 +75,7 @@ impl Membership {
 
     /// Adds a layout that is older than the oldest one here: a node that joined later needs it to know the earlier owners of partitions.
     /// Blocks.
-    pub(crate) fn backfill_layout(&self, layout: Layout) -> Result<(), Failure> {
+    pub fn backfill_layout(&self, layout: Layout) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         let known = self.ring_snapshot();
         layout.check().map_err(|error| refused(ErrorCode::InvalidRequest, error.to_string()))?;
@@ -105,7 +105,7 @@ impl Membership {
     }
 
     /// Deletes layouts that no partition here needs, except the newest [`LAYOUTS_KEPT`]. Blocks.
-    pub(crate) fn forget_old_layouts(&self) -> Result<(), Failure> {
+    pub fn forget_old_layouts(&self) -> Result<(), Failure> {
         let _turn = self.deciding.lock().unwrap_or_else(PoisonError::into_inner);
         self.forget()
     }
@@ -140,18 +140,18 @@ impl Membership {
     }
 
     /// Makes the store take in the partitions that the newest layout assigns to this node.
-    pub(crate) fn adopt(&self, known: &RingSnapshot) -> Result<(), Failure> {
+    pub fn adopt(&self, known: &RingSnapshot) -> Result<(), Failure> {
         known.me.map_or(Ok(()), |me| self.store.adopt(&known.ring, me).map(drop))
     }
 
     /// Whether this node has all data of a partition, so that a single replica may answer for it: see [`PartitionStatus::is_complete`].
-    pub(crate) fn is_complete(&self, known: &RingSnapshot, partition: u32) -> bool {
+    pub fn is_complete(&self, known: &RingSnapshot, partition: u32) -> bool {
         let row = self.store.partition_status(known.layout().partition_bits, partition);
         known.me.zip(row).is_some_and(|(me, row)| row.is_complete(me, &known.ring))
     }
 
     /// Whether this node still lacks partitions that it got when it joined. Later gains do not count: they may concern all nodes at once.
-    pub(crate) fn is_filling(&self) -> bool {
+    pub fn is_filling(&self) -> bool {
         let known = self.ring_snapshot();
         let joined = known.ring.layouts().find(|layout| layout.index_of(self.id).is_some()).map(|layout| layout.epoch);
         known.owned_partitions().any(|partition| {
@@ -162,7 +162,7 @@ impl Membership {
 
     /// Whether a layout in this node's store lists it as a member. If the newest one does not, it has left or was replaced, and can't
     /// return under the same identity. Reads the disk.
-    pub(crate) fn was_member(&self) -> bool {
+    pub fn was_member(&self) -> bool {
         let layouts = self.store.layouts().unwrap_or_default();
         let mut layouts = layouts.iter().filter_map(|(_, bytes)| Layout::decode(bytes).ok());
         // Its layouts may have been deleted since, but only members get partitions.
@@ -177,7 +177,7 @@ impl Membership {
     }
 
     /// Logs if this node is not an active member of the ring.
-    pub(crate) fn warn_if_not_active(&self) {
+    pub fn warn_if_not_active(&self) {
         let layout = self.layout();
         let member = layout.index_of(self.id).and_then(|index| layout.member(index));
         match member.map(|member| member.state) {
@@ -202,7 +202,7 @@ impl Membership {
 }
 
 /// The layouts in a store: the newest, and those before it without a gap.
-pub(crate) fn recall(store: &Store) -> Result<Ring, String> {
+pub fn recall(store: &Store) -> Result<Ring, String> {
     let mut ring: Option<Ring> = None;
     for (_, bytes) in store.layouts().map_err(|error| error.to_string())? {
         let layout = Arc::new(Layout::decode(&bytes).map_err(|error| error.to_string())?);

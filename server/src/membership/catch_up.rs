@@ -20,7 +20,7 @@ use super::Membership;
 const LAYOUT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Whether a view is newer than a ring: the ring lacks a layout that the view names, or has fewer partitions.
-pub(crate) fn is_newer_view(view: &View, ring: &Ring) -> bool {
+pub fn is_newer_view(view: &View, ring: &Ring) -> bool {
     view.hi > ring.epoch() || view.bits > ring.newest().partition_bits
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn tree(node: &Arc<Membership>, question: &TreeRequest) -> Tree
 }
 
 /// Answers a question about a moving partition.
-pub(crate) async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveRequest) -> MoveAnswer {
+pub async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: MoveRequest) -> MoveAnswer {
     match ask {
         MoveQuery::Status => partition_status(node, &view),
         MoveQuery::Range { after, bytes_max } => node.store.read_range(&view, after, bytes_max),
@@ -59,12 +59,12 @@ pub(crate) async fn answer(node: &Arc<Membership>, MoveRequest { view, ask }: Mo
 }
 
 /// The status of a partition in this node's store.
-pub(crate) fn partition_status(node: &Membership, view: &View) -> MoveAnswer {
+pub fn partition_status(node: &Membership, view: &View) -> MoveAnswer {
     node.store.partition_status(view.bits, view.prefix).map_or(MoveAnswer::Unknown, MoveAnswer::Status)
 }
 
 /// Makes the stored status of a partition take in a view, durably. If this fails, nothing may be answered under the view.
-pub(crate) async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<MoveAnswer, Failure> {
+pub async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<MoveAnswer, Failure> {
     catch_up(node, &view).await?;
     if node.store.partition_status(view.bits, view.prefix).is_none() {
         return Ok(MoveAnswer::Unknown);
@@ -93,7 +93,7 @@ pub(crate) async fn adopt_view(node: &Arc<Membership>, view: View) -> Result<Mov
 }
 
 /// Waits until this node has the layouts that a view names.
-pub(crate) async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure> {
+pub async fn catch_up(node: &Arc<Membership>, view: &View) -> Result<(), Failure> {
     let mut changes = node.changes();
     let ring = Arc::clone(&changes.borrow_and_update().ring);
     if !is_newer_view(view, &ring) {

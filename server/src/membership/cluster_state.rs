@@ -30,9 +30,9 @@ use schema::convert::{SETTINGS_BYTES_MAX, StageReply};
 use store::{OpenError, Store};
 
 use super::Membership;
-use crate::clock::wall_ms;
+use crate::process::clock::wall_ms;
 
-pub(super) fn load(store: &Store, me: NodeId, ring: &Ring) -> Result<State, OpenError> {
+pub(crate) fn load(store: &Store, me: NodeId, ring: &Ring) -> Result<State, OpenError> {
     let decode = |bytes: Vec<u8>| StagedChanges::decode(&bytes).map_err(|error| staging_failure("this node", &error));
     let staged = store.staged().map_err(|error| staging_failure("this node", &error));
     let staged = staged.and_then(|stored| stored.map_or(Ok(StagedChanges::default()), decode));

@@ -23,7 +23,7 @@ const KEPT_FOR: Duration = Duration::from_secs(30);
 
 /// The encodings that were requested last.
 #[derive(Debug, Default)]
-pub(crate) struct EncodedLayoutCache(Mutex<Vec<EncodedLayout>>);
+pub struct EncodedLayoutCache(Mutex<Vec<EncodedLayout>>);
 
 #[derive(Debug)]
 struct EncodedLayout {
@@ -67,7 +67,7 @@ impl EncodedLayoutCache {
     }
 
     /// Drops encodings that were not requested for a while.
-    pub(crate) fn forget_idle(&self) {
+    pub fn forget_idle(&self) {
         let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         kept.retain(|encoded| encoded.asked_at.elapsed() < KEPT_FOR);
     }

@@ -8,14 +8,14 @@ use dynamo::{
 };
 use schema::convert::{LayoutPiece, LayoutRequest, read_delta};
 
-use crate::counters::Count;
+use crate::process::counters::Count;
 
 /// Longest layout that is fetched: a ring of 60,000 nodes and a million partitions has less. A difference has fewer bytes than its layout.
 const LAYOUT_BYTES_MAX: u64 = 64 << 20;
 
 /// Counts what was fetched since this process started.
 #[derive(Debug, Default)]
-pub(crate) struct FetchCounters {
+pub struct FetchCounters {
     whole: Count,
     deltas: Count,
     unfit: Count,
@@ -23,11 +23,11 @@ pub(crate) struct FetchCounters {
 }
 
 /// Another node that is asked for layouts.
-pub(crate) struct Source<'a, Ask> {
-    pub(crate) name: &'a str,
+pub struct Source<'a, Ask> {
+    pub name: &'a str,
     /// Sends it a request for a piece.
-    pub(crate) ask: Ask,
-    pub(crate) fetches: &'a FetchCounters,
+    pub ask: Ask,
+    pub fetches: &'a FetchCounters,
 }
 
 struct FetchedBytes {
@@ -37,7 +37,7 @@ struct FetchedBytes {
 
 impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask> {
     /// The layout after the one here.
-    pub(crate) async fn next(&self, here: &Layout) -> Result<Layout, Failure> {
+    pub async fn next(&self, here: &Layout) -> Result<Layout, Failure> {
         let epoch = here.epoch.saturating_add(1);
         match self.next_by_delta(here, epoch).await {
             Ok(layout) => Ok(layout),
@@ -52,7 +52,7 @@ impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask
     }
 
     /// The whole layout of an epoch.
-    pub(crate) async fn whole(&self, epoch: u64) -> Result<Layout, Failure> {
+    pub async fn whole(&self, epoch: u64) -> Result<Layout, Failure> {
         let fetched = self.fetch(LayoutRequest { epoch, ..LayoutRequest::default() }).await?;
         self.decode(epoch, &fetched.bytes)
     }
@@ -126,7 +126,7 @@ impl<Ask: AsyncFn(LayoutRequest) -> Result<LayoutPiece, Failure>> Source<'_, Ask
 
 impl FetchCounters {
     /// Name, number and meaning of each counter.
-    pub(crate) fn counters(&self) -> [(&'static str, u64, &'static str); 4] {
+    pub fn counters(&self) -> [(&'static str, u64, &'static str); 4] {
         [
             ("layouts_fetched_whole", self.whole.read(), "full layouts fetched from other nodes"),
             ("layouts_fetched_as_deltas", self.deltas.read(), "layouts fetched as deltas"),

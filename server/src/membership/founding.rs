@@ -19,12 +19,12 @@ const PEER_KEY_CONTEXT: &str = "quorate 2026-11 peer introduction key, version 1
 
 /// The identity of the cluster with this name. It is in every data directory, and a node that does not know its ring yet introduces itself
 /// with it.
-pub(crate) fn cluster_id(name: &str) -> u128 {
+pub fn cluster_id(name: &str) -> u128 {
     u128::from_be_bytes(Id::of(b"quorate cluster", name.as_bytes()).0)
 }
 
 /// Whether a ring belongs to the cluster with this name: the upper halves of their identities are equal.
-pub(crate) fn is_of_name(ring: u128, name: &str) -> bool {
+pub fn is_of_name(ring: u128, name: &str) -> bool {
     ring >> 64 == cluster_id(name) >> 64
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn token_key(secret: &Secret) -> TokenKey {
 
 /// The proof that a node is `node` on `directory`: a keyed hash under the cluster's secret. Without TLS it keeps out other clusters and
 /// misconfigured nodes, but not an attacker who listens on the wire.
-pub(crate) fn peer_proof(secret: &Secret, cluster: u128, node: NodeId, directory: u128) -> blake3::Hash {
+pub fn peer_proof(secret: &Secret, cluster: u128, node: NodeId, directory: u128) -> blake3::Hash {
     let key = blake3::derive_key(PEER_KEY_CONTEXT, secret.bytes());
     let mut introduction = [0; 48];
     introduction[..16].copy_from_slice(&cluster.to_be_bytes());
@@ -76,7 +76,7 @@ pub fn first_layout(config: &Config, me: NodeId) -> Result<Layout, PlanError> {
 }
 
 /// The first layout of a ring with these members.
-pub(crate) fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layout, PlanError> {
+pub fn layout_of_founders(config: &Config, members: Vec<Member>) -> Result<Layout, PlanError> {
     let desired = Desired {
         cluster: ring_id(&config.cluster.name, &members),
         members,
@@ -91,7 +91,7 @@ pub(crate) fn layout_of_founders(config: &Config, members: Vec<Member>) -> Resul
 
 /// The identity for a new data directory. In a cluster with listed members it comes from the name, because all of them must plan the same
 /// first layout. Otherwise it is random, so that a node which lost its directory never returns under its old identity.
-pub(crate) fn new_id(config: &Config) -> io::Result<NodeId> {
+pub fn new_id(config: &Config) -> io::Result<NodeId> {
     if config.join.through.is_empty() && !config.cluster.members.is_empty() {
         return Ok(node_id(&config.cluster.name, &config.name));
     }
@@ -99,7 +99,7 @@ pub(crate) fn new_id(config: &Config) -> io::Result<NodeId> {
 }
 
 /// A random identity.
-pub(crate) fn drawn_id() -> io::Result<NodeId> {
+pub fn drawn_id() -> io::Result<NodeId> {
     let mut drawn = [0; 16];
     getrandom::fill(&mut drawn).map_err(io::Error::other)?;
     Ok(NodeId(u128::from_be_bytes(drawn)))
@@ -107,7 +107,7 @@ pub(crate) fn drawn_id() -> io::Result<NodeId> {
 
 /// The settings that differ from the ring, as sentences. The ring decides: `[cluster]` and `[buckets]` are read when a ring is founded, and
 /// later changes are in the ring only.
-pub(crate) fn differences(layout: &Layout, me: NodeId, config: &Config) -> Vec<String> {
+pub fn differences(layout: &Layout, me: NodeId, config: &Config) -> Vec<String> {
     let mut found = Vec::new();
     if layout.replicas != config.cluster.replicas {
         found.push(format!(

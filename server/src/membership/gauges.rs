@@ -8,7 +8,7 @@ use std::{
 use tokio::sync::{Notify, watch};
 
 #[derive(Debug, Default)]
-pub(crate) struct PeerGauge {
+pub struct PeerGauge {
     state: AtomicU8,
     round_trip_micros: AtomicU32,
     disk_wait_ms: AtomicU32,
@@ -21,7 +21,7 @@ pub(crate) struct PeerGauge {
 /// The health of a node's connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub(crate) enum PeerHealth {
+pub enum PeerHealth {
     Unknown = 0,
     /// The node answers. If the connection was closed as idle, it answered until then, and is still alive in gossip.
     Up = 1,
@@ -32,7 +32,7 @@ pub(crate) enum PeerHealth {
 }
 
 impl PeerGauge {
-    pub(crate) fn health(&self) -> PeerHealth {
+    pub fn health(&self) -> PeerHealth {
         match self.state.load(Ordering::Relaxed) {
             1 => PeerHealth::Up,
             2 => PeerHealth::Suspect,
@@ -42,12 +42,12 @@ impl PeerGauge {
     }
 
     /// The smoothed round trip; 0 before the first.
-    pub(crate) fn round_trip_micros(&self) -> u32 {
+    pub fn round_trip_micros(&self) -> u32 {
         self.round_trip_micros.load(Ordering::Relaxed)
     }
 
     /// How long a write waits for the node's disk, as the node reported last.
-    pub(crate) fn disk_wait_ms(&self) -> u32 {
+    pub fn disk_wait_ms(&self) -> u32 {
         self.disk_wait_ms.load(Ordering::Relaxed)
     }
 
@@ -57,7 +57,7 @@ impl PeerGauge {
     }
 
     /// Stores the state after a connection was opened or closed.
-    pub(crate) fn set(&self, visible: PeerHealth) {
+    pub fn set(&self, visible: PeerHealth) {
         self.state.store(visible as u8, Ordering::Relaxed);
         let is_reached = visible.is_reached();
         self.is_reached.send_if_modified(|before| std::mem::replace(before, is_reached) != is_reached);
@@ -118,12 +118,12 @@ impl PeerGauge {
 }
 
 impl PeerHealth {
-    pub(crate) fn is_reached(self) -> bool {
+    pub fn is_reached(self) -> bool {
         matches!(self, Self::Up | Self::Suspect)
     }
 
     /// The value in `status`.
-    pub(crate) fn word(self) -> &'static str {
+    pub fn word(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
             Self::Up => "up",

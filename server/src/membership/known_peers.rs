@@ -29,16 +29,16 @@ const PEERS_PER_SAVE: usize = 400;
 /// Identifies a process of a node: the number of the start of its data directory, and a random number, because a copy of the directory
 /// counts its starts by itself. Zero if the peer does not report it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ProcessId(pub(crate) u128);
+pub struct ProcessId(pub u128);
 
 /// The state of its data directory that a node reports when it connects.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct DirectoryState<'c> {
+pub struct DirectoryState<'c> {
     /// The identity of the directory.
-    pub(crate) directory: u128,
-    pub(crate) process: ProcessId,
+    pub directory: u128,
+    pub process: ProcessId,
     /// How many changes each shard of the store had made durable when the process started.
-    pub(crate) positions: &'c [u64],
+    pub positions: &'c [u64],
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ struct PeerRecord {
 /// The peers that have connected. A new process of a peer is durable before its handshake ends; growing positions are saved
 /// periodically.
 #[derive(Debug, Default)]
-pub(crate) struct KnownPeers {
+pub struct KnownPeers {
     me: ProcessId,
     memory: Mutex<Memory>,
     /// Held from before the memory is read until the store has written it, so that no older state overwrites a newer one. The memory itself
@@ -74,7 +74,7 @@ struct Memory {
 
 /// Why a peer is rejected.
 #[derive(Debug)]
-pub(crate) enum PeerRejection {
+pub enum PeerRejection {
     /// It ran on another data directory before.
     OtherDirectory {
         /// That directory.
@@ -105,7 +105,7 @@ impl ProcessId {
         Self(u128::from(start) << 64 | u128::from(random))
     }
 
-    pub(crate) fn start(self) -> u64 {
+    pub fn start(self) -> u64 {
         (self.0 >> 64) as u64
     }
 
@@ -124,17 +124,17 @@ impl KnownPeers {
     }
 
     /// The process that this node runs as.
-    pub(crate) fn me(&self) -> ProcessId {
+    pub fn me(&self) -> ProcessId {
         self.me
     }
 
     /// Whether no peer has ever connected.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.memory().known.is_empty()
     }
 
     /// The data directory that a node had before, if it is not this one.
-    pub(crate) fn former_directory(&self, node: NodeId, directory: u128) -> Option<u128> {
+    pub fn former_directory(&self, node: NodeId, directory: u128) -> Option<u128> {
         self.memory().known.get(&node).map(|known| known.directory).filter(|known| *known != directory)
     }
 
@@ -153,7 +153,7 @@ impl KnownPeers {
     }
 
     /// Whether this is the latest process of a node; also true when the node does not report its process.
-    pub(crate) fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
+    pub fn is_latest(&self, node: NodeId, process: ProcessId) -> bool {
         process.is_unsaid() || self.memory().known.get(&node).is_none_or(|known| known.process == process)
     }
 

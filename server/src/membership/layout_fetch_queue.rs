@@ -14,18 +14,18 @@ use tokio::sync::Notify;
 const SOURCES_MAX: usize = 16;
 
 #[derive(Debug, Default)]
-pub(crate) struct LayoutFetchQueue {
+pub struct LayoutFetchQueue {
     wanted: Mutex<LayoutWanted>,
     wake: Notify,
 }
 
 /// The newest layout that a peer reported.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct LayoutWanted {
+pub struct LayoutWanted {
     /// The epoch of the layout.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// The nodes that reported it.
-    pub(crate) sources: BTreeSet<NodeId>,
+    pub sources: BTreeSet<NodeId>,
 }
 
 impl LayoutFetchQueue {
@@ -46,12 +46,12 @@ impl LayoutFetchQueue {
     }
 
     /// Waits for a new request.
-    pub(crate) async fn notified(&self) {
+    pub async fn notified(&self) {
         self.wake.notified().await;
     }
 
     /// Takes the current request.
-    pub(crate) fn take(&self) -> LayoutWanted {
+    pub fn take(&self) -> LayoutWanted {
         mem::take(&mut *self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

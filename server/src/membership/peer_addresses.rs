@@ -16,7 +16,7 @@ use super::Membership;
 const FOUND_MAX: usize = 4;
 
 #[derive(Debug, Default)]
-pub(crate) struct PeerAddresses(Mutex<BTreeMap<NodeId, KnownAddresses>>);
+pub struct PeerAddresses(Mutex<BTreeMap<NodeId, KnownAddresses>>);
 
 #[derive(Debug, Default)]
 struct KnownAddresses {
@@ -28,7 +28,7 @@ struct KnownAddresses {
 
 impl PeerAddresses {
     /// Records that a node answered at an address.
-    pub(crate) fn found(&self, node: NodeId, address: &str) {
+    pub fn found(&self, node: NodeId, address: &str) {
         let mut by_node = self.by_node();
         let found = &mut by_node.entry(node).or_default().found;
         found.retain(|known| known != address);
@@ -44,7 +44,7 @@ impl PeerAddresses {
     }
 
     /// The addresses at which a node was found, the latest first.
-    pub(crate) fn of(&self, node: NodeId) -> Vec<String> {
+    pub fn of(&self, node: NodeId) -> Vec<String> {
         self.by_node().get(&node).map(|known| known.found.iter().rev().cloned().collect()).unwrap_or_default()
     }
 
@@ -61,7 +61,7 @@ impl PeerAddresses {
 impl Membership {
     /// The addresses at which another node may be reached: those in the ring, the staged ones, and those at which it was found. Never this
     /// node's own: the ring may have it for the node that this one was before it lost its data.
-    pub(crate) fn addresses_of(&self, member: &Member) -> Vec<String> {
+    pub fn addresses_of(&self, member: &Member) -> Vec<String> {
         let mut addresses = member.addresses.clone();
         // If the staged changes can't be read, the callers that depend on them report it.
         let staged =

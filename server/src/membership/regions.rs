@@ -20,15 +20,15 @@ use tokio::sync::watch;
 use super::Membership;
 
 #[derive(Default)]
-pub(crate) struct KnownRegions {
-    pub(crate) known: watch::Sender<Option<Arc<regions::Membership>>>,
+pub struct KnownRegions {
+    pub known: watch::Sender<Option<Arc<regions::Membership>>>,
     term: AtomicU64,
     is_closed: AtomicBool,
     remote_owners: AtomicUsize,
     /// The highest term that a member has reported.
     reported_term: AtomicU64,
     /// The last member that reported a later term than this node's.
-    pub(crate) ahead: watch::Sender<Option<NodeIndex>>,
+    pub ahead: watch::Sender<Option<NodeIndex>>,
 }
 
 impl KnownRegions {
@@ -63,15 +63,15 @@ impl KnownRegions {
         });
     }
 
-    pub(crate) fn get(&self) -> Option<Arc<regions::Membership>> {
+    pub fn get(&self) -> Option<Arc<regions::Membership>> {
         self.known.borrow().clone()
     }
 
-    pub(crate) fn role(&self) -> RegionRole {
+    pub fn role(&self) -> RegionRole {
         self.known.borrow().as_ref().map_or(RegionRole::STANDALONE, |known| known.role())
     }
 
-    pub(crate) fn term(&self) -> u64 {
+    pub fn term(&self) -> u64 {
         self.term.load(SeqCst)
     }
 
@@ -79,7 +79,7 @@ impl KnownRegions {
         self.is_closed.load(SeqCst)
     }
 
-    pub(crate) fn is_removed(&self) -> bool {
+    pub fn is_removed(&self) -> bool {
         self.get().is_some_and(|known| known.list.region(known.me).is_none())
     }
 
@@ -102,13 +102,13 @@ impl KnownRegions {
     }
 
     /// Refuses what is only safe in a ring without other regions.
-    pub(crate) fn check_unlinked(&self, advice: &str) -> Result<(), Failure> {
+    pub fn check_unlinked(&self, advice: &str) -> Result<(), Failure> {
         let message = || format!("this cluster is one of several regions; nothing was done. {advice}");
         if self.role().is_linked { Err(Failure::with_message(ErrorCode::InvalidRequest, message())) } else { Ok(()) }
     }
 
     /// Refuses an operator's ring change that the other regions rule out.
-    pub(crate) fn check_change(&self, change: &Change) -> Result<(), Failure> {
+    pub fn check_change(&self, change: &Change) -> Result<(), Failure> {
         match change {
             Change::Bucket { .. } => self.check_unlinked("Use `quorate bucket set`"),
             Change::Replicas(n) if self.get().is_some_and(|known| !known.allows_replicas(*n)) => {
@@ -123,17 +123,17 @@ impl KnownRegions {
 
 impl Membership {
     /// Blocks until it is durable.
-    pub(crate) fn save_regions(&self, known: &regions::Membership) -> Result<(), Failure> {
+    pub fn save_regions(&self, known: &regions::Membership) -> Result<(), Failure> {
         self.edit_settings(None, |settings| known.store(settings)).map(drop)
     }
 
     /// Refuses clients while this ring's data is incomplete, or no longer replicated.
-    pub(crate) fn check_open(&self) -> Result<(), Failure> {
+    pub fn check_open(&self) -> Result<(), Failure> {
         if self.regions.is_closed() { self.regions.role().check_open() } else { self.check_not_restoring() }
     }
 
     /// Refuses to list or watch a strong bucket in a secondary region, whose copies may be stale or undecided.
-    pub(crate) fn check_listable(&self, bucket: &str) -> Result<(), Failure> {
+    pub fn check_listable(&self, bucket: &str) -> Result<(), Failure> {
         let secondary = self.regions.get().filter(|known| {
             known.me != known.list.primary || known.list.phase(known.me) == Some(regions::Phase::Recovering)
         });

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Membership {
     /// Whether this node is out of the ring: it has finished leaving, was removed, or has not joined yet.
-    pub(crate) fn has_left(&self) -> bool {
+    pub fn has_left(&self) -> bool {
         let layout = self.layout();
         match layout.index_of(self.id).and_then(|index| layout.member(index)).map(|member| member.state) {
             Some(MemberState::Active) => false,
@@ -34,7 +34,7 @@ impl Membership {
     }
 
     /// The epoch and the time of this node's latest invitation. Waits while the settings are written.
-    pub(crate) fn own_invitation(&self) -> Option<(u64, u64)> {
+    pub fn own_invitation(&self) -> Option<(u64, u64)> {
         let settings = self.settings();
         let read = |entry: String| {
             let (epoch, time) = settings.get(&entry)?.split_first_chunk()?;
@@ -59,7 +59,7 @@ impl Membership {
 }
 
 /// Completes when this node should discard its store and join as a new node.
-pub(crate) async fn invited(node: &Arc<Membership>) {
+pub async fn invited(node: &Arc<Membership>) {
     // Without addresses to join through, it would found a ring of its own.
     if node.config.join.through.is_empty() {
         return std::future::pending().await;
@@ -76,7 +76,7 @@ pub(crate) async fn invited(node: &Arc<Membership>) {
 impl Membership {
     /// Whether clients can't find this node until the autopilot has committed its new address. Without the autopilot, a script may
     /// wait for readiness before it commits.
-    pub(crate) fn awaits_address_change(&self) -> bool {
+    pub fn awaits_address_change(&self) -> bool {
         let layout = self.layout();
         let me = layout.index_of(self.id).and_then(|index| layout.member(index));
         !self.is_address_current.load(Ordering::Relaxed)

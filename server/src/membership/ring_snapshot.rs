@@ -17,13 +17,13 @@ use super::{
 
 /// A snapshot of the ring.
 #[derive(Debug)]
-pub(crate) struct RingSnapshot {
+pub struct RingSnapshot {
     pub(super) members: Arc<Members>,
     /// The hash of the newest layout.
-    pub(crate) layout_hash: [u8; 16],
+    pub layout_hash: [u8; 16],
     /// Whether only one worker connects to each peer, and the others relay through it. It is set once the ring is large, and stays
     /// set until the process ends.
-    pub(crate) shares_links: bool,
+    pub shares_links: bool,
     workers: usize,
     /// `None` in a small ring, where every peer is a partner.
     partners: Option<BTreeSet<NodeIndex>>,
@@ -66,7 +66,7 @@ impl RingSnapshot {
     }
 
     /// Whether this node stays connected to a peer even when idle ([`topology::partners`]).
-    pub(crate) fn is_partner(&self, node: NodeIndex) -> bool {
+    pub fn is_partner(&self, node: NodeIndex) -> bool {
         self.partners.as_ref().is_none_or(|partners| partners.contains(&node))
     }
 
@@ -77,17 +77,17 @@ impl RingSnapshot {
 
     /// Whether requests to all members leave out a peer: the ring is large, and gossip and this node's connection agree that the peer
     /// is down.
-    pub(crate) fn is_skipped(&self, node: NodeId) -> bool {
+    pub fn is_skipped(&self, node: NodeId) -> bool {
         let is_down = |gauge: &PeerGauge| gauge.health() == PeerHealth::Down && !gauge.is_alive_in_gossip();
         self.is_large() && self.index_of(node).is_some_and(|index| self.gauges(index).all(is_down))
     }
 
-    pub(crate) fn gauge(&self, worker: usize, node: NodeIndex) -> Option<&Arc<PeerGauge>> {
+    pub fn gauge(&self, worker: usize, node: NodeIndex) -> Option<&Arc<PeerGauge>> {
         self.gauges.get(usize::from(node.0))?.get((worker + self.workers - self.link_worker(node)) % self.workers)
     }
 
     /// The gauges of the workers that connect to a node.
-    pub(crate) fn gauges(&self, node: NodeIndex) -> impl Iterator<Item = &PeerGauge> + Clone {
+    pub fn gauges(&self, node: NodeIndex) -> impl Iterator<Item = &PeerGauge> + Clone {
         self.gauges.get(usize::from(node.0)).into_iter().flatten().map(|gauge| &**gauge)
     }
 
@@ -100,7 +100,7 @@ impl RingSnapshot {
     }
 
     /// The partitions that the newest layout assigns to this node.
-    pub(crate) fn owned_partitions(&self) -> impl Iterator<Item = u32> + '_ {
+    pub fn owned_partitions(&self) -> impl Iterator<Item = u32> + '_ {
         let layout = self.layout();
         let is_mine = |partition: &u32| layout.owners(*partition).any(|owner| Some(owner) == self.me);
         (0..layout.partitions()).filter(is_mine)

@@ -56,7 +56,7 @@ impl Versions {
 
 impl Membership {
     /// Completes when a peer that was admitted while this node had the versions `before` has to shake hands again.
-    pub(crate) async fn outgrown(self: Arc<Self>, peer: NodeId, supported: ClusterVersion, before: NodeVersions) {
+    pub async fn outgrown(self: Arc<Self>, peer: NodeId, supported: ClusterVersion, before: NodeVersions) {
         let mut changes = self.versions.own.subscribe();
         loop {
             let (own, is_member) = (*changes.borrow_and_update(), self.is_counted(peer));
@@ -70,7 +70,7 @@ impl Membership {
 
     /// Refuses a peer whose program does not support the cluster version. Nodes of every release stop when their handshake fails with
     /// `corrupt`; one that went on alone would serve stale data, and ignore users and strong buckets.
-    pub(crate) fn check_supported(&self, peer: NodeId, name: &str, supported: ClusterVersion) -> Result<(), Failure> {
+    pub fn check_supported(&self, peer: NodeId, name: &str, supported: ClusterVersion) -> Result<(), Failure> {
         let own = self.own_versions();
         let version = own.cluster;
         if own.prepared.admits(supported) || own.required_of(self.is_counted(peer)).admits(supported) {
@@ -97,7 +97,7 @@ impl Membership {
 
     /// Records what a member runs, and raises the cluster version if that follows. Blocks if it does. Fails if this node must not exchange
     /// data with the member, because it can't prepare its directory for the member's cluster version.
-    pub(crate) fn note_program(
+    pub fn note_program(
         &self,
         peer: NodeId,
         software: &str,
@@ -135,7 +135,7 @@ impl Membership {
     }
 
     /// Raises the cluster version to what all members are prepared for, unless there are other regions. Blocks.
-    pub(crate) fn advance_version(&self) -> Result<(), Failure> {
+    pub fn advance_version(&self) -> Result<(), Failure> {
         self.raise_version(self.automatic_version())
     }
 
@@ -144,17 +144,17 @@ impl Membership {
         known.index_of(node).and_then(|index| known.layout().member(index)).is_some_and(|member| self.counts(member))
     }
 
-    pub(crate) fn is_restoring(&self) -> bool {
+    pub fn is_restoring(&self) -> bool {
         self.versions.is_restoring.load(Ordering::Acquire)
     }
 
     /// Keeps clients from reading partial data, and from writing beside the restored values.
-    pub(crate) fn check_not_restoring(&self) -> Result<(), Failure> {
+    pub fn check_not_restoring(&self) -> Result<(), Failure> {
         if self.is_restoring() { Err(Failure::new(ErrorCode::Unavailable, RESTORING)) } else { Ok(()) }
     }
 
     /// Prepares the directory for a version: programs that lack it refuse the directory from now on. Blocks.
-    pub(crate) fn prepare_directory(&self, version: ClusterVersion) -> Result<(), Failure> {
+    pub fn prepare_directory(&self, version: ClusterVersion) -> Result<(), Failure> {
         self.edit_settings(Some(version), |_| ()).map(drop)
     }
 

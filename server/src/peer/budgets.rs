@@ -8,12 +8,12 @@ pub(crate) const PEER_BYTES_MAX: usize = 128 << 20;
 
 /// One budget for each role: with a common one, a flood of messages from clients or unidentified callers would keep out the replies that
 /// this node waits for.
-pub(crate) struct Budgets {
+pub struct Budgets {
     /// Connections on which `hello` has not been called yet.
-    pub(crate) unidentified: wire::Budget,
-    pub(crate) clients: wire::Budget,
+    pub unidentified: wire::Budget,
+    pub clients: wire::Budget,
     /// Requests of other nodes.
-    pub(crate) peers: wire::Budget,
+    pub peers: wire::Budget,
     /// Replies of other nodes.
     pub(crate) replies: wire::Budget,
 }
@@ -22,7 +22,7 @@ impl Budgets {
     /// Enough for a few hundred calls of `hello` at once.
     const UNIDENTIFIED_BYTES: usize = 16 << 20;
 
-    pub(crate) fn new(config: &Config) -> Self {
+    pub fn new(config: &Config) -> Self {
         // An admitted request is decoded into another copy of the same size, and several calls wait while one is admitted.
         let clients = config.admission.bytes_max;
         Self {
@@ -36,7 +36,7 @@ impl Budgets {
 
 /// Raises the limits of a connection so that it can carry records between nodes, the longest with `record_bytes_max`. They hold for clients
 /// as well: their memory budget bounds what clients send before it is decoded, and the limits of a batch bound it afterwards.
-pub(crate) fn fit_records(limits: wire::Limits, record_bytes_max: usize) -> wire::Limits {
+pub fn fit_records(limits: wire::Limits, record_bytes_max: usize) -> wire::Limits {
     /// The parts of a message around a record.
     const ENVELOPE_BYTES: usize = 64 << 10;
     let frame_bytes = limits.frame_bytes.max(record_bytes_max + ENVELOPE_BYTES);

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     membership::{ProcessId, RingSnapshot},
-    traces::{Kind, TraceSpan},
+    process::traces::{Kind, TraceSpan},
 };
 
 /// The timeout of a call to a replica, whatever its operations' deadlines are: as long as a client waits by default, so that a slow disk's

@@ -27,12 +27,12 @@ use wire::{ConnectionHandle, Limits};
 
 use super::{Connector, LinkOwner, fit_records, links::Capabilities, timeouts::answer_within};
 use crate::{
-    clock::jitter,
     config::{Config, Secret},
     membership::{
         DirectoryState, PeerHealth, ProcessId,
         founding::{cluster_id, peer_proof},
     },
+    process::clock::jitter,
 };
 
 /// The time for connecting and introducing this node: many round trips, even across an ocean.
@@ -54,28 +54,28 @@ const EARLY_PINGS: u32 = 4;
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Looks up a thread's open connection to a node.
-pub(crate) type FindConnection = Box<dyn Fn(NodeId) -> Option<Rc<PeerConnection>>>;
+pub type FindConnection = Box<dyn Fn(NodeId) -> Option<Rc<PeerConnection>>>;
 
 /// An open connection to a peer.
-pub(crate) struct PeerConnection {
-    pub(crate) connection: Closing,
+pub struct PeerConnection {
+    pub connection: Closing,
     /// The peer's first capability.
-    pub(crate) node: node::Client,
+    pub node: node::Client,
     /// The capabilities that the peer gave to this node.
-    pub(crate) capabilities: Capabilities,
-    pub(crate) admin: capnp::Result<admin::Client>,
-    pub(crate) regions: capnp::Result<regions::Client>,
+    pub capabilities: Capabilities,
+    pub admin: capnp::Result<admin::Client>,
+    pub regions: capnp::Result<regions::Client>,
     /// What the peer calls itself.
-    pub(crate) software: String,
+    pub software: String,
     /// Whether it runs release 0.2.0 or later.
-    pub(crate) reports_versions: bool,
+    pub reports_versions: bool,
     /// How long the peer took to answer the introduction.
     round_trip: Duration,
 }
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
 /// accepted this node.
-pub(crate) struct Closing(pub(crate) ConnectionHandle);
+pub struct Closing(pub ConnectionHandle);
 
 impl Drop for Closing {
     fn drop(&mut self) {
@@ -83,7 +83,7 @@ impl Drop for Closing {
     }
 }
 
-pub(crate) enum ConnectError {
+pub enum ConnectError {
     /// The connection was refused, or ended at once.
     Refused(String),
     TimedOut,
@@ -184,18 +184,14 @@ fn random_part(of: Duration) -> Duration {
 }
 
 /// Connects to a node and introduces this one, for clients' requests or for maintenance.
-pub(crate) async fn open(connector: &Connector, to: NodeIndex, role: Role) -> Result<PeerConnection, ConnectError> {
+pub async fn open(connector: &Connector, to: NodeIndex, role: Role) -> Result<PeerConnection, ConnectError> {
     let known = connector.membership.ring_snapshot();
     let Some(member) = known.layout().member(to) else { return Err(ConnectError::TimedOut) };
     open_to(connector, member, role).await
 }
 
 /// Connects to a member at any of its known addresses, and introduces this node.
-pub(crate) async fn open_to(
-    connector: &Connector,
-    member: &Member,
-    role: Role,
-) -> Result<PeerConnection, ConnectError> {
+pub async fn open_to(connector: &Connector, member: &Member, role: Role) -> Result<PeerConnection, ConnectError> {
     let addresses = connector.membership.addresses_of(member);
     let attempts = (0..).zip(&addresses).map(|(rank, address)| async move {
         sleep(HEAD_START * rank).await;
@@ -274,7 +270,7 @@ async fn open_at(
     })
 }
 
-pub(crate) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
+pub fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::Client, Closing) {
     let Connector { config, membership, budgets, .. } = connector;
     let limits = fit_records(Limits::client(config.value_bytes_max as usize), membership.record_bytes_max());
     let limits = Limits { frame_bytes_before_hello: limits.frame_bytes, ..limits };
@@ -283,7 +279,7 @@ pub(crate) fn start_rpc(connector: &Connector, stream: wire::Socket) -> (node::C
 }
 
 /// The introduction of this node to the member that it expects at the address.
-pub(crate) fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
+pub fn introduction(connector: &Connector, role: Role, expected: &str) -> HelloRequest {
     let Connector { config, membership, .. } = connector;
     let (known, me, directory) = (membership.ring_snapshot(), membership.id, membership.directory);
     let cluster = known.layout().cluster;
@@ -310,7 +306,7 @@ pub(crate) fn introduction(connector: &Connector, role: Role, expected: &str) ->
 }
 
 /// The introduction of a node that has no data directory and no layout yet.
-pub(crate) fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> HelloRequest {
+pub fn outsider_introduction(config: &Config, secret: &Secret, me: NodeId) -> HelloRequest {
     let cluster = cluster_id(&config.cluster.name);
     let proof = peer_proof(secret, cluster, me, 0);
     HelloRequest {
@@ -413,7 +409,7 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
 
 impl ConnectError {
     /// The reason for the breaker, and its description.
-    pub(crate) fn explain(self) -> (DisconnectReason, String) {
+    pub fn explain(self) -> (DisconnectReason, String) {
         match self {
             Self::Refused(why) => (DisconnectReason::Refused, why),
             Self::TimedOut => (DisconnectReason::Silent, "timed out".to_owned()),

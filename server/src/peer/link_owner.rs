@@ -13,11 +13,11 @@ use dynamo::{
 
 use super::{Caller, Connector, links::Links};
 use crate::{
-    counters::Counters,
     membership::{PeerGauge, RingSnapshot},
+    process::counters::Counters,
 };
 
-pub(crate) trait LinkOwner: Sized + 'static {
+pub trait LinkOwner: Sized + 'static {
     fn connector(&self) -> &Connector;
 
     fn counters(&self) -> &Counters;

@@ -41,16 +41,16 @@ pub(super) use super::relay::{Ask, Forward};
 
 /// A node's capabilities on this worker's connection to it.
 #[derive(Clone)]
-pub(crate) struct Capabilities {
+pub struct Capabilities {
     /// The process of the node.
-    pub(crate) process: ProcessId,
+    pub process: ProcessId,
     pub(super) kv: kv::Client,
     /// For its replica and its Merkle trees.
-    pub(crate) peer: peer::Client,
+    pub peer: peer::Client,
 }
 
 /// The links of one worker, by node index. The link of an unused index is closed.
-pub(crate) struct Links {
+pub struct Links {
     /// What the memory limit leaves for each queue.
     outbox_bytes: usize,
     /// `None` for a peer that this worker has only ever reached through another one.
@@ -151,7 +151,7 @@ pub(super) enum CallProgress {
 
 impl Links {
     /// The links of a worker. It has none until [`Self::follow`].
-    pub(crate) fn new(connector: &Connector, worker: usize, known: &Arc<RingSnapshot>) -> Self {
+    pub fn new(connector: &Connector, worker: usize, known: &Arc<RingSnapshot>) -> Self {
         let outbox_bytes = connector.config.memory.queue_bytes();
         let (known, relay) = (Arc::clone(known), Relay::new(worker, Arc::clone(&connector.mailboxes), outbox_bytes));
         let (links, reported_down, changes, unsent, ready) = Default::default();
@@ -172,7 +172,7 @@ impl Links {
 
     /// Follows a change of the ring: adds links to new members, and closes those to removed ones. When the ring becomes large, the
     /// links that other workers take over finish their calls first.
-    pub(crate) fn follow(&mut self, known: &Arc<RingSnapshot>) {
+    pub fn follow(&mut self, known: &Arc<RingSnapshot>) {
         self.known = Arc::clone(known);
         let members = &known.layout().members;
         self.links.resize_with(members.len().max(self.links.len()), || None);
@@ -209,12 +209,12 @@ impl Links {
     }
 
     /// The connection to a peer, if it is open and the peer responds.
-    pub(crate) fn connection(&self, node: NodeId) -> Option<Rc<PeerConnection>> {
+    pub fn connection(&self, node: NodeId) -> Option<Rc<PeerConnection>> {
         self.get(self.known.index_of(node)?).filter(|link| link.takes())?.connection.upgrade()
     }
 
     /// Queues an operation for a replica.
-    pub(crate) fn ask(
+    pub fn ask(
         &mut self,
         to: NodeIndex,
         call: Option<CallId>,
@@ -233,7 +233,7 @@ impl Links {
     }
 
     /// Queues an operation for a coordinator.
-    pub(crate) fn forward(
+    pub fn forward(
         &mut self,
         to: NodeIndex,
         call: CallId,
@@ -250,7 +250,7 @@ impl Links {
     }
 
     /// Queues the operations of other workers, and returns the notices that concern this worker's coordinator.
-    pub(crate) fn receive(&mut self, Mail { requests, mut notices, .. }: Mail) -> Vec<Notice> {
+    pub fn receive(&mut self, Mail { requests, mut notices, .. }: Mail) -> Vec<Notice> {
         for request in requests {
             match request {
                 Request::Ask(to, waiting, urgency) => self.queue_ask(to, waiting, urgency),
@@ -503,7 +503,7 @@ impl Links {
     }
 
     /// Notified when a node should be pinged.
-    pub(crate) fn probe(&self, node: NodeIndex) -> Rc<Notify> {
+    pub fn probe(&self, node: NodeIndex) -> Rc<Notify> {
         self.get(node).map(|link| Rc::clone(&link.probe)).unwrap_or_default()
     }
 

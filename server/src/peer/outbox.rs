@@ -28,7 +28,7 @@ const REPAIRS_SHARE: usize = 4;
 
 /// Whether a client waits for an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Urgency {
+pub enum Urgency {
     /// A client's operation depends on it, and the client has hardly any others in flight.
     Single,
     /// A client's operation depends on it.
@@ -54,11 +54,11 @@ pub(crate) struct Waiting<T> {
     /// The operation.
     pub(crate) item: T,
     /// Its size for the limits.
-    pub(crate) bytes: usize,
+    pub bytes: usize,
     /// After this its result is of no use.
     pub(crate) deadline: Tick,
     /// The trace that it belongs to.
-    pub(crate) trace: Option<TraceContext>,
+    pub trace: Option<TraceContext>,
 }
 
 /// The operations of one call.
@@ -69,7 +69,7 @@ pub(crate) struct OutgoingBatch<T> {
     /// The latest of their deadlines.
     pub(crate) deadline: Tick,
     /// The trace that the first of them belongs to, and usually all: a call has one.
-    pub(crate) trace: Option<TraceContext>,
+    pub trace: Option<TraceContext>,
 }
 
 impl<T> Outbox<T> {

@@ -22,9 +22,9 @@ const QUEUES_PER_MAILBOX: usize = 4;
 
 /// The coordinator that waits for a result.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller {
-    pub(crate) worker: usize,
-    pub(crate) call: CallId,
+pub struct Caller {
+    pub worker: usize,
+    pub call: CallId,
 }
 
 /// An operation for another node's replica. A read repair has no caller.
@@ -35,13 +35,13 @@ pub(crate) type Forward = (Caller, Command);
 
 /// For the worker that connects to the peer.
 #[expect(clippy::large_enum_variant, reason = "the large variant is the common one")]
-pub(super) enum Request {
+pub(crate) enum Request {
     Ask(NodeIndex, Waiting<Ask>, Urgency),
     Forward(NodeIndex, Box<Waiting<Forward>>),
 }
 
 /// From the worker that connects to the peer.
-pub(crate) enum Notice {
+pub enum Notice {
     Answered(NodeIndex, CallId, PeerCallResult),
     Forwarded(CallId, Box<Result<Reply, ForwardFailed>>),
     Unsent(Box<Input>),
@@ -51,7 +51,7 @@ pub(crate) enum Notice {
 }
 
 #[derive(Default)]
-pub(crate) struct Mail {
+pub struct Mail {
     pub(super) requests: Vec<Request>,
     /// Not limited: each is the result of a request, or a change of a peer's state.
     pub(super) notices: Vec<Notice>,
@@ -61,7 +61,7 @@ pub(crate) struct Mail {
 #[derive(Default)]
 pub(crate) struct Mailbox {
     mail: Mutex<Mail>,
-    pub(crate) arrived: Notify,
+    pub arrived: Notify,
 }
 
 /// One worker's access to the mailboxes. It collects what one step of the worker produces, and delivers it in one batch.

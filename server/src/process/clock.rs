@@ -7,16 +7,16 @@ use dynamo::tick::Tick;
 
 /// The node's monotonic clock. A tick is a millisecond, counted from the start of the node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
+pub struct Clock {
     started: Instant,
 }
 
 impl Clock {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self { started: Instant::now() }
     }
 
-    pub(crate) fn now(self) -> Tick {
+    pub fn now(self) -> Tick {
         self.tick_of(Instant::now())
     }
 
@@ -24,7 +24,7 @@ impl Clock {
         Tick(u64::try_from(instant.saturating_duration_since(self.started).as_millis()).unwrap_or(u64::MAX))
     }
 
-    pub(crate) fn uptime(self) -> Duration {
+    pub fn uptime(self) -> Duration {
         self.started.elapsed()
     }
 
@@ -35,13 +35,13 @@ impl Clock {
 }
 
 /// The wall clock in milliseconds since 1970.
-pub(crate) fn wall_ms() -> u64 {
+pub fn wall_ms() -> u64 {
     let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A random number, so that many nodes do not connect in the same instant.
-pub(crate) fn jitter() -> u64 {
+pub fn jitter() -> u64 {
     let mut bytes = [0; 8];
     // Without randomness all nodes wait equally long.
     let _ = getrandom::fill(&mut bytes);

@@ -5,28 +5,28 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A counter that one thread changes and any thread may read.
 #[derive(Debug, Default)]
-pub(crate) struct Count(AtomicU64);
+pub struct Count(AtomicU64);
 
 impl Count {
-    pub(crate) fn one(&self) {
+    pub fn one(&self) {
         self.add(1);
     }
 
-    pub(crate) fn add(&self, number: u64) {
+    pub fn add(&self, number: u64) {
         self.0.fetch_add(number, Ordering::Relaxed);
     }
 
     /// Subtracts `number`, for counters that show a current number.
-    pub(crate) fn subtract(&self, number: u64) {
+    pub fn subtract(&self, number: u64) {
         self.0.fetch_sub(number, Ordering::Relaxed);
     }
 
     /// Sets the counter to a number that was counted elsewhere.
-    pub(crate) fn set(&self, number: u64) {
+    pub fn set(&self, number: u64) {
         self.0.store(number, Ordering::Relaxed);
     }
 
-    pub(crate) fn read(&self) -> u64 {
+    pub fn read(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -36,13 +36,13 @@ macro_rules! counters {
         /// One worker's counters. Aligned so that two workers' sets share no cache line.
         #[derive(Debug, Default)]
         #[repr(align(128))]
-        pub(crate) struct Counters {
-            $(#[doc = $help] pub(crate) $name: Count,)+
+        pub struct Counters {
+            $(#[doc = $help] pub $name: Count,)+
         }
 
         impl Counters {
             /// Name, value and meaning of each counter, added up over all workers.
-            pub(crate) fn sum(all: &[impl AsRef<Self>]) -> Vec<(&'static str, u64, &'static str)> {
+            pub fn sum(all: &[impl AsRef<Self>]) -> Vec<(&'static str, u64, &'static str)> {
                 vec![$((stringify!($name), all.iter().map(|counters| counters.as_ref().$name.read()).sum(), $help),)+]
             }
         }

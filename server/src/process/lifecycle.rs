@@ -12,8 +12,10 @@ use std::sync::{
 use dynamo::operation::{ErrorCode, Failure};
 use tokio::sync::watch;
 
+const LOG: &str = "server::lifecycle";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NodePhase {
+pub enum NodePhase {
     Serving,
     /// New requests are refused, requests in flight finish.
     Draining,
@@ -21,7 +23,7 @@ pub(crate) enum NodePhase {
 }
 
 #[derive(Debug)]
-pub(crate) struct Lifecycle {
+pub struct Lifecycle {
     phase: watch::Sender<NodePhase>,
     has_failed: watch::Sender<bool>,
     /// An operator drained this node.
@@ -30,9 +32,9 @@ pub(crate) struct Lifecycle {
     refusal: OnceLock<String>,
 }
 
-impl Lifecycle {
+impl Default for Lifecycle {
     /// For a node that starts.
-    pub(crate) fn new() -> Self {
+    fn default() -> Self {
         Self {
             phase: watch::Sender::new(NodePhase::Serving),
             has_failed: watch::Sender::new(false),
@@ -40,9 +42,11 @@ impl Lifecycle {
             refusal: OnceLock::new(),
         }
     }
+}
 
+impl Lifecycle {
     /// The current phase and every later one.
-    pub(crate) fn phase(&self) -> watch::Receiver<NodePhase> {
+    pub fn phase(&self) -> watch::Receiver<NodePhase> {
         self.phase.subscribe()
     }
 
@@ -51,7 +55,7 @@ impl Lifecycle {
     }
 
     /// Refuses new requests from now on.
-    pub(crate) fn drain(&self) {
+    pub fn drain(&self) {
         self.phase.send_if_modified(|phase| {
             let is_serving = *phase == NodePhase::Serving;
             if is_serving {
@@ -62,55 +66,55 @@ impl Lifecycle {
     }
 
     /// Ends all threads.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.phase.send_replace(NodePhase::Stopped);
     }
 
     /// Stops the node after an error that it can't recover from.
-    pub(crate) fn failed(&self) {
+    pub fn failed(&self) {
         self.has_failed.send_replace(true);
         self.stop();
     }
 
     /// Whether the node stopped after an error, now and later.
-    pub(crate) fn failure(&self) -> watch::Receiver<bool> {
+    pub fn failure(&self) -> watch::Receiver<bool> {
         self.has_failed.subscribe()
     }
 
     /// Stops this node because a peer rejected it for a permanent reason: the peer remembers a later state of this node's store than the
     /// store has (positions never go back, and starts are counted). Writes that this node acknowledged may therefore be missing here.
-    pub(crate) fn stop_as_rejected(&self, failure: &Failure) {
+    pub fn stop_as_rejected(&self, failure: &Failure) {
         if self.refusal.set(failure.message.to_string()).is_ok() {
-            tracing::error!("{}", failure.message);
+            tracing::error!(target: LOG, "{}", failure.message);
         }
         self.failed();
     }
 
     /// Why a peer rejected this node permanently, if one did.
-    pub(crate) fn refusal(&self) -> Option<&str> {
+    pub fn refusal(&self) -> Option<&str> {
         self.refusal.get().map(String::as_str)
     }
 
     /// Drains this node for clients, or undoes that.
-    pub(crate) fn send_clients_away(&self, is_away: bool) {
+    pub fn send_clients_away(&self, is_away: bool) {
         let was_away = self.sends_clients_away.swap(is_away, Ordering::Relaxed);
         match (was_away, is_away) {
             (false, true) => {
-                tracing::info!("drained by an operator: new client operations are refused until the drain is undone")
+                tracing::info!(target: LOG, "drained by an operator: new client operations are refused until the drain is undone")
             }
-            (true, false) => tracing::info!("drain undone: this node accepts client operations again"),
+            (true, false) => tracing::info!(target: LOG, "drain undone: this node accepts client operations again"),
             (true, true) | (false, false) => {}
         }
     }
 
     /// Whether new operations of clients are refused.
-    pub(crate) fn refuses_clients(&self) -> bool {
+    pub fn refuses_clients(&self) -> bool {
         self.sends_clients_away.load(Ordering::Relaxed) || self.is_draining()
     }
 
     /// Refuses operations of clients and forwarded operations while the node drains or an operator has drained it: clients then use other
     /// nodes, and nodes forward to the next owner. Requests to this node as a replica go on.
-    pub(crate) fn check_welcome(&self) -> Result<(), Failure> {
+    pub fn check_welcome(&self) -> Result<(), Failure> {
         if self.refuses_clients() {
             return Err(Failure::new(
                 ErrorCode::ShuttingDown,
@@ -121,7 +125,7 @@ impl Lifecycle {
     }
 
     /// Refuses new requests while the node stops.
-    pub(crate) fn check_serving(&self) -> Result<(), Failure> {
+    pub fn check_serving(&self) -> Result<(), Failure> {
         if self.is_draining() {
             return Err(Failure::new(
                 ErrorCode::ShuttingDown,

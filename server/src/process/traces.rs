@@ -15,7 +15,7 @@ pub use otlp::TraceSpan;
 use crate::config::Config;
 
 /// The traces of one node.
-pub(crate) struct Traces(Option<Sampled>);
+pub struct Traces(Option<Sampled>);
 
 struct Sampled {
     collector: Exporter,
@@ -27,7 +27,7 @@ struct Sampled {
 
 impl Traces {
     /// Sends traces to the collector in the configuration, if it has one.
-    pub(crate) fn new(config: &Config) -> Self {
+    pub fn new(config: &Config) -> Self {
         if config.traces.endpoint.is_empty() {
             return Self(None);
         }
@@ -42,19 +42,19 @@ impl Traces {
                 Self(Some(Sampled { collector, one_in: config.traces.one_in, untraced: AtomicU32::new(0) }))
             }
             Err(error) => {
-                tracing::warn!(%error, "traces.endpoint can't be used; tracing is disabled on this node");
+                tracing::warn!(target: "server::traces", %error, "traces.endpoint can't be used; tracing is disabled on this node");
                 Self(None)
             }
         }
     }
 
     /// Whether there is a collector.
-    pub(crate) fn is_on(&self) -> bool {
+    pub fn is_on(&self) -> bool {
         self.0.is_some()
     }
 
     /// The part of a request that has arrived. It belongs to the trace that the request names, or may begin one.
-    pub(crate) fn arrived(&self, name: String, traceparent: Option<TraceContext>) -> Option<TraceSpan> {
+    pub fn arrived(&self, name: String, traceparent: Option<TraceContext>) -> Option<TraceSpan> {
         let Sampled { collector, one_in, untraced } = self.0.as_ref()?;
         if traceparent.is_none() && untraced.fetch_add(1, Ordering::Relaxed).checked_rem(*one_in) != Some(0) {
             return None;

@@ -24,7 +24,7 @@ use tokio::{
 };
 
 use super::listing::needs_groups;
-use crate::{clock::wall_ms, membership::RingSnapshot, worker::NodeParts};
+use crate::{membership::RingSnapshot, process::clock::wall_ms, worker::NodeParts};
 
 /// The longest that a leaving node holds a request. Its readers have to see it fenced before it is gone, or it leaves a gap.
 const LEAVING_WAIT_MS: u32 = 50;
@@ -119,7 +119,7 @@ fn is_rebalanced(node: &NodeParts, known: &RingSnapshot, segment: Segment) -> bo
 }
 
 /// Nobody can watch without a log.
-pub(super) fn check(watch_bytes: u64) -> Result<(), Failure> {
+pub(crate) fn check(watch_bytes: u64) -> Result<(), Failure> {
     if watch_bytes > 0 {
         return Ok(());
     }

@@ -19,27 +19,36 @@ use schema::{
         decode_delete, decode_get, decode_list_query, decode_operations, decode_put, decode_scan, encode_changes_page,
         encode_delta, encode_failure, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page,
     },
-    kv_capnp::kv,
+    kv_capnp::{kv, status_reply},
 };
 use wire::ConnectionHandle;
 
-use super::{Arrival, changes, list_length, listing, status};
-use crate::worker::{AdmissionLimit, Begun, Intake, Terms, refusal};
+use super::{Arrival, changes, list_length, listing, rules};
+use crate::worker::{AdmissionLimit, Begun, Intake, NodeParts, Terms, refusal};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;
 
 /// The `Kv` interface of one connection.
-pub(super) struct Kv {
+struct Kv {
     intake: Intake,
     connection: ConnectionHandle,
+    status: EncodeStatus,
+}
+
+type EncodeStatus = fn(&NodeParts, ReplyHeader, status_reply::Builder<'_>);
+
+/// A client's calls are authorized by [`rules::KV`]; a peer has no caller and is not restricted.
+pub fn capability(intake: Intake, connection: ConnectionHandle, status: EncodeStatus) -> kv::Client {
+    let gate = intake.caller.as_ref().map(|caller| rules::gate(&intake.driver, caller, rules::KV));
+    let kv = Kv { intake, connection, status };
+    match gate {
+        Some(gate) => wire::new_gated_client(kv, gate),
+        None => wire::new_client(kv),
+    }
 }
 
 impl Kv {
-    pub(super) fn new(intake: Intake, connection: ConnectionHandle) -> Self {
-        Self { intake, connection }
-    }
-
     fn admission(&self) -> &AdmissionLimit {
         self.intake.quota.limit()
     }
@@ -291,7 +300,7 @@ impl kv::Server for Kv {
 
     async fn status(self: Rc<Self>, _: kv::StatusParams, mut wire: kv::StatusResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.intake.driver);
-        status::encode(&self.intake.driver.node, arrival.reply_header(self.admission()), wire.get().init_reply());
+        (self.status)(&self.intake.driver.node, arrival.reply_header(self.admission()), wire.get().init_reply());
         Ok(())
     }
 }

@@ -15,7 +15,7 @@ use schema::convert::{RequestHeader, Scan, ScanKey, ScanPage};
 use store::{ScanChunk, ScanError};
 use tokio::task::yield_now;
 
-use crate::{clock::wall_ms, worker::Driver};
+use crate::{process::clock::wall_ms, worker::Driver};
 
 /// A page of a scan. It covers at most one chunk of the store, however few of its keys match.
 pub(super) fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<ScanPage, Failure> {
@@ -123,7 +123,7 @@ fn corrupt(error: ScanError) -> Failure {
 
 /// Fails unless this node has all of a key's partition, and the caller counts its quorum among the same owners as this
 /// node. Epoch 0 means that the caller does not say.
-pub(super) fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
+pub fn check_owner_of(driver: &Driver, epoch: u64, key: &StoreKey) -> Result<(), Failure> {
     let known = driver.ring_snapshot();
     let (layout, partition) = (known.layout(), known.layout().partition(&key.id()));
     if epoch > layout.epoch {

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use capnp::Error;
-use control::{ClusterState, reaper};
+use control::ClusterState;
 use dynamo::{
     acceptor::AcceptorReply,
     departures::Departures,
@@ -18,9 +18,10 @@ use dynamo::{
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
     peer::{MoveAnswer, MoveQuery, MoveRequest, TreeAnswer, TreeRequest},
-    reap::Mark,
+    reap::{self, Mark},
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
+use futures_util::future::LocalBoxFuture;
 use schema::{
     convert::{
         BallotRequest, LayoutPiece, LayoutRequest, MOVE_BYTES_MAX, RequestHeader, SettingsReply, SettingsRequest,
@@ -34,32 +35,39 @@ use schema::{
 
 use super::{Arrival, list_length, results};
 use crate::{
-    host::NodeHost,
     membership::{ProcessId, catch_up, unblocked},
     peer::LinkOwner,
-    traces::{Kind, TraceSpan},
-    worker::{Admitted, ConnectionQuota, Driver, ReplicaRequests, Results, Sender},
+    process::traces::{Kind, TraceSpan},
+    worker::{Admitted, ConnectionQuota, Driver, NodeParts, ReplicaRequests, Results, Sender},
 };
 
 /// How long questions about Merkle trees may run before the worker's other tasks have their turn.
 const STRETCH: Duration = Duration::from_millis(1);
 
 /// The `Peer` interface of one connection.
-pub(super) struct Peer {
+struct Peer {
     driver: Rc<Driver>,
     share: Rc<ConnectionQuota>,
     caller: NodeId,
     process: ProcessId,
     /// The epoch at which the caller's node index was last looked up, and the index.
     index: Cell<(u64, Option<NodeIndex>)>,
+    audit: AnswerAudit,
+}
+
+type AnswerAudit = fn(&Arc<NodeParts>, reap::Request) -> LocalBoxFuture<'_, Result<reap::Reply, Failure>>;
+
+pub fn capability(
+    driver: Rc<Driver>,
+    share: Rc<ConnectionQuota>,
+    caller: NodeId,
+    process: ProcessId,
+    audit: AnswerAudit,
+) -> peer::Client {
+    wire::new_client(Peer { driver, share, caller, process, index: Cell::new((0, None)), audit })
 }
 
 impl Peer {
-    /// For a connection of another node, with this quota.
-    pub(super) fn new(driver: Rc<Driver>, share: Rc<ConnectionQuota>, caller: NodeId, process: ProcessId) -> Self {
-        Self { driver, share, caller, process, index: Cell::new((0, None)) }
-    }
-
     /// Notes that the caller is alive, and the epoch that it reports.
     fn note_header(&self, header: &RequestHeader) {
         let known = Arc::clone(&self.driver.ring_snapshot());
@@ -358,7 +366,7 @@ impl peer::Server for Peer {
         let reply = match request {
             Ok((header, request)) => {
                 self.note_header(&header);
-                reaper::answer(&NodeHost::new(&self.driver.node), request).await
+                (self.audit)(&self.driver.node, request).await
             }
             Err(failure) => Err(failure),
         };

@@ -18,7 +18,7 @@ use crate::{
 
 /// What a method needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Rule {
+pub enum Rule {
     /// To be a user, if the cluster has any.
     User,
     /// The handler checks each operation by its bucket.
@@ -46,7 +46,7 @@ pub(super) const KV: Rules = &[
     ("list", Rule::Buckets),
 ];
 
-pub(super) const ADMIN: Rules = &[
+pub const ADMIN: Rules = &[
     ("repairStatus", Rule::Operator),
     ("repairRun", Rule::Act),
     ("inspect", Rule::Operator),
@@ -81,7 +81,7 @@ pub(super) const ADMIN: Rules = &[
 ];
 
 /// The gate in front of an interface.
-pub(super) fn gate(driver: &Rc<Driver>, caller: &Rc<Caller>, rules: Rules) -> Gate {
+pub fn gate(driver: &Rc<Driver>, caller: &Rc<Caller>, rules: Rules) -> Gate {
     let (driver, caller) = (Rc::clone(driver), Rc::clone(caller));
     Rc::new(move |_, method, results| {
         let checked = match rules.get(usize::from(method)) {

@@ -17,7 +17,7 @@ use std::{
 
 use dynamo::operation::{ErrorCode, Failure};
 
-use crate::counters::Counters;
+use crate::process::counters::Counters;
 
 /// How long a refused caller should wait: the time of a few batches, after which there is capacity again.
 const RETRY_AFTER_MS: u32 = 20;
@@ -34,7 +34,7 @@ const PEAK_DECAY: usize = 8;
 
 /// The limit for clients or for peers on this node; shared by all workers, and updated once per call.
 #[derive(Debug)]
-pub(crate) struct AdmissionLimit {
+pub struct AdmissionLimit {
     operations: AtomicUsize,
     bytes: AtomicUsize,
     operations_max: usize,
@@ -43,7 +43,7 @@ pub(crate) struct AdmissionLimit {
 
 /// The quota of one connection.
 #[derive(Debug)]
-pub(crate) struct ConnectionQuota {
+pub struct ConnectionQuota {
     limit: Arc<AdmissionLimit>,
     counters: Arc<Counters>,
     operations: Cell<usize>,
@@ -61,7 +61,7 @@ pub(crate) struct ConnectionQuota {
 
 /// Admitted work; it counts until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Admitted {
+pub struct Admitted {
     share: Rc<ConnectionQuota>,
     operations: usize,
     writes: usize,
@@ -69,12 +69,12 @@ pub(crate) struct Admitted {
 }
 
 impl AdmissionLimit {
-    pub(crate) fn new(operations_max: usize, bytes_max: usize) -> Self {
+    pub fn new(operations_max: usize, bytes_max: usize) -> Self {
         Self { operations: AtomicUsize::new(0), bytes: AtomicUsize::new(0), operations_max, bytes_max }
     }
 
     /// The load: from 0 for none to 255 at the limit.
-    pub(crate) fn load(&self) -> u8 {
+    pub fn load(&self) -> u8 {
         let share = |now: &AtomicUsize, max: usize| now.load(Ordering::Relaxed).saturating_mul(255) / max.max(1);
         let load = share(&self.operations, self.operations_max).max(share(&self.bytes, self.bytes_max));
         u8::try_from(load).unwrap_or(u8::MAX)
@@ -83,7 +83,7 @@ impl AdmissionLimit {
 
 impl ConnectionQuota {
     /// A connection's quota of a limit.
-    pub(crate) fn new(
+    pub fn new(
         limit: Arc<AdmissionLimit>,
         counters: Arc<Counters>,
         operations_max: usize,
@@ -106,7 +106,7 @@ impl ConnectionQuota {
 
     /// Admits a call of so many operations before it is decoded. Its bytes are known only after that ([`Admitted::grow`]), so this compares
     /// the bytes of earlier calls with the limit, which one batch at most exceeds.
-    pub(crate) fn admit(self: &Rc<Self>, operations: usize) -> Result<Admitted, Failure> {
+    pub fn admit(self: &Rc<Self>, operations: usize) -> Result<Admitted, Failure> {
         let limit = &self.limit;
         let taken = limit.operations.fetch_add(operations, Ordering::Relaxed) + operations;
         let is_over = taken > limit.operations_max
@@ -161,7 +161,7 @@ impl Admitted {
     }
 
     /// Counts the bytes of the decoded call.
-    pub(crate) fn grow(&mut self, bytes: usize) {
+    pub fn grow(&mut self, bytes: usize) {
         self.bytes += bytes;
         self.share.bytes.set(self.share.bytes.get() + bytes);
         self.share.limit.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -198,7 +198,7 @@ mod tests {
     use std::{sync::Arc, time::Instant};
 
     use super::{AdmissionLimit, BULK_FOR, ConnectionQuota};
-    use crate::counters::Counters;
+    use crate::process::counters::Counters;
 
     #[test]
     fn a_connection_and_the_node_are_bounded_and_room_comes_back() {

@@ -21,7 +21,7 @@ const RETRY_AFTER_MS: u32 = 100;
 
 /// The bytes of large replies that wait to be sent, and their limit.
 #[derive(Debug)]
-pub(crate) struct Backlog {
+pub struct Backlog {
     bytes: AtomicUsize,
     bytes_max: usize,
 }
@@ -34,7 +34,7 @@ struct Claim {
 }
 
 impl Backlog {
-    pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
+    pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self { bytes: AtomicUsize::new(0), bytes_max })
     }
 

@@ -58,12 +58,10 @@ use super::{
     writes_in_flight::WriteCall,
 };
 use crate::{
-    clock::wall_ms,
-    counters::Counters,
     maintenance::read_all,
     membership::{RingSnapshot, catch_up},
     peer::{LinkOwner, Links, OutgoingCall, Urgency},
-    traces::TraceSpan,
+    process::{clock::wall_ms, counters::Counters, traces::TraceSpan},
 };
 
 /// Most answered operations that may wait for late replies of replicas: they only serve read repair, and each keeps its record in memory.
@@ -92,22 +90,22 @@ struct Client {
 
 /// The parameters of a request beside its operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub struct Terms {
     /// How many nodes have forwarded the request.
     pub(crate) hops: u8,
     /// The deadline of the request.
     pub(crate) deadline: Tick,
     /// The trace that the request belongs to.
-    pub(crate) trace: Option<TraceContext>,
+    pub trace: Option<TraceContext>,
     /// The caller chose this node without knowing the ring, so writes go on to their usual coordinator.
     pub(crate) is_unrouted: bool,
 }
 
-pub(crate) struct Driver {
-    pub(crate) node: Arc<NodeParts>,
-    pub(crate) counters: Arc<Counters>,
+pub struct Driver {
+    pub node: Arc<NodeParts>,
+    pub counters: Arc<Counters>,
     /// The number of this worker.
-    pub(crate) number: usize,
+    pub number: usize,
     pub(crate) replica_requests: ReplicaRequests,
     writes: Arc<CompletionQueue>,
     /// The ring by which this worker's coordinator routes.
@@ -164,7 +162,7 @@ impl State {
 }
 
 impl Driver {
-    pub(crate) fn new(node: Arc<NodeParts>, number: usize) -> Rc<Self> {
+    pub fn new(node: Arc<NodeParts>, number: usize) -> Rc<Self> {
         let known = node.membership.ring_snapshot();
         let (token_key, accepted) = node.membership.secrets.known().token_keys();
         let mut config = CoordinatorConfig::new(known.me, Arc::clone(&known.ring), token_key);
@@ -235,7 +233,7 @@ impl Driver {
     }
 
     /// The ring by which this worker routes. Must not be held across an await.
-    pub(crate) fn ring_snapshot(&self) -> Ref<'_, Arc<RingSnapshot>> {
+    pub fn ring_snapshot(&self) -> Ref<'_, Arc<RingSnapshot>> {
         self.ring_snapshot.borrow()
     }
 
@@ -259,7 +257,7 @@ impl Driver {
     }
 
     /// The node's monotonic clock.
-    pub(crate) fn now(&self) -> Tick {
+    pub fn now(&self) -> Tick {
         self.node.clock.now()
     }
 
@@ -419,7 +417,7 @@ impl Driver {
     }
 
     /// Pings a node.
-    pub(crate) fn ping_peer(&self, node: NodeIndex) {
+    pub fn ping_peer(&self, node: NodeIndex) {
         self.links(|links| links.probe(node).notify_one());
     }
 
@@ -639,6 +637,6 @@ fn report_refused<O>(now: Tick, state: &mut State, refused: Rejected<O>, followi
 }
 
 /// The reply to an operation that was refused.
-pub(crate) fn refusal(failure: Failure) -> Reply {
+pub fn refusal(failure: Failure) -> Reply {
     Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
 }

@@ -26,7 +26,7 @@ const KEYS_MAX: usize = 8192;
 
 /// The counts of all workers.
 #[derive(Debug)]
-pub(crate) struct HotKeyCounts {
+pub struct HotKeyCounts {
     /// Since when they count, and until when; both are 0 while nobody asks. In ticks of the node's clock.
     since: AtomicU64,
     until: AtomicU64,
@@ -44,7 +44,7 @@ struct Tally {
 struct Counted<K>(HashMap<K, HotKey>);
 
 impl HotKeyCounts {
-    pub(crate) fn new(workers: usize) -> Self {
+    pub fn new(workers: usize) -> Self {
         let workers = (0..workers).map(|_| Mutex::default()).collect();
         Self { since: AtomicU64::new(0), until: AtomicU64::new(0), workers }
     }
@@ -54,7 +54,7 @@ impl HotKeyCounts {
     }
 
     /// Counts operations that have arrived at a worker.
-    pub(crate) fn note(&self, worker: usize, now: Tick, operations: &[Result<Command, Failure>]) {
+    pub fn note(&self, worker: usize, now: Tick, operations: &[Result<Command, Failure>]) {
         if now.0 > self.until.load(Ordering::Relaxed) {
             self.until.store(0, Ordering::Relaxed);
             return self.clear();
@@ -64,7 +64,7 @@ impl HotKeyCounts {
     }
 
     /// What was counted so far; from now on it counts for a while. `begins`: from the beginning.
-    pub(crate) fn ask(&self, now: Tick, begins: bool) -> HotKeys {
+    pub fn ask(&self, now: Tick, begins: bool) -> HotKeys {
         if begins || !self.is_counting() {
             self.clear();
             self.since.store(now.0, Ordering::Relaxed);

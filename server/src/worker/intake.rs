@@ -13,18 +13,18 @@ use super::{ConnectionQuota, Driver, Results, Terms, backlog::value_bytes};
 use crate::access::Caller;
 
 /// For the operations of one connection.
-pub(crate) struct Intake {
-    pub(crate) driver: Rc<Driver>,
-    pub(crate) quota: Rc<ConnectionQuota>,
+pub struct Intake {
+    pub driver: Rc<Driver>,
+    pub quota: Rc<ConnectionQuota>,
     /// `None` for another node, which has checked whom it forwards for.
-    pub(crate) caller: Option<Rc<Caller>>,
+    pub caller: Option<Rc<Caller>>,
 }
 
 /// Operations that were started.
 pub(crate) struct Begun {
     pub(crate) results: Results<Reply>,
     /// Their buckets, if what they read counts for limits.
-    pub(crate) buckets: Vec<Bytes>,
+    pub buckets: Vec<Bytes>,
 }
 
 impl Intake {

@@ -8,7 +8,7 @@ use reports::load::{LoadCounts, LoadRequest, NodeLoad, SAMPLE_INTERVAL, Sample};
 use super::{NodeParts, OperationMetrics};
 
 /// Samples the node's load until its worker stops.
-pub(super) async fn run(node: Arc<NodeParts>) {
+pub(crate) async fn run(node: Arc<NodeParts>) {
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         node.load_history.record(sample(&node));
@@ -16,7 +16,7 @@ pub(super) async fn run(node: Arc<NodeParts>) {
 }
 
 impl NodeParts {
-    pub(crate) fn load(&self, request: LoadRequest) -> Result<NodeLoad, Failure> {
+    pub fn load(&self, request: LoadRequest) -> Result<NodeLoad, Failure> {
         self.load_history.report(request, &sample(self))
     }
 }

@@ -26,7 +26,7 @@ use wire::Certificate;
 use super::{Begun, ConnectionQuota, Driver, Intake, Results, Terms, local_writes::Tracked, refusal};
 use crate::{
     access::{Caller, Origin, audit},
-    clock::wall_ms,
+    process::clock::wall_ms,
 };
 
 /// The timeout of the first attempts, as in clients: it leaves time to go around a frozen node.
@@ -81,7 +81,7 @@ pub struct LocalCall<'a> {
 }
 
 impl WorkerHandle {
-    pub(crate) fn new(driver: &Rc<Driver>) -> Self {
+    pub fn new(driver: &Rc<Driver>) -> Self {
         Self(Rc::clone(driver))
     }
 

@@ -13,20 +13,17 @@ use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
-    operation_metrics::OperationMetrics, pacing::Pacing, refusal_log::RefusalLog, sharing::LastCalls,
-    worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
+    operation_metrics::OperationMetrics, pacing::Pacing, refusal_log::RefusalLog, region_handle::RegionHandle,
+    sharing::LastCalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
-    clock::Clock,
     config::Config,
-    counters::Counters,
     gossip::MembershipView,
-    lifecycle::Lifecycle,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::Membership,
     peer::{Connector, PEER_BYTES_MAX},
-    region_handle::RegionHandle,
+    process::{clock::Clock, counters::Counters, lifecycle::Lifecycle},
 };
 
 /// Most operations that other nodes may have in flight here, all their coordinators together. Beyond it this node answers `overloaded`, and
@@ -40,37 +37,37 @@ const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// Connection slots that a large ring adds for each node: its link, its maintenance thread, and two requests about the ring.
 const SLOTS_PER_PEER: usize = 4;
 
-pub(crate) struct NodeParts {
-    pub(crate) config: Arc<Config>,
-    pub(crate) store: Arc<Store>,
-    pub(crate) clock: Clock,
-    pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) membership: Arc<Membership>,
+pub struct NodeParts {
+    pub config: Arc<Config>,
+    pub store: Arc<Store>,
+    pub clock: Clock,
+    pub lifecycle: Arc<Lifecycle>,
+    pub membership: Arc<Membership>,
     /// What gossip says about the peers.
-    pub(crate) gossip: Arc<MembershipView>,
-    pub(crate) connector: Arc<Connector>,
-    pub(crate) access: Arc<Access>,
+    pub gossip: Arc<MembershipView>,
+    pub connector: Arc<Connector>,
+    pub access: Arc<Access>,
     /// How the workers reach the maintenance thread.
-    pub(crate) maintenance: Arc<MaintenanceHandle>,
-    pub(crate) reaping: Arc<ReapState>,
-    pub(crate) regions: RegionHandle,
+    pub maintenance: Arc<MaintenanceHandle>,
+    pub reaping: Arc<ReapState>,
+    pub regions: RegionHandle,
     /// One set for each worker.
-    pub(crate) counters: Vec<Arc<Counters>>,
+    pub counters: Vec<Arc<Counters>>,
     /// Clients' operations, by worker.
-    pub(crate) operation_metrics: Vec<OperationMetrics>,
+    pub operation_metrics: Vec<OperationMetrics>,
     pub(super) load_history: LoadHistory,
     /// What clients ask for most, counted on request.
-    pub(crate) hot_keys: HotKeyCounts,
+    pub hot_keys: HotKeyCounts,
     /// Latencies of clients' calls, by worker.
     pub(crate) client_latencies: Arc<[LatencyHistogram]>,
     /// Limits what clients may have in flight.
-    pub(crate) client_limit: Arc<AdmissionLimit>,
+    pub client_limit: Arc<AdmissionLimit>,
     /// Limits what other nodes may have in flight.
-    pub(crate) peer_limit: Arc<AdmissionLimit>,
+    pub peer_limit: Arc<AdmissionLimit>,
     /// Large replies that wait to be sent.
-    pub(crate) backlog: Arc<Backlog>,
+    pub backlog: Arc<Backlog>,
     /// The writes that the workers coordinate, for watches.
-    pub(crate) writes_in_flight: Arc<WritesInFlight>,
+    pub writes_in_flight: Arc<WritesInFlight>,
     pub(super) pacing: Pacing,
     pub(super) write_ids: WriteIds,
     pub(super) seen_clocks: SeenClocks,
@@ -81,12 +78,12 @@ pub(crate) struct NodeParts {
     /// Connections that are open.
     connections: AtomicUsize,
     /// Gives tasks to the workers.
-    pub(crate) worker_tasks: WorkerTasks,
+    pub worker_tasks: WorkerTasks,
 }
 
 impl NodeParts {
     /// Adds what the workers share among themselves to the parts that maintenance has as well.
-    pub(crate) fn new(parts: &maintenance::NodeParts, gossip: Arc<MembershipView>) -> Self {
+    pub fn new(parts: &maintenance::NodeParts, gossip: Arc<MembershipView>) -> Self {
         let maintenance::NodeParts {
             config,
             store,
@@ -139,22 +136,22 @@ impl NodeParts {
     }
 
     /// What this node reports of its maintenance.
-    pub(crate) fn repair_status(&self) -> RepairStatus {
+    pub fn repair_status(&self) -> RepairStatus {
         self.maintenance.status(&self.store, &self.membership.ring_snapshot(), self.clock.now())
     }
 
     /// Operations in flight on this node.
-    pub(crate) fn operations_in_flight(&self) -> u64 {
+    pub fn operations_in_flight(&self) -> u64 {
         self.counters.iter().map(|counters| counters.operations_in_flight.read()).sum()
     }
 
     /// Connections that are open.
-    pub(crate) fn connections(&self) -> usize {
+    pub fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
     }
 
     /// Takes one of the connection slots; `false` if all are taken.
-    pub(crate) fn acquire_connection_slot(&self) -> bool {
+    pub fn acquire_connection_slot(&self) -> bool {
         let taken = self.connections.fetch_add(1, Ordering::Relaxed);
         let known = self.membership.ring_snapshot();
         let for_peers = if known.is_large() { SLOTS_PER_PEER * known.nodes() } else { 0 };
@@ -166,14 +163,14 @@ impl NodeParts {
     }
 
     /// Returns the slot of a connection.
-    pub(crate) fn release_connection_slot(&self) {
+    pub fn release_connection_slot(&self) {
         self.connections.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Whether clients have taken all connection slots that are not reserved for other nodes. Each worker of each peer and its maintenance
     /// thread keep a connection here, and a node that is crowded with clients must stay reachable for its peers. In a large ring, peers
     /// have slots of their own.
-    pub(crate) fn is_full_of_clients(&self) -> bool {
+    pub fn is_full_of_clients(&self) -> bool {
         let clients: u64 = self.counters.iter().map(|counters| counters.clients.read()).sum();
         // At most half of the slots are reserved, even if the cluster needs more.
         let most = self.config.admission.connections_max;

@@ -10,8 +10,8 @@ use dynamo::{
 };
 
 use crate::{
-    counters::Count,
     maintenance::{Distribution, LatencyHistogram},
+    process::counters::Count,
 };
 
 pub(crate) const KINDS: [&str; 3] = ["get", "put", "delete"];
@@ -48,23 +48,23 @@ const EXPECTED: [&str; 6] = ["internal", "unavailable", "quorum_timeout", "overl
 
 /// What an operation asks for: its kind and its level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub struct Asked {
     kind: u8,
     level: u8,
 }
 
 /// How many operations of a kind and level ended in one way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Ended {
-    pub(crate) kind: &'static str,
-    pub(crate) level: &'static str,
-    pub(crate) outcome: &'static str,
-    pub(crate) count: u64,
+pub struct Ended {
+    pub kind: &'static str,
+    pub level: &'static str,
+    pub outcome: &'static str,
+    pub count: u64,
 }
 
 /// The counts of one worker.
 #[derive(Debug)]
-pub(crate) struct OperationMetrics {
+pub struct OperationMetrics {
     counts: [[[Count; OUTCOMES.len()]; LEVELS.len()]; KINDS.len()],
     durations: [LatencyHistogram; KINDS.len()],
     /// Operations that were refused before anything was done, by the code of the error.
@@ -88,7 +88,7 @@ pub(crate) fn is_touch(action: &Action) -> bool {
 }
 
 impl Asked {
-    pub(crate) fn of(operation: &Operation) -> Self {
+    pub fn of(operation: &Operation) -> Self {
         let kind = match operation.action {
             Action::Get { .. } => 0,
             Action::Put { .. } if is_touch(&operation.action) => 0,
@@ -108,7 +108,7 @@ impl Asked {
 }
 
 impl OperationMetrics {
-    pub(crate) fn note(&self, asked: Asked, outcome: &Outcome, took: Duration) {
+    pub fn note(&self, asked: Asked, outcome: &Outcome, took: Duration) {
         let (kind, level) = (usize::from(asked.kind), usize::from(asked.level));
         self.counts[kind][level][index(outcome)].one();
         self.durations[kind].note(took);
@@ -120,13 +120,13 @@ impl OperationMetrics {
     }
 
     /// The refused operations of several workers together, by code.
-    pub(crate) fn refusals(all: &[Self]) -> impl Iterator<Item = (&'static str, u64)> + '_ {
+    pub fn refusals(all: &[Self]) -> impl Iterator<Item = (&'static str, u64)> + '_ {
         let sum = |code: usize| all.iter().map(|worker| worker.refused[code].read()).sum();
         OUTCOMES.into_iter().enumerate().skip(index_of(ErrorCode::Internal)).map(move |(code, name)| (name, sum(code)))
     }
 
     /// The counts of several workers together, without most of those that are zero.
-    pub(crate) fn add_up(all: &[Self]) -> Vec<Ended> {
+    pub fn add_up(all: &[Self]) -> Vec<Ended> {
         let mut ended = Vec::new();
         for (kind, name) in KINDS.into_iter().enumerate() {
             for (level, level_name) in LEVELS.into_iter().enumerate() {
@@ -144,7 +144,7 @@ impl OperationMetrics {
     }
 
     /// The durations of each kind of operation, for several workers together.
-    pub(crate) fn durations(all: &[Self]) -> impl Iterator<Item = (&'static str, Distribution)> + '_ {
+    pub fn durations(all: &[Self]) -> impl Iterator<Item = (&'static str, Distribution)> + '_ {
         let of = |kind: usize| LatencyHistogram::add_up(all.iter().map(move |worker| &worker.durations[kind]));
         KINDS.into_iter().enumerate().map(move |(kind, name)| (name, of(kind)))
     }

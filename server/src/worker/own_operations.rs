@@ -16,7 +16,7 @@ use dynamo::{
 use tokio::time::sleep;
 
 use super::{ConnectionQuota, Driver, Intake, Results, Terms, local_writes::Tracked, refusal};
-use crate::clock::wall_ms;
+use crate::process::clock::wall_ms;
 
 /// The timeout of one attempt. Pacing may delay a batch by a part of it.
 const ATTEMPT_TIMEOUT_MS: u32 = 2_000;
@@ -26,17 +26,17 @@ const RETRY_FOR: Duration = Duration::from_secs(5);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-pub(crate) struct OwnOperations(Intake);
+pub struct OwnOperations(Intake);
 
 impl OwnOperations {
-    pub(crate) fn new(driver: &Rc<Driver>) -> Self {
+    pub fn new(driver: &Rc<Driver>) -> Self {
         let limit = Arc::clone(&driver.node.client_limit);
         let quota = ConnectionQuota::new(limit, Arc::clone(&driver.counters), usize::MAX, usize::MAX);
         Self(Intake { driver: Rc::clone(driver), quota, caller: None })
     }
 
     /// Executes a batch. Returns each operation with its outcome, in any order, or the first lasting failure.
-    pub(crate) async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<(Operation, Outcome)>, Failure> {
+    pub async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<(Operation, Outcome)>, Failure> {
         let (began, node) = (Instant::now(), &self.0.driver.node);
         let (layout, now) = (node.membership.layout(), hlc::clock_of(wall_ms()));
         let track = |(position, operation): (u64, Operation)| {
@@ -74,12 +74,7 @@ impl OwnOperations {
     }
 
     /// Executes a batch once, with the ids that it has.
-    pub(crate) async fn attempt(
-        &self,
-        operations: Vec<impl Into<Command>>,
-        deadline: Tick,
-        is_unrouted: bool,
-    ) -> Vec<Reply> {
+    pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_unrouted: bool) -> Vec<Reply> {
         let (terms, count) = (Terms { hops: 0, deadline, trace: None, is_unrouted }, operations.len());
         let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();
         let mut replies = match self.0.begin(terms, count, |_| Ok(operations)).map(|begun| begun.results) {

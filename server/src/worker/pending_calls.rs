@@ -17,7 +17,7 @@ pub(crate) struct Ticket(pub(crate) u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PendingCallId(usize);
 
-pub(crate) enum Results<R> {
+pub enum Results<R> {
     /// All results are available.
     Now(Vec<R>),
     /// The results are sent when the last operation has finished.

@@ -23,7 +23,7 @@ const WAITING_BYTES_MAX: usize = 16 << 20;
 
 type Answer<T> = oneshot::Sender<Result<T, Failure>>;
 
-pub(crate) enum Message {
+pub enum Message {
     /// Without the records that did not fit.
     Stream(Vec<(StoreKey, Option<Bytes>)>),
     Replicate(Vec<LocalWrite>, Tick, Answer<Vec<Reply>>),
@@ -41,14 +41,14 @@ pub(crate) enum Message {
     AwaitQueues(Answer<()>),
 }
 
-pub(crate) struct RegionHandle {
+pub struct RegionHandle {
     sender: mpsc::UnboundedSender<Message>,
     receiver: Mutex<Option<mpsc::UnboundedReceiver<Message>>>,
     waiting_bytes: AtomicUsize,
     /// Open connections from other regions.
-    pub(crate) connections: AtomicUsize,
+    pub connections: AtomicUsize,
     /// This node's links with the names of their regions, updated every tick.
-    pub(crate) links: watch::Sender<Vec<(String, LinkReport)>>,
+    pub links: watch::Sender<Vec<(String, LinkReport)>>,
 }
 
 impl RegionHandle {
@@ -63,11 +63,11 @@ impl RegionHandle {
         }
     }
 
-    pub(crate) fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {
+    pub fn take_receiver(&self) -> Option<mpsc::UnboundedReceiver<Message>> {
         self.receiver.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    pub(crate) fn stream(&self, mut records: Vec<(StoreKey, Option<Bytes>)>) {
+    pub fn stream(&self, mut records: Vec<(StoreKey, Option<Bytes>)>) {
         if self.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
             records.iter_mut().for_each(|(_, record)| *record = None);
         }
@@ -76,12 +76,12 @@ impl RegionHandle {
         let _ = self.sender.send(Message::Stream(records));
     }
 
-    pub(crate) fn note_received(&self, records: &[(StoreKey, Option<Bytes>)]) {
+    pub fn note_received(&self, records: &[(StoreKey, Option<Bytes>)]) {
         self.waiting_bytes.fetch_sub(bytes_of(records), Ordering::Relaxed);
     }
 
     /// Sends a message now, and returns its future answer.
-    pub(crate) fn ask<T, M: FnOnce(Answer<T>) -> Message>(
+    pub fn ask<T, M: FnOnce(Answer<T>) -> Message>(
         &self,
         message: M,
     ) -> impl Future<Output = Result<T, Failure>> + use<T, M> {

@@ -21,7 +21,7 @@ use super::{
     admission::Admitted,
     pending_calls::{PendingCalls, Results, Ticket},
 };
-use crate::{counters::Counters, maintenance::read_all, membership::catch_up};
+use crate::{maintenance::read_all, membership::catch_up, process::counters::Counters};
 
 /// Requests of other nodes that are not answered yet.
 pub(crate) struct ReplicaRequests {
@@ -34,18 +34,18 @@ pub(crate) struct ReplicaRequests {
 
 /// The node that a call comes from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sender {
-    pub(crate) id: NodeId,
+pub struct Sender {
+    pub id: NodeId,
     /// Its index, when the call arrived.
-    pub(crate) index: Option<NodeIndex>,
-    pub(crate) epoch: u64,
-    pub(crate) mark: Mark,
+    pub index: Option<NodeIndex>,
+    pub epoch: u64,
+    pub mark: Mark,
 }
 
 impl Sender {
     /// Whether a call may write: its records could otherwise undo a delete whose tombstone was reaped. The writes must be
     /// submitted before this thread does anything else.
-    pub(crate) fn may_write(&self, node: &NodeParts, layout: &Layout) -> bool {
+    pub fn may_write(&self, node: &NodeParts, layout: &Layout) -> bool {
         let known = self.index.and_then(|index| layout.member(index)).filter(|member| member.id == self.id);
         let member = known.or_else(|| layout.member(layout.index_of(self.id)?));
         let departure = || node.membership.departure_of(self.id);

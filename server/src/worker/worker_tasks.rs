@@ -15,7 +15,7 @@ const WAITING_MAX: usize = 1_024;
 type Task = Box<dyn FnOnce(&Rc<Driver>) + Send>;
 
 /// The queue of each worker.
-pub(crate) struct WorkerTasks(Vec<Queue>);
+pub struct WorkerTasks(Vec<Queue>);
 
 struct Queue {
     sender: mpsc::Sender<Task>,
@@ -25,7 +25,7 @@ struct Queue {
 
 impl WorkerTasks {
     /// Makes the queues of so many workers.
-    pub(crate) fn new(workers: usize) -> Self {
+    pub fn new(workers: usize) -> Self {
         let queue = || {
             let (sender, receiver) = mpsc::channel(WAITING_MAX);
             Queue { sender, receiver: Mutex::new(Some(receiver)) }
@@ -34,13 +34,13 @@ impl WorkerTasks {
     }
 
     /// Has a worker carry out a task, which must not take long; waits until there is room for it. If the worker has ended, the task is dropped.
-    pub(crate) async fn give(&self, worker: usize, task: impl FnOnce(&Rc<Driver>) + Send + 'static) {
+    pub async fn give(&self, worker: usize, task: impl FnOnce(&Rc<Driver>) + Send + 'static) {
         let _ = self.0[worker].sender.send(Box::new(task)).await;
     }
 
     /// How many operations are in flight on the partition with this prefix, over all workers: each has its own coordinator. `None` if one
     /// of them does not answer.
-    pub(crate) async fn running(&self, prefix: u32) -> Option<usize> {
+    pub async fn running(&self, prefix: u32) -> Option<usize> {
         let mut running = 0;
         for worker in 0..self.0.len() {
             let (answer, answered) = oneshot::channel();

@@ -12,7 +12,7 @@ use dynamo::{
 };
 
 #[derive(Debug, Default)]
-pub(crate) struct WritesInFlight(Mutex<Calls>);
+pub struct WritesInFlight(Mutex<Calls>);
 
 #[derive(Debug, Default)]
 struct Calls {
@@ -23,7 +23,7 @@ struct Calls {
 
 /// Counts a call as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct WriteCall {
+pub struct WriteCall {
     calls: Arc<WritesInFlight>,
     number: u64,
 }
@@ -37,7 +37,7 @@ impl WritesInFlight {
         Some(self.begin_in(buckets.all(|bucket| bucket == first).then(|| first.clone())))
     }
 
-    pub(crate) fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
+    pub fn begin_in(self: &Arc<Self>, bucket: Option<Bytes>) -> WriteCall {
         let mut calls = self.lock();
         calls.begun += 1;
         let number = calls.begun;
@@ -46,7 +46,7 @@ impl WritesInFlight {
     }
 
     /// How many calls have begun, and the number up to which all that write to this bucket, or to any, have ended.
-    pub(crate) fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
+    pub fn counts(&self, bucket: Option<&[u8]>) -> (u64, u64) {
         let calls = self.lock();
         let mut running = calls.running.iter();
         let oldest =

@@ -322,5 +322,5 @@ pub(crate) fn layout() -> Layout {
 pub fn configurations() -> Seeds {
     let cluster = "name = \"n1\"\nlisten = \"127.0.0.1:7601\"\n[cluster]\nname = \"c\"\nsecret = \"0123456789abcdef\"\n\
                    members = [{ name = \"n1\", address = \"a:1\", zone = \"z\", weight = 7 }]\n[buckets.b]\nlevel = \"quorum\"\n";
-    vec![("default", server::config::default_file().into_bytes()), ("cluster", cluster.as_bytes().to_vec())]
+    vec![("default", daemon::config::default_file().into_bytes()), ("cluster", cluster.as_bytes().to_vec())]
 }

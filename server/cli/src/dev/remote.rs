@@ -8,8 +8,8 @@ use std::{
 
 use admin::ring::{names::Names, staged_plan::commit_line};
 use clap::Args;
+use daemon::config::Source;
 use dynamo::layout::{Member, MemberState};
-use server::config::Source;
 
 use super::{
     arguments_for,

@@ -13,6 +13,7 @@ use std::{
 use admin::coverage;
 use bytes::Bytes;
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use dynamo::{
     ident::{BUCKET_DEFAULT, KeyName, StoreKey},
     layout::{ConflictRule, Layout},
@@ -23,7 +24,6 @@ use dynamo::{
 use futures_util::StreamExt;
 use import::{Record, Value};
 use serde::{Deserialize, Serialize};
-use server::signals::TerminationSignals;
 use store::{OpenError, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, Store, StoreConfig};
 
 use super::{

@@ -8,6 +8,7 @@ use std::{
 };
 
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use dynamo::{layout::ConflictRule, operation::Consistency};
 use import::{Line, Position, Record};
 use serde_json::json;
@@ -24,7 +25,6 @@ use crate::{
     exit::{CommandError, Exit},
     output::{self, Output},
 };
-use server::signals::TerminationSignals;
 
 const STATE_SUFFIX: &str = ".load-state";
 

@@ -16,8 +16,8 @@ use std::{
 };
 
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use rustix::process::{Pid, Signal, WaitOptions, waitpid};
-use server::signals::TerminationSignals;
 use tokio::time::sleep;
 
 use self::channel::{Channel, Lease, Report, Request, uptime};

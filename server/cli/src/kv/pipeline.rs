@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::signals::TerminationSignals;
 use futures_util::future::join_all;
 use import::{Line, Position, Record};
 use tokio::{
@@ -31,7 +32,6 @@ use crate::{
     exit::{CommandError, Exit},
     progress::{Progress, Unit},
 };
-use server::signals::TerminationSignals;
 
 /// How often progress is shown.
 const TICK: Duration = Duration::from_millis(125);

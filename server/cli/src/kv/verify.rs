@@ -3,6 +3,7 @@
 use std::{cell::Cell, time::Duration};
 
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use dynamo::{
     crdt::Kind,
     operation::{Consistency, Sibling},
@@ -22,7 +23,6 @@ use crate::{
     exit::{CommandError, Exit},
     output::{self, Output},
 };
-use server::signals::TerminationSignals;
 
 /// Compare files of records with the cluster's data, byte for byte.
 #[derive(Debug, Args)]

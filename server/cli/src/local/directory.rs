@@ -11,6 +11,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use daemon::config::Source;
+use store::Store;
 use tempfile::TempDir;
 
 use super::{
@@ -20,8 +22,6 @@ use super::{
     ports::{self, Reserved},
 };
 use crate::{arguments::Identity, certs, exit::CommandError};
-use server::config::Source;
-use store::Store;
 
 /// The zones of the nodes, as with three racks.
 const ZONES: [&str; 3] = ["a", "b", "c"];
@@ -467,8 +467,9 @@ pub(super) fn secret() -> Result<String, CommandError> {
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
+    use daemon::config::Source;
+
     use super::{super::ports::alone, Directory, Setup};
-    use server::config::Source;
 
     #[test]
     fn what_is_made_is_a_valid_configuration_and_is_found_again() {

@@ -16,12 +16,12 @@ use admin::{
     },
 };
 use clap::Args;
+use daemon::config::Source;
 use dynamo::{
     layout::{Layout, PARTITION_BITS_MAX, REPLICAS_MAX},
     planner::{Balance, Plan},
 };
 use reports::tolerance;
-use server::config::Source;
 
 use super::{
     CLUSTER_IMAGINED,

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use server::NodeView;
+use daemon::NodeView;
 
 /// A service manager that has stopped reading must not block the node.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);

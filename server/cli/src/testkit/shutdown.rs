@@ -10,10 +10,9 @@ use std::{
     time::Duration,
 };
 
+use daemon::signals::TerminationSignals;
 use rustix::process::{Pid, getppid};
 use tokio::{select, sync::mpsc, time::sleep};
-
-use server::signals::TerminationSignals;
 
 /// Longest line that is read: far more than a command for 99 nodes takes.
 pub(super) const LINE_BYTES_MAX: usize = 64 << 10;

@@ -9,13 +9,16 @@ use schema::{
     convert::{HelloReply, HelloRequest},
     node_capnp::node,
 };
+use server::{
+    membership::{PeerGauge, PeerHealth, founding::drawn_id},
+    peer::{
+        Connector,
+        connecting::{Closing, outsider_introduction},
+    },
+};
 use tokio::time::{sleep, timeout};
 
-use super::{
-    Connector,
-    connecting::{Closing, outsider_introduction},
-};
-use crate::membership::{PeerGauge, PeerHealth, founding::drawn_id};
+const LOG: &str = "server::peer::discovery";
 
 /// The pause between two attempts while a member is unreachable.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -50,6 +53,7 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
                 };
                 if let Some(index) = index.filter(|index| !is_known(*index)) {
                     tracing::info!(
+                        target: LOG,
                         peer = known.name_of(hello.node),
                         address,
                         "found the node at an address that the ring does not list for it"
@@ -58,6 +62,7 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
                     membership.note_peer_alive(&known, index);
                 } else if hello.cluster != known.layout().cluster && of_other_rings.insert(address.clone()) {
                     tracing::warn!(
+                        target: LOG,
                         "join.through lists {address}, but node {:?} at that address is in another ring",
                         hello.name
                     );

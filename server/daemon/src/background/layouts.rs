@@ -1,6 +1,6 @@
 //! Fetches the layouts that this node lacks, one after the other, first from the nodes that reported them and then from any: newer ones,
 //! and older ones that a new member needs to know the earlier owners of partitions. Each must follow the one before it by its hash, so a
-//! node that has one right layout has only right ones. Of a newer layout only the difference is fetched, if possible ([`crate::membership::fetching`]).
+//! node that has one right layout has only right ones. Of a newer layout only the difference is fetched, if possible ([`server::membership::fetching`]).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -12,9 +12,10 @@ use dynamo::{
     ring::Ring,
 };
 use schema::convert::LayoutRequest;
+use server::process::clock::jitter;
 use tokio::time::{sleep, timeout};
 
-use crate::{clock::jitter, host::NodeHost};
+use crate::host::NodeHost;
 
 const LOG: &str = "server::membership::layout_fetcher";
 

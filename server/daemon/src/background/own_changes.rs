@@ -15,7 +15,7 @@ use dynamo::{
     staging::Change,
 };
 
-use crate::{host::NodeHost, membership::reachable::is_unspecified};
+use crate::{host::NodeHost, identity::address::is_unspecified};
 
 const LOG: &str = "server::membership::own_changes";
 

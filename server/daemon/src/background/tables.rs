@@ -12,10 +12,11 @@ use dynamo::{
     ring::topology,
 };
 use futures_util::{StreamExt, stream};
+use server::{access, membership::RingSnapshot, process::clock::jitter};
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::{access, clock::jitter, host::NodeHost, membership::RingSnapshot};
+use crate::host::NodeHost;
 
 const LOG: &str = "server::maintenance::spread";
 

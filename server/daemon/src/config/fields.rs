@@ -10,15 +10,14 @@ mod units;
 use std::{fmt::Write, net::SocketAddr};
 
 use dynamo::upgrade::ClusterVersion;
-use toml::Value;
-
-use super::{Config, LogFormat, Secret};
 use level::filter;
 pub(super) use level::notes as level_notes;
 use readers::{
     address, addresses, boolean, buckets, count, host_and_port, log_format, members, number, optional_address, path,
     text,
 };
+use server::config::{Config, LogFormat, Secret};
+use toml::Value;
 use units::{bytes, hours, milliseconds};
 
 pub(super) struct Field {

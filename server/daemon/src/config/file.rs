@@ -7,9 +7,8 @@ use std::{
     path::Path,
 };
 
+use server::config::{Secret, check::SECRET_BYTES_MIN};
 use toml::{Table, de::DeTable};
-
-use super::{Secret, check::SECRET_BYTES_MIN};
 
 /// Largest file that is read: thousands of members and buckets take far less.
 const FILE_BYTES_MAX: u64 = 16 << 20;

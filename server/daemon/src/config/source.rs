@@ -6,12 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use server::config::{Config, Secret, check::check};
 use store::Store;
 use toml::{Table, Value};
 
 use super::{
-    Config, Secret,
-    check::check,
     fields::{FIELDS, SECRET_FILE, level_notes},
     file,
     paths::Written,

@@ -3,8 +3,9 @@
 use std::fs;
 
 use dynamo::layout::{ConflictRule, Level};
+use server::config::{Config, LogFormat};
 
-use super::{Config, LogFormat, Source, default_file};
+use super::{Source, default_file};
 
 fn load(file: impl AsRef<[u8]>) -> Result<Config, Vec<String>> {
     let directory = tempfile::tempdir().unwrap();

@@ -18,13 +18,13 @@ use schema::convert::{
     decode_audit_reply, decode_ballot_answer, decode_json_reply, decode_optional_failure, encode_audit_request,
     encode_stage,
 };
-use tokio::time::timeout;
-
-use super::NodeHost;
-use crate::{
+use server::{
     membership::fetching::Source,
     peer::connecting::{ConnectError, PeerConnection, open_to},
 };
+use tokio::time::timeout;
+
+use super::NodeHost;
 
 /// The time for the connection and handshake, as for any connection between nodes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,8 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dynamo::layout::Member;
-
-use crate::config::Config;
+use server::config::Config;
 
 /// Chooses an address of this machine for a node that listens on all of them, unless the configuration or the ring has one.
 pub(crate) fn choose_own_address(config: &mut Config, member: Option<&Member>) {
@@ -24,6 +23,7 @@ pub(crate) fn choose_own_address(config: &mut Config, member: Option<&Member>) {
     let chosen = usable.first().map_or_else(|| at(&IpAddr::from([127, 0, 0, 1])), &at);
     let others: Vec<String> = usable.iter().skip(1).map(at).collect();
     tracing::warn!(
+        target: "server::membership::reachable",
         "other nodes can't reach {}, so this node advertises {chosen}{}. To choose another address, use --address",
         config.listen,
         if others.is_empty() { String::new() } else { format!(" (this machine also has {})", others.join(", ")) }
@@ -52,11 +52,12 @@ fn choose(listen: IpAddr, all: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
 mod tests {
     use std::net::IpAddr;
 
-    use super::{choose, choose_own_address, is_unspecified};
-    use crate::{
+    use server::{
         config::Config,
         membership::founding::{first_layout, new_id},
     };
+
+    use super::{choose, choose_own_address, is_unspecified};
 
     #[test]
     fn what_others_can_reach_is_chosen() {

@@ -8,8 +8,9 @@ use dynamo::{
     layout::{Layout, Member, MemberState},
 };
 use reports::names::is_later_name;
+use server::config::Config;
 
-use crate::config::Config;
+const LOG: &str = "server::membership::naming";
 
 /// Checks that the name of a joining node is free in the ring, and that the node it should replace is a member.
 pub(crate) fn check_fit(config: &Config, layout: &Layout) -> Result<(), String> {
@@ -44,12 +45,12 @@ pub(crate) fn resolve_name(config: &mut Config, layout: &Layout, me: NodeId) {
         if config.join.replaces.is_empty() {
             config.join.replaces.clone_from(&former.name);
         }
-        tracing::warn!("the ring has {} at this address, but its data is not here; joining as a new node", former.name);
+        tracing::warn!(target: LOG, "the ring has {} at this address, but its data is not here; joining as a new node", former.name);
         rename(config, free.unwrap_or_default());
     }
     let replaces = &mut config.join.replaces;
     if !replaces.is_empty() && present(layout, replaces).is_none_or(|old| old.state != MemberState::Active) {
-        tracing::warn!("{replaces} is leaving or has left the ring; joining without replacing it");
+        tracing::warn!(target: LOG, "{replaces} is leaving or has left the ring; joining without replacing it");
         replaces.clear();
     }
 }
@@ -98,12 +99,12 @@ mod tests {
         ident::NodeId,
         layout::{Member, MemberState},
     };
-
-    use super::{check_fit, resolve_name};
-    use crate::{
+    use server::{
         config::Config,
         membership::founding::{first_layout, new_id},
     };
+
+    use super::{check_fit, resolve_name};
 
     fn at(name: &str, port: u16) -> Config {
         let mut config = Config { name: name.into(), ..Config::default() };

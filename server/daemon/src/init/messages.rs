@@ -11,8 +11,7 @@ use schema::{
     convert::{ReplyHeader, encode_json_reply},
 };
 use serde::{Deserialize, Serialize};
-
-use crate::config::Secret;
+use server::config::Secret;
 
 const KEY_CONTEXT: &str = "quorate 2026-12 init key, version 1";
 

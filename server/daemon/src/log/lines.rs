@@ -72,6 +72,7 @@ impl Lines {
             if dropped > reported {
                 reported = dropped;
                 tracing::warn!(
+                    target: "server::log::lines",
                     lines = dropped,
                     "log lines have been dropped since startup because the log was not read fast enough"
                 );

@@ -14,6 +14,8 @@ use tracing::{
 };
 use tracing_subscriber::{Layer, layer::Context};
 
+const LOG: &str = "server::log::repeats";
+
 /// How long equal lines are counted: a few lines a minute are readable.
 const COUNTED_FOR: Duration = Duration::from_secs(10);
 
@@ -58,9 +60,9 @@ impl Repeats {
         let seconds = COUNTED_FOR.as_secs();
         for (line, Repeat { level, more, .. }) in self.over(Instant::now()) {
             if level == Level::ERROR {
-                tracing::error!(times = more, "repeated within {seconds} s: {line}");
+                tracing::error!(target: LOG, times = more, "repeated within {seconds} s: {line}");
             } else {
-                tracing::warn!(times = more, "repeated within {seconds} s: {line}");
+                tracing::warn!(target: LOG, times = more, "repeated within {seconds} s: {line}");
             }
         }
     }

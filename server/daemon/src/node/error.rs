@@ -3,11 +3,9 @@
 use std::{io, path::PathBuf};
 
 use dynamo::{operation::Failure, planner::PlanError};
-
+use server::config::MemoryError;
 use store::OpenError;
 use wire::TlsError;
-
-use crate::config::MemoryError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {

@@ -18,6 +18,14 @@ use schema::{
     node_capnp::node,
     peer_capnp::peer,
 };
+use server::{
+    config::Config,
+    membership::founding::drawn_id,
+    peer::{
+        connecting::{Closing, outsider_introduction},
+        dial,
+    },
+};
 use tokio::{
     runtime,
     time::{sleep, timeout},
@@ -25,14 +33,7 @@ use tokio::{
 use wire::Tls;
 
 use super::{ServeError, StartCancellation, waiting::WaitingNode};
-use crate::{
-    config::Config,
-    membership::{founding::drawn_id, naming},
-    peer::{
-        connecting::{Closing, outsider_introduction},
-        dial,
-    },
-};
+use crate::identity::naming;
 
 /// How often the log says that the node waits.
 const SAY_EVERY: Duration = Duration::from_secs(30);
@@ -156,6 +157,7 @@ async fn ask_until_told(
         if said_at.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
             said_at = Some(Instant::now());
             tracing::warn!(
+                target: "server::node::joining",
                 "this node has no data and is WAITING FOR ITS RING: {why}. Until then it will not serve requests or \
                  found a ring. If there is no ring yet, run `quorate init`, or start one of the nodes once with --found"
             );

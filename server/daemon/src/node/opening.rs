@@ -5,27 +5,27 @@ use std::{io, sync::Arc, time::Duration};
 
 use control::{ClusterState, state::reaping::ReapState};
 use dynamo::{ident::NodeId, layout::Layout, operation::Failure};
-use store::{CompactionScope, Store, StoreConfig};
-use wire::Tls;
-
-use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
-use crate::{
+use server::{
     access::Access,
-    clock::Clock,
     config::{Config, MemoryLimit},
     gossip::{self, MembershipView},
-    lifecycle::Lifecycle,
     maintenance::{self, LatencyHistogram, MaintenanceHandle},
     membership::{
         Membership,
         founding::{cluster_id, differences, drawn_id, first_layout, new_id},
-        naming::resolve_name,
-        reachable::choose_own_address,
         recall,
     },
     peer::Connector,
+    process::{clock::Clock, lifecycle::Lifecycle},
     worker,
 };
+use store::{CompactionScope, Store, StoreConfig};
+use wire::Tls;
+
+use super::{Node, ServeError, StartCancellation, joining, waiting::Reservation};
+use crate::identity::{address::choose_own_address, naming::resolve_name};
+
+const LOG: &str = "server::node::opening";
 
 /// How long a data file must be mostly free before the running node compacts it.
 const COMPACT_AFTER: Duration = Duration::from_secs(30);
@@ -72,7 +72,7 @@ impl Node {
             joining::check_ring(&config, tls.as_deref(), ring.newest(), id)?;
             compact(&store, &config, stop)?;
         } else if is_founder && reservation.is_some() {
-            tracing::info!(nodes = ring.newest().members.len(), "founded a new ring, as `quorate init` requested");
+            tracing::info!(target: LOG, nodes = ring.newest().members.len(), "founded a new ring, as `quorate init` requested");
         } else if is_founder {
             log_founding(ring.newest(), &config);
         }
@@ -93,7 +93,7 @@ impl Node {
             store.end_reservation()?;
         }
         if let Err(failure) = membership.advance_version() {
-            tracing::warn!("{}", failure.message);
+            tracing::warn!(target: LOG, "{}", failure.message);
         }
         membership.warn_if_not_active();
         let membership = Arc::new(membership);
@@ -109,7 +109,7 @@ impl Node {
         clock: Clock,
         membership: Arc<Membership>,
     ) -> Self {
-        let (lifecycle, view) = (Arc::new(Lifecycle::new()), Arc::new(MembershipView::default()));
+        let (lifecycle, view) = (Arc::new(Lifecycle::default()), Arc::new(MembershipView::default()));
         let gossip = gossip::NodeParts {
             config: Arc::clone(&config),
             store: Arc::clone(&store),
@@ -145,7 +145,7 @@ fn finish_init(membership: &Membership, config: &Config, reservation: &Reservati
 /// Compacts data files before the node serves. A file that can't be compacted is logged, and used as it is.
 fn compact(store: &Store, config: &Config, stop: &StartCancellation) -> Result<(), ServeError> {
     if config.compact_at_startup {
-        tracing::info!("compacting all data files before serving");
+        tracing::info!(target: LOG, "compacting all data files before serving");
     }
     store.compactor().request(if config.compact_at_startup { CompactionScope::All } else { CompactionScope::Quick });
     while store.compactor().wait(STOP_POLL_INTERVAL).is_running {
@@ -161,17 +161,18 @@ fn fit_memory(config: &mut Config) -> Result<(), ServeError> {
     let limit = MemoryLimit::of_process();
     config.fit_memory(limit)?;
     if limit.is_tight() {
-        tracing::info!(limit_mib = limit.bytes() >> 20, "buffers are scaled down to the memory limit");
+        tracing::info!(target: LOG, limit_mib = limit.bytes() >> 20, "buffers are scaled down to the memory limit");
         // The allocator asks for huge pages, which are resident as a whole: under load they double a small node's memory.
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-            tracing::warn!(%error, "transparent huge pages can't be disabled; the node may exceed its memory limit");
+            tracing::warn!(target: LOG, %error, "transparent huge pages can't be disabled; the node may exceed its memory limit");
         }
     }
     let chosen =
         config.cache_bytes.saturating_add(config.watch_bytes).saturating_add(config.admission.bytes_max as u64);
     if chosen > limit.bytes() / 2 {
         tracing::warn!(
+            target: LOG,
             limit_mib = limit.bytes() >> 20,
             "cache_bytes, watch_bytes and admission.bytes_max add up to more than half of the memory limit; lower them"
         );
@@ -210,6 +211,7 @@ fn found(
 fn log_founding(layout: &Layout, config: &Config) {
     let names: Vec<&str> = layout.members.iter().map(|member| &*member.name).collect();
     tracing::warn!(
+        target: LOG,
         "FOUNDED A NEW RING of {} node(s) ({}) in the empty directory {}. It contains no earlier data. If this node \
          belongs to an existing ring (its disk is new, or --join was omitted), stop it now and restart it with \
          --join and the other nodes' addresses",
@@ -227,7 +229,7 @@ fn check_name(layout: &Layout, me: NodeId, config: &Config) -> Result<(), ServeE
         return Err(ServeError::Contradiction { path: config.data.clone(), contradictions });
     }
     for difference in differences(layout, me, config) {
-        tracing::warn!("{difference}. The value in the ring is used; `quorate ring stage` changes it");
+        tracing::warn!(target: LOG, "{difference}. The value in the ring is used; `quorate ring stage` changes it");
     }
     Ok(())
 }

@@ -2,6 +2,13 @@
 
 use std::{io, net::SocketAddr, sync::Arc, thread};
 
+use server::{
+    config::Config,
+    gossip::{self, Gossip},
+    maintenance,
+    membership::rejoining,
+    worker::{NodeParts, Worker},
+};
 use store::Store;
 use tokio::{
     runtime::{self, Runtime},
@@ -9,17 +16,9 @@ use tokio::{
 };
 
 use super::{Node, NodeView, ServeError, StartCancellation};
-use crate::{
-    background,
-    config::Config,
-    gossip::{self, Gossip},
-    maintenance,
-    membership::rejoining,
-    regions,
-    rpc::accepting,
-    signals::TerminationSignals,
-    worker::{NodeParts, Worker},
-};
+use crate::{background, regions, rpc::accepting, signals::TerminationSignals};
+
+const LOG: &str = "server::node::running";
 
 pub struct RunningNode {
     node: Node,
@@ -85,7 +84,7 @@ fn run_once<B>(
     });
     let running = match started {
         Ok(Err(ServeError::Stopped)) => {
-            tracing::info!(why = signal, "stopped during startup");
+            tracing::info!(target: LOG, why = signal, "stopped during startup");
             return Ok(Ending::Exit);
         }
         Ok(started) => started?,
@@ -118,7 +117,7 @@ fn run_once<B>(
             }
         }
     });
-    tracing::info!(why, "stopping");
+    tracing::info!(target: LOG, why, "stopping");
     if let Some(time) = view.time_to_leave().filter(|_| !*failed.borrow() && !view.is_rejoining()) {
         view.leave();
         runtime.block_on(async {
@@ -136,7 +135,7 @@ fn run_once<B>(
         }
     });
     if is_at_once {
-        tracing::warn!("second signal: stopping immediately");
+        tracing::warn!(target: LOG, "second signal: stopping immediately");
     } else {
         // The workers serve its connections, and the last answers take a moment.
         drop(beside);
@@ -174,9 +173,9 @@ impl RunningNode {
         let known = parts.membership.ring_snapshot();
         let (epoch, owned) = (known.ring.epoch(), known.owned_partitions().count());
         let data = parts.config.data.display();
-        tracing::info!(name = parts.config.name, %address, epoch, partitions = owned, %data, "serving");
+        tracing::info!(target: LOG, name = parts.config.name, %address, epoch, partitions = owned, %data, "serving");
         if !parts.config.listen.ip().is_loopback() && (!parts.config.tls.is_on() || parts.config.tls.optional) {
-            tracing::warn!("the address is reachable without TLS; use it only on a trusted network");
+            tracing::warn!(target: LOG, "the address is reachable without TLS; use it only on a trusted network");
         }
         let mut running = Self { node, workers, gossip, threads: Vec::new(), address };
         match running.start_background_threads() {
@@ -206,7 +205,7 @@ impl RunningNode {
             match runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default()) {
                 Ok(runtime) => runtime.block_on(serve(&node)),
                 Err(error) => {
-                    tracing::error!(%error, "cannot start the {name} thread; shutting down");
+                    tracing::error!(target: LOG, %error, "cannot start the {name} thread; shutting down");
                     lifecycle.0.failed();
                 }
             }
@@ -239,7 +238,7 @@ impl RunningNode {
         for thread in self.threads {
             is_well &= thread.join().is_ok();
         }
-        tracing::info!("stopped");
+        tracing::info!(target: LOG, "stopped");
         match lifecycle.refusal() {
             Some(why) => Err(ServeError::OldCopy(why.to_owned())),
             None if is_well => Ok(()),
@@ -256,7 +255,7 @@ fn start_gossip(parts: &Arc<gossip::NodeParts>, address: SocketAddr) -> Option<G
     }
     let started = Gossip::start(Arc::clone(parts), address);
     started
-        .inspect_err(|error| tracing::error!(%address, %error, "can't listen on UDP; gossip is disabled on this node"))
+        .inspect_err(|error| tracing::error!(target: LOG, %address, %error, "can't listen on UDP; gossip is disabled on this node"))
         .ok()
 }
 

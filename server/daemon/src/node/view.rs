@@ -15,16 +15,18 @@ use dynamo::{
     operation::Failure,
 };
 use schema::convert::TraceContext;
-use wire::{DefectKind, Tls};
-
-use crate::{
+use server::{
     access::delegated_token,
     config::Config,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
-    metrics::{self, Metric},
-    rpc,
-    traces::TraceSpan,
+    process::traces::TraceSpan,
     worker::{Driver, NodeParts, WorkerHandle},
+};
+use wire::{DefectKind, Tls};
+
+use crate::{
+    metrics::{self, Metric},
+    rpc::status,
 };
 
 /// A node whose readiness was asked for within this time is behind a load balancer.
@@ -118,7 +120,7 @@ impl NodeView {
         if self.parts.membership.is_filling() {
             return Err("this node has joined the ring and is still receiving its data");
         }
-        match rpc::state(&self.parts, &self.parts.store.status()) {
+        match status::state(&self.parts, &self.parts.store.status()) {
             "draining" => Err("this node is being drained"),
             "failed" => Err("this node's store has failed"),
             _ => Ok(()),

@@ -20,6 +20,10 @@ use schema::{
     node_capnp::node,
 };
 use serde::{Deserialize, Serialize};
+use server::{
+    config::{ClusterMember, Config},
+    membership::founding::{layout_of_founders, peer_proof},
+};
 use store::Store;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -31,14 +35,10 @@ use wire::{Budget, Limits, Socket, Tls};
 
 use super::ServeError;
 use crate::{
-    config::{ClusterMember, Config},
+    identity::naming::is_called,
     init::{
         MESSAGE_BYTES_MAX,
         messages::{Candidate, ClusterOptions, Founder, Reply, Request, malformed},
-    },
-    membership::{
-        founding::{layout_of_founders, peer_proof},
-        naming::is_called,
     },
     rpc::accepting::{PAUSE_AFTER_ERROR, shake_hands},
 };

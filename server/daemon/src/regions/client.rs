@@ -23,16 +23,17 @@ use schema::{
     convert::{HelloReply, Role, decode_finalized},
     node_capnp::regions,
 };
+use server::{
+    peer::{
+        Connector,
+        connecting::{Closing, introduction, open_to, start_rpc},
+    },
+    process::clock::jitter,
+};
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout, timeout_at},
 };
-
-use super::{
-    Connector,
-    connecting::{Closing, introduction, open_to, start_rpc},
-};
-use crate::clock::jitter;
 
 /// Enough for TCP, TLS and `hello` around the world.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -235,7 +236,7 @@ impl RegionClient {
         }
         let known = self.connector.membership.regions.get();
         if known.is_some_and(|known| known.list.regions.iter().any(|listed| listed.ring.id == hello.cluster)) {
-            tracing::warn!(region = region.name, there, here, "value_bytes_max differs between regions");
+            tracing::warn!(target: "server::peer::region_client", region = region.name, there, here, "value_bytes_max differs between regions");
             return Ok(());
         }
         let message = format!(
@@ -276,9 +277,9 @@ fn unanswered(why: impl ToString) -> Failure {
 #[cfg(test)]
 mod tests {
     use dynamo::regions::RingInfo;
+    use server::{config::Config, membership::founding::first_layout};
 
     use super::{NodeId, Region, candidates};
-    use crate::{config::Config, membership::founding::first_layout};
 
     #[test]
     fn an_address_that_both_rings_use_is_not_tried() {

@@ -24,19 +24,19 @@ use dynamo::{
 };
 use futures_util::{FutureExt, future::join_all};
 use schema::convert::{SetBucket, SettingsRequest};
+use server::{
+    maintenance::read_all,
+    membership::{PeerHealth, catch_up, unblocked},
+    process::clock::jitter,
+    worker::{self, Driver, NodeParts, OwnOperations, WriteCall},
+};
 use tokio::{
     sync::oneshot,
     task::{spawn_local, yield_now},
 };
 
-use crate::{
-    clock::jitter,
-    host::NodeHost,
-    maintenance::read_all,
-    membership::{PeerHealth, catch_up, unblocked},
-    peer::RegionClient,
-    worker::{self, Driver, NodeParts, OwnOperations, WriteCall},
-};
+use super::client::RegionClient;
+use crate::host::NodeHost;
 
 pub(super) struct RegionHost {
     pub(super) node: Arc<NodeParts>,
@@ -81,7 +81,7 @@ impl Host for RegionHost {
         let lifecycle = Arc::clone(&self.node.lifecycle);
         spawn_local(async move {
             if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-                tracing::error!("replication between regions panicked; shutting down. Please report this with the log");
+                tracing::error!(target: "server::regions::host", "replication between regions panicked; shutting down. Please report this with the log");
                 lifecycle.failed();
             }
         });

@@ -3,6 +3,7 @@
 
 use std::{io, net::SocketAddr, rc::Rc, time::Duration};
 
+use server::{access::Origin, peer::fit_records, worker::Driver};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinHandle,
@@ -11,7 +12,9 @@ use tokio::{
 use wire::{Certificate, CloseReason, Limits, Socket, Tls};
 
 use super::hello::HelloService;
-use crate::{access::Origin, certificates, peer::fit_records, worker::Driver};
+use crate::certificates;
+
+const LOG: &str = "server::rpc::accepting";
 
 /// Bytes waiting to be sent at which a connection's next call has to wait: enough for several sends, so that the socket never runs dry, and
 /// little enough to be held for thousands of connections that do not read.
@@ -50,7 +53,7 @@ async fn accept(driver: Rc<Driver>, listener: TcpListener) {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(target: LOG, %error, "a connection could not be accepted");
                 tokio::time::sleep(PAUSE_AFTER_ERROR).await;
             }
         }
@@ -75,18 +78,18 @@ impl Drop for ConnectionSlot {
 async fn keep(place: ConnectionSlot, stream: TcpStream, address: SocketAddr) {
     let driver = &place.0;
     match serve(driver, stream, address).await {
-        Ok(CloseReason::Closed | CloseReason::PeerClosed) => tracing::trace!(%address, "connection ended"),
+        Ok(CloseReason::Closed | CloseReason::PeerClosed) => tracing::trace!(target: LOG, %address, "connection ended"),
         Ok(CloseReason::Panicked { detail }) => {
             driver.counters.panics.one();
-            tracing::error!(%address, detail, "a connection was closed because of a bug; please report this with the log");
+            tracing::error!(target: LOG, %address, detail, "a connection was closed because of a bug; please report this with the log");
         }
         Ok(reason) => {
             driver.counters.connections_failed.one();
-            tracing::debug!(%address, %reason, "connection ended");
+            tracing::debug!(target: LOG, %address, %reason, "connection ended");
         }
         Err(error) => {
             driver.counters.connections_failed.one();
-            tracing::debug!(%address, %error, "connection ended");
+            tracing::debug!(target: LOG, %address, %error, "connection ended");
         }
     }
 }
@@ -111,7 +114,7 @@ async fn serve(driver: &Rc<Driver>, stream: TcpStream, address: SocketAddr) -> i
     let limits = Limits { outgoing_pause_bytes: PAUSE_BYTES, ..limits };
     let introduction = HelloService::new(Rc::clone(driver), origin);
     let client: schema::node_capnp::node::Client = wire::new_client_from_rc(Rc::clone(&introduction));
-    let connection = wire::serve(stream, limits, node.connector.budgets.unidentified.clone(), client.client);
+    let connection = server::rpc::serve(stream, limits, node.connector.budgets.unidentified.clone(), client.client);
     introduction.belongs_to(connection.clone());
     drop(introduction);
     Ok(connection.closed().await)

@@ -41,18 +41,17 @@ use schema::{
         encode_forgotten, encode_history, encode_imported, encode_reapable, encode_reaped,
     },
 };
+use server::{
+    access::{Caller, audit, describe, hide_from},
+    membership::unblocked,
+    rpc::{Arrival, unreadable},
+    worker::Driver,
+};
 use store::{CompactionScope, CompactionStatus};
 use tokio::sync::Mutex;
 use wire::ConnectionHandle;
 
-use super::{Arrival, unreadable};
-use crate::{
-    access::{Caller, audit, describe, hide_from},
-    buckets::BucketPages,
-    host::NodeHost,
-    membership::unblocked,
-    worker::Driver,
-};
+use crate::{buckets::BucketPages, host::NodeHost};
 
 /// The `Admin` interface of one connection.
 pub(super) struct Admin {

@@ -10,8 +10,9 @@ use dynamo::{
     upgrade::{ClusterVersion, FinalizeStep},
 };
 use futures_util::future::try_join_all;
+use server::worker::NodeParts;
 
-use crate::{host::NodeHost, peer::RegionClient, worker::NodeParts};
+use crate::{host::NodeHost, regions::client::RegionClient};
 
 /// Raises the cluster version to the newest that the members support. Repeating it completes an interrupted run.
 pub(super) async fn finalize(node: &Arc<NodeParts>) -> Result<ClusterVersion, Failure> {

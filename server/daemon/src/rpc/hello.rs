@@ -8,7 +8,7 @@ use std::{
 };
 
 use capnp::Error;
-use control::ClusterState;
+use control::{ClusterState, reaper};
 use dynamo::{
     departures::Departure,
     ident::NodeId,
@@ -20,27 +20,25 @@ use schema::{
     convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, HelloReply, HelloRequest, NodeLimits, PeerIntroduction, Role},
     node_capnp::{PROTOCOL_VERSION, node},
 };
-use wire::{ConnectionHandle, Limits, new_client, new_gated_client};
-
-use super::{
-    Arrival,
-    admin::Admin,
-    kv::Kv,
-    other_rings,
-    peer::Peer,
-    regions::{Regions, RemoteNode},
-    rules,
-};
-use crate::{
+use server::{
     access::{self, Origin},
-    init::messages::Reply,
     membership::{
         DirectoryState, PeerRejection, ProcessId, RingSnapshot,
         founding::{is_of_name, peer_proof},
     },
     peer::LinkOwner,
+    rpc::{Arrival, kv, peer, rules},
     worker::{AdmissionLimit, ConnectionQuota, Driver, Intake, NodeParts},
 };
+use wire::{ConnectionHandle, Limits, new_client, new_gated_client};
+
+use super::{
+    admin::Admin,
+    other_rings,
+    regions::{Regions, RemoteNode},
+    status,
+};
+use crate::{host::NodeHost, init::messages::Reply};
 
 const PROTOCOL_OLDEST: u16 = 1;
 
@@ -240,19 +238,15 @@ impl HelloService {
         }
         let admin = Admin::new(Rc::clone(driver), connection.clone(), client.clone());
         let intake = Intake { driver: Rc::clone(driver), quota: Rc::clone(&share), caller: client.clone() };
-        let kv = Kv::new(intake, connection);
-        match &client {
-            Some(client) => {
-                wire.set_admin(new_gated_client(admin, rules::gate(driver, client, rules::ADMIN)));
-                wire.set_kv(new_gated_client(kv, rules::gate(driver, client, rules::KV)));
-            }
-            None => {
-                wire.set_admin(new_client(admin));
-                wire.set_kv(new_client(kv));
-            }
-        }
-        if let Caller::Peer(index) = caller {
-            wire.set_peer(new_client(Peer::new(Rc::clone(driver), share, index, self.process.get())));
+        wire.set_admin(match &client {
+            Some(client) => new_gated_client(admin, rules::gate(driver, client, rules::ADMIN)),
+            None => new_client(admin),
+        });
+        wire.set_kv(kv::capability(intake, connection, status::encode));
+        if let Caller::Peer(id) = caller {
+            wire.set_peer(peer::capability(Rc::clone(driver), share, id, self.process.get(), |node, request| {
+                Box::pin(async move { reaper::answer(&NodeHost::new(node), request).await })
+            }));
         }
     }
 
@@ -303,7 +297,7 @@ impl node::Server for HelloService {
             );
             if let Err(failure) = &met {
                 let (role, client) = (request.role, &request.client);
-                tracing::warn!(?role, client, code = ?failure.code, "hello refused: {}", failure.message);
+                tracing::warn!(target: "server::rpc::hello", ?role, client, code = ?failure.code, "hello refused: {}", failure.message);
             }
             met
         });

@@ -6,14 +6,9 @@
 
 use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::PeerIntroduction;
+use server::{membership::RingSnapshot, worker::NodeParts};
 
-use crate::{
-    membership::{
-        RingSnapshot,
-        naming::{import_instructions, is_called},
-    },
-    worker::NodeParts,
-};
+use crate::identity::naming::{import_instructions, is_called};
 
 /// Rejects a node of another ring, and stops this node if it belongs to that ring.
 pub(super) fn check(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> Result<(), Failure> {

@@ -12,13 +12,12 @@ use dynamo::{
     ring::topology::LISTED_PEERS_MAX,
 };
 use schema::convert::{PeerCount, PeerStatus};
-use store::HintStatus;
-
-use crate::{
+use server::{
     gossip::Liveness,
     membership::{PeerGauge, PeerHealth, RingSnapshot},
     worker::NodeParts,
 };
+use store::HintStatus;
 
 pub(crate) struct PeerReport<'k> {
     /// Includes every peer that this node has hints for, because scans and backups rely on them.

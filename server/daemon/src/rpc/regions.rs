@@ -11,13 +11,13 @@ use dynamo::{
     upgrade::{ClusterVersion, NodeVersions},
 };
 use schema::{convert::encode_finalized, node_capnp::regions};
+use server::{
+    rpc::Arrival,
+    worker::{ConnectionQuota, Driver, region_handle::Message},
+};
 use tokio::task::spawn_local;
 
-use super::{Arrival, finalize};
-use crate::{
-    region_handle::Message,
-    worker::{ConnectionQuota, Driver},
-};
+use super::finalize;
 
 pub(super) struct Regions {
     pub(super) driver: Rc<Driver>,

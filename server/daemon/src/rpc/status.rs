@@ -22,15 +22,15 @@ use schema::{
     convert::{Counter, ReplyHeader, Status, encode_status, encode_warnings},
     kv_capnp::status_reply,
 };
+use server::{
+    membership::{PeerGauge, PeerHealth, RingSnapshot},
+    process::counters::Counters,
+    worker::NodeParts,
+};
 use store::{self, Health, HintStatus, Pressure};
 
 use super::peer_report::{PeerReport, PeerView};
-use crate::{
-    certificates,
-    counters::Counters,
-    membership::{PeerGauge, PeerHealth, RingSnapshot},
-    worker::NodeParts,
-};
+use crate::certificates;
 
 pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_reply::Builder<'_>) {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());

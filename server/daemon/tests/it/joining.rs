@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
+use daemon::RunningNode;
 use dynamo::layout::{BucketProperties, Level};
 use schema::convert::{CommitRequest, CommitResult, SetBucket, StagedPlan};
-use server::RunningNode;
 use store::{Store, StoreConfig};
 
 use crate::cluster::{Client, Cluster, free_address, local, until};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use daemon::{RunningNode, ServeError, config::Source};
 use dynamo::operation::{Action, Address, Basis, Consistency, ErrorCode, Operation, Outcome};
 use futures_util::future::join_all;
 use schema::convert::{ChangesPage, ChangesRequest, HelloRequest, PeerIntroduction, Role, decode_changes_page};
-use server::{RunningNode, ServeError, config::Source};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -381,7 +381,7 @@ fn the_ring_counts_whatever_the_configuration_says_but_a_directory_is_for_one_no
     cluster.start_node(0);
 }
 
-/// What the first version that had format 2 left when it was killed: a ring of one over two shards (`server/tests/fixtures/README.md`).
+/// What the first version that had format 2 left when it was killed: a ring of one over two shards (`server/daemon/tests/fixtures/README.md`).
 #[test]
 fn a_data_directory_of_format_2_opens_whole_and_serves() {
     let (folder, fixture) = (tempfile::tempdir().unwrap(), "tests/fixtures/data-format-2.tar.gz");

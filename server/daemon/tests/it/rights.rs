@@ -110,7 +110,7 @@ fn every_method_refuses_who_may_not_call_it() {
     local(async {
         let (ann, stranger) = (connect(cluster.addresses[0], TOKENS[1]).await, cluster.client(0).await);
         let admin_of = |client: &Client| capnp::capability::Client::new(client.admin.clone().into_client_hook());
-        let count = methods(include_str!("../../../schema/admin.capnp"));
+        let count = methods(include_str!("../../../../schema/admin.capnp"));
         assert!(count >= 17);
         for method in 0..count {
             let refused = call(&admin_of(&ann), admin::Client::TYPE_ID, method).await.unwrap_err();
@@ -125,7 +125,7 @@ fn every_method_refuses_who_may_not_call_it() {
             ErrorCode::Unsupported
         );
 
-        assert_eq!(methods(include_str!("../../../schema/kv.capnp")), 9, "a new method needs a case here");
+        assert_eq!(methods(include_str!("../../../../schema/kv.capnp")), 9, "a new method needs a case here");
         for (client, expected) in [(&ann, ErrorCode::Forbidden), (&stranger, ErrorCode::Unauthenticated)] {
             for operation in [get("k"), put("k", b"v", Basis::Local), delete("k", Basis::Local)] {
                 assert_eq!(code(&client.alone(&operation).await), Some(expected));
@@ -393,7 +393,7 @@ fn an_owner_shares_its_buckets_and_can_neither_see_nor_change_anything_else() {
         }
         let admin = capnp::capability::Client::new(shop.admin.clone().into_client_hook());
         let (of_users, of_buckets) = (15, 18);
-        for method in (0..methods(include_str!("../../../schema/admin.capnp")))
+        for method in (0..methods(include_str!("../../../../schema/admin.capnp")))
             .filter(|at| ![of_users, of_buckets].contains(at) && !FOR_USERS.contains(at))
         {
             assert_eq!(call(&admin, admin::Client::TYPE_ID, method).await.unwrap_err().code, ErrorCode::Forbidden);
@@ -465,7 +465,7 @@ fn a_node_on_an_empty_disk_serves_no_client_while_its_peers_are_away() {
     // The second start finds a data directory, and still knows nothing.
     for _ in 0..2 {
         let config = cluster.source(0).set("deadlines.default_ms", "20").load().unwrap();
-        let node = server::RunningNode::start(config).unwrap();
+        let node = daemon::RunningNode::start(config).unwrap();
         local(async {
             for token in ["", TOKENS[0]] {
                 let refused = Client::introduce(node.address(), &hello(token)).await.map(drop).unwrap_err();

@@ -1,8 +1,8 @@
 //! Nodes in this process, on loopback ports and temporary directories, and a client made of nothing but the schema.
 
-#[path = "../../../tests/support/src/harness.rs"]
+#[path = "../../../../tests/support/src/harness.rs"]
 mod harness;
-#[path = "../../../tests/support/src/ports.rs"]
+#[path = "../../../../tests/support/src/ports.rs"]
 mod ports;
 
 use std::{
@@ -12,6 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use daemon::{RunningNode, config::Source};
 use dynamo::{
     ident::OpId,
     layout::Level,
@@ -26,7 +27,6 @@ use schema::{
     kv_capnp::{self, kv},
     node_capnp::node,
 };
-use server::{RunningNode, config::Source};
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use wire::{ConnectionHandle, Limits};

@@ -3,8 +3,8 @@
 use std::{fmt::Display, time::Duration};
 
 use admin::{client::Limits, format::parse_duration};
+use daemon::config::parse_bytes;
 use serde::Deserialize;
-use server::config::parse_bytes;
 
 use crate::problem::Problem;
 

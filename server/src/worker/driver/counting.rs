@@ -95,7 +95,7 @@ impl Driver {
 }
 
 /// The kind of an operation, or of one that could not be decoded.
-pub(super) fn kind(operation: &Result<Command, Failure>) -> Kind {
+pub(crate) fn kind(operation: &Result<Command, Failure>) -> Kind {
     match operation {
         Err(_) => Kind::Invalid,
         Ok(operation) => {

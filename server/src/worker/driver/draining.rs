@@ -12,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 impl Driver {
     /// Waits until the operations that are in flight have ended, and their calls have left the queues. Both have
     /// deadlines, so this ends under any load.
-    pub(crate) async fn drain(self: &Rc<Self>) {
+    pub async fn drain(self: &Rc<Self>) {
         let since = self.now();
         while self.state.borrow().coordinator.oldest_begun().is_some_and(|begun| begun <= since) {
             sleep(POLL_INTERVAL).await;

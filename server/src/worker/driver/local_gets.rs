@@ -8,7 +8,7 @@ use dynamo::{
 };
 
 use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
-use crate::{clock::wall_ms, maintenance::read_all};
+use crate::{maintenance::read_all, process::clock::wall_ms};
 
 impl Driver {
     /// The replies to a whole batch, or `None` if any operation must take the ordinary path.

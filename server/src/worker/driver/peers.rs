@@ -11,9 +11,9 @@ use dynamo::{
 
 use super::{Driver, State};
 use crate::{
-    counters::Counters,
     membership::{PeerGauge, RingSnapshot},
     peer::{Caller, Connector, LinkOwner, Links, Notice, connecting::FindConnection},
+    process::counters::Counters,
 };
 
 impl Driver {
@@ -22,7 +22,7 @@ impl Driver {
         self.state.borrow().coordinator.distance_ms()
     }
 
-    pub(crate) fn open_connections(self: &Rc<Self>) -> FindConnection {
+    pub fn open_connections(self: &Rc<Self>) -> FindConnection {
         let driver = Rc::clone(self);
         Box::new(move |node| driver.links(|links| links.connection(node)))
     }

@@ -15,7 +15,7 @@ use dynamo::{
 use tokio::{sync::oneshot, task::spawn_local};
 
 use super::{Client, Driver, Results, Terms, Ticket, TracedWrites};
-use crate::clock::wall_ms;
+use crate::process::clock::wall_ms;
 
 /// Writes for other workers, by worker.
 pub(super) type ForOthers = BTreeMap<usize, (Vec<Ticket>, Vec<Command>)>;

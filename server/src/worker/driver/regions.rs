@@ -10,7 +10,7 @@ use dynamo::{
 use tokio::task::spawn_local;
 
 use super::{Driver, State, Ticket, refusal};
-use crate::region_handle::Message;
+use crate::worker::region_handle::Message;
 
 /// Requests with the same deadline travel together.
 type Batches<T> = BTreeMap<Tick, Vec<(Ticket, T)>>;

@@ -17,7 +17,7 @@ type Operations = Vec<Result<Command, Failure>>;
 impl Driver {
     /// Starts a client's operations, at least one, here or at another worker, and returns their replies now or later. An operation that could
     /// not be decoded already has its reply.
-    pub(crate) fn execute(self: &Rc<Self>, operations: Operations, terms: Terms, admitted: Admitted) -> Results<Reply> {
+    pub fn execute(self: &Rc<Self>, operations: Operations, terms: Terms, admitted: Admitted) -> Results<Reply> {
         let began = Instant::now();
         let tick = self.node.clock.tick_of(began);
         self.node.last_calls.note(self.number, tick);

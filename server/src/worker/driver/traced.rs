@@ -13,7 +13,7 @@ use schema::convert::TraceContext;
 use super::{Driver, State, Terms, Ticket, counting::kind};
 use crate::{
     peer::LinkOwner,
-    traces::{Kind, TraceSpan},
+    process::traces::{Kind, TraceSpan},
 };
 
 /// The writes to this node's disk that a client's call waits for.

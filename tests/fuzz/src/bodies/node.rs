@@ -11,10 +11,8 @@ use std::{
     time::Duration,
 };
 
-use server::{
-    RunningNode,
-    config::{Config, Source},
-};
+use daemon::{RunningNode, config::Source};
+use server::config::Config;
 
 /// How long a node may take to end a connection whose stream has ended.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);

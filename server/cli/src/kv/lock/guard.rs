@@ -12,11 +12,11 @@ use std::{
 };
 
 use clap::Args;
+use daemon::signals::TerminationSignals;
 use rustix::{
     io::Errno,
     process::{Pid, Signal, WaitOptions, getppid, kill_process, kill_process_group, setsid, wait},
 };
-use server::signals::TerminationSignals;
 use tokio::{
     signal::unix::{SignalKind, signal},
     time::sleep,

@@ -111,7 +111,7 @@ mod tests {
         for (written, meant) in [
             ("WARNING", "warn"),
             (" Info ", "info"),
-            ("info, crate::gossip=DEBUG", "info,server::gossip=debug"),
+            ("info, server::gossip=DEBUG", "info,server::gossip=debug"),
             ("server", "server"),
             ("warn,server::store[write{shard=1}]=trace", "warn,server::store[write{shard=1}]=trace"),
             ("off", "off"),
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn what_is_taken_for_something_else_is_told() {
-        assert_eq!(notes("Info, crate::gossip=debug,", "info,server::gossip=debug"), Vec::<String>::new());
+        assert_eq!(notes("Info, server::gossip=debug,", "info,server::gossip=debug"), Vec::<String>::new());
         assert_eq!(notes("WARNING", "warn"), ["\"WARNING\" is interpreted as \"warn\""]);
         let notes = notes("info,capnp_rpc,server", "info,capnp_rpc,server");
         assert!(notes.len() == 1 && notes[0].contains("capnp_rpc=debug"), "{notes:?}");

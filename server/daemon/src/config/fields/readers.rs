@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use dynamo::layout::{BucketProperties, ConflictRule, Level};
+use server::config::{ClusterMember, Config, LogFormat, WEIGHT_DEFAULT, ZONE_DEFAULT};
 use toml::{Table, Value};
 use wire::bare_address;
 
-use crate::config::{ClusterMember, Config, LogFormat, WEIGHT_DEFAULT, ZONE_DEFAULT, nearest::nearest};
+use crate::config::nearest::nearest;
 
 pub(super) fn text(value: &Value) -> Result<String, String> {
     value.as_str().map(str::to_owned).ok_or_else(|| "expected a quoted string".into())

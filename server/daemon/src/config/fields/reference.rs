@@ -3,10 +3,11 @@
 
 use std::{env, fs, path::Path};
 
+use server::config::Config;
 use toml::Value;
 
 use super::{FIELDS, Field};
-use crate::config::{Config, variables};
+use crate::config::variables;
 
 const PAGE: &str = "docs/reference/configuration.md";
 
@@ -30,7 +31,7 @@ const TYPES: [(&str, &str); 11] = [
 
 #[test]
 fn the_configuration_reference_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(PAGE);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(PAGE);
     let generated = page();
     if env::var_os("QUORATE_UPDATE").is_some() {
         fs::write(&path, &generated).expect("the page can be written");

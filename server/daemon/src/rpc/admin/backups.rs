@@ -23,12 +23,10 @@ use reports::{
     names::list,
 };
 use schema::convert::{ExportPage, ExportRequest};
+use server::{membership::unblocked, process::clock::wall_ms, rpc::listing::check_owner_of};
 
 use super::Admin;
-use crate::{
-    background::tables::compare_users, clock::wall_ms, host::NodeHost, membership::unblocked,
-    rpc::listing::check_owner_of,
-};
+use crate::{background::tables::compare_users, host::NodeHost};
 
 /// Most members that are sent the users at the same time.
 const CALLS_MAX: usize = 32;

@@ -23,7 +23,7 @@ const KEYS_PER_TURN: usize = 64;
 
 /// The clock by which values expire on this node.
 pub(super) fn clock_now() -> u64 {
-    hlc::clock_of(crate::clock::wall_ms())
+    hlc::clock_of(server::process::clock::wall_ms())
 }
 
 impl Admin {

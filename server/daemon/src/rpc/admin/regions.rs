@@ -4,9 +4,9 @@ use dynamo::operation::Failure;
 use reports::regions::{RegionAction, RegionsReport};
 use schema::convert::{CommitResult, SetBucket};
 use serde_json::json;
+use server::worker::region_handle::Message;
 
 use super::Admin;
-use crate::region_handle::Message;
 
 impl Admin {
     pub(super) async fn answer_regions(&self, action: RegionAction) -> Result<RegionsReport, Failure> {

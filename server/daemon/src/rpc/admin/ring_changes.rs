@@ -18,12 +18,12 @@ use dynamo::{
     upgrade::Feature,
 };
 use schema::convert::{HistoryEntry, StagedPlan, TRANSFERS_MAX, Transfer, Transfers};
-
-use crate::{
-    host::NodeHost,
+use server::{
     membership::{PeerHealth, unblocked},
     worker::NodeParts,
 };
+
+use crate::host::NodeHost;
 
 /// Stages changes and returns their plan.
 pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result<StagedPlan, Failure> {

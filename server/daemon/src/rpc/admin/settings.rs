@@ -5,9 +5,10 @@ use std::sync::Arc;
 use control::{ClusterState, upgrade};
 use dynamo::{operation::Failure, upgrade::Feature};
 use reports::settings::{self, SettingsAction, SettingsReport};
+use server::membership::unblocked;
 
 use super::Admin;
-use crate::{host::NodeHost, membership::unblocked};
+use crate::host::NodeHost;
 
 impl Admin {
     pub(super) async fn answer_settings(&self, action: SettingsAction) -> Result<SettingsReport, Failure> {

@@ -1,0 +1,6 @@
+//! Facilities that all threads of a node share.
+
+pub mod clock;
+pub mod counters;
+pub mod lifecycle;
+pub mod traces;
