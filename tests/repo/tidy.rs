@@ -317,6 +317,28 @@ fn dynamo_is_pure() {
 }
 
 #[test]
+fn the_control_plane_is_deterministic() {
+    for file in repository::sources().into_iter().filter(|file| file.starts_with("control/src/")) {
+        let text = repository::read(&file);
+        for banned in ["Instant", "SystemTime", "HashMap", "HashSet", "fs::", "net::", "thread::", "select!"] {
+            assert!(!text.contains(banned), "{file} uses {banned}, which a simulation can't replay");
+        }
+    }
+}
+
+#[test]
+fn control_and_the_daemon_log_under_targets_that_operators_filter_on() {
+    let is_checked = |file: &String| file.starts_with("control/src/") || file.starts_with("server/daemon/src/");
+    for file in repository::sources().into_iter().filter(is_checked) {
+        let text = repository::read(&file);
+        for level in ["trace!(", "debug!(", "info!(", "warn!(", "error!("] {
+            let mut events = text.split(level).skip(1);
+            assert!(events.all(|event| event.trim_start().starts_with("target:")), "{file}: {level} needs a target");
+        }
+    }
+}
+
+#[test]
 fn files_stay_short() {
     let mut lengths = Vec::new();
     for file in repository::sources() {
