@@ -99,7 +99,7 @@ struct HelloReply @0xc70d8fb16e3a9254 {
 
 interface Regions @0xd3a85f1c7b92e064 {
   call @0 (request :Data) -> (response :Data);
-  # Replication between regions (dynamo/src/regions/message.rs).
+  # Replication between regions (control/src/regions/message.rs).
   finalize @1 (step :FinalizeStep, version :UInt16) -> (reply :Admin.FinalizeReply);
   # One step of `Admin.finalizeUpgrade` in the callee's ring. Since release 0.3.0.
 }

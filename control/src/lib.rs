@@ -1,4 +1,5 @@
-//! The control plane: the procedures that change the ring, upgrade the cluster and remove dead records.
+//! The control plane: the procedures that change the ring, upgrade the cluster, remove dead records and replicate
+//! between regions.
 //!
 //! They are `async` functions over a [`Host`], which supplies time, randomness, storage and the network. Given a
 //! deterministic host, they are deterministic. The rules that they apply are in [`dynamo`].
@@ -9,6 +10,7 @@ pub mod autopilot;
 mod host;
 pub mod members;
 pub mod reaper;
+pub mod regions;
 pub mod ring;
 pub mod state;
 mod survey;

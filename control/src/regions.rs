@@ -27,8 +27,12 @@ mod tasks;
 #[cfg(test)]
 mod tests;
 
-use alloc::{boxed::Box, collections::BTreeMap, rc::Rc, string::String, sync::Arc, vec::Vec};
-use core::cell::{Cell, RefCell};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    rc::Rc,
+    sync::Arc,
+};
 
 pub use self::{
     changes::{Command, Progress},
@@ -40,14 +44,15 @@ pub use self::{
     report::{LinkReport, Report},
     routing::Origin,
 };
+use dynamo::{
+    layout::{NodeIndex, View},
+    operation::{ErrorCode, Failure},
+};
+
 use self::{
     queue::Queue,
     sync::SyncState,
     tasks::{InFlight, Signal, race},
-};
-use crate::{
-    layout::{NodeIndex, View},
-    operation::{ErrorCode, Failure},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -223,8 +228,8 @@ fn unavailable(message: impl Into<String>) -> Failure {
     Failure::with_message(ErrorCode::Unavailable, message.into())
 }
 
-fn invalid(problem: impl core::fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, alloc::format!("{problem}; nothing was changed"))
+fn invalid(problem: impl std::fmt::Display) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("{problem}; nothing was changed"))
 }
 
 fn unexpected() -> Failure {

@@ -48,7 +48,6 @@ pub mod rebalance_progress;
 pub mod rebuild;
 pub mod record;
 pub mod region_role;
-pub mod regions;
 pub mod replica;
 pub mod ring;
 pub mod round;

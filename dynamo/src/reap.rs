@@ -151,7 +151,7 @@ pub enum Ask {
     Scan { view: View, after: Option<StoreKey>, filter: Filter },
     /// Strip local records of the values that have expired at `clock`: [`Reply::Records`], after the commit.
     Strip { view: View, clock: u64, store_keys: Vec<StoreKey> },
-    /// To all other regions ([`crate::regions::Replicator::answer_audit`]): [`Answer::Reply`].
+    /// To all other regions (`Replicator::answer_audit` in `control`): [`Answer::Reply`].
     Regions(RegionAsk),
 }
 

@@ -1,4 +1,4 @@
-//! What the list of regions means for the coordinators and audits of one ring. [`crate::regions`] derives it.
+//! What the list of regions means for the coordinators and audits of one ring. [`control::regions`] derives it.
 
 use crate::operation::{ErrorCode, Failure};
 

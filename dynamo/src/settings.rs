@@ -69,7 +69,7 @@ impl Settings {
     }
 
     /// Writes an entry whose writers agree on a version. The highest one wins.
-    pub(crate) fn set_versioned(&mut self, name: &str, value: Vec<u8>, version: u64) {
+    pub fn set_versioned(&mut self, name: &str, value: Vec<u8>, version: u64) {
         let entry = Entry { stamp: Stamp { clock: version, node: NodeId(0) }, value };
         if self.entries.get(name).is_none_or(|known| *known < entry) {
             self.entries.insert(name.into(), entry);

@@ -47,7 +47,6 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("exchange", 7),
     ("handoff", 7),
     ("rebuild", 7),
-    ("regions", 7),
     ("rebalance", 8),
     ("maintenance", 9),
 ];
@@ -120,6 +119,7 @@ const SERVER_RANKS: &[(&str, u8)] = &[
 const CONTROL_RANKS: &[(&str, u8)] = &[
     ("sync", 0),
     ("members", 0),
+    ("regions", 0),
     ("tables", 1),
     ("state", 2),
     ("host", 3),

@@ -1,12 +1,13 @@
 //! Adding, removing and promoting regions. A command only decides a list with the first phase. The primary's leader
 //! decides each further one when the regions report that the work is done, so a change survives any restart.
 
-use alloc::{
-    format,
-    rc::Rc,
-    string::{String, ToString},
-    vec,
-    vec::Vec,
+use std::rc::Rc;
+
+use dynamo::{
+    bug::{self, Bug},
+    ident::is_bucket_name,
+    operation::{ErrorCode, Failure},
+    version::register::Ballot,
 };
 
 use super::{
@@ -16,12 +17,6 @@ use super::{
     invalid,
     tasks::join_all,
     unavailable,
-};
-use crate::{
-    bug::{self, Bug},
-    ident::is_bucket_name,
-    operation::{ErrorCode, Failure},
-    version::register::Ballot,
 };
 
 /// How often the leader checks a change. During a promotion, strong operations wait for it.
@@ -260,7 +255,7 @@ impl<H: Host> Replicator<H> {
         loop {
             self.changed.until(|| self.host.membership().is_some_and(|known| known.me == known.list.primary)).await;
             let Some(known) = self.host.membership() else { continue };
-            if core::mem::replace(&mut term, known.list.term) != known.list.term {
+            if std::mem::replace(&mut term, known.list.term) != known.list.term {
                 (since, permille) = (self.host.now(), 0);
             }
             let age_ms = self.host.now().since(since);

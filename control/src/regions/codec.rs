@@ -1,12 +1,10 @@
 //! The bytes of lists, votes and messages: fields in order, integers big-endian, a `u32` count before a sequence, and a
 //! tag before a variant. Lists and votes are stored, so tags and field orders never change; new messages get new tags.
 
-use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
+use std::borrow::Cow;
 
 use bytes::Bytes;
-
-use super::{Phase, RegionId, Sender};
-use crate::{
+use dynamo::{
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Level, NodeIndex, View},
     operation::{
@@ -16,6 +14,8 @@ use crate::{
     peer::{TreePath, TreeSum},
     reap::{self, Mark, Notes},
 };
+
+use super::{Phase, RegionId, Sender};
 
 /// Most elements of a sequence. It bounds the memory that a short message can claim.
 const ELEMENTS_MAX: u32 = 1 << 20;
@@ -41,7 +41,7 @@ pub trait Codec: Sized {
 macro_rules! structure {
     ($name:ty { $($field:tt),+ $(,)? }) => {
         impl $crate::regions::Codec for $name {
-            fn write(&self, bytes: &mut alloc::vec::Vec<u8>) {
+            fn write(&self, bytes: &mut Vec<u8>) {
                 $($crate::regions::Codec::write(&self.$field, bytes);)+
             }
 
@@ -57,7 +57,7 @@ macro_rules! variants {
         $($tag:literal $variant:ident $(($($item:ident),+))? $({ $($field:ident),+ })?),+ $(,)?
     }) => {
         impl $(<$($generic: $crate::regions::Codec),+>)? $crate::regions::Codec for $name $(<$($generic),+>)? {
-            fn write(&self, bytes: &mut alloc::vec::Vec<u8>) {
+            fn write(&self, bytes: &mut Vec<u8>) {
                 match self {
                     $(Self::$variant $(($($item),+))? $({ $($field),+ })? => {
                         bytes.push($tag);

@@ -1,17 +1,18 @@
 //! Decides each version of the list by single-decree Paxos among the acceptors that the previous version names. They are
 //! nodes of the primary region, so a change needs no majority of the regions.
 
-use alloc::{rc::Rc, vec::Vec};
+use std::rc::Rc;
 
-use super::{
-    Codec, Host, Membership, RegionId, RegionList, Replicator, Reply, Request, codec::structure, message::Ballot,
-    tasks::Pending, unavailable,
-};
-use crate::{
+use dynamo::{
     ident::NodeId,
     layout::{MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
+};
+
+use super::{
+    Codec, Host, Membership, RegionId, RegionList, Replicator, Reply, Request, codec::structure, message::Ballot,
+    tasks::Pending, unavailable,
 };
 
 /// From its highest bits, a version has the number of takeovers, 8 bits for the region that decided the last one, and 32

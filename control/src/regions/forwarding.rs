@@ -1,19 +1,20 @@
 //! The only client operations that wait for another region: those on strong keys, and writes at `each_quorum`.
 
-use alloc::{format, rc::Rc, vec, vec::Vec};
+use std::rc::Rc;
+
+use dynamo::{
+    bug::{self, Bug},
+    condition::SUM_BYTES_MAX,
+    coordinator::LocalWrite,
+    operation::{self, Action, ErrorCode, Failure, Operation, Outcome, Receipt},
+    tick::Tick,
+};
 
 use super::{
     Answer, Host, Link, Phase, Query, Replicator, Reply, Request,
     message::Budget,
     tasks::{join_all, race},
     unavailable, unexpected,
-};
-use crate::{
-    bug::{self, Bug},
-    condition::SUM_BYTES_MAX,
-    coordinator::LocalWrite,
-    operation::{self, Action, ErrorCode, Failure, Operation, Outcome, Receipt},
-    tick::Tick,
 };
 
 /// The pause before strong operations are forwarded again, or check again whether a handover has ended.

@@ -3,16 +3,9 @@
 //! Like an operation at `quorum`, a query needs a majority of every active configuration under one view, and starts again
 //! if an owner has a newer one. It uses no fallbacks, mints nothing, and is never streamed on.
 
-use alloc::{collections::BTreeMap, format, rc::Rc, vec, vec::Vec};
+use std::{collections::BTreeMap, rc::Rc};
 
-use super::{
-    Answer, Host, Query, RegionId, Replicator, Reply, Request,
-    message::Budget,
-    queue::merge_records,
-    tasks::{Guard, Pending},
-    unavailable, unexpected,
-};
-use crate::{
+use dynamo::{
     bug::{self, Bug},
     layout::{NodeIndex, View},
     merkle::UNREADABLE,
@@ -20,6 +13,14 @@ use crate::{
     peer::TreeSum,
     quorum::{CONFIGURATIONS_MAX, majority},
     ring::Ring,
+};
+
+use super::{
+    Answer, Host, Query, RegionId, Replicator, Reply, Request,
+    message::Budget,
+    queue::merge_records,
+    tasks::{Guard, Pending},
+    unavailable, unexpected,
 };
 
 /// As many attempts as a coordinator makes.
@@ -160,7 +161,7 @@ impl<H: Host> Replicator<H> {
             return Err(Answer::Split);
         }
         let (epoch, views) = &mut *self.views.borrow_mut();
-        if core::mem::replace(epoch, layout.epoch) != layout.epoch {
+        if std::mem::replace(epoch, layout.epoch) != layout.epoch {
             views.clear();
         }
         let partition = layout.partition(&id);

@@ -5,15 +5,9 @@
 //! witness. Before a process replicates with a region, it verifies that its ring has the generation which that region
 //! has stored. Only a verified process starts a generation, so an old copy can't catch up, however long it runs.
 
-use alloc::{boxed::Box, format, rc::Rc, string::String, vec::Vec};
+use std::rc::Rc;
 
-use super::{
-    Codec, Host, Link, RegionId, Replicator, Reply, Request, Target,
-    codec::structure,
-    tasks::{Pending, join_all, race},
-    unavailable, unexpected,
-};
-use crate::{
+use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
     layout::NodeIndex,
@@ -21,6 +15,13 @@ use crate::{
     quorum::majority,
     settings::Settings,
     upgrade::Feature,
+};
+
+use super::{
+    Codec, Host, Link, RegionId, Replicator, Reply, Request, Target,
+    codec::structure,
+    tasks::{Pending, join_all, race},
+    unavailable, unexpected,
 };
 
 /// About this many nodes of a busy ring start a generation in each tick. Each costs the acceptors a flush.

@@ -1,12 +1,9 @@
 //! Everything that a replicator needs of its node. The server and the simulator implement it.
 
-use alloc::{boxed::Box, sync::Arc, vec::Vec};
-use core::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
 use bytes::Bytes;
-
-use super::{Call, Membership, Region, RegionId, Response};
-use crate::{
+use dynamo::{
     departures::Departures,
     ident::{NodeId, StoreKey},
     layout::{BucketProperties, NodeIndex, View},
@@ -19,6 +16,8 @@ use crate::{
     tick::Tick,
     upgrade::NodeVersions,
 };
+
+use super::{Call, Membership, Region, RegionId, Response};
 
 #[expect(async_fn_in_trait, reason = "the futures stay on one thread")]
 pub trait Host: 'static {
@@ -65,19 +64,19 @@ pub trait Host: 'static {
     async fn catch_up(&self, view: View) -> Result<(), Failure>;
     fn read(&self, view: View, store_key: StoreKey) -> ReplicaReply;
     fn tree(&self, question: &TreeRequest) -> TreeAnswer;
-    /// The clock of the partition's [`Floor`](crate::version::register::Floor).
+    /// The clock of the partition's [`Floor`](dynamo::version::register::Floor).
     fn floor_clock(&self, view: &View) -> u64;
     /// This node with its current mark.
     fn sender(&self) -> Sender;
-    /// Checks the sender like any peer that writes ([`crate::reap::Participant::admits`]), then commits the operations.
+    /// Checks the sender like any peer that writes ([`dynamo::reap::Participant::admits`]), then commits the operations.
     async fn write(&self, sender: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply>;
     fn begin_write(&self) -> Self::Write;
 
-    /// Has this node's coordinator execute operations as [`crate::coordinator::Input::Unrouted`].
+    /// Has this node's coordinator execute operations as [`dynamo::coordinator::Input::Unrouted`].
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply>;
     /// Waits until the operations that this node coordinates have ended.
     async fn drain_operations(&self);
-    /// Leads a [barrier audit](crate::reap::Audit::barrier), and returns its notes for `bits` partition bits.
+    /// Leads a [barrier audit](dynamo::reap::Audit::barrier), and returns its notes for `bits` partition bits.
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure>;
 
     /// The tables that all regions share, such as the users. Equal tables have equal bytes.

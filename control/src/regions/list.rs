@@ -1,9 +1,6 @@
 //! The list of regions. Each version is decided by consensus in the primary region, and travels with every call.
 
-use alloc::{format, string::String, vec::Vec};
-
-use super::{Codec, codec::structure, invalid};
-use crate::{
+use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
     layout::{BucketProperties, Layout, MemberState},
@@ -11,6 +8,8 @@ use crate::{
     region_role::RegionRole,
     settings::Settings,
 };
+
+use super::{Codec, codec::structure, invalid};
 
 /// Most owners of a key over all regions. A record can hold the siblings of each, and must fit in a frame.
 pub const OWNERS_MAX: usize = 30;

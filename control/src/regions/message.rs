@@ -1,19 +1,17 @@
 //! The messages between replicators, in one ring or in different regions.
 
-use alloc::{string::String, vec::Vec};
-
 use bytes::Bytes;
-
-use super::{
-    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series,
-    codec::{structure, variants},
-};
-use crate::{
+use dynamo::{
     ident::{NodeId, StoreKey},
     layout::{BucketProperties, View},
     operation::{self, Failure, Operation},
     peer::{TreePath, TreeSum},
     reap::Notes,
+};
+
+use super::{
+    Command, Generation, RegionId, RegionList, Report, RingInfo, Sender, Series,
+    codec::{structure, variants},
 };
 
 /// A message is full at this many bytes of records or keys. One record alone may be longer.
@@ -139,7 +137,7 @@ pub enum Answer {
         sum: TreeSum,
         is_agreed: bool,
     },
-    /// A key on which the owners disagree has the digest [`crate::merkle::UNREADABLE`].
+    /// A key on which the owners disagree has the digest [`dynamo::merkle::UNREADABLE`].
     Keys(Vec<(StoreKey, u128)>),
     Record(Option<Bytes>),
     /// Whether it holds on every owner that answered.

@@ -1,9 +1,8 @@
 //! Answers a gateway's queries from this node's replica.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use std::collections::BTreeMap;
 
-use super::{Answer, Host, Query, Replicator, Reply, Sender, message::Budget, unexpected};
-use crate::{
+use dynamo::{
     layout::View,
     merkle::KEYS_MAX,
     operation::{ErrorCode, Failure},
@@ -12,6 +11,8 @@ use crate::{
     record::{self, RecordError},
     replica::{ReplicaReply, WriteOperation},
 };
+
+use super::{Answer, Host, Query, Replicator, Reply, Sender, message::Budget, unexpected};
 
 /// Reads between two yields to other tasks, such as the stream.
 const READS_PER_TURN: usize = 16;

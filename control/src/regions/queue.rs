@@ -1,16 +1,16 @@
 //! The records that wait to be sent to one region: in memory, bounded, oldest first, and merged by key.
 
-use alloc::{collections::BTreeMap, vec::Vec};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-
-use super::message::Budget;
-use crate::{
+use dynamo::{
     ident::StoreKey,
     operation::Address,
     record::{self, Record, RecordError},
     tick::Tick,
 };
+
+use super::message::Budget;
 
 /// What an entry costs in memory besides its record.
 pub(super) const ENTRY_BYTES: usize = 256;

@@ -1,11 +1,18 @@
-//! The other regions' part in an audit, which the primary leads ([`crate::reap`]).
+//! The other regions' part in an audit, which the primary leads ([`dynamo::reap`]).
 //!
 //! Once every owner in every region has a dead record, an older copy can also be in a queue, in a sync, between two
 //! regions, or at a gateway. A [`Replicator::drain`] ends what a node sends, and then refuses what was sent to it before.
 //! So no such copy is left once every node has drained after all nodes of the *other* regions did. The secondaries
 //! therefore run a *barrier*, an audit that removes nothing, both before and after the primary's own drain.
 
-use alloc::{format, rc::Rc, vec, vec::Vec};
+use std::rc::Rc;
+
+use dynamo::{
+    bug::{self, Bug},
+    ident::{NodeId, StoreKey},
+    operation::Failure,
+    reap::{self, Notes, RegionAsk},
+};
 
 use super::{
     Answer, Host, Link, Query, RegionId, Replicator, Reply, Request,
@@ -13,12 +20,6 @@ use super::{
     sync::Direction,
     tasks::{Pending, join_all},
     unavailable, unexpected,
-};
-use crate::{
-    bug::{self, Bug},
-    ident::{NodeId, StoreKey},
-    operation::Failure,
-    reap::{self, Notes, RegionAsk},
 };
 
 const BARRIER_POLL_MS: u64 = 50;

@@ -1,7 +1,9 @@
 //! The state of replication on one node, or merged over a ring. It serves operators, and tells the primary when a change
 //! can proceed.
 
-use alloc::{rc::Rc, string::String, vec, vec::Vec};
+use std::rc::Rc;
+
+use dynamo::{operation::Failure, reap::participants};
 
 use super::{
     Host, Link, Membership, Phase, RegionId, Replicator, Reply, Request, RingInfo,
@@ -9,7 +11,6 @@ use super::{
     tasks::{join, join_all},
     unexpected,
 };
-use crate::{operation::Failure, reap::participants};
 
 /// Members that are asked concurrently.
 const CALLS_MAX: usize = 128;

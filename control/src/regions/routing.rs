@@ -1,17 +1,17 @@
 //! Sends and receives calls. Both sides of every call end up with the newer list of regions, and a callee stores the
 //! caller's list before it reads anything. That is how a pass fences the owners that it reads.
 
-use alloc::{boxed::Box, format, rc::Rc, string::ToString};
-use core::pin::Pin;
+use std::{pin::Pin, rc::Rc};
+
+use dynamo::{
+    bug::{self, Bug},
+    layout::{MemberState, NodeIndex},
+    operation::{ErrorCode, Failure},
+};
 
 use super::{
     Call, Host, Link, LocalState, Membership, Phase, Query, Region, RegionId, RegionList, Replicator, Reply, Report,
     Request, Response, Target, unavailable,
-};
-use crate::{
-    bug::{self, Bug},
-    layout::{MemberState, NodeIndex},
-    operation::{ErrorCode, Failure},
 };
 
 /// A call may have to be repeated for the list and for the token, and once more if either has changed meanwhile.

@@ -1,14 +1,12 @@
 //! State that all regions share besides records. Users and settings merge as they do between nodes. Bucket properties
 //! are decided in the primary, and the other rings copy them into their own layouts.
 
-use alloc::{
-    collections::BTreeMap,
-    format,
-    rc::Rc,
-    string::{String, ToString},
-    vec::Vec,
-};
+use std::{collections::BTreeMap, rc::Rc};
 
+use dynamo::{
+    layout::{BucketProperties, ConflictRule, Layout},
+    operation::{ErrorCode, Failure},
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
@@ -16,10 +14,6 @@ use super::{
     changes::check_present,
     tasks::{join, join_all},
     unavailable, unexpected,
-};
-use crate::{
-    layout::{BucketProperties, ConflictRule, Layout},
-    operation::{ErrorCode, Failure},
 };
 
 /// Buckets that are changed concurrently, so that they can share an epoch.

@@ -1,12 +1,12 @@
 //! Sends the writes that this node has coordinated to the other regions. The stream is best-effort: whatever it can't
 //! deliver marks its partition as dirty, and travels by sync.
 
-use alloc::{rc::Rc, string::ToString, vec::Vec};
+use std::rc::Rc;
 
 use bytes::Bytes;
+use dynamo::{ident::StoreKey, peer::TreePath};
 
 use super::{Answer, Host, Link, Query, Replicator};
-use crate::{ident::StoreKey, peer::TreePath};
 
 /// The least time between batches, unless they are full. Each costs a flush on every owner that it reaches.
 pub(super) const BATCH_INTERVAL_MS: u64 = 10;

@@ -4,20 +4,18 @@
 //! The first live owner of a partition pulls it from each other region: periodically, and in every new term. A node whose
 //! stream has lost writes pushes their partitions.
 
-use alloc::{
+use std::{
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
-    string::{String, ToString},
-    vec,
-    vec::Vec,
 };
+
+use dynamo::{ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick};
 
 use super::{
     Answer, Host, Link, Membership, Phase, Query, RegionId, Replicator,
     tasks::{join, join_all, race},
     unavailable,
 };
-use crate::{ident::StoreKey, layout::NodeIndex, merkle::UNREADABLE, operation::Failure, peer::TreePath, tick::Tick};
 
 /// Ranges that are compared in one round trip.
 const RANGES_MAX: usize = 256;
@@ -107,7 +105,7 @@ impl<H: Host> Replicator<H> {
     pub(super) fn owned_ranges(&self) -> Vec<(u32, TreePath)> {
         let (ring, me) = (self.host.ring(), self.host.me());
         let (layout, (epoch, owned)) = (ring.newest(), &mut *self.owned.borrow_mut());
-        if core::mem::replace(epoch, layout.epoch) != layout.epoch {
+        if std::mem::replace(epoch, layout.epoch) != layout.epoch {
             *owned = (0..layout.partitions()).filter(|at| layout.owners(*at).any(|node| Some(node) == me)).collect();
         }
         owned.iter().map(|at| (*at, TreePath::of_partition(*at, layout.partition_bits))).collect()
@@ -123,7 +121,7 @@ impl<H: Host> Replicator<H> {
     /// An owner that fails takes its queue with it, so the next one pushes their partitions.
     fn cover_failed_owners(&self, link: &Link) {
         let (led, ring, mut state) = (self.led_ranges(), self.host.ring(), link.sync.borrow_mut());
-        let before = core::mem::take(&mut state.down);
+        let before = std::mem::take(&mut state.down);
         for range in led {
             let owners = ring.newest().owners(ring.newest().partition(&range.first_key().id()));
             for node in owners.filter(|node| !self.is_up(*node)) {

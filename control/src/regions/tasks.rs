@@ -1,10 +1,11 @@
 //! Concurrency for futures on one thread. Futures are polled in a fixed order, so that a simulation can be replayed.
 
-use alloc::{boxed::Box, collections::BTreeSet, rc::Rc, vec::Vec};
-use core::{
+use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     future::poll_fn,
     pin::{Pin, pin},
+    rc::Rc,
     task::{Poll, Waker},
 };
 

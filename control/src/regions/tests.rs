@@ -1,25 +1,20 @@
 //! Tests of the parts that need no host. The simulator tests the protocol.
 
-use alloc::{vec, vec::Vec};
-
 use bytes::Bytes;
+use dynamo::{
+    ident::{NodeId, OpId, StoreKey},
+    operation::{Address, value_hash},
+    peer::TreePath,
+    record,
+    settings::Settings,
+    tick::Tick,
+    version::{Actor, Content, Dot, Object, Version},
+};
 
 use super::{
     Call, Change, Codec, Membership, Phase, Query, Region, RegionId, RegionList, Request, RingInfo,
     message::BATCH_BYTES_MAX,
     queue::{ENTRY_BYTES, Queue},
-};
-use crate::{
-    bug::{Bug, assert_noticed},
-    ident::{NodeId, OpId, StoreKey},
-    merkle::{self, MerkleTree},
-    operation::{Address, value_hash},
-    peer::{TreeAnswer, TreePath, TreeQuery, TreeSum},
-    random::Random,
-    record,
-    settings::Settings,
-    tick::Tick,
-    version::{Actor, Content, Dot, Object, Version},
 };
 
 fn written(key: u8, actor: u64, value_bytes: usize) -> (StoreKey, Bytes) {
@@ -149,19 +144,4 @@ fn damaged_calls_are_refused_or_decode_to_exactly_their_bytes() {
         damaged[at] ^= 0xff;
         assert!(Call::decode(&damaged.clone().into()).is_none_or(|call| call.encode() == damaged));
     }
-}
-
-#[test]
-fn a_tree_adds_up_ranges_between_its_levels() {
-    assert_noticed(Bug::UnalignedSumOmitsRange, || {
-        let (mut tree, mut random) = (MerkleTree::new(0, 0), Random::new(1));
-        let keys: Vec<StoreKey> = (0..2_000).map(|_| StoreKey::of(b"b", &random.bytes(8))).collect();
-        keys.iter().for_each(|key| tree.apply(&merkle::Change::of(key, None, Some(1)), 1, &mut |_| ()));
-        for range in (0..=8).map(|bits| TreePath::around(&keys[0], bits)) {
-            let terms = keys.iter().filter(|key| range.contains(key)).map(|key| merkle::term(key, 1));
-            let sum = TreeSum { count: terms.clone().count() as u64, sum: terms.fold(0, u64::wrapping_add) };
-            assert_eq!(tree.answer(&range, TreeQuery::Sum), Some(TreeAnswer::Sum(sum)));
-        }
-        assert_eq!(tree.answer(&TreePath::around(&keys[0], 9), TreeQuery::Sum), None);
-    });
 }

@@ -1,4 +1,4 @@
-//! The coordinator's part in replication between regions ([`crate::regions`]).
+//! The coordinator's part in replication between regions ([`control::regions`]).
 //!
 //! Replicas report their term with every answer. A strong operation, or a write at `each_quorum`, succeeds only if no
 //! replica has reported a later term than the one in which it began. A pass gives its term to a majority before it reads
@@ -19,7 +19,7 @@ use crate::{
     tick::Tick,
 };
 
-/// Work for the node's [`Replicator`](crate::regions::Replicator). The driver sends the replies that result.
+/// Work for the node's region replicator. The driver sends the replies that result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegionWork {
     Stream { store_key: StoreKey, record: Bytes },

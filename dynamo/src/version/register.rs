@@ -55,7 +55,7 @@ impl Ballot {
     }
 
     /// The highest base of a primary region. With the highest epoch, it nearly fills a counter.
-    pub(crate) const BASE_MAX: u64 = (1 << (63 - Self::OF_VIEW)) - 1_024;
+    pub const BASE_MAX: u64 = (1 << (63 - Self::OF_VIEW)) - 1_024;
 
     /// Whether it is a proposer's, under this base or a later one.
     pub(crate) fn reaches(self, base: u64) -> bool {

@@ -3,13 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use control::ClusterState;
+use control::{ClusterState, regions::LinkReport};
 use dynamo::{
     layout::MemberState,
     planner::{QuorumCoverage, coverage},
     reap::participants,
     rebalance_progress::RebalanceProgress,
-    regions::LinkReport,
 };
 use reports::{backup::BackupHistory, release, upgrade::Stage};
 use server::{

@@ -7,7 +7,7 @@ mod operator;
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use dynamo::regions::{Config, Host, Replicator};
+use control::regions::{Config, Host, Replicator};
 use schema::convert::SetBucket;
 use server::{
     process::lifecycle::NodePhase,

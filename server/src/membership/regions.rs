@@ -1,4 +1,4 @@
-//! This node's copy of the list of regions ([`dynamo::regions`]). It is stored in the cluster settings, and published here
+//! This node's copy of the list of regions ([`control::regions`]). It is stored in the cluster settings, and published here
 //! for the threads that can't wait for their lock.
 
 use std::sync::{
@@ -6,12 +6,14 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst},
 };
 
-use control::ClusterState;
+use control::{
+    ClusterState,
+    regions::{self, OWNERS_MAX},
+};
 use dynamo::{
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
     region_role::RegionRole,
-    regions::{self, OWNERS_MAX},
     settings::Settings,
     staging::Change,
 };

@@ -6,12 +6,12 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use control::regions::{Call, LinkReport, Origin, Response};
 use dynamo::{
     coordinator::LocalWrite,
     ident::StoreKey,
     operation::{ErrorCode, Failure, Operation, Reply},
     reap::{self, RegionAsk},
-    regions::{Call, LinkReport, Origin, Response},
     tick::Tick,
 };
 use reports::regions::{RegionAction, RegionsReport};

@@ -10,12 +10,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use control::ClusterState;
+use control::{
+    ClusterState,
+    regions::{Call, Codec, Region, RegionId, Response, Target},
+};
 use dynamo::{
     ident::NodeId,
     layout::{Member, MemberState},
     operation::{ErrorCode, Failure},
-    regions::{Call, Codec, Region, RegionId, Response, Target},
     upgrade::{ClusterVersion, FinalizeStep, NodeVersions},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -276,7 +278,7 @@ fn unanswered(why: impl ToString) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use dynamo::regions::RingInfo;
+    use control::regions::RingInfo;
     use server::{config::Config, membership::founding::first_layout};
 
     use super::{NodeId, Region, candidates};

@@ -5,6 +5,7 @@ use std::{panic::AssertUnwindSafe, pin::Pin, rc::Rc, sync::Arc, time::Duration};
 use bytes::Bytes;
 use control::{
     ClusterState,
+    regions::{Call, Host, LocalState, Membership, RegionId, Response, Sender, Target},
     ring::{buckets, rollout},
 };
 use dynamo::{
@@ -15,7 +16,6 @@ use dynamo::{
     operation::{ErrorCode, Failure, Operation, Reply},
     peer::{TreeAnswer, TreeRequest},
     reap::{self, Notes},
-    regions::{Call, Host, LocalState, Membership, RegionId, Response, Sender, Target},
     replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
     settings::Settings,

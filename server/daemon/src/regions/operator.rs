@@ -1,9 +1,11 @@
 //! Answers `Admin.regions`.
 
-use control::upgrade;
+use control::{
+    regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},
+    upgrade,
+};
 use dynamo::{
     operation::{ErrorCode, Failure},
-    regions::{Command, Host, LinkReport, Membership, Phase, Region, RegionList, Report},
     upgrade::Feature,
 };
 use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus, RegionsReport};

@@ -3,10 +3,9 @@
 
 use std::sync::Arc;
 
-use control::{ClusterState, upgrade};
+use control::{ClusterState, regions::Region, upgrade};
 use dynamo::{
     operation::{ErrorCode, Failure},
-    regions::Region,
     upgrade::{ClusterVersion, FinalizeStep},
 };
 use futures_util::future::try_join_all;

@@ -4,10 +4,12 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use capnp::Error;
-use control::ClusterState;
+use control::{
+    ClusterState,
+    regions::{Call, Codec, Origin, Response},
+};
 use dynamo::{
     operation::{ErrorCode, Failure},
-    regions::{Call, Codec, Origin, Response},
     upgrade::{ClusterVersion, NodeVersions},
 };
 use schema::{convert::encode_finalized, node_capnp::regions};

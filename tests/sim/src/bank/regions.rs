@@ -1,6 +1,7 @@
 //! Staged plans for the failpoints of regions: short runs with only the faults and operations that each one needs.
 
-use dynamo::{bug::Bug, regions::Config};
+use control::regions::Config;
+use dynamo::bug::Bug;
 
 use crate::plan::{Fault, Faults, KeyKind, Plan, Reaping, Regions, RingShape};
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use control::regions::{Phase, Region, RegionList};
 use dynamo::{
     crdt::{self, Kind, State, Value},
     hlc,
@@ -11,7 +12,6 @@ use dynamo::{
     layout::Level,
     operation::{Address, Consistency, Outcome, Sibling},
     record,
-    regions::{Phase, Region, RegionList},
     version::{Object, Version},
 };
 

@@ -1,6 +1,7 @@
 //! Plans with several regions. The plan of each region's ring is derived from the plan of the run.
 
-use dynamo::{operation::Address, regions::Config};
+use control::regions::Config;
+use dynamo::operation::Address;
 
 use super::{Fault, Faults, Limits, NEVER_MS, Plan, Reaping, Repair};
 use crate::random::Random;

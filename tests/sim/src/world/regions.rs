@@ -8,10 +8,10 @@ use std::{
     rc::Rc,
 };
 
+use control::regions::Replicator;
 use dynamo::{
     coordinator::RegionWork,
     reap::{Answer, JobResult},
-    regions::Replicator,
 };
 
 use super::World;

@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, rc::Rc};
 
 use bytes::Bytes;
+use control::regions::{Host, RegionList};
 use dynamo::{
     layout::BucketProperties,
     operation::{Consistency, Outcome},
     reap::{RegionAsk, Scope},
     record,
-    regions::{Host, RegionList},
     replica::OBJECT_BYTES_MAX,
 };
 

@@ -4,6 +4,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use control::regions::Membership;
 use dynamo::{
     coordinator::RegionWork,
     layout::NodeIndex,
@@ -11,7 +12,6 @@ use dynamo::{
     peer::MoveAnswer,
     reap::{RegionAsk, Ticket},
     region_role::RegionRole,
-    regions::Membership,
     settings::Settings,
 };
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use control::regions::{Call, Codec, Host, LocalState, Membership, RegionId, Replicator, Response, Sender, Target};
 use dynamo::{
     coordinator::RequestId,
     departures::Departures,
@@ -17,7 +18,6 @@ use dynamo::{
     operation::{ErrorCode, Failure, Operation, Reply},
     peer::{TreeAnswer, TreeRequest},
     reap::{self, Audit, AuditPlan, Notes, Scope},
-    regions::{Call, Codec, Host, LocalState, Membership, RegionId, Replicator, Response, Sender, Target},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
     settings::Settings,

@@ -2,10 +2,8 @@
 
 use std::{fmt::Debug, rc::Rc};
 
-use dynamo::{
-    operation::{ErrorCode, Failure},
-    regions::{Call, Codec, Host, Origin, Phase, Query, Reply, Request, Response},
-};
+use control::regions::{Call, Codec, Host, Origin, Phase, Query, Reply, Request, Response};
+use dynamo::operation::{ErrorCode, Failure};
 
 use super::{Globe, Place, Promise};
 use crate::{invariant::Invariant, plan::Fault};

@@ -2,10 +2,8 @@
 
 use std::{rc::Rc, sync::Arc};
 
-use dynamo::{
-    layout::{BucketProperties, ConflictRule, Level},
-    regions::{Command, Phase},
-};
+use control::regions::{Command, Phase};
+use dynamo::layout::{BucketProperties, ConflictRule, Level};
 
 use super::{Globe, Place, Promise};
 use crate::{

@@ -2,7 +2,8 @@
 
 use std::rc::Rc;
 
-use dynamo::{hlc, ident::OpId, operation::Consistency, regions::Command};
+use control::regions::Command;
+use dynamo::{hlc, ident::OpId, operation::Consistency};
 
 use super::{Globe, Place, clients::strong_action};
 use crate::{
