@@ -16,9 +16,10 @@ from pathlib import Path
 
 from . import tools
 from .job import ROOT, Job, Lane, Outcome
-from .plan import ALONE, PARITY, Plan
+from .plan import ALONE, CratePlan, Plan
 from .pool import Finished, Pool
-from .report import Report, durations
+from .report import Report, commit, durations
+from .selection import Part, find_crate, select
 
 # The scale of sizes and repetitions in the default tier. `--all` runs at 1.
 DEFAULT_SCALE = 0.1
@@ -70,7 +71,10 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
         epilog=f"QUORATE_PROOF scales sizes and repetitions: {DEFAULT_SCALE} by default, 1 with --all.",
     )
     parser.add_argument("words", nargs="*", metavar="WORD", help="run only the jobs whose name contains one of these")
-    parser.add_argument("--all", action="store_true", help="add the long tests, at full size; implies --install")
+    parser.add_argument("--all", action="store_true", help="add the long tests; implies --install and --lint")
+    parser.add_argument("--lint", action="store_true", help="add the formatters, linters and type checkers")
+    parser.add_argument("-p", "--package", metavar="CRATE", help="build and test only this crate, incrementally")
+    parser.add_argument("--part", type=Part.parse, default=Part(), metavar="K/N", help="run one of N shares of jobs")
     parser.add_argument("--install", action="store_true", help="install missing system packages, or fail")
     parser.add_argument("--list", action="store_true", help="build, and print the names of the jobs")
     options = parser.parse_intermixed_args(arguments)
@@ -85,11 +89,20 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
 
 def run(options: argparse.Namespace, scratch: Path) -> int:
     command = "tests/run --all" if options.all else "tests/run"
+    command += f" -p {options.package}" if options.package else ""
     report = Report(f"QUORATE_PROOF={options.scale:g} {command}" if os.environ.get("QUORATE_PROOF") else command)
     metadata = ["cargo", "metadata", "--format-version", "1", "--no-deps", "--locked"]
-    target = Path(json.loads(subprocess.check_output(metadata, cwd=ROOT))["target_directory"])
+    workspace, revision = json.loads(subprocess.check_output(metadata, cwd=ROOT)), commit()
+    target = Path(workspace["target_directory"])
     records = target / "tests" / ("all.json" if options.all else "default.json")
-    plan = Plan(target, scratch, is_all=options.all)
+    if not options.package:
+        plan = Plan(target, scratch, is_all=options.all)
+    elif crate := find_crate(options.package, workspace["packages"]):
+        plan = CratePlan(target, scratch, crate, is_all=options.all)
+    else:
+        names = ", ".join(sorted(package["name"] for package in workspace["packages"]))
+        print(f"tests/run: there is no crate {options.package}; use one of {names}", file=sys.stderr)
+        return 2
     os.environ.update(plan.environment(), QUORATE_PROOF=f"{options.scale:g}", CARGO_TERM_COLOR="never")
     os.environ["QUORATE_CONFORMANCE"] = str(scratch / "conformance")
     cores = len(os.sched_getaffinity(0))
@@ -104,7 +117,12 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
                 finished.append(one)
         return finished
 
-    checks, builds, packages = select(plan.checks(), options.words), list(plan.builds()), list(plan.packages())
+    def chosen(jobs: Iterable[Job]) -> list[Job]:
+        lints = options.lint or options.all or options.words
+        part: Part = options.part
+        return part.of(job for job in select(jobs, options.words) if lints or not job.name.startswith("lint: "))
+
+    checks, builds, packages = chosen(plan.checks()), list(plan.builds()), list(plan.packages())
     print("building", file=sys.stderr, flush=True)
     if options.install and not options.list and tools.missing_packages(tools.DEFAULT_TIER):
         # The build needs none of these packages, so it need not wait for them. The linters do.
@@ -120,7 +138,7 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
     if not any(one.has_failed for one in built):
         built = [one for one in stage(packages_and_checks) if one.job in packages]
     if not any(one.has_failed for one in built):
-        matching = select(plan.tests(), options.words)
+        matching = chosen(plan.tests())
         jobs = [job for job in matching if options.all or not job.is_long]
         if options.list:
             print(*sorted(job.name for job in [*checks, *jobs]), sep="\n")
@@ -139,15 +157,13 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
             for name in ALONE:
                 stage(job for job in jobs if job.name == name)
         finally:
-            report.save(records)
-    print(report.summary(note), flush=True)
+            report.save(records, revision)
+    summary = report.summary(note)
+    print(summary, flush=True)
+    if not (options.words or options.package or options.list):
+        name = f"{records.stem}-{options.part.number}-of-{options.part.count}.txt"
+        (records.parent / revision).mkdir(parents=True, exist_ok=True)
+        # Appended, so that a later pass does not hide a failure.
+        with (records.parent / revision / name).open("a") as file:
+            print(f"{summary}\nscale {options.scale:g}", file=file)
     return 1 if report.results(Outcome.FAILED) else 0
-
-
-def select(jobs: Iterable[Job], words: Sequence[str]) -> list[Job]:
-    """The jobs whose name contains one of the words, or all without words."""
-    every = list(jobs)
-    if any(job.name == PARITY for job in every) and any(word in PARITY for word in words):
-        # The table of clients is made from the results of their scenarios.
-        words = [*words, "scenarios"]
-    return [job for job in every if not words or any(word in job.name for word in words)]

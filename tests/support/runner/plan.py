@@ -5,8 +5,8 @@ import os
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
-from dataclasses import replace
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from . import tools
@@ -14,6 +14,9 @@ from .job import REPORT, ROOT, Format, Job, Lane
 
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
 PURE = ("dynamo", "schema", "server/admin", "server/import", "tests/sim", "tests/support/history")
+
+# The crates that `tests/run -p` optimizes lightly. Unoptimized, their tests would take longer than their builds.
+COMPUTING = ("quorate-dynamo", "quorate-history", "quorate-sim", "quorate-store")
 
 # The Rust packages whose tests are about the disk.
 STORAGE = ("server/journal", "server/store")
@@ -64,6 +67,15 @@ WRAPPER = {
 }
 
 CARGO_TEST = ("cargo", "test", "--workspace", "--locked", "--no-fail-fast")
+
+
+@dataclass(frozen=True)
+class Crate:
+    name: str
+    # Whether its tests need the `quorate` binary.
+    starts_nodes: bool
+    # The names of all packages in the workspace.
+    workspace: Sequence[str]
 
 
 class Plan:
@@ -177,10 +189,13 @@ class Plan:
         yield Job("sdk-node: generated files are up to date", generated, missing=self._no_node)
         yield Job("install: npm package", ["tests/clients/install", "--package", "npm"], missing=self._no_node)
 
+    def _clippy(self, packages: str) -> Job:
+        clippy = ["cargo", "clippy", packages, "--all-targets", "--locked", "--", "-D", "warnings"]
+        return Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
+
     def _compilations(self) -> Iterator[Job]:
         """Jobs that run the compiler. Those that generate code for the workspace a second time are long."""
-        clippy = ["cargo", "clippy", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
-        yield Job("lint: clippy", clippy, Lane.CARGO, environment=WRAPPER, missing=tools.lacks_clippy())
+        yield self._clippy("--workspace")
         # Without micromamba it compiles cargo-deny first.
         yield Job("lint: cargo-deny", ["tests/repo/deny"], Lane.CARGO, is_long=True)
         yield Job("doc tests", [*CARGO_TEST, "--doc"], Lane.CARGO, Format.LIBTEST)
@@ -232,6 +247,35 @@ class Plan:
                     is_long=test in long and f"{prefix}::{test}" != PARITY,
                     missing=(self._no_python or self._no_node) if f"{prefix}::{test}" == PARITY else None,
                 )
+
+
+class CratePlan(Plan):
+    """The Rust tests of one crate. Our crates are compiled incrementally, beside the artifacts of full runs."""
+
+    def __init__(self, target: Path, scratch: Path, crate: Crate, *, is_all: bool) -> None:
+        super().__init__(target, scratch, is_all=is_all)
+        self._crate = crate
+
+    def environment(self) -> dict[str, str]:
+        # Without these, the few tests that need a package build it themselves.
+        unbuilt = ("QUORATE_PYTHON", "QUORATE_NODE_PACKAGE")
+        return {name: value for name, value in super().environment().items() if name not in unbuilt}
+
+    def builds(self) -> Iterator[Job]:
+        build = ["cargo", "build", "--locked", "--config=profile.dev.incremental=true"]
+        for name in self._crate.workspace:
+            settings = ("codegen-units=256", f"opt-level={int(name in COMPUTING)}")
+            build += [f"--config=profile.dev.package.{name}.{setting}" for setting in settings]
+        script = '"$@" --package quorate-server && ' if self._crate.starts_nodes else ""
+        script += f'exec "$@" --package {self._crate.name} --tests --message-format=json-render-diagnostics > "$0"'
+        yield Job("build: Rust", ["sh", "-c", script, self._messages, *build], format=Format.STEP, environment=WRAPPER)
+
+    def packages(self) -> Iterator[Job]:
+        yield from ()
+
+    def tests(self) -> Iterator[Job]:
+        yield self._clippy(f"--package={self._crate.name}")
+        yield from (job for job in self._rust_tests() if job.name != PARITY)
 
 
 def list_tests(program: str, *options: str) -> list[str]:

@@ -3,6 +3,7 @@
 import json
 import shlex
 import shutil
+import subprocess
 import tempfile
 import time
 from pathlib import Path
@@ -36,11 +37,12 @@ class Report:
     def results(self, outcome: Outcome) -> list[Result]:
         return [result for finished in self._finished for result in finished.results if result.outcome is outcome]
 
-    def save(self, file: Path) -> None:
+    def save(self, file: Path, revision: str) -> None:
         """Records every job's time and results. Jobs that did not run keep their last record."""
         records = load(file)
         for finished in self._finished:
             records[finished.job.name] = {
+                "commit": revision,
                 "seconds": round(finished.seconds, 2),
                 "cpu_seconds": round(finished.cpu_seconds, 2),
                 "tests": {result.test: result.outcome.value for result in finished.results},
@@ -68,6 +70,15 @@ class Report:
 
     def _reproduce(self, finished: Finished) -> str:
         return f"{self._command} {shlex.quote(finished.job.name)}"
+
+
+def commit() -> str:
+    """The checkout's commit, with `-dirty` if it has changes."""
+    describe = ["git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
+    try:
+        return subprocess.check_output(describe, cwd=ROOT, text=True, stderr=subprocess.DEVNULL).strip()
+    except (OSError, subprocess.CalledProcessError):
+        return "unknown"
 
 
 def timing(finished: Finished) -> str:

@@ -9,11 +9,12 @@ from types import SimpleNamespace
 import pytest
 
 from runner import tools
-from runner.job import REPORT, Format, Job, Lane, Outcome
-from runner.main import main, memory_folder, select
+from runner.job import REPORT, ROOT, Format, Job, Lane, Outcome
+from runner.main import main, memory_folder
 from runner.plan import PARITY
 from runner.pool import Pool
-from runner.report import Report, durations
+from runner.report import Report, durations, load
+from runner.selection import Part, find_crate, select
 
 SLOTS = {Lane.CLUSTER: 2, Lane.CPU: 1, Lane.CARGO: 1}
 
@@ -137,8 +138,9 @@ def test_durations_are_kept_and_a_damaged_record_is_ignored(tmp_path):
     assert durations(file) == {}
     report = Report("tests/run")
     report.add(*run(tmp_path, shell("sleep 0.1")))
-    report.save(file)
-    Report("tests/run").save(file)
+    report.save(file, "first")
+    Report("tests/run").save(file, "second")
+    assert load(file)["job"]["commit"] == "first"
     assert durations(file)["job"] >= 0.1
     assert report.results(Outcome.PASSED)
 
@@ -147,6 +149,32 @@ def test_the_table_of_clients_is_selected_with_the_scenarios_that_it_needs():
     jobs = [Job(name, []) for name in (PARITY, "sdk-python/tests/test_scenarios.py", "other")]
     assert select(jobs, [PARITY]) == jobs[:2]
     assert select(jobs, ["other"]) == jobs[2:]
+
+
+def test_each_job_is_in_one_part_and_the_table_of_clients_with_its_scenarios():
+    together = [PARITY, *(f"scenarios {at}" for at in range(9))]
+    names = [*together, *map(str, range(100))]
+    parts = [[job.name for job in Part.parse(f"{at}/4").of(Job(name, []) for name in names)] for at in (1, 2, 3, 4)]
+    assert sorted(name for part in parts for name in part) == sorted(names)
+    assert all(parts)
+    assert any(set(together) <= set(part) for part in parts)
+
+
+@pytest.mark.parametrize("part", ["0/4", "5/4", "2", "1/0"])
+def test_a_bad_part_is_refused(capsys, part):
+    with pytest.raises(SystemExit):
+        main(["--part", part])
+    assert "is not a part" in capsys.readouterr().err
+
+
+def test_a_crate_is_found_by_name_or_folder():
+    folders = {"quorate-node": "server", "quorate-server": "server/cli"}
+    packages = [
+        {"name": name, "manifest_path": ROOT / folder / "Cargo.toml", "dependencies": []}
+        for name, folder in folders.items()
+    ]
+    assert {find_crate(name, packages).name for name in ("node", "quorate_node", "server/")} == {"quorate-node"}
+    assert find_crate("other", packages) is None
 
 
 def test_tools_that_cannot_be_installed_fail_with_the_command_that_installs_them(monkeypatch):
