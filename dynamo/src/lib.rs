@@ -42,6 +42,7 @@ pub mod planner;
 pub mod proposer;
 pub mod quorum;
 pub mod random;
+pub mod range_read;
 pub mod reap;
 pub mod rebalance;
 pub mod rebalance_progress;

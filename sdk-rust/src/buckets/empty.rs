@@ -8,6 +8,7 @@ use std::{
 use dynamo::{
     ident::StoreKey,
     layout::{BucketProperties, ConflictRule, Level, NodeIndex},
+    range_read::Required,
 };
 use futures_util::TryStreamExt;
 use schema::{
@@ -20,7 +21,7 @@ use super::{
     NODE_TIMEOUT_MIN, Survey, check_name, overlapping_level,
     properties::{Keys, await_regions, commit_properties},
     retrying, timeout,
-    tour::{Concurrency, Required, Tour},
+    tour::{Concurrency, Tour},
     usage::count_on,
 };
 use crate::{Client, Error, Scanned};

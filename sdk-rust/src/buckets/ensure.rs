@@ -3,16 +3,15 @@
 
 use std::time::{Duration, Instant};
 
-use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level};
+use dynamo::{
+    layout::{BucketProperties, ConflictRule, Layout, Level},
+    range_read::Required,
+};
 use schema::convert::SetBucket;
 use tokio::time::sleep;
 
 use super::{
-    Survey, check_name, effective, level_name,
-    properties::propose,
-    retrying, rule_name,
-    tour::{Required, Tour},
-    usage::count_on,
+    Survey, check_name, effective, level_name, properties::propose, retrying, rule_name, tour::Tour, usage::count_on,
 };
 use crate::{Client, Error};
 

@@ -1,6 +1,9 @@
 //! The properties of a bucket: their names, and changing them. A change is a layout that is committed by itself.
 
-use dynamo::layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex};
+use dynamo::{
+    layout::{BucketProperties, ConflictRule, Layout, Level, NodeIndex},
+    range_read::Required,
+};
 use schema::{
     bucket_report::{Cursor, DropPage, DropRequest},
     convert::{CommitResult, JsonMethod, SetBucket},
@@ -10,7 +13,7 @@ use super::{
     NODE_TIMEOUT_MIN, Survey, retrying,
     survey::fetch_layout,
     timeout,
-    tour::{Concurrency, Required, Tour},
+    tour::{Concurrency, Tour},
 };
 use crate::{Client, Error};
 

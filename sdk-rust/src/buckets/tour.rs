@@ -3,11 +3,14 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
-use dynamo::layout::{Layout, NodeIndex};
+use dynamo::{
+    layout::{Layout, NodeIndex},
+    range_read::{Cause, RangeRead, Required},
+};
 use futures_util::{
     StreamExt,
     future::join_all,
@@ -23,14 +26,6 @@ use crate::{Client, Error};
 const RING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RING_PAUSE: Duration = Duration::from_millis(100);
-
-/// How many owners of each partition must answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Required {
-    One,
-    Majority,
-    All,
-}
 
 /// How much of a tour is in flight at a time.
 #[derive(Clone, Copy, Debug)]
@@ -135,20 +130,11 @@ impl<'c> Tour<'c> {
         visit: &impl AsyncFn(NodeIndex, Cursor) -> Result<T, Error>,
     ) -> Result<Vec<T>, Error> {
         let has_failed = |owner: &NodeIndex| self.failed.borrow().contains(owner);
-        let mut owners: Vec<NodeIndex> = layout.owners(group.partitions[0]).collect();
-        owners.sort_by_key(has_failed);
-        let required = match self.required {
-            Required::One => 1,
-            Required::Majority => owners.len() / 2 + 1,
-            Required::All => owners.len(),
-        };
-        let (mut answers, mut errors) = (Vec::new(), Vec::new());
-        let (mut owners, mut visits) = (VecDeque::from(owners), FuturesUnordered::new());
+        let mut read = RangeRead::new(layout.owners(group.partitions[0]), self.required, has_failed);
+        let (mut answers, mut errors, mut visits) = (Vec::new(), Vec::new(), FuturesUnordered::new());
         loop {
             while visits.len() < concurrency.owners
-                && let Some(at) =
-                    owners.iter().position(|owner| !has_failed(owner) || answers.len() + visits.len() < required)
-                && let Some(owner) = owners.remove(at)
+                && let Some(owner) = read.next_needed().or_else(|| read.next_spare(|owner| !has_failed(owner)))
             {
                 visits.push(async move { (owner, visit(owner, group.clone()).await) });
             }
@@ -156,6 +142,7 @@ impl<'c> Tour<'c> {
             match answer {
                 Ok(answer) => {
                     self.failed.borrow_mut().remove(&owner);
+                    read.on_answer(owner);
                     answers.push(answer);
                 }
                 Err(error) if matches!(error.code(), "unsupported" | "forbidden" | "unauthenticated") => {
@@ -166,18 +153,20 @@ impl<'c> Tour<'c> {
                     if !is_of_one_partition(&error) {
                         self.failed.borrow_mut().insert(owner);
                     }
+                    read.on_failure(owner, Cause::Other);
                     errors.push(error);
                 }
             }
         }
         // Waiting may help with a stale view. That a node is down explains less than another node's answer.
         match errors.into_iter().max_by_key(|error| (is_stale(error), !matches!(error, Error::Connection(_)))) {
-            Some(error @ Error::Connection(_)) if answers.len() < required => Err(Error::unavailable(format!(
-                "only {} of the {required} owners that are needed responded ({})",
+            Some(error @ Error::Connection(_)) if !read.has_quorum() => Err(Error::unavailable(format!(
+                "only {} of the {} owners that are needed responded ({})",
                 answers.len(),
+                read.needed(),
                 error.message()
             ))),
-            Some(error) if answers.len() < required => Err(error),
+            Some(error) if !read.has_quorum() => Err(error),
             Some(_) | None => Ok(answers),
         }
     }

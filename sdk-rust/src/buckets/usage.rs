@@ -3,7 +3,10 @@
 
 use std::{cell::Cell, collections::BTreeMap};
 
-use dynamo::layout::{Level, NodeIndex};
+use dynamo::{
+    layout::{Level, NodeIndex},
+    range_read::Required,
+};
 use futures_util::StreamExt;
 use schema::{
     bucket_report::{Cursor, Usage, UsagePage, UsageRequest},
@@ -12,7 +15,7 @@ use schema::{
 
 use super::{
     timeout,
-    tour::{Concurrency, Required, Tour},
+    tour::{Concurrency, Tour},
 };
 use crate::{Client, Error, Scan};
 
@@ -44,7 +47,7 @@ impl Contents {
 /// Counts one bucket, or all that the caller may read. One owner of each partition is enough. `on_progress` gets the
 /// number of finished partitions and of the records in them.
 pub async fn count(client: &Client, name: Option<&str>, on_progress: impl FnMut(u32, u64)) -> Result<Contents, Error> {
-    count_on(&Tour::new(client, Required::One), name, None, on_progress).await
+    count_on(&Tour::new(client, Required::Count(1)), name, None, on_progress).await
 }
 
 /// The same on any tour. `level` is that of the scan which stands in for it in an older cluster.

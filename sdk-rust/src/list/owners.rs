@@ -5,6 +5,7 @@
 //! layout. If too few remain, all start again after a pause, with the newest layout.
 
 use std::{
+    iter,
     rc::Rc,
     time::{Duration, Instant},
 };
@@ -12,6 +13,7 @@ use std::{
 use dynamo::{
     group::{Merge, Merged, Query},
     layout::Member,
+    range_read::{Cause, RangeRead, Required},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
@@ -67,48 +69,49 @@ pub(super) async fn merge(
 }
 
 /// Asks each owner at most once.
-async fn round(
+async fn round<'r>(
     driver: &Rc<Driver>,
-    reading: &Reading,
+    reading: &'r Reading,
     query: &Query,
     deadline: Instant,
 ) -> Result<Merged, Vec<ScanPageError>> {
     let layout = &reading.layout;
     let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
-    let mut owners: Vec<&Member> = owners.filter_map(|owner| layout.member(owner)).collect();
-    owners.sort_by_key(|owner| !driver.is_usable(owner.id));
-    let (count, needed) = (owners.len(), reading.owners_needed(owners.len()));
+    let owners = owners.filter_map(|owner| layout.member(owner));
+    let mut read = RangeRead::new(owners, reading.required(), |owner| !driver.is_usable(owner.id));
     // Where fewer lists may do, the wait for the others must leave time to read the items.
     let left = deadline.saturating_duration_since(Instant::now());
-    let until = if reading.accepts_fewer_owners() { deadline - left / 2 } else { deadline };
-    let ask = async |owner: &Member| {
+    let until = if reading.required() == Required::Available { deadline - left / 2 } else { deadline };
+    let ask = async |owner: &'r Member| {
         let budget = until.saturating_duration_since(Instant::now());
-        (owner.name.clone(), driver.list(owner.id, layout.epoch, query, budget).await)
+        (owner, driver.list(owner.id, layout.epoch, query, budget).await)
     };
-    let mut spare = owners.into_iter();
-    let mut asked: FuturesUnordered<_> = spare.by_ref().take(needed).map(&ask).collect();
-    let (mut merge, mut failures) = (Merge::new(query), Vec::<ScanPageError>::new());
-    while merge.lists() < needed {
-        let reply = if spare.len() > 0 { timeout(HEDGE_AFTER, asked.next()).await } else { Ok(asked.next().await) };
-        match reply {
-            Ok(Some((name, Ok(list)))) => {
-                if merge.add(list) {
-                    continue;
-                }
-                failures.push(damaged(&name).into());
-            }
-            Ok(Some((_, Err(failure)))) => failures.push(failure),
-            Ok(None) => break,
-            Err(_) => {}
+    let mut asked: FuturesUnordered<_> = iter::from_fn(|| read.next_needed()).map(&ask).collect();
+    let (mut merge, mut failures) = (Merge::new(query), Vec::new());
+    while !read.has_quorum() {
+        let can_hedge = read.spares().next().is_some();
+        let reply = if can_hedge { timeout(HEDGE_AFTER, asked.next()).await } else { Ok(asked.next().await) };
+        if let Ok(reply) = reply {
+            let Some((owner, list)) = reply else { break };
+            let added = list.and_then(|list| if merge.add(list) { Ok(()) } else { Err(damaged(&owner.name).into()) });
+            let Err(failure) = added else {
+                read.on_answer(owner);
+                continue;
+            };
+            read.on_failure(owner, cause(&failure));
+            failures.push(failure);
         }
-        asked.extend(spare.next().map(&ask));
+        asked.extend(read.next_spare(|_| true).map(&ask));
     }
-    // With two owners, a majority is both, so each has every write that a majority has acknowledged.
-    let is_other_arriving =
-        count == 2 && failures.iter().all(|failure| failure.reason == ScanPageErrorReason::StillReceiving);
-    let are_others_away = failures.iter().all(|failure| failure.error.retryable());
-    let fewer_suffice = is_other_arriving || reading.accepts_fewer_owners() && are_others_away;
-    if merge.lists() >= needed || merge.lists() > 0 && fewer_suffice { Ok(merge.finish()) } else { Err(failures) }
+    if read.can_complete() { Ok(merge.finish()) } else { Err(failures) }
+}
+
+fn cause(failure: &ScanPageError) -> Cause {
+    match failure.reason {
+        ScanPageErrorReason::StillReceiving => Cause::Receiving,
+        _ if failure.error.retryable() => Cause::Unavailable,
+        _ => Cause::Other,
+    }
 }
 
 fn damaged(owner: &str) -> Error {

@@ -7,13 +7,14 @@
 //! Pages may be requested long before they are needed. If such a request fails, that only changes which owners are
 //! preferred: the owner may have recovered by the time the scan gets there.
 
-use std::{collections::VecDeque, future::ready, mem};
+use std::{collections::VecDeque, future::ready, iter, mem};
 
 use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, StoreKey, user_key},
     layout::View,
     operation::Address,
+    range_read::{Cause, RangeRead},
     segment::Segment,
 };
 use futures_util::{FutureExt, future::BoxFuture};
@@ -34,10 +35,9 @@ const PIECES: [u32; 3] = [SCAN_LIMIT_MAX, 16, 1];
 pub(super) struct PartitionListing {
     number: u32,
     bits: u8,
-    owners: usize,
+    owners: RangeRead<NodeId>,
+    /// One for each owner that is being asked.
     lists: Vec<OwnerList>,
-    /// Owners that can replace one that fails.
-    spare: VecDeque<NodeId>,
     /// Owners that have failed to send a page without gaps. They get no requests ahead of time.
     avoided: Vec<NodeId>,
     /// The last key that was returned.
@@ -45,9 +45,6 @@ pub(super) struct PartitionListing {
 }
 
 type Reply = Result<ScanPage, ScanPageError>;
-
-/// With two owners, a majority is both.
-const TWO: usize = 2;
 
 /// The list of one owner, as far as it was fetched and not returned.
 struct OwnerList {
@@ -85,12 +82,11 @@ impl PartitionListing {
 
     fn open(plan: &Plan, number: u32, after: Option<StoreKey>, avoided: Vec<NodeId>) -> Self {
         let layout = &plan.reading.layout;
-        let mut owners: Vec<NodeId> = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id)).collect();
-        owners.sort_by_key(|node| (plan.failed.contains(node), avoided.contains(node)));
-        let count = owners.len();
-        let needed = plan.reading.owners_needed(count).min(count);
-        let lists = owners.drain(..needed).map(|node| OwnerList::new(node, after)).collect();
-        Self { number, bits: layout.partition_bits, owners: count, lists, spare: owners.into(), avoided, after }
+        let nodes = layout.owners(number).filter_map(|node| Some(layout.member(node)?.id));
+        let mut owners =
+            RangeRead::new(nodes, plan.reading.required(), |node| (plan.failed.contains(node), avoided.contains(node)));
+        let lists = iter::from_fn(|| owners.next_needed()).map(|node| OwnerList::new(node, after)).collect();
+        Self { number, bits: layout.partition_bits, owners, lists, avoided, after }
     }
 
     /// The same listing after the last key that was returned, with the plan's current layout.
@@ -127,8 +123,9 @@ impl PartitionListing {
 
     /// Requests a page of up to `limit` keys for each list that needs one, without waiting.
     pub(super) fn request_pages(&mut self, plan: &Plan, limit: u32) {
-        let is_sound = |node: &NodeId| !plan.failed.contains(node) && !self.avoided.contains(node);
-        if self.lists.iter().any(|list| list.needs_page() && !is_sound(&list.node)) && self.spare.iter().any(is_sound) {
+        let is_sound = |node: NodeId| !plan.failed.contains(&node) && !self.avoided.contains(&node);
+        if self.lists.iter().any(|list| list.needs_page() && !is_sound(list.node)) && self.owners.spares().any(is_sound)
+        {
             // All lists start again, so that no owner counts twice for the same keys.
             *self = Self::open(plan, self.number, self.after, mem::take(&mut self.avoided));
         }
@@ -167,13 +164,7 @@ impl PartitionListing {
                     self.lists[at].take(page, plan);
                     at += 1;
                 }
-                Err(_) if plan.reading.accepts_fewer_owners() && self.lists.len() > 1 => drop(self.lists.remove(at)),
-                // With two owners, a majority is both, so each of them has every write that a majority has
-                // acknowledged. While one of them still receives the partition it does not count, and the other has
-                // been an owner all along.
-                Err(failure) if self.owners == TWO && self.lists.len() == TWO && failure.is_arriving() => {
-                    drop(self.lists.remove(at));
-                }
+                Err(_) if self.owners.can_complete() => drop(self.lists.remove(at)),
                 Err(failure) => {
                     let may_pass = failure.may_pass();
                     return Err(Interrupted { may_pass, error: failure.error(plan, self.number) });
@@ -186,16 +177,13 @@ impl PartitionListing {
     /// The next page of a list, from any owner that sends it without gaps.
     async fn fetch_page(&mut self, plan: &mut Plan, at: usize) -> Result<ScanPage, NoOwner> {
         let mut failure = NoOwner { with_gaps: Vec::new(), reasons: Vec::new(), error: None };
+        let list = &mut self.lists[at];
+        let mut current = Some(list.node);
         for limit in PIECES {
             // First all owners that are left; with smaller pages those that answered.
-            let mut candidates = mem::take(&mut failure.with_gaps);
-            if limit == PIECES[0] {
-                candidates = vec![self.lists[at].node];
-                candidates.extend(mem::take(&mut self.spare));
-            }
-            let mut candidates = VecDeque::from(candidates);
-            while let Some(node) = candidates.pop_front() {
-                let list = &mut self.lists[at];
+            failure.with_gaps.clear();
+            while let Some(node) = current.take().or_else(|| self.owners.next_needed()) {
+                list.node = node;
                 let request =
                     list.request.take().unwrap_or_else(|| plan.ask(node, self.number, list.cursor.clone(), limit));
                 let reply = request.await;
@@ -203,13 +191,11 @@ impl PartitionListing {
                 if !reply.as_ref().is_ok_and(|page| page.unreadable == 0) && !self.avoided.contains(&node) {
                     self.avoided.push(node);
                 }
+                let is_receiving = matches!(&reply, Err(error) if error.reason == ScanPageErrorReason::StillReceiving);
                 match reply {
                     Ok(page) if page.unreadable == 0 => {
-                        self.lists[at].node = node;
-                        // An owner with gaps here may have none elsewhere; it is asked after those that were not asked
-                        // yet.
-                        self.spare.extend(candidates);
-                        self.spare.extend(failure.with_gaps);
+                        // An owner with gaps here may have none elsewhere.
+                        failure.with_gaps.iter().for_each(|node| self.owners.requeue(*node));
                         return Ok(page);
                     }
                     Ok(_) => failure.with_gaps.push(node),
@@ -218,19 +204,15 @@ impl PartitionListing {
                         failure.error = Some(error);
                     }
                 }
+                self.owners.on_failure(node, if is_receiving { Cause::Receiving } else { Cause::Unavailable });
             }
+            failure.with_gaps.iter().for_each(|node| self.owners.requeue(*node));
         }
-        self.spare.extend(&failure.with_gaps);
         Err(failure)
     }
 }
 
 impl NoOwner {
-    /// Whether the only reason is that the others are still receiving the partition.
-    fn is_arriving(&self) -> bool {
-        self.with_gaps.is_empty() && self.reasons.iter().all(|reason| *reason == ScanPageErrorReason::StillReceiving)
-    }
-
     /// Whether the page may be available after a change of the ring, or with a newer layout.
     fn may_pass(&self) -> bool {
         self.reasons.iter().any(|reason| match reason {

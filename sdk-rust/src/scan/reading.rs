@@ -5,6 +5,7 @@ use std::sync::Arc;
 use dynamo::{
     layout::{Layout, Level},
     operation::{Action, Address, Consistency, Operation},
+    range_read::Required,
 };
 
 use super::Scanned;
@@ -57,24 +58,14 @@ impl Reading {
     }
 
     /// How many owners' lists are needed.
-    pub(crate) fn owners_needed(&self, owners: usize) -> usize {
-        let by_level = match self.level() {
-            Level::One => 1,
-            Level::Available | Level::Quorum => owners / 2 + 1,
-            Level::All => owners,
-        };
-        match usize::from(self.consistency.r) {
-            0 => by_level,
-            _ if self.consistency.is_atomic() => by_level,
-            r => r.min(owners),
+    pub(crate) fn required(&self) -> Required {
+        match (self.level(), self.consistency.r) {
+            (_, r @ 1..) if !self.consistency.is_atomic() => Required::Count(r),
+            (Level::One, _) => Required::Count(1),
+            (Level::Available, 0) if self.only.is_some() || !self.layout.has_strong_bucket() => Required::Available,
+            (Level::Available | Level::Quorum, _) => Required::Majority,
+            (Level::All, _) => Required::All,
         }
-        .max(1)
-    }
-
-    /// Whether a page may rest on fewer owners than are needed, if no more can be reached.
-    pub(crate) fn accepts_fewer_owners(&self) -> bool {
-        let has_strong = || self.layout.has_strong_bucket();
-        self.level() == Level::Available && self.consistency.r == 0 && (self.only.is_some() || !has_strong())
     }
 
     fn level(&self) -> Level {

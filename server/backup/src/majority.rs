@@ -15,6 +15,7 @@ use dynamo::{
     ident::{OpId, StoreKey},
     layout::NodeIndex,
     operation::{Address, Sibling},
+    range_read::{Cause, RangeRead, Required},
     record::{self, Record},
     version::{Actor, Content, Dot, Object, Version},
 };
@@ -86,16 +87,17 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
 
     /// The distinct copies that a majority has, sorted by key. One counts as accepted if all of them accepted it.
     async fn copies(&self, Span { after, last }: Span, known: &[RecordId]) -> Result<Page> {
-        let Placement { epoch, mut owners, .. } = self.cluster.placement(&after.successor());
-        owners.sort_by_key(|owner| self.suspects.borrow().contains(owner));
-        let majority = if Bug::BackupReadsOneOwner.is_on() { 1 } else { owners.len() / 2 + 1 };
+        let Placement { epoch, owners, .. } = self.cluster.placement(&after.successor());
+        let required = if Bug::BackupReadsOneOwner.is_on() { Required::Count(1) } else { Required::Majority };
+        let mut read = RangeRead::new(owners, required, |owner| self.suspects.borrow().contains(owner));
         let mut request = ExportRequest { epoch, after, last, known: known.to_vec(), with_guards: true };
-        let (mut copies, mut errors, mut missing) = (Vec::new(), Vec::new(), majority);
-        for owner in owners {
+        let (mut copies, mut errors) = (Vec::new(), Vec::new());
+        while let Some(owner) = read.next_needed() {
             let page = match self.cluster.export(owner, request.clone()).await {
                 Ok(page) => page,
                 Err(error) => {
                     self.suspects.borrow_mut().insert(owner);
+                    read.on_failure(owner, Cause::Other);
                     errors.push(error);
                     continue;
                 }
@@ -107,13 +109,13 @@ impl<'a, C: Cluster> MajorityReader<'a, C> {
             request.known.sort();
             request.known.truncate(RECORDS_MAX);
             copies.extend(page.records);
-            missing -= 1;
-            if missing == 0 {
+            read.on_answer(owner);
+            if read.has_quorum() {
                 copies.retain(|copy| copy.key <= request.last);
                 // The sort is stable, so the copy with the bytes stays.
                 copies.sort_by_key(|copy| (copy.key, copy.id));
                 for equal in copies.chunk_by_mut(|one, other| (one.key, one.id) == (other.key, other.id)) {
-                    equal[0].is_accepted = equal.iter().filter(|copy| copy.is_accepted).count() == majority;
+                    equal[0].is_accepted = equal.iter().filter(|copy| copy.is_accepted).count() == read.needed();
                 }
                 copies.dedup_by_key(|copy| (copy.key, copy.id));
                 return Ok((copies, request.last));
