@@ -110,57 +110,31 @@ export declare function checkContext(bytes: Uint8Array): Failure | null
 
 /** The settings of a client. A field that is 0 or empty has the default of the Rust client. */
 export interface ConnectOptions {
-  /** A URL, or addresses separated by commas. */
   endpoints: string
-  /** The environment variables, if the client is configured by them. */
   environment?: Record<string, string>
-  /** The default level, numbered as in requests. */
   level: number
-  /** Timeout of a call. */
   timeoutMs: number
-  /** Timeout of one attempt. */
   attemptTimeoutMs: number
-  /** Timeout to connect to a node. */
   connectTimeoutMs: number
-  /** The most times an operation is sent. */
   attempts: number
-  /** Whether a call fails at once when no owner can serve it now. */
-  failFast: boolean
-  /** Most operations under way at a time. */
+  failFast?: boolean
   inFlight: number
-  /** Most operations under way or waiting. */
   waiting: number
-  /** The number of I/O threads. */
   ioThreads: number
-  /** Closes connections that were unused for this long, except one. */
-  idleTimeoutMs: number
-  /** Sends operations to at most this many nodes, which forward them to the owners. */
-  maxNodes: number
-  /** The addresses of other regions to use while this one is unreachable, one entry per region. */
-  failover: Array<string>
-  /** Lets operations at `quorum` or above run in another region, where they may read older values. */
-  failoverQuorum?: boolean
-  /** How long a region may be silent before the client leaves it. */
-  failoverAfterMs: number
-  /** How long its own region must be healthy before the client returns. */
-  failbackAfterMs: number
-  /** The zone this client runs in. */
   zone: string
-  /** The name by which the nodes log this client. */
   name: string
-  /** A file with the certificate of the authority that the nodes' certificates come from. */
+  idleTimeoutMs: number
+  maxNodes: number
+  failover: Array<string>
+  failoverQuorum?: boolean
+  failoverAfterMs: number
+  failbackAfterMs: number
   tlsCa: string
-  /** A file with the client's certificate. */
   tlsCertificate: string
-  /** A file with its private key. */
   tlsKey: string
-  /** The name that all nodes' certificates have. */
   tlsServerName: string
-  /** The token of a user. */
   token: string
-  /** A file that has it. */
   tokenFile: string
-  /** The address of a collector for OpenTelemetry. */
   tracesEndpoint: string
 }
 

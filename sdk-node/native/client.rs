@@ -189,7 +189,6 @@ impl Native {
         while !rest.is_empty() {
             let request = request::read(&mut rest).map_err(|_| misused())?;
             let call = match request.want {
-                RequestKind::Answer(ask) => Request::Ask(ask),
                 RequestKind::Call(call) => call,
                 RequestKind::Refused(error) => {
                     self.refuse(request.token, Some(error));

@@ -4,6 +4,9 @@
 //! are there are drained together ([`request`], [`reply`]). Promises, signals and classes are in TypeScript, in `../src`.
 
 mod client;
+mod codes {
+    include!("generated/codes.rs");
+}
 mod failure;
 mod log;
 mod reply;

@@ -8,6 +8,8 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::{BufMut, Bytes};
 use quorate::{Context, Error, Found, Lookup, Page, Receipt, Scanned, Sibling, Stored, bridge::Answer};
 
+use crate::codes::Kind;
+
 /// Larger values are passed separately.
 const VALUE_BYTES_WITHIN: usize = 4096;
 
@@ -19,27 +21,6 @@ const HEADER_BYTES: usize = 17;
 
 /// The header of a part of an answer: its length, the number of separate values, its kind.
 const PART_HEADER_BYTES: usize = 9;
-
-/// The kind of an answer.
-#[derive(Clone, Copy)]
-enum Kind {
-    Failed,
-    Done,
-    Found,
-    Absent,
-    Exists,
-    Stored,
-    Many,
-    Values,
-    Again,
-    Page,
-    Explanation,
-    Stats,
-    Pings,
-    Topology,
-    NodeUp,
-    NodeDown,
-}
 
 /// Encodes one answer at a time.
 #[derive(Default)]

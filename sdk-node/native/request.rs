@@ -6,13 +6,16 @@ use bytes::{Buf, Bytes};
 use quorate::{
     Consistency, Context, Error, Level, Segment,
     bridge::{
-        self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, PutEntry, Request as Call, ScanOptions,
-        ScanRange, WatchOptions,
+        self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, PutEntry, Request, ScanOptions, ScanRange,
+        WatchOptions,
     },
     types::{Edit, Kind},
 };
 
-use crate::settings::milliseconds;
+use crate::{
+    codes::{Change, DataType, HeaderField, Opcode},
+    settings::milliseconds,
+};
 
 /// Replaces a context's length if there is no context.
 const NO_CONTEXT: u32 = u32::MAX;
@@ -27,30 +30,11 @@ pub(crate) const LEVELS: [Level; 4] = [Level::One, Level::Available, Level::Quor
 pub(crate) const ATOMIC: u8 = 5;
 pub(crate) const EACH_QUORUM: u8 = 6;
 
-/// The flag of a lock that is renewed automatically.
-const LOCK_AUTO_RENEW: u8 = 1;
-
-/// The flag of an increment whose result becomes a JavaScript number, and `Number.MAX_SAFE_INTEGER`.
-const INCREMENT_NUMBER: u8 = 1;
+/// `Number.MAX_SAFE_INTEGER`.
 const SAFE_INTEGER_MAX: u64 = (1 << 53) - 1;
 
-/// The types in the order in which the flags of requests number them.
-const KINDS: [Kind; 3] = [Kind::Counter, Kind::Set, Kind::Map];
-
-/// Flags of a scan, a watch or a listing.
-const SCAN_VALUES: u8 = 1;
-const SCAN_ALL_BUCKETS: u8 = 2;
-const SCAN_RESYNC: u8 = 4;
-const SCAN_REVERSE: u8 = 8;
-
-/// What a request belongs to and how old its answer may be, which follows the name of its bucket.
-const TO_TRACE: u8 = 1;
-const TO_SESSION: u8 = 2;
-const MAY_BE_OLD: u8 = 4;
-const IN_GROUP: u8 = 8;
-
 /// One call that TypeScript makes.
-pub(crate) struct Request {
+pub(crate) struct Call {
     /// The token of the call in TypeScript and Rust.
     pub(crate) token: u64,
     /// Whether the call can be withdrawn, so that its ticket is kept.
@@ -91,9 +75,7 @@ impl Target {
 /// The kind of a request.
 pub(crate) enum RequestKind {
     /// A call with one answer.
-    Answer(Ask),
-    /// Any other call with one answer.
-    Call(Call),
+    Call(Request),
     /// A call with an invalid argument.
     Refused(Error),
     /// A lock to take.
@@ -112,7 +94,7 @@ pub(crate) enum RequestKind {
 pub(crate) struct Malformed;
 
 /// Decodes the next request. All of its fields share one copy of its bytes.
-pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
+pub(crate) fn read(requests: &mut &[u8]) -> Result<Call, Malformed> {
     let length = requests.try_get_u32_le()?.checked_sub(LENGTH_BYTES).ok_or(Malformed)? as usize;
     let (bytes, others) = requests.split_at_checked(length).ok_or(Malformed)?;
     *requests = others;
@@ -120,7 +102,7 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
     let rest = &mut rest;
     let token = rest.try_get_u64_le()?;
     let withdrawable = rest.try_get_u8()? != 0;
-    let ask = rest.try_get_u8()?;
+    let opcode = Opcode::from_code(rest.try_get_u8()?.into()).ok_or(Malformed)?;
     let level = rest.try_get_u8()?;
     let (is_atomic, is_each_quorum) = (level == ATOMIC, level == EACH_QUORUM);
     let level = level
@@ -130,101 +112,40 @@ pub(crate) fn read(requests: &mut &[u8]) -> Result<Request, Malformed> {
         .transpose()?;
     let (r, w, n) = (rest.try_get_u8()?, rest.try_get_u8()?, rest.try_get_u8()?);
     let [r, w] = [r, w].map(|count| count.min(Consistency::COUNT_MAX));
-    let [flags, belongs] = rest.try_get_u16_le()?.to_le_bytes();
+    let fields = rest.try_get_u16_le()?;
+    let has = |field: HeaderField| fields & field as u16 != 0;
     let options = CallOptions { level, r, w, n, timeout: milliseconds(rest.try_get_f64_le()?) };
     let options = if is_atomic { options.atomic() } else { options };
     let options = if is_each_quorum { options.each_quorum() } else { options };
     let target = Target {
         bucket: text(rest)?,
-        trace: (belongs & TO_TRACE != 0).then(|| text(rest)).transpose()?,
-        session: if belongs & TO_SESSION != 0 { rest.try_get_u32_le()? } else { 0 },
-        max_staleness: if belongs & MAY_BE_OLD != 0 { time(rest)? } else { None },
-        group: (belongs & IN_GROUP != 0).then(|| text(rest)).transpose()?,
+        trace: has(HeaderField::Trace).then(|| text(rest)).transpose()?,
+        session: if has(HeaderField::Session) { rest.try_get_u32_le()? } else { 0 },
+        max_staleness: if has(HeaderField::MaxStaleness) { time(rest)? } else { None },
+        group: has(HeaderField::Group).then(|| text(rest)).transpose()?,
     };
-    let want = match ask {
-        1 => RequestKind::Answer(Ask::Get { key: text(rest)?, without_values: false }),
-        2 => RequestKind::Answer(Ask::Exists { key: text(rest)? }),
-        3 => RequestKind::Answer(Ask::Put(put(rest)?)),
-        4 => RequestKind::Answer(Ask::Delete(delete(rest)?)),
-        5 => RequestKind::Answer(Ask::GetMany { keys: list(rest, text)? }),
-        6 => RequestKind::Answer(Ask::PutMany { entries: list(rest, put)? }),
-        7 => RequestKind::Answer(Ask::DeleteMany { entries: list(rest, delete)? }),
-        8 => RequestKind::Answer(Ask::Explain { key: text(rest)? }),
-        9 => RequestKind::Answer(Ask::Stats),
-        10 => RequestKind::Answer(Ask::Ping),
-        11 => RequestKind::Answer(Ask::Close),
-        12 => RequestKind::Update(text(rest)?, time(rest)?),
-        13 => {
-            let mut range = range(rest)?;
-            range.segment = segment(rest)?;
-            RequestKind::Scan(scan(flags, &options), range)
-        }
-        14 => RequestKind::Lock {
-            entry: put(rest)?,
-            wait: time(rest)?.unwrap_or_default(),
-            auto_renew: flags & LOCK_AUTO_RENEW != 0,
-        },
-        15 => RequestKind::Answer(Ask::CompareAndSet(put(rest)?, text(rest)?)),
-        16 => RequestKind::Call(increment(rest, flags)?),
-        17 => RequestKind::Watch(
-            WatchOptions { prefix: text(rest)?, since: string(rest)?, all_buckets: flags & SCAN_ALL_BUCKETS != 0 },
-            flags & SCAN_RESYNC != 0,
-            segment(rest)?,
-        ),
-        18 => RequestKind::Call(Call::PutUntil(put(rest)?, date(rest)?)),
-        19 => RequestKind::Call(Call::Touch(text(rest)?, time(rest)?.ok_or(Malformed)?)),
-        20 => RequestKind::Call(Call::GetAndRenew(text(rest)?, time(rest)?.ok_or(Malformed)?)),
-        21 => RequestKind::Call(Call::Edit {
-            key: text(rest)?,
-            kind: kind(flags)?,
-            edits: list(rest, edit)?,
-            ttl: time(rest)?,
-        }),
-        22 => RequestKind::Call(Call::View(text(rest)?, kind(flags)?)),
-        23 => RequestKind::Call(Call::Top(text(rest)?, count(rest)?)),
-        24 => RequestKind::Call(Call::List(listing(rest, flags)?)),
-        25 => RequestKind::Call(Call::Ready),
-        26 => ensure_bucket(list(rest, string)?.pop(), level),
-        27 => RequestKind::Call(Call::Bucket(BucketCall::List)),
-        28 => RequestKind::Call(Call::Bucket(BucketCall::Empty)),
-        29 => RequestKind::Call(Call::Bucket(BucketCall::Drop)),
-        _ => return Err(Malformed),
-    };
+    let want = decode(opcode, rest, &options, level)?;
     if rest.has_remaining() {
         return Err(Malformed);
     }
-    Ok(Request { token, withdrawable, target, options, want })
+    Ok(Call { token, withdrawable, target, options, want })
 }
+
+include!("generated/requests.rs");
 
 fn put(rest: &mut Bytes) -> Result<PutEntry, Malformed> {
     let (key, value, context) = (text(rest)?, text(rest)?, context(rest)?);
     Ok(PutEntry { key, value, context, ttl: time(rest)? })
 }
 
-fn increment(rest: &mut Bytes, flags: u8) -> Result<Call, Malformed> {
-    Ok(Call::Increment {
-        key: text(rest)?,
-        by: rest.try_get_i64_le()?,
-        ttl_if_new: time(rest)?,
-        bucket_ttl: time(rest)?,
-        magnitude_max: (flags & INCREMENT_NUMBER != 0).then_some(SAFE_INTEGER_MAX),
-    })
-}
-
 fn delete(rest: &mut Bytes) -> Result<DeleteEntry, Malformed> {
     Ok(DeleteEntry { key: text(rest)?, context: context(rest)? })
 }
 
-fn scan(flags: u8, options: &CallOptions) -> ScanOptions {
-    ScanOptions {
-        values: flags & SCAN_VALUES != 0,
-        all_buckets: flags & SCAN_ALL_BUCKETS != 0,
-        level: options.level,
-        r: options.r,
-        n: options.n,
-        timeout: options.timeout,
-        ..ScanOptions::default()
-    }
+fn scan(mut range: ScanRange, segment: Segment, values: bool, all_buckets: bool, options: &CallOptions) -> RequestKind {
+    let CallOptions { level, r, n, timeout, .. } = *options;
+    range.segment = segment;
+    RequestKind::Scan(ScanOptions { values, all_buckets, level, r, n, timeout, ..ScanOptions::default() }, range)
 }
 
 fn range(rest: &mut Bytes) -> Result<ScanRange, Malformed> {
@@ -237,33 +158,27 @@ fn segment(rest: &mut Bytes) -> Result<Segment, Malformed> {
     string(rest)?.parse().map_err(|_| Malformed)
 }
 
-fn listing(rest: &mut Bytes, flags: u8) -> Result<ListOptions, Malformed> {
-    let mut options = ListOptions::default();
-    ScanRange { prefix: options.prefix, after: options.after, limit: options.limit, .. } = range(rest)?;
-    (options.start, options.end) = (text(rest)?, text(rest)?);
-    (options.values, options.reverse) = (flags & SCAN_VALUES != 0, flags & SCAN_REVERSE != 0);
-    Ok(options)
+fn kind(rest: &mut Bytes) -> Result<Kind, Malformed> {
+    Ok(match DataType::from_code(count(rest)?).ok_or(Malformed)? {
+        DataType::Counter => Kind::Counter,
+        DataType::Set => Kind::Set,
+        DataType::Map => Kind::Map,
+    })
 }
 
-fn kind(flags: u8) -> Result<Kind, Malformed> {
-    KINDS.get(usize::from(flags)).copied().ok_or(Malformed)
-}
-
-/// A change, as `../src/data-types.ts` numbers them.
 fn edit(rest: &mut Bytes) -> Result<Edit, Malformed> {
-    Ok(match count(rest)? {
-        0 => Edit::Add(string(rest)?),
-        1 => Edit::Put(string(rest)?, string(rest)?),
-        2 => Edit::Increment(string(rest)?, rest.try_get_i64_le()?),
-        3 => Edit::Remove(string(rest)?),
-        4 => Edit::Clear,
-        _ => return Err(Malformed),
+    Ok(match Change::from_code(count(rest)?).ok_or(Malformed)? {
+        Change::Add => Edit::Add(string(rest)?),
+        Change::Put => Edit::Put(string(rest)?, string(rest)?),
+        Change::Increment => Edit::Increment(string(rest)?, rest.try_get_i64_le()?),
+        Change::Remove => Edit::Remove(string(rest)?),
+        Change::Clear => Edit::Clear,
     })
 }
 
 fn ensure_bucket(conflict_rule: Option<String>, level: Option<Level>) -> RequestKind {
     match conflict_rule.as_deref().map(bridge::parse_conflict_rule).transpose() {
-        Ok(conflict_rule) => RequestKind::Call(Call::Bucket(BucketCall::Ensure { conflict_rule, level })),
+        Ok(conflict_rule) => RequestKind::Call(Request::Bucket(BucketCall::Ensure { conflict_rule, level })),
         Err(error) => RequestKind::Refused(error),
     }
 }
@@ -307,6 +222,12 @@ fn text(rest: &mut Bytes) -> Result<Bytes, Malformed> {
 fn take(rest: &mut Bytes, length: u32) -> Result<Bytes, Malformed> {
     let length = usize::try_from(length).map_err(|_| Malformed)?;
     (length <= rest.len()).then(|| rest.split_to(length)).ok_or(Malformed)
+}
+
+impl<R: Into<Request>> From<R> for RequestKind {
+    fn from(request: R) -> Self {
+        Self::Call(request.into())
+    }
 }
 
 impl From<bytes::TryGetError> for Malformed {

@@ -2,8 +2,10 @@
 
 import type { Bridge, Read } from './bridge.js';
 import type { Format } from './format.js';
+import type { Opcode } from './generated/codes.js';
+import type { Arguments } from './generated/requests.js';
 import type { CallOptions } from './options.js';
-import { type Ask, type Defaults, type RequestWriter, settingsOf } from './request.js';
+import { type Defaults, settingsOf } from './request.js';
 import type { OptionNames } from './unknown-options.js';
 
 /** The bucket or group that a call is made on. */
@@ -14,23 +16,21 @@ export interface Scope {
 }
 
 /**
- * `wanted` reads all arguments before `write` starts the request, because the application's getters, iterators and
+ * `wanted` reads all arguments before the request is written, because the application's getters, iterators and
  * codecs may make calls themselves.
  */
-export function ask<T, W>(
+export function ask<T, O extends Opcode>(
   { bridge, defaults }: Scope,
-  kind: Ask,
+  opcode: O,
   known: OptionNames,
   options: CallOptions | undefined,
   read: Read<T>,
-  wanted: () => W,
-  write: (request: RequestWriter, wanted: W) => void,
-  flags = 0,
+  wanted: () => Arguments[O],
 ): Promise<T> {
   try {
     known.check(options);
-    const [settings, signal, what] = [settingsOf(defaults, options), options?.signal, wanted()];
-    return bridge.ask(kind, settings, read, signal, (request) => write(request, what), flags);
+    const [settings, signal, args] = [settingsOf(defaults, options), options?.signal, wanted()];
+    return bridge.ask(opcode, settings, args, read, signal);
   } catch (error) {
     return Promise.reject(error);
   }

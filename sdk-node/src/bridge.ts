@@ -11,13 +11,15 @@ import { setImmediate } from 'node:timers';
 import type { ConnectOptions, Native } from '../native.js';
 
 import type { NodeNames } from './found.js';
+import { ErrorCode, Kind, type Opcode } from './generated/codes.js';
+import type { Arguments } from './generated/requests.js';
 import { errorOfKind } from './kinds.js';
 import { native } from './native.js';
-import { Kind, NOTHING_APART, Reply } from './reply.js';
+import { NOTHING_APART, Reply } from './reply.js';
 import type { Frame } from './reply.js';
 import { checkedSignal } from './options.js';
 import { RequestWriter } from './request.js';
-import type { Ask, Settings } from './request.js';
+import type { Settings } from './request.js';
 
 /** Converts the reply of a call into its result. */
 export type Read<T> = (reply: Reply, kind: Kind, bridge: Bridge) => T;
@@ -110,18 +112,10 @@ export class Bridge {
     return (this.#names ??= namesIn(this.native.nodeNames(), this.native.region()));
   }
 
-  /** Starts a call with an encoded request. `write` must not run code of the application, which could make calls itself. */
-  ask<T>(
-    ask: Ask,
-    settings: Settings,
-    read: Read<T>,
-    signal?: AbortSignal,
-    write?: (request: RequestWriter) => void,
-    flags = 0,
-  ): Promise<T> {
+  /** Starts a call with an encoded request. */
+  ask<T, O extends Opcode>(opcode: O, settings: Settings, args: Arguments[O], read: Read<T>, signal?: AbortSignal): Promise<T> {
     return this.call(read, signal, (slot, generation, withdrawable) => {
-      this.request.begin(ask, settings, flags);
-      write?.(this.request);
+      this.request.begin(opcode, settings, args);
       this.#submit(slot, generation, withdrawable);
     });
   }
@@ -205,7 +199,7 @@ export class Bridge {
       if (call?.read !== undefined && call.generation === generation) {
         const { reject } = call;
         this.#release(call);
-        reject(errorOfKind('Internal', message, { code: 'internal', maybeApplied: true }));
+        reject(errorOfKind('Internal', message, { code: ErrorCode.Internal, maybeApplied: true }));
       }
     }
   }

@@ -13,6 +13,7 @@ import type { QuorateError } from './errors.js';
 import { Format, toBuffer } from './format.js';
 import { Absent, Found, readStored } from './found.js';
 import type { Scanned, Stored } from './found.js';
+import { Kind, Opcode } from './generated/codes.js';
 import type { Json } from './json.js';
 import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
@@ -42,10 +43,10 @@ import type {
 } from './options.js';
 import { readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
-import { Kind, readValues } from './reply.js';
+import { readValues } from './reply.js';
 import type { Reply } from './reply.js';
-import { Ask, deleteOf, INCREMENT_NUMBER, itemsOf, kept, LOCK_AUTO_RENEW, putOf, rangeOf, ScanFlag, segmentOf, settingsOf, textOf } from './request.js';
-import type { Defaults, Delete, Put, Range, RequestWriter } from './request.js';
+import { deleteOf, itemsOf, kept, putOf, rangeOf, segmentOf, settingsOf, textOf } from './request.js';
+import type { Defaults, Delete, Put } from './request.js';
 import { Session } from './session.js';
 import * as names from './unknown-options.js';
 import { inTime } from './update.js';
@@ -133,12 +134,12 @@ export abstract class Keyspace<T = Buffer> {
    */
   lookup(key: Key, options?: ReadOptions): Promise<Found<T> | Absent> {
     const read: Read<Found<T> | Absent> = (reply, kind, bridge) => this.#found(reply, kind, key) ?? new Absent(reply, bridge.nodeNames);
-    return ask(this, Ask.Get, names.CALL_OPTIONS, options, read, () => textOf('key', key), writeText);
+    return ask(this, Opcode.Get, names.CALL_OPTIONS, options, read, () => [textOf('key', key)]);
   }
 
   /** Checks whether a key has a value, without transferring the value. */
   exists(key: Key, options?: ReadOptions): Promise<boolean> {
-    return ask(this, Ask.Exists, names.CALL_OPTIONS, options, readExists, () => textOf('key', key), writeText);
+    return ask(this, Opcode.Exists, names.CALL_OPTIONS, options, readExists, () => [textOf('key', key)]);
   }
 
   /**
@@ -151,13 +152,10 @@ export abstract class Keyspace<T = Buffer> {
     const read = (): Put => putOf(key, this.format.encode('value', value), options, this.defaults.ttlMs);
     const expiresAt = options?.expiresAt;
     if (expiresAt === undefined || expiresAt === null || options?.ttlMs !== undefined) {
-      return ask(this, Ask.Put, names.PUT_OPTIONS, options, readStored, read, writePut);
+      return ask(this, Opcode.Put, names.PUT_OPTIONS, options, readStored, () => [read()]);
     }
     const readUntil = (): [Put, number] => [read(), unixTime('expiresAt', expiresAt)];
-    return ask(this, Ask.PutUntil, names.PUT_OPTIONS, options, readStored, readUntil, (request, [put, time]) => {
-      request.put(put);
-      request.time(time);
-    });
+    return ask(this, Opcode.PutUntil, names.PUT_OPTIONS, options, readStored, readUntil);
   }
 
   /**
@@ -167,7 +165,7 @@ export abstract class Keyspace<T = Buffer> {
    */
   touch(key: Key, ttlMs: number, options?: CallOptions): Promise<boolean> {
     const read = (): [Key, number] => [textOf('key', key), requiredMilliseconds('ttlMs', ttlMs)];
-    return ask(this, Ask.Touch, names.CALL_OPTIONS, options, readExists, read, writeKeyAndTime);
+    return ask(this, Opcode.Touch, names.CALL_OPTIONS, options, readExists, read);
   }
 
   /**
@@ -177,7 +175,7 @@ export abstract class Keyspace<T = Buffer> {
    * read at the same consistency level would return.
    */
   delete(key: Key, options?: DeleteOptions): Promise<Stored> {
-    return ask(this, Ask.Delete, names.DELETE_OPTIONS, options, readStored, () => deleteOf(key, options), writeDelete);
+    return ask(this, Opcode.Delete, names.DELETE_OPTIONS, options, readStored, () => [deleteOf(key, options)]);
   }
 
   /** Reads multiple keys. Returns one result per key, in input order: the values, `null`, or the error. */
@@ -185,9 +183,7 @@ export abstract class Keyspace<T = Buffer> {
     let asked: Key[] = [];
     const read = (): Key[] => (asked = itemsOf('keys', keys, (key) => kept(textOf('key', key))));
     const readFoundMany = many((reply, kind, _bridge, at) => this.#found(reply, kind, asked[at]!));
-    return ask(this, Ask.GetMany, names.CALL_OPTIONS, options, readFoundMany, read, (request, keys) => {
-      request.list(keys, (key) => request.text(key));
-    });
+    return ask(this, Opcode.GetMany, names.CALL_OPTIONS, options, readFoundMany, () => [read()]);
   }
 
   /**
@@ -209,9 +205,7 @@ export abstract class Keyspace<T = Buffer> {
         return { ...put, key: kept(put.key), value: kept(put.value) };
       });
     };
-    return ask(this, Ask.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, read, (request, puts) => {
-      request.list(puts, (put) => request.put(put));
-    });
+    return ask(this, Opcode.PutMany, names.CHANGE_OPTIONS, options, readStoredMany, () => [read()]);
   }
 
   /** Deletes multiple keys. Returns one result per key, in input order. */
@@ -223,9 +217,7 @@ export abstract class Keyspace<T = Buffer> {
         names.DELETE_ENTRY.check(isKey ? undefined : entry);
         return { key: kept(key), context };
       });
-    return ask(this, Ask.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, read, (request, deletes) => {
-      request.list(deletes, (each) => request.delete(each));
-    });
+    return ask(this, Opcode.DeleteMany, names.DELETE_MANY_OPTIONS, options, readStoredMany, () => [read()]);
   }
 
   /**
@@ -246,9 +238,7 @@ export abstract class Keyspace<T = Buffer> {
     const { native, request } = bridge;
     const [settings, signal, text] = [settingsOf(defaults, options), options?.signal, textOf('key', key)];
     const ttlMs = milliseconds('ttlMs', options?.ttlMs) || settings.ttlMs;
-    request.begin(Ask.Update, settings);
-    request.text(text);
-    request.time(ttlMs);
+    request.begin(Opcode.Update, settings, [text, ttlMs]);
     const update = native.update(request.single());
     try {
       for (;;) {
@@ -285,15 +275,11 @@ export abstract class Keyspace<T = Buffer> {
   increment(key: Key, by?: number, options?: IncrementOptions): Promise<number>;
   increment(key: Key, by: number | bigint = 1, options?: IncrementOptions): Promise<number | bigint> {
     const isBig = typeof by === 'bigint';
-    const read = (): [bigint, Key, number] => [integer('by', by), textOf('key', key), milliseconds('ttlMs', options?.ttlMs)];
-    const write = (request: RequestWriter, [amount, text, ttlIfNewMs]: [bigint, Key, number]): void => {
-      request.text(text);
-      request.integer(amount);
-      request.time(ttlIfNewMs);
-      request.time(this.defaults.ttlMs);
-    };
     const readSum = (reply: Reply): number | bigint => (isBig ? BigInt : Number)(String(readValues(reply)[0]));
-    return ask(this, Ask.Increment, names.CHANGE_OPTIONS, options, readSum, read, write, isBig ? 0 : INCREMENT_NUMBER);
+    return ask(this, Opcode.Increment, names.CHANGE_OPTIONS, options, readSum, () => {
+      const amount = integer('by', by);
+      return [textOf('key', key), amount, milliseconds('ttlMs', options?.ttlMs), this.defaults.ttlMs, !isBig];
+    });
   }
 
   /**
@@ -309,10 +295,7 @@ export abstract class Keyspace<T = Buffer> {
       putOf(key, kept(format.encode('value', value)), options, defaults.ttlMs),
       format.encode('expected', expected),
     ];
-    return ask(this, Ask.CompareAndSet, names.CHANGE_OPTIONS, options, readStored, read, (request, [put, text]) => {
-      request.put(put);
-      request.text(text);
-    });
+    return ask(this, Opcode.CompareAndSet, names.CHANGE_OPTIONS, options, readStored, read);
   }
 
   /**
@@ -336,9 +319,7 @@ export abstract class Keyspace<T = Buffer> {
       checkedSignal(signal).throwIfAborted();
     }
     const { native, request } = this.bridge;
-    request.begin(Ask.Lock, settings, autoRenew ? LOCK_AUTO_RENEW : 0);
-    request.put(put);
-    request.time(waitMs);
+    request.begin(Opcode.Lock, settings, [put, waitMs, autoRenew]);
     return acquire(this.bridge, native.lock(request.single()), put.key, autoRenew, signal);
   }
 
@@ -366,21 +347,18 @@ export abstract class Keyspace<T = Buffer> {
   /** Watches the plain keys of a bucket, or the items of a group, starting now or from a resume token. */
   watch(options?: WatchOptions): Watch<T> {
     names.WATCH_OPTIONS.check(options);
-    return this.watchFor(options, 0);
+    return this.watchFor(options, false);
   }
 
   /** @internal */
-  protected watchFor(options: WatchOptions | undefined, flags: number): Watch<T> {
+  protected watchFor(options: WatchOptions | undefined, allBuckets: boolean): Watch<T> {
     const { bridge, format } = this;
     const read = (reply: Reply): Scanned<T>[] => readPage(reply, bridge, format).items;
     const { prefix = '', since = '', resync = false, timeoutMs, signal } = options ?? {};
     const settings = settingsOf(this.defaults, { timeoutMs });
     const [keys, token] = [textOf('prefix', prefix), textOf('since', since)];
     const segment = segmentOf(options?.segment);
-    bridge.request.begin(Ask.Watch, settings, flags | (resync ? ScanFlag.Resync : 0));
-    bridge.request.text(keys);
-    bridge.request.text(token);
-    bridge.request.text(segment);
+    bridge.request.begin(Opcode.Watch, settings, [keys, token, segment, resync, allBuckets]);
     const watch = bridge.native.watch(bridge.request.single());
     const pages = {
       read: async () => {
@@ -396,16 +374,16 @@ export abstract class Keyspace<T = Buffer> {
 
   /** Returns a key's partition and owners, and the nodes that would currently coordinate its requests. */
   explain(key: Key, options?: CallOptions): Promise<Explanation> {
-    return ask(this, Ask.Explain, names.CALL_OPTIONS, options, readExplanation, () => textOf('key', key), writeText);
+    return ask(this, Opcode.Explain, names.CALL_OPTIONS, options, readExplanation, () => [textOf('key', key)]);
   }
 
   #get<U>(key: Key, options: GetOptions | undefined, read: Read<U>): Promise<U> {
     const renewMs = options?.renewMs;
     if (renewMs === undefined) {
-      return ask(this, Ask.Get, names.GET_OPTIONS, options, read, () => textOf('key', key), writeText);
+      return ask(this, Opcode.Get, names.GET_OPTIONS, options, read, () => [textOf('key', key)]);
     }
     const wanted = (): [Key, number] => [textOf('key', key), milliseconds('renewMs', renewMs)];
-    return ask(this, Ask.GetAndRenew, names.GET_OPTIONS, options, read, wanted, writeKeyAndTime);
+    return ask(this, Opcode.GetAndRenew, names.GET_OPTIONS, options, read, wanted);
   }
 
   #found(reply: Reply, kind: Kind, key: Key): Found<T> | null {
@@ -439,19 +417,17 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
   /** Iterates over this bucket's plain keys, in no particular order: `for await (const { key } of bucket.scan())`. */
   scan(options?: ScanOptions): AsyncGenerator<Scanned<T> & ScanPosition, void, void>;
   scan(options?: ScanOptions): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
-    return this.scanFor(options, 0);
+    return this.scanFor(options, false);
   }
 
   /** @internal */
-  protected scanFor(options: ScanOptions | undefined, flags: number): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
+  protected scanFor(options: ScanOptions | undefined, allBuckets: boolean): AsyncGenerator<Scanned<T> & ScanPosition, void, void> {
     names.SCAN_OPTIONS.check(options);
     const { native, request } = this.bridge;
     const [settings, signal, values] = [settingsOf(this.defaults, options), options?.signal, Boolean(options?.values)];
     const range = rangeOf(options);
     const segment = segmentOf(options?.segment);
-    request.begin(Ask.Scan, settings, flags | (values ? ScanFlag.Values : 0));
-    request.range(range);
-    request.text(segment);
+    request.begin(Opcode.Scan, settings, [range, segment, values, allBuckets]);
     return this.#pages(native.scan(request.single()), signal);
   }
 
@@ -494,14 +470,11 @@ export class Group<T = Buffer> extends Keyspace<T> {
   /** Lists a page of items in the order of their sort keys: the first 100, unless the options say otherwise. */
   list(options?: ListOptions): Promise<Page<T>>;
   list(options?: ListOptions): Promise<Page<T>> {
-    const flags = (options?.values ? ScanFlag.Values : 0) | (options?.reverse ? ScanFlag.Reverse : 0);
-    const wanted = (): [Range, Key, Key] => [rangeOf(options), textOf('start', options?.start ?? ''), textOf('end', options?.end ?? '')];
-    const write = (request: RequestWriter, [range, start, end]: [Range, Key, Key]): void => {
-      request.range(range);
-      request.text(start);
-      request.text(end);
-    };
-    return ask(this, Ask.List, names.LIST_OPTIONS, options, (reply) => readPage(reply, this.bridge, this.format), wanted, write, flags);
+    const [values, reverse] = [Boolean(options?.values), Boolean(options?.reverse)];
+    return ask(this, Opcode.ListPage, names.LIST_OPTIONS, options, (reply) => readPage(reply, this.bridge, this.format), () => {
+      const { prefix, after, limit } = rangeOf(options);
+      return [prefix, textOf('start', options?.start ?? ''), textOf('end', options?.end ?? ''), after, limit, reverse, values];
+    });
   }
 }
 
@@ -515,23 +488,6 @@ function refuseField(method: string, extra: unknown): void {
 /** Whether a further element of a `[key, value]` pair is meant to change the put. */
 function isPutOption(extra: unknown): boolean {
   return extra instanceof Context || (extra instanceof Object && ('context' in extra || 'ttlMs' in extra));
-}
-
-function writeKeyAndTime(request: RequestWriter, [key, time]: [Key, number]): void {
-  request.text(key);
-  request.time(time);
-}
-
-function writeText(request: RequestWriter, text: Key | Value): void {
-  request.text(text);
-}
-
-function writePut(request: RequestWriter, put: Put): void {
-  request.put(put);
-}
-
-function writeDelete(request: RequestWriter, what: Delete): void {
-  request.delete(what);
 }
 
 function readExists(reply: Reply): boolean {

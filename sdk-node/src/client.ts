@@ -8,11 +8,14 @@ import type { ConnectOptions } from '../native.js';
 
 import { Bridge } from './bridge.js';
 import { Bucket } from './bucket.js';
+import { text } from './client-options.js';
 import type { Scanned } from './found.js';
+import { Kind, Opcode } from './generated/codes.js';
+import { nativeOptions } from './generated/options.js';
 import { listen, unlisten } from './log.js';
 import type { LogRecord } from './log.js';
 import { orThrow } from './native.js';
-import { levelNumber, milliseconds, wrongType } from './options.js';
+import { wrongType } from './options.js';
 import type {
   BucketOptions,
   CallOptions,
@@ -26,18 +29,18 @@ import type {
   WatchOptions,
 } from './options.js';
 import type { ScanPosition } from './page.js';
-import { Kind, readValues } from './reply.js';
-import { Ask, ScanFlag, settingsOf } from './request.js';
+import { readValues } from './reply.js';
+import { settingsOf } from './request.js';
 import { BUCKET_OPTIONS, CALL_OPTIONS, CLIENT_OPTIONS, EMPTY_BUCKET_OPTIONS, ENSURE_BUCKET_OPTIONS, WAIT_OPTIONS, WATCH_OPTIONS } from './unknown-options.js';
 import { readNode, readPings, readStats, readTopology } from './view.js';
 import type { NodeEvent, Pings, Ring, Stats, TopologyEvent } from './view.js';
 import type { Watch } from './watch.js';
 
-/** The highest count in the settings. */
-const COUNT_MAX = 0xffff_ffff;
-
 /** The options of a client whose addresses come from a URL or from the environment. */
 type Overrides = Omit<ClientOptions, 'endpoints'>;
+
+/** The operations that take only a bucket and a timeout. */
+type Management = Opcode.Ready | Opcode.Buckets | Opcode.EmptyBucket | Opcode.DropBucket;
 
 /** Keeps options that have a codec from selecting the signature for bytes. */
 type NoCodec = { readonly codec?: undefined };
@@ -141,7 +144,7 @@ export class Client extends Bucket {
 
   /** Waits until a lazy client is connected. Other calls do this themselves. */
   async ready(options?: WaitOptions): Promise<void> {
-    await this.#manage(Ask.Ready, this.name, options);
+    await this.#manage(Opcode.Ready, this.name, options);
   }
 
   /** Returns a handle to the named bucket, with default options for its calls. */
@@ -168,18 +171,16 @@ export class Client extends Bucket {
   async ensureBucket<T>(name: string, options: EnsureBucketOptions<T> = {}): Promise<Bucket<T>> {
     ENSURE_BUCKET_OPTIONS.check(options);
     const bucket = new Bucket(this.bridge, name, options);
-    const rules = options.conflictRule === undefined ? [] : [text('conflictRule', options.conflictRule)];
+    const rule = options.conflictRule === undefined ? undefined : text('conflictRule', options.conflictRule);
     // The handle's timeout is meant for single keys, and may be too short for a change of the ring.
     const settings = { ...settingsOf(bucket.defaults, undefined), timeoutMs: 0 };
-    await this.bridge.ask(Ask.EnsureBucket, settings, readValues, options.signal, (request) => {
-      request.list(rules, (rule) => request.text(rule));
-    });
+    await this.bridge.ask(Opcode.EnsureBucket, settings, [rule], readValues, options.signal);
     return bucket;
   }
 
   /** Lists the buckets that have properties of their own, by name. It reads no keys, so other buckets are not listed. */
   async buckets(options?: WaitOptions): Promise<BucketInfo[]> {
-    const [json] = await this.#manage(Ask.Buckets, this.name, options);
+    const [json] = await this.#manage(Opcode.Buckets, this.name, options);
     const listed: Array<Omit<BucketInfo, 'conflictRule'> & { conflict_rule: ConflictRule }> = JSON.parse(String(json));
     return listed.map(({ name, conflict_rule: conflictRule, level, r, w }) => ({ name, conflictRule, level, r, w }));
   }
@@ -189,24 +190,24 @@ export class Client extends Bucket {
    * written meanwhile may remain.
    */
   async emptyBucket(name: string, options?: WaitOptions): Promise<number> {
-    const [keys] = await this.#manage(Ask.EmptyBucket, name, options, EMPTY_BUCKET_OPTIONS);
+    const [keys] = await this.#manage(Opcode.EmptyBucket, name, options, EMPTY_BUCKET_OPTIONS);
     return Number(String(keys));
   }
 
   /** Empties a bucket and resets its properties. A strong bucket stays strong. Needs the `owner` permission. */
   async dropBucket(name: string, options?: WaitOptions): Promise<void> {
-    await this.#manage(Ask.DropBucket, name, options, EMPTY_BUCKET_OPTIONS);
+    await this.#manage(Opcode.DropBucket, name, options, EMPTY_BUCKET_OPTIONS);
   }
 
   /** Iterates over the keys of all buckets and the items of their groups, in no particular order. */
   scanAll(options?: ScanOptions): AsyncGenerator<Scanned & ScanPosition, void, void> {
-    return this.scanFor(options, ScanFlag.AllBuckets);
+    return this.scanFor(options, true);
   }
 
   /** Watches all buckets for changes, starting now or from a resume token. */
   watchAll(options?: WatchOptions): Watch {
     WATCH_OPTIONS.check(options);
-    return this.watchFor(options, ScanFlag.AllBuckets);
+    return this.watchFor(options, true);
   }
 
   /** The client's current ring layout. It has no nodes until a lazy client is connected; see {@link Client.ready}. */
@@ -217,19 +218,19 @@ export class Client extends Bucket {
   /** Returns the client's statistics and its view of each node. */
   async stats(options?: CallOptions): Promise<Stats> {
     CALL_OPTIONS.check(options);
-    return this.bridge.ask(Ask.Stats, settingsOf(this.defaults, options), readStats, options?.signal);
+    return this.bridge.ask(Opcode.Stats, settingsOf(this.defaults, options), [], readStats, options?.signal);
   }
 
   /** Measures the round-trip time to each node. */
   async ping(options?: CallOptions): Promise<Pings> {
     CALL_OPTIONS.check(options);
-    return this.bridge.ask(Ask.Ping, settingsOf(this.defaults, options), readPings, options?.signal);
+    return this.bridge.ask(Opcode.Ping, settingsOf(this.defaults, options), [], readPings, options?.signal);
   }
 
   /** Stops accepting calls, waits for pending ones to complete or time out, and closes the connections. Idempotent. */
   close(): Promise<void> {
     if (this.#closed === undefined) {
-      const closed = this.bridge.ask(Ask.Close, settingsOf(this.defaults, undefined), () => {});
+      const closed = this.bridge.ask(Opcode.Close, settingsOf(this.defaults, undefined), [], () => {});
       this.#closed = closed.finally(() => unlisten(this.#events));
     }
     return this.#closed;
@@ -273,10 +274,10 @@ export class Client extends Bucket {
     return this.#events.listenerCount(event);
   }
 
-  #manage(ask: Ask, name: string, options: WaitOptions | undefined, known = WAIT_OPTIONS): Promise<Buffer[]> {
+  #manage(opcode: Management, name: string, options: WaitOptions | undefined, known = WAIT_OPTIONS): Promise<Buffer[]> {
     known.check(options);
     const { defaults } = new Bucket(this.bridge, name, { timeoutMs: options?.timeoutMs });
-    return this.bridge.ask(ask, settingsOf(defaults, undefined), readValues, options?.signal);
+    return this.bridge.ask(opcode, settingsOf(defaults, undefined), [], readValues, options?.signal);
   }
 
   #listened(event: keyof ClientEvents): void {
@@ -298,79 +299,4 @@ function optionsOf(method: string, settings: string | ClientOptions, overrides: 
   }
   CLIENT_OPTIONS.check(settings);
   return typeof overrides === 'object' ? { ...settings, ...optionsOf(method, '', overrides), endpoints: settings.endpoints } : settings;
-}
-
-function nativeOptions(options: ClientOptions): ConnectOptions {
-  return {
-    endpoints: addresses(options.endpoints),
-    level: levelNumber(options.level),
-    timeoutMs: milliseconds('timeoutMs', options.timeoutMs),
-    attemptTimeoutMs: milliseconds('attemptTimeoutMs', options.attemptTimeoutMs),
-    connectTimeoutMs: milliseconds('connectTimeoutMs', options.connectTimeoutMs),
-    attempts: count('attempts', options.attempts),
-    failFast: flag('failFast', options.failFast),
-    inFlight: count('inFlight', options.inFlight),
-    waiting: count('waiting', options.waiting),
-    ioThreads: count('ioThreads', options.ioThreads),
-    idleTimeoutMs: milliseconds('idleTimeoutMs', options.idleTimeoutMs),
-    maxNodes: count('maxNodes', options.maxNodes),
-    failover: regions(options.failover ?? []),
-    ...(options.failoverQuorum === undefined ? {} : { failoverQuorum: flag('failoverQuorum', options.failoverQuorum) }),
-    failoverAfterMs: milliseconds('failoverAfterMs', options.failoverAfterMs),
-    failbackAfterMs: milliseconds('failbackAfterMs', options.failbackAfterMs),
-    zone: text('zone', options.zone),
-    name: text('name', options.name),
-    tlsCa: text('tlsCa', options.tlsCa),
-    tlsCertificate: text('tlsCertificate', options.tlsCertificate),
-    tlsKey: text('tlsKey', options.tlsKey),
-    tlsServerName: text('tlsServerName', options.tlsServerName),
-    token: text('token', options.token),
-    tokenFile: text('tokenFile', options.tokenFile),
-    tracesEndpoint: text('tracesEndpoint', options.tracesEndpoint),
-  };
-}
-
-function addresses(endpoints: string | Iterable<string>): string {
-  if (typeof endpoints === 'string') {
-    return endpoints;
-  }
-  if (typeof endpoints?.[Symbol.iterator] !== 'function') {
-    throw wrongType('endpoints', "an address like '127.0.0.1:7601', or several", endpoints);
-  }
-  return [...endpoints].map((endpoint) => text('endpoint', endpoint)).join(',');
-}
-
-/** The addresses of each region. A string is one region. */
-function regions(failover: string | Iterable<string | Iterable<string>>): string[] {
-  if (typeof failover[Symbol.iterator] !== 'function') {
-    throw wrongType('failover', 'a list with the addresses of each region', failover);
-  }
-  return typeof failover === 'string' ? [failover] : [...failover].map(addresses);
-}
-
-/** A count; 0 for the Rust client's default. */
-function count(name: string, count: number | undefined): number {
-  if (count === undefined) {
-    return 0;
-  }
-  if (!Number.isInteger(count) || count < 1 || count > COUNT_MAX) {
-    throw wrongType(name, 'a positive integer', count);
-  }
-  return count;
-}
-
-/** A flag; false unless set. */
-function flag(name: string, flag: boolean | undefined): boolean {
-  if (flag !== undefined && typeof flag !== 'boolean') {
-    throw wrongType(name, 'true or false', flag);
-  }
-  return flag ?? false;
-}
-
-/** Text; empty for the Rust client's default. */
-function text(name: string, text: string | undefined): string {
-  if (text !== undefined && typeof text !== 'string') {
-    throw wrongType(name, 'a string', text);
-  }
-  return text ?? '';
 }

@@ -7,12 +7,13 @@ import { inspect } from 'node:util';
 
 import { ask, type Scope } from './ask.js';
 import { readStored, type Stored } from './found.js';
+import { Change, DataType, Opcode } from './generated/codes.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
 import { native } from './native.js';
 import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
-import { Ask, itemsOf, kept, type RequestWriter, textOf } from './request.js';
+import { type Edit, itemsOf, kept, textOf } from './request.js';
 import { CHANGE_OPTIONS, CLEAR_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
 /** The content of a counter, a set or a map. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
@@ -23,24 +24,6 @@ export interface ViewOptions extends ReadOptions, JsonOptions {}
 
 type AsNumber = ReadOptions & { readonly bigint?: false | undefined };
 type AsBigInt = ReadOptions & { readonly bigint: true };
-
-/** The types, as `native/request.rs` numbers them. */
-enum Type {
-  Counter,
-  Set,
-  Map,
-}
-
-/** The changes, as `native/request.rs` numbers them. */
-enum Change {
-  Add,
-  Put,
-  Increment,
-  Remove,
-  Clear,
-}
-
-type Edit = readonly [change: Change, name?: string, argument?: string | bigint];
 
 /** A 64-bit counter, created by `bucket.counter(key)`. To enforce a limit, use `increment` in a strong bucket. */
 export class Counter {
@@ -171,12 +154,12 @@ export class ReplicatedMap<T = Json> {
 export class TypedKey {
   readonly key: Key;
   readonly #scope: Scope;
-  readonly #type: Type;
+  readonly #type: DataType;
 
-  constructor(scope: Scope, key: Key, type: keyof typeof Type) {
+  constructor(scope: Scope, key: Key, type: keyof typeof DataType) {
     this.key = kept(textOf('key', key));
     this.#scope = scope;
-    this.#type = Type[type];
+    this.#type = DataType[type];
   }
 
   edit(options: PutManyOptions | undefined, edits: () => Edit[]): Promise<Stored> {
@@ -190,17 +173,12 @@ export class TypedKey {
 
   view<U>(options: ViewOptions | undefined, convert: (texts: Buffer[]) => U): Promise<U> {
     const read = (reply: Reply): U => convert(readValues(reply));
-    const write = (request: RequestWriter, key: Key): void => request.text(key);
-    return ask(this.#scope, Ask.View, VIEW_OPTIONS, options, read, () => this.key, write, this.#type);
+    return ask(this.#scope, Opcode.View, VIEW_OPTIONS, options, read, () => [this.key, this.#type]);
   }
 
   top(count: number, options: ViewOptions | undefined): Promise<[string, number | bigint][]> {
     const read = (reply: Reply) => pairs(readValues(reply), (total) => this.integer(total, options));
-    const write = (request: RequestWriter, fields: number): void => {
-      request.text(this.key);
-      request.count(fields);
-    };
-    return ask(this.#scope, Ask.Top, VIEW_OPTIONS, options, read, () => itemCount('count', count), write);
+    return ask(this.#scope, Opcode.Top, VIEW_OPTIONS, options, read, () => [this.key, itemCount('count', count)]);
   }
 
   json(json: Buffer, options: JsonOptions | undefined): unknown {
@@ -212,12 +190,7 @@ export class TypedKey {
   }
 
   #edit(known: OptionNames, options: WriteOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
-    const write = (request: RequestWriter, [edits, ttlMs]: [Edit[], number]): void => {
-      request.text(this.key);
-      request.list(edits, (edit) => writeEdit(request, edit));
-      request.time(ttlMs);
-    };
-    return ask(this.#scope, Ask.Edit, known, options, readStored, wanted, write, this.#type);
+    return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [this.key, this.#type, ...wanted()]);
   }
 }
 
@@ -248,16 +221,4 @@ function pairs<V, U>(texts: readonly V[], convert: (value: V) => U): [string, U]
 
 function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {
   return itemsOf(`${what}s`, typeof names === 'string' ? [names] : names, (name) => [change, wellFormed(what, name)]);
-}
-
-function writeEdit(request: RequestWriter, [change, name, argument]: Edit): void {
-  request.count(change);
-  if (name !== undefined) {
-    request.text(name);
-  }
-  if (typeof argument === 'bigint') {
-    request.integer(argument);
-  } else if (argument !== undefined) {
-    request.text(argument);
-  }
 }

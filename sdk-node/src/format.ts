@@ -3,6 +3,7 @@
 import { inspect, types } from 'node:util';
 
 import { DecodeError, SiblingsError } from './errors.js';
+import { ErrorCode } from './generated/codes.js';
 import { type Codec, type Input, type Key, type Resolver, type Value, wrongType } from './options.js';
 import { textOf } from './request.js';
 
@@ -40,7 +41,7 @@ export class Format<T> {
       const reason = types.isNativeError(cause) || cause instanceof Error ? cause.message : inspect(cause);
       const message = `the value of key ${quoted(key)} in ${place} cannot be decoded: ${reason}`;
       const stored = { bucket, group, key: Buffer.from(key), bytes: Buffer.from(bytes) };
-      throw new DecodeError(message, { code: 'decode', ...stored, cause });
+      throw new DecodeError(message, { code: ErrorCode.Decode, ...stored, cause });
     }
   }
 
@@ -49,7 +50,9 @@ export class Format<T> {
     const { codec, resolver } = this;
     if (resolver === undefined) {
       const advice = 'merge `siblings` and put with the `context`, or use `update`';
-      throw new SiblingsError(`siblings: ${siblings.length} concurrent values; ${advice}`, { code: 'siblings' });
+      throw new SiblingsError(`siblings: ${siblings.length} concurrent values; ${advice}`, {
+        code: ErrorCode.Siblings,
+      });
     }
     const merged = resolver(siblings.map((bytes) => this.decode(key, bytes)));
     return (codec === undefined ? toBuffer('the resolved value', merged) : merged) as T;

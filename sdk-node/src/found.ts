@@ -13,7 +13,8 @@ import { toBuffer } from './format.js';
 import type { Format } from './format.js';
 import type { Json, JsonOptions } from './json.js';
 import type { Key } from './options.js';
-import type { Kind, Reply } from './reply.js';
+import type { Kind } from './generated/codes.js';
+import type { Reply } from './reply.js';
 
 /** Bytes of a sibling after its value: length, clock, hash, expiry. */
 const SIBLING_REST_BYTES = 4 + 8 + 16 + 8;

@@ -5,26 +5,7 @@
 
 import { errorOfKind } from './kinds.js';
 import type { QuorateError } from './errors.js';
-
-/** The kind of a reply. */
-export enum Kind {
-  Failed = 0,
-  Done,
-  Found,
-  Absent,
-  Exists,
-  Stored,
-  Many,
-  Values,
-  Again,
-  Page,
-  Explanation,
-  Stats,
-  Pings,
-  Topology,
-  NodeUp,
-  NodeDown,
-}
+import type { Kind } from './generated/codes.js';
 
 /** Replaces an unknown node, or the length of missing text. */
 const NONE = 0xffff_ffff;

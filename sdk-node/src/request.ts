@@ -5,62 +5,11 @@
 
 import { types } from 'node:util';
 
+import { type Change, HeaderField, type Opcode } from './generated/codes.js';
+import { type Arguments, ENCODERS } from './generated/requests.js';
 import { contextBytes, itemCount, levelNumber, milliseconds, replicas, wrongType } from './options.js';
 import type { DeleteOptions, Key, PutOptions, ReadOptions, ScanOptions, Value, WriteOptions } from './options.js';
 import { Session } from './session.js';
-
-/** The kind of a request. */
-export enum Ask {
-  Get = 1,
-  Exists,
-  Put,
-  Delete,
-  GetMany,
-  PutMany,
-  DeleteMany,
-  Explain,
-  Stats,
-  Ping,
-  Close,
-  Update,
-  Scan,
-  Lock,
-  CompareAndSet,
-  Increment,
-  Watch,
-  PutUntil,
-  Touch,
-  GetAndRenew,
-  Edit,
-  View,
-  Top,
-  List,
-  Ready,
-  EnsureBucket,
-  Buckets,
-  EmptyBucket,
-  DropBucket,
-}
-
-/** The flags of a scan, a watch or a listing. */
-export enum ScanFlag {
-  Values = 1,
-  AllBuckets = 2,
-  Resync = 4,
-  Reverse = 8,
-}
-
-/** The flag of a lock that is renewed automatically. */
-export const LOCK_AUTO_RENEW = 1;
-
-/** The flag of an increment whose result has to be a safe integer. */
-export const INCREMENT_NUMBER = 1;
-
-/** Set in a request's flags if its trace, the number of its session, how old its answer may be, and its group follow the bucket's name. */
-const TRACED = 0x100;
-const IN_SESSION = 0x200;
-const MAY_BE_OLD = 0x400;
-const IN_GROUP = 0x800;
 
 /** Replaces a context's length if there is no context. */
 const NO_CONTEXT = 0xffff_ffff;
@@ -79,7 +28,7 @@ const LENGTH_AT = 0;
 const SLOT_AT = 4;
 const GENERATION_AT = 8;
 const WITHDRAWABLE_AT = 12;
-const ASK_AT = 13;
+const OPCODE_AT = 13;
 const LEVEL_AT = 14;
 const R_AT = 15;
 const W_AT = 16;
@@ -131,6 +80,9 @@ export interface Delete {
   readonly key: Key;
   readonly context: Buffer | undefined;
 }
+
+/** A change to a counter, set or map. */
+export type Edit = readonly [change: Change, name?: string, argument?: string | bigint];
 
 // The following functions read the arguments of the application. They run before the request is started: an iterator or a getter may
 // make calls itself, or abort others, and must not write into a request that is being written.
@@ -239,20 +191,24 @@ export class RequestWriter {
     return this.#start >= FULL_BYTES;
   }
 
-  /** Starts a request, replacing one that was not completed. */
-  begin(ask: Ask, settings: Settings, flags = 0): void {
+  /** Writes a request, replacing one that was not completed. */
+  begin<O extends Opcode>(opcode: O, settings: Settings, args: Arguments[O]): void {
     const { name, group, level, r, w, n = 0, timeoutMs, trace, session, maxStalenessMs } = settings;
     const start = this.#start;
     this.#at = start;
     this.#reserve(HEADER_BYTES);
     const view = this.#view;
-    view.setUint8(start + ASK_AT, ask);
+    view.setUint8(start + OPCODE_AT, opcode);
     view.setUint8(start + LEVEL_AT, level);
     view.setUint8(start + R_AT, r);
     view.setUint8(start + W_AT, w);
     view.setUint8(start + N_AT, n);
-    const belongs = (trace === undefined ? 0 : TRACED) | (session === undefined ? 0 : IN_SESSION) | (maxStalenessMs === 0 ? 0 : MAY_BE_OLD);
-    view.setUint16(start + FLAGS_AT, flags | belongs | (group === undefined ? 0 : IN_GROUP), true);
+    const fields =
+      (trace === undefined ? 0 : HeaderField.Trace) |
+      (session === undefined ? 0 : HeaderField.Session) |
+      (maxStalenessMs === 0 ? 0 : HeaderField.MaxStaleness) |
+      (group === undefined ? 0 : HeaderField.Group);
+    view.setUint16(start + FLAGS_AT, fields, true);
     view.setFloat64(start + TIMEOUT_AT, timeoutMs, true);
     this.#at = start + HEADER_BYTES;
     this.#bytes(name);
@@ -269,6 +225,7 @@ export class RequestWriter {
     if (group !== undefined) {
       this.#bytes(group);
     }
+    ENCODERS[opcode](this, args);
   }
 
   /** Completes the request with its call and whether that can be withdrawn. */
@@ -325,6 +282,23 @@ export class RequestWriter {
     items.forEach(add);
   }
 
+  /** Adds a list of at most one item. */
+  optional<T>(item: T | undefined, add: (item: T) => void): void {
+    this.list(item === undefined ? [] : [item], add);
+  }
+
+  edit([change, name, argument]: Edit): void {
+    this.count(change);
+    if (name !== undefined) {
+      this.text(name);
+    }
+    if (typeof argument === 'bigint') {
+      this.integer(argument);
+    } else if (argument !== undefined) {
+      this.text(argument);
+    }
+  }
+
   /** Adds a put. */
   put({ key, value, context, ttlMs }: Put): void {
     this.text(key);
@@ -352,11 +326,11 @@ export class RequestWriter {
     this.#u32(count);
   }
 
-  /** Adds a range. Its limit is a list of at most one count. */
+  /** Adds a range. */
   range({ prefix, after, limit }: Range): void {
     this.text(prefix);
     this.text(after);
-    this.list(limit === undefined ? [] : [limit], (count) => this.#u32(count));
+    this.optional(limit, (count) => this.#u32(count));
   }
 
   /** Adds a delete. */

@@ -6,6 +6,7 @@
 import { types } from 'node:util';
 
 import { Context } from './context.js';
+import { CLIENT_OPTION_NAMES } from './generated/options.js';
 import { wrongType } from './options.js';
 
 /** Something that must not be ignored: its names as {@link normalised} returns them, and the options that provide it. */
@@ -187,16 +188,11 @@ export const ENSURE_BUCKET_OPTIONS = new OptionNames(`${BUCKET} conflictRule sig
   ...EXPIRING,
   feature('(conflict)?rule strong', ['conflictRule']),
 ]);
-export const CLIENT_OPTIONS = new OptionNames(
-  'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast inFlight waiting ioThreads zone name ' +
-    'idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs ' +
-    'tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal',
-  [
-    LEVELS,
-    feature('(use)?(tls|ssl) secure (tls|ssl)?ca(cert)?(file)?', ['tlsCa']),
-    feature('(tls|ssl)?cert(ificate)?(file)?', ['tlsCertificate']),
-    feature('(tls|ssl)key(file)?', ['tlsKey']),
-    feature('tlsservername', ['tlsServerName']),
-    feature('(auth)?token(file)? password', ['token', 'tokenFile']),
-  ],
-);
+export const CLIENT_OPTIONS = new OptionNames(CLIENT_OPTION_NAMES, [
+  LEVELS,
+  feature('(use)?(tls|ssl) secure (tls|ssl)?ca(cert)?(file)?', ['tlsCa']),
+  feature('(tls|ssl)?cert(ificate)?(file)?', ['tlsCertificate']),
+  feature('(tls|ssl)key(file)?', ['tlsKey']),
+  feature('tlsservername', ['tlsServerName']),
+  feature('(auth)?token(file)? password', ['token', 'tokenFile']),
+]);

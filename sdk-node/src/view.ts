@@ -3,7 +3,7 @@
  */
 
 import type { QuorateError } from './errors.js';
-import { Kind } from './reply.js';
+import { Kind } from './generated/codes.js';
 import type { Reply } from './reply.js';
 
 export type { Ring, RingNode } from '../native.js';

@@ -14,8 +14,8 @@ use pyo3::{
     },
 };
 use quorate::{
-    Bucket, Builder, Consistency, Level, Segment,
-    bridge::{CallOptions, DeleteEntry, PutEntry},
+    Bucket, Builder, ConflictRule, Consistency, Level, Segment,
+    bridge::{self, CallOptions, DeleteEntry, PutEntry},
 };
 
 use crate::{context::Context, error, format::Format};
@@ -99,6 +99,10 @@ pub(crate) fn client_at_level(builder: Builder, level: Consistency) -> Builder {
         Consistency::EACH_QUORUM => builder.each_quorum(),
         _ => level.level.into_iter().fold(builder, Builder::level),
     }
+}
+
+pub(crate) fn conflict_rule(rule: &Bound<'_, PyAny>) -> PyResult<ConflictRule> {
+    bridge::parse_conflict_rule(&text(rule, "conflict_rule")?).map_err(|cause| error::raised(rule.py(), &cause))
 }
 
 /// A text.

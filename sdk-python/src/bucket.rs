@@ -1,11 +1,12 @@
 //! The two native buckets. They have the same methods: one blocks until a call has ended, the other returns a future of
 //! the running loop. Arguments are positional only, in the order in which the Python code passes them.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use pyo3::{Bound, PyAny, PyResult, PyTraverseError, PyVisit, pyclass, pymethods};
 use quorate::bridge::{
-    self, Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, LockCall, PutEntry, Request, ScanOptions, ScanRange,
+    Ask, BucketCall, CallOptions, DeleteEntry, ListOptions, LockCall, PutEntry, Request, ScanOptions, ScanRange,
     WatchOptions,
 };
 
@@ -78,23 +79,27 @@ impl AsyncBucket {
     }
 }
 
-/// The methods of a bucket. The classes differ only in what `$class::call` does.
+fn get(key: Bytes, renew: Option<Duration>) -> Request {
+    match renew {
+        Some(ttl) => Request::GetAndRenew(key, ttl),
+        None => Ask::Get { key, without_values: false }.into(),
+    }
+}
+
+fn put(entry: PutEntry, expires_at: Optional<'_, '_>) -> PyResult<Request> {
+    match expires_at {
+        None => Ok(Ask::Put(entry).into()),
+        Some(time) if entry.ttl.is_some() => Err(error::invalid(time.py(), "pass ttl or expires_at, not both")),
+        Some(time) => Ok(Request::PutUntil(entry, argument::time(time, "expires_at")?)),
+    }
+}
+
+include!("generated/calls.rs");
+
+/// The methods of a bucket. `with_calls` adds the operations of `bindings/table.toml`, which go through `$class::call`.
 macro_rules! methods {
     ($class:ident { $($own:item)* }) => {
-        impl $class {
-            fn manage<'py>(
-                this: &Bound<'py, Self>,
-                call: BucketCall,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(None, None, None, None, timeout)?;
-                error::guarded(this.py(), || Self::call(this, Request::Bucket(call), &options, Shape::Plain))
-            }
-        }
-
-        #[pymethods]
-        impl $class {
+        with_calls!($class {
             #[getter]
             fn name(&self) -> &str {
                 self.0.name()
@@ -152,128 +157,6 @@ macro_rules! methods {
                 values::ring(this.py(), &*this.get().0.ring()?)
             }
 
-            #[pyo3(signature = (key, renew, level, r, n, timeout, /))]
-            fn get<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                renew: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-                r: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, r, None, n, timeout)?;
-                let key = argument::data(key, "key")?;
-                let ask = match argument::duration(renew, "renew")? {
-                    Some(ttl) => Request::GetAndRenew(key.clone(), ttl),
-                    None => Ask::Get { key: key.clone(), without_values: false }.into(),
-                };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Found(key)))
-            }
-
-            #[pyo3(signature = (key, level, r, n, timeout, /))]
-            fn lookup<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                level: Optional<'_, 'py>,
-                r: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, r, None, n, timeout)?;
-                let key = argument::data(key, "key")?;
-                let ask = Ask::Get { key: key.clone(), without_values: false };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Lookup(key)))
-            }
-
-            #[pyo3(signature = (key, level, r, n, timeout, /))]
-            fn exists<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                level: Optional<'_, 'py>,
-                r: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, r, None, n, timeout)?;
-                let ask = Ask::Exists { key: argument::data(key, "key")? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, value, context, ttl, expires_at, level, w, n, timeout, /))]
-            #[allow(clippy::too_many_arguments)]
-            fn put<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                value: &Bound<'py, PyAny>,
-                context: Optional<'_, 'py>,
-                ttl: Optional<'_, 'py>,
-                expires_at: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-                w: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, w, n, timeout)?;
-                let entry = PutEntry {
-                    key: argument::data(key, "key")?,
-                    value: this.get().0.format().encode(value, "value")?,
-                    context: argument::context(context)?,
-                    ttl: argument::duration(ttl, "ttl")?,
-                };
-                let ask = match expires_at {
-                    None => Ask::Put(entry).into(),
-                    Some(_) if ttl.is_some() => return Err(error::invalid(this.py(), "pass ttl or expires_at, not both")),
-                    Some(time) => Request::PutUntil(entry, argument::time(time, "expires_at")?),
-                };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, expected, value, ttl, timeout, /))]
-            fn compare_and_set<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                expected: &Bound<'py, PyAny>,
-                value: &Bound<'py, PyAny>,
-                ttl: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(None, None, None, None, timeout)?;
-                let entry = PutEntry {
-                    key: argument::data(key, "key")?,
-                    value: this.get().0.format().encode(value, "value")?,
-                    context: None,
-                    ttl: argument::duration(ttl, "ttl")?,
-                };
-                let ask = Ask::CompareAndSet(entry, this.get().0.format().encode(expected, "expected")?);
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, by, ttl, timeout, /))]
-            fn increment<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                by: &Bound<'py, PyAny>,
-                ttl: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(None, None, None, None, timeout)?;
-                let request = Request::Increment {
-                    key: argument::data(key, "key")?,
-                    by: argument::integer(by, "by")?,
-                    ttl_if_new: argument::duration(ttl, "ttl")?,
-                    bucket_ttl: None,
-                    magnitude_max: None,
-                };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
-            }
-
             #[pyo3(signature = (key, ttl, wait, holder, auto_renew, /))]
             fn begin_lock(
                 &self,
@@ -290,95 +173,6 @@ macro_rules! methods {
                 let lock = self.0.native()?.lock(argument::data(key, "key")?, ttl).wait(wait).auto_renew(auto_renew);
                 let lock = holder.into_iter().fold(lock, quorate::LockRequest::holder);
                 Ok(LockHandle(ProcessBound::new(lock.begin())))
-            }
-
-            #[pyo3(signature = (lock, /))]
-            fn acquire<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
-                let request = lock.request(LockCall::Acquire)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
-            }
-
-            #[pyo3(signature = (lock, /))]
-            fn renew<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
-                let request = lock.request(LockCall::Renew)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
-            }
-
-            #[pyo3(signature = (lock, /))]
-            fn release<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
-                let request = lock.request(LockCall::Release)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
-            }
-
-            #[pyo3(signature = (lock, /))]
-            fn wait_lost<'py>(this: &Bound<'py, Self>, lock: &LockHandle) -> PyResult<Bound<'py, PyAny>> {
-                let request = lock.request(LockCall::WaitLost)?;
-                error::guarded(this.py(), || Self::call(this, request, &CallOptions::default(), Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, context, level, w, n, timeout, /))]
-            fn delete<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                context: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-                w: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, w, n, timeout)?;
-                let (key, context) = (argument::data(key, "key")?, argument::context(context)?);
-                let ask = Ask::Delete(DeleteEntry { key, context });
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (keys, level, r, n, timeout, /))]
-            fn get_many<'py>(
-                this: &Bound<'py, Self>,
-                keys: &Bound<'py, PyAny>,
-                level: Optional<'_, 'py>,
-                r: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, r, None, n, timeout)?;
-                let keys = argument::keys(keys)?;
-                let ask = Ask::GetMany { keys: keys.clone() };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Many(keys)))
-            }
-
-            #[pyo3(signature = (entries, ttl, level, w, n, timeout, /))]
-            fn put_many<'py>(
-                this: &Bound<'py, Self>,
-                entries: &Bound<'py, PyAny>,
-                ttl: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-                w: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, w, n, timeout)?;
-                let ttl = argument::duration(ttl, "ttl")?;
-                let ask = Ask::PutMany { entries: argument::put_entries(entries, ttl, this.get().0.format())? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (keys, level, w, n, timeout, /))]
-            fn delete_many<'py>(
-                this: &Bound<'py, Self>,
-                keys: &Bound<'py, PyAny>,
-                level: Optional<'_, 'py>,
-                w: Optional<'_, 'py>,
-                n: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, w, n, timeout)?;
-                let ask = Ask::DeleteMany { entries: argument::delete_entries(keys)? };
-                error::guarded(this.py(), || Self::call(this, ask, &options, Shape::Plain))
             }
 
             #[pyo3(signature = (key, ttl, level, r, w, n, timeout, /))]
@@ -399,24 +193,6 @@ macro_rules! methods {
                 let bucket = ttl.into_iter().fold(self.0.native()?.clone(), quorate::Bucket::ttl);
                 let key = argument::data(key, "key")?;
                 Ok(Update(ProcessBound::new(bucket.begin_update(key.clone(), &options)), key))
-            }
-
-            #[pyo3(signature = (update, /))]
-            fn update_read<'py>(this: &Bound<'py, Self>, update: &Update) -> PyResult<Bound<'py, PyAny>> {
-                let ask = Ask::UpdateRead(Arc::clone(update.0.here()?));
-                let shape = Shape::Decoded(update.1.clone());
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), shape))
-            }
-
-            #[pyo3(signature = (update, value, /))]
-            fn update_write<'py>(
-                this: &Bound<'py, Self>,
-                update: &Update,
-                value: &Bound<'py, PyAny>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let merged = this.get().0.format().encode(value, "the merged value")?;
-                let ask = Ask::UpdateWrite(Arc::clone(update.0.here()?), merged);
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
             }
 
             #[pyo3(signature = (segment, prefix, after, limit, values, all_buckets, level, r, n, timeout, /))]
@@ -464,150 +240,12 @@ macro_rules! methods {
                 Ok(ScanPages(ProcessBound::new(bucket.watch_pages_with(options, resync, argument::segment(segment)?))))
             }
 
-            #[pyo3(signature = (pages, /))]
-            fn scan_page<'py>(this: &Bound<'py, Self>, pages: &ScanPages) -> PyResult<Bound<'py, PyAny>> {
-                let ask = Ask::ScanPage(Arc::clone(pages.0.here()?));
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
-            }
-
-            #[pyo3(signature = (prefix, start, end, after, limit, reverse, values, level, r, timeout, /))]
-            #[allow(clippy::too_many_arguments)]
-            fn list_page<'py>(
-                this: &Bound<'py, Self>,
-                prefix: Optional<'_, 'py>,
-                start: Optional<'_, 'py>,
-                end: Optional<'_, 'py>,
-                after: Optional<'_, 'py>,
-                limit: &Bound<'py, PyAny>,
-                reverse: bool,
-                values: bool,
-                level: Optional<'_, 'py>,
-                r: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, r, None, None, timeout)?;
-                let mut list = ListOptions::default();
-                list.prefix = argument::data_or_empty(prefix, "prefix")?;
-                list.start = argument::data_or_empty(start, "start")?;
-                list.end = argument::data_or_empty(end, "end")?;
-                list.after = argument::text_or_empty(after, "after")?;
-                (list.limit, list.reverse, list.values) = (Some(argument::size(limit, "limit")?), reverse, values);
-                error::guarded(this.py(), || Self::call(this, Request::List(list), &options, Shape::Page))
-            }
-
-            #[pyo3(signature = (key, ttl, timeout, /))]
-            fn touch<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                ttl: &Bound<'py, PyAny>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(None, None, None, None, timeout)?;
-                let ttl = argument::duration(Some(ttl), "ttl")?.unwrap_or_default();
-                let request = Request::Touch(argument::data(key, "key")?, ttl);
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, kind, edits, ttl, level, timeout, /))]
-            fn edit<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                kind: &str,
-                edits: &Bound<'py, PyAny>,
-                ttl: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, None, None, timeout)?;
-                let (key, kind) = (argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
-                let (edits, ttl) = (datatypes::edits(kind, edits)?, argument::duration(ttl, "ttl")?);
-                let request = Request::Edit { key, kind, edits, ttl };
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, kind, level, timeout, /))]
-            fn view<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                kind: &str,
-                level: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, None, None, timeout)?;
-                let request = Request::View(argument::data(key, "key")?, datatypes::kind(this.py(), kind)?);
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (key, count, level, timeout, /))]
-            fn top<'py>(
-                this: &Bound<'py, Self>,
-                key: &Bound<'py, PyAny>,
-                count: &Bound<'py, PyAny>,
-                level: Optional<'_, 'py>,
-                timeout: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let _guard = ExitGuard::new();
-                let options = argument::options(level, None, None, None, timeout)?;
-                let request = Request::Top(argument::data(key, "key")?, argument::size(count, "count")?);
-                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
-            }
-
-            #[pyo3(signature = (conflict_rule, level, /))]
-            fn ensure_bucket<'py>(
-                this: &Bound<'py, Self>,
-                conflict_rule: Optional<'_, 'py>,
-                level: Optional<'_, 'py>,
-            ) -> PyResult<Bound<'py, PyAny>> {
-                let rule = conflict_rule.map(|rule| argument::text(rule, "conflict_rule")).transpose()?;
-                let rule = rule.as_deref().map(bridge::parse_conflict_rule).transpose();
-                let conflict_rule = rule.map_err(|cause| error::raised(this.py(), &cause))?;
-                let level = level.map(argument::level_by_name).transpose()?.and_then(|asked| asked.level);
-                Self::manage(this, BucketCall::Ensure { conflict_rule, level }, None)
-            }
-
-            #[pyo3(signature = (timeout, /))]
-            fn buckets<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
-                Self::manage(this, BucketCall::List, timeout)
-            }
-
-            #[pyo3(signature = (timeout, /))]
-            fn empty_bucket<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
-                Self::manage(this, BucketCall::Empty, timeout)
-            }
-
-            #[pyo3(signature = (timeout, /))]
-            fn drop_bucket<'py>(this: &Bound<'py, Self>, timeout: Optional<'_, 'py>) -> PyResult<Bound<'py, PyAny>> {
-                Self::manage(this, BucketCall::Drop, timeout)
-            }
-
-            #[pyo3(signature = (key, /))]
-            fn explain<'py>(this: &Bound<'py, Self>, key: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
-                let ask = Ask::Explain { key: argument::data(key, "key")? };
-                error::guarded(this.py(), || Self::call(this, ask, &CallOptions::default(), Shape::Plain))
-            }
-
-            fn stats<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Stats, &CallOptions::default(), Shape::Plain))
-            }
-
-            fn ping<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Ping, &CallOptions::default(), Shape::Plain))
-            }
-
-            fn close<'py>(this: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
-                error::guarded(this.py(), || Self::call(this, Ask::Close, &CallOptions::default(), Shape::Plain))
-            }
-
             fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
                 self.0.format().traverse(&visit)
             }
 
             $($own)*
-        }
+        });
     };
 }
 

@@ -1,18 +1,19 @@
 //! Creates clients. Their options are the keyword arguments of `quorate.connect`; without `endpoints`, the environment
 //! names the cluster.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use pyo3::{
-    Bound, PyAny, PyResult, Python,
+    Bound, PyAny, PyErr, PyResult, Python,
     exceptions::PyTypeError,
     pyfunction,
     types::{PyAnyMethods, PyDict, PyDictMethods},
 };
-use quorate::{Builder, Client};
+use quorate::{Builder, Client, Consistency};
 
 use crate::{
-    argument, asyncio, blocking,
+    argument::{self, Optional, client_at_level},
+    asyncio, blocking,
     bucket::{AsyncBucket, Bucket},
     client_bucket::ClientBucket,
     error, log,
@@ -62,50 +63,60 @@ fn builder(options: &Bound<'_, PyDict>) -> PyResult<Builder> {
     let mut options: Vec<(String, Bound<'_, PyAny>)> =
         options.iter().map(|(name, value)| Ok((name.extract()?, value))).collect::<PyResult<_>>()?;
     options.sort_by(|one, other| one.0.cmp(&other.0));
-    options.iter().try_fold(builder.name(NAME), |builder, (name, value)| set(builder, name, value))
+    options.iter().try_fold(builder.name(NAME), |builder, (name, value)| {
+        set(builder, &ClientOption { name, value: Some(value).filter(|value| !value.is_none()) })
+    })
 }
 
-/// Applies one option. `None` leaves it to the URL or the default.
-fn set(builder: Builder, name: &str, value: &Bound<'_, PyAny>) -> PyResult<Builder> {
-    let value = Some(value).filter(|value| !value.is_none());
-    let wrong = |expected: &str| PyTypeError::new_err(format!("{name}: expected {expected}"));
-    let time = || argument::duration(value, name);
-    let size = || value.map(|value| argument::size(value, name)).transpose();
-    let text = || value.map(|value| argument::text(value, name)).transpose();
-    let flag = || value.map(|value| value.extract::<bool>().map_err(|_| wrong("bool"))).transpose();
-    let path = || value.map(|value| value.extract::<PathBuf>().map_err(|_| wrong("a path"))).transpose();
-    Ok(match name {
-        "endpoints" => builder,
-        "level" => value.map(argument::level_by_name).transpose()?.into_iter().fold(builder, argument::client_at_level),
-        "timeout" => time()?.into_iter().fold(builder, Builder::timeout),
-        "attempt_timeout" => time()?.into_iter().fold(builder, Builder::attempt_timeout),
-        "connect_timeout" => time()?.into_iter().fold(builder, Builder::connect_timeout),
-        "attempts" => {
-            size()?.map(|count| u32::try_from(count).unwrap_or(u32::MAX)).into_iter().fold(builder, Builder::attempts)
-        }
-        "fail_fast" => flag()?.into_iter().fold(builder, Builder::fail_fast),
-        "in_flight" => size()?.into_iter().fold(builder, Builder::in_flight),
-        "waiting" => size()?.into_iter().fold(builder, Builder::waiting),
-        "io_threads" => size()?.into_iter().fold(builder, Builder::io_threads),
-        "idle_timeout" => time()?.into_iter().fold(builder, Builder::idle_timeout),
-        "max_nodes" => size()?.into_iter().fold(builder, Builder::max_nodes),
-        "failover" => {
-            value.map_or(Ok(Vec::new()), regions)?.iter().fold(builder, |builder, region| builder.failover(region))
-        }
-        "failover_quorum" => flag()?.into_iter().fold(builder, Builder::failover_quorum),
-        "failover_after" => time()?.into_iter().fold(builder, Builder::failover_after),
-        "failback_after" => time()?.into_iter().fold(builder, Builder::failback_after),
-        "zone" => text()?.into_iter().fold(builder, Builder::zone),
-        "name" => text()?.into_iter().fold(builder, Builder::name),
-        "tls_ca" => path()?.into_iter().fold(builder, Builder::tls_ca),
-        "tls_certificate" => path()?.into_iter().fold(builder, Builder::tls_certificate),
-        "tls_key" => path()?.into_iter().fold(builder, Builder::tls_key),
-        "tls_server_name" => text()?.into_iter().fold(builder, Builder::tls_server_name),
-        "token" => text()?.into_iter().fold(builder, Builder::token),
-        "token_file" => path()?.into_iter().fold(builder, Builder::token_file),
-        "traces_endpoint" => text()?.into_iter().fold(builder, Builder::traces_endpoint),
-        _ => return Err(PyTypeError::new_err(format!("connect() got an unexpected keyword argument '{name}'"))),
-    })
+include!("generated/options.rs");
+
+/// A keyword argument, with a conversion for each type of option in `bindings/table.toml`.
+struct ClientOption<'a, 'py> {
+    name: &'a str,
+    /// `None` leaves it to the URL or the default.
+    value: Optional<'a, 'py>,
+}
+
+impl ClientOption<'_, '_> {
+    fn level(&self) -> PyResult<Option<Consistency>> {
+        self.value.map(argument::level_by_name).transpose()
+    }
+
+    fn duration(&self) -> PyResult<Option<Duration>> {
+        argument::duration(self.value, self.name)
+    }
+
+    fn size(&self) -> PyResult<Option<usize>> {
+        self.value.map(|value| argument::size(value, self.name)).transpose()
+    }
+
+    fn count(&self) -> PyResult<Option<u32>> {
+        Ok(self.size()?.map(|count| u32::try_from(count).unwrap_or(u32::MAX)))
+    }
+
+    fn text(&self) -> PyResult<Option<String>> {
+        self.value.map(|value| argument::text(value, self.name)).transpose()
+    }
+
+    fn flag(&self) -> PyResult<Option<bool>> {
+        self.value.map(|value| value.extract().map_err(|_| self.expected("bool"))).transpose()
+    }
+
+    fn path(&self) -> PyResult<Option<PathBuf>> {
+        self.value.map(|value| value.extract().map_err(|_| self.expected("a path"))).transpose()
+    }
+
+    fn regions(&self) -> PyResult<Vec<String>> {
+        self.value.map_or(Ok(Vec::new()), regions)
+    }
+
+    fn expected(&self, expected: &str) -> PyErr {
+        PyTypeError::new_err(format!("{}: expected {expected}", self.name))
+    }
+
+    fn unknown(&self) -> PyErr {
+        PyTypeError::new_err(format!("connect() got an unexpected keyword argument '{}'", self.name))
+    }
 }
 
 /// The addresses of each region. A string is one region. A mapping is refused, because its keys would pass for hosts.

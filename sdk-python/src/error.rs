@@ -15,6 +15,8 @@ use quorate::Error;
 
 use crate::thread_exit::ExitGuard;
 
+include!("generated/errors.rs");
+
 /// The exception for an error.
 pub(crate) fn exception<'py>(py: Python<'py>, error: &Error) -> PyResult<Bound<'py, PyAny>> {
     let (need, got) = error.need_and_got().unzip();
@@ -41,26 +43,26 @@ pub(crate) fn raised(py: Python<'_>, error: &Error) -> PyErr {
 
 /// An error for an invalid argument.
 pub(crate) fn invalid(py: Python<'_>, message: &str) -> PyErr {
-    raised_here(py, "InvalidRequest", "invalid_request", message)
+    raised_here(py, INVALID_REQUEST, message)
 }
 
 /// The error when a single value was asked for and the key has siblings.
 pub(crate) fn siblings(py: Python<'_>, count: usize) -> PyErr {
     let message =
         format!("{count} concurrent values; merge `values` and put with the `context`, or use `update` or a resolver");
-    raised_here(py, "Siblings", "siblings", &message)
+    raised_here(py, SIBLINGS, &message)
 }
 
 /// The client was made before `fork`.
 pub(crate) fn forked() -> PyErr {
     let message = "the client was created before fork and belongs to the parent process; connect again in the child, \
                    or connect with lazy=True";
-    Python::attach(|py| raised_here(py, "ForkedClient", "forked_client", message))
+    Python::attach(|py| raised_here(py, FORKED_CLIENT, message))
 }
 
 /// An error for a condition that is a bug.
 pub(crate) fn unforeseen(py: Python<'_>, message: &str) -> PyErr {
-    raised_here(py, "Internal", "internal", message)
+    raised_here(py, INTERNAL, message)
 }
 
 /// Runs `work`, and converts a panic into `InternalError`; otherwise it would pass every `except Exception`.
@@ -68,12 +70,13 @@ pub(crate) fn guarded<T>(py: Python<'_>, work: impl FnOnce() -> PyResult<T>) -> 
     let _guard = ExitGuard::new();
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
         let message = format!("a bug in the client: {}; the call may have been applied", text_of(&*panic));
-        let parts = ("Internal", format!("internal: {message}"), "internal", message, false, true);
+        let (kind, code) = INTERNAL;
+        let parts = (kind, format!("{code}: {message}"), code, message, false, true);
         Err(built(py, parts).map_or_else(|failed| failed, PyErr::from_value))
     })
 }
 
-fn raised_here(py: Python<'_>, kind: &str, code: &str, message: &str) -> PyErr {
+fn raised_here(py: Python<'_>, (kind, code): (&str, &str), message: &str) -> PyErr {
     built(py, (kind, format!("{code}: {message}"), code, message)).map_or_else(|failed| failed, PyErr::from_value)
 }
 

@@ -200,7 +200,7 @@ class _AsyncKeyspace(Generic[T]):
         >>> await db.touch("login", 1800)
         True
         """
-        return await self._ended(self._calls.touch(key, ttl, timeout))
+        return await self._ended(self._calls.touch(ttl, key, timeout))
 
     async def delete(
         self,

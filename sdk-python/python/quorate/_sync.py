@@ -173,7 +173,7 @@ class _Keyspace(Generic[T]):
         >>> db.touch("login", 1800)
         True
         """
-        return self._calls.touch(key, ttl, timeout)
+        return self._calls.touch(ttl, key, timeout)
 
     def delete(
         self,
