@@ -2,7 +2,7 @@
 //!
 //! A page is listed in two round trips. Each owner that is asked walks the group's records through a [`Selection`]. The
 //! client combines their lists in a [`Merge`], reads the merged keys at its level, and leaves out those that the read
-//! does not find. There is no index, and this module does not choose the owners.
+//! does not find. There is no index, and [`crate::range_read`] chooses the owners.
 
 #[cfg(test)]
 mod tests;
@@ -79,7 +79,6 @@ pub struct Merge {
     best: FirstItems,
     /// The last sort key up to which all lists are complete; `None` if none was cut.
     horizon: Option<Bytes>,
-    lists: usize,
 }
 
 /// The candidates for a page. An owner may list an item whose delete it has missed, so they still have to be read.
@@ -212,7 +211,7 @@ impl Merge {
         if bug::is_on(Bug::ListPassesCut) {
             best.limit = usize::MAX;
         }
-        Self { best, horizon: None, lists: 0 }
+        Self { best, horizon: None }
     }
 
     /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
@@ -230,13 +229,7 @@ impl Merge {
                 self.best.add(item);
             }
         }
-        self.lists += 1;
         true
-    }
-
-    /// How many lists count.
-    pub fn lists(&self) -> usize {
-        self.lists
     }
 
     /// To be called when as many lists count as the level needs.

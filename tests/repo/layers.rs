@@ -14,6 +14,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("peer_health", 1),
     ("upgrade", 1),
     ("segment", 1),
+    ("range_read", 1),
     ("layout", 1),
     ("ring", 2),
     ("departures", 2),

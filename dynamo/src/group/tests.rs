@@ -154,7 +154,7 @@ fn counting_an_owner_with_an_unreadable_record_is_noticed() {
         let (mut records, mut merge) = (live("ab"), Merge::new(&query(9)));
         *records[0].1.last_mut().unwrap() ^= 1;
         assert!(!merge.add(select(&query(9), &records)));
-        assert_eq!(merge.lists(), 0);
+        assert!(merge.finish().items.is_empty());
     });
 }
 

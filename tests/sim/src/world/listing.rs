@@ -1,6 +1,6 @@
-//! Clients that list groups at `quorum`, page by page. Owners select and clients merge with the real code, and the merged
-//! items are read through the client's engine. Only the calls to the owners are the simulator's own: it asks all of them, and
-//! gives up a listing that no majority answers.
+//! Clients that list groups at `quorum`, page by page. Owners select, and clients count and merge their lists, with the
+//! real code. The merged items are read through the client's engine. Only the calls to the owners are the simulator's own:
+//! it asks all of them at once, and gives up a listing that no majority answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,6 +11,7 @@ use dynamo::{
     ident::GROUP_BITS,
     layout::Level,
     operation::{Action, Consistency, Operation, Outcome, Reply},
+    range_read::{RangeRead, Required},
 };
 use quorate::Error;
 
@@ -36,7 +37,7 @@ pub(super) struct Listing {
 
 #[derive(Debug)]
 enum Stage {
-    Merging { merge: Merge, needed: usize },
+    Merging { merge: Merge, owners: RangeRead<usize> },
     Reading { merged: Merged, reads: BTreeMap<u64, KeyNumber>, found: BTreeSet<KeyNumber>, has_failed: bool },
 }
 
@@ -84,13 +85,13 @@ impl World {
         self.trace.line(self.now_us, || format!("c{client} lists {query:?}"));
         let layout = self.clients[client].machine.layout();
         let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
-        let owners: Vec<usize> =
-            owners.filter_map(|owner| layout.member(owner)).map(|owner| number(owner.id)).collect();
+        let owners = owners.filter_map(|owner| layout.member(owner)).map(|owner| number(owner.id));
+        let mut owners = RangeRead::new(owners, Required::Majority, |_| ());
         let (epoch, began_us) = (layout.epoch, self.now_us);
-        for &owner in &owners {
+        while let Some(owner) = owners.next_spare(|_| true) {
             self.send(self.plan.nodes + client, owner, 0, Body::AskList { began_us, epoch, query: query.clone() });
         }
-        let stage = Stage::Merging { merge: Merge::new(&query), needed: owners.len() / 2 + 1 };
+        let stage = Stage::Merging { merge: Merge::new(&query), owners };
         self.clients[client].listing = Some(Listing { query, began_us, stage });
     }
 
@@ -116,11 +117,13 @@ impl World {
         self.send(node, client, 0, Body::AnswerList { began_us, list: selection.finish() });
     }
 
-    pub(super) fn hear_list(&mut self, client: usize, began_us: u64, list: OwnerList) {
+    pub(super) fn hear_list(&mut self, client: usize, owner: usize, began_us: u64, list: OwnerList) {
         let listing = self.clients[client].listing.as_mut().filter(|listing| listing.began_us == began_us);
-        let Some(Listing { query, stage: Stage::Merging { merge, needed }, .. }) = listing else { return };
-        merge.add(list);
-        if merge.lists() < *needed || !self.is_stormy {
+        let Some(Listing { query, stage: Stage::Merging { merge, owners }, .. }) = listing else { return };
+        if merge.add(list) {
+            owners.on_answer(owner);
+        }
+        if !owners.has_quorum() || !self.is_stormy {
             return;
         }
         let (merged, query) = (std::mem::replace(merge, Merge::new(query)).finish(), query.clone());
