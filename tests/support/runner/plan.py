@@ -13,7 +13,16 @@ from . import tools
 from .job import REPORT, ROOT, Format, Job, Lane
 
 # The Rust packages whose tests start no node, open no connection and don't wait for the disk.
-PURE = ("dynamo", "schema", "server/admin", "server/import", "tests/sim", "tests/support/history")
+PURE = (
+    "control",
+    "dynamo",
+    "schema",
+    "schema/reports",
+    "server/admin",
+    "server/import",
+    "tests/sim",
+    "tests/support/history",
+)
 
 # The crates that `tests/run -p` optimizes lightly. Unoptimized, their tests would take longer than their builds.
 COMPUTING = ("quorate-dynamo", "quorate-history", "quorate-sim", "quorate-store")
