@@ -63,10 +63,11 @@ pub(crate) async fn spread(host: &NodeHost) {
         if let Err(failure) = host.blocking(|host| host.advance_version()).await {
             tracing::warn!(target: LOG, "{}", failure.message);
         }
-        if access.is_pending() && access::ends_pending(&answers, known.me.is_some()) {
-            if let Err(failure) = host.blocking(|host| host.node.access.end_pending()).await {
-                tracing::warn!(target: LOG, "{}", failure.message);
-            }
+        if access.is_pending()
+            && access::ends_pending(&answers, known.me.is_some())
+            && let Err(failure) = host.blocking(|host| host.node.access.end_pending()).await
+        {
+            tracing::warn!(target: LOG, "{}", failure.message);
         }
         let mut pause = SYNC_INTERVAL;
         if access.is_pending() {
