@@ -42,11 +42,14 @@ fn no_seed_breaks_an_invariant_and_every_branch_is_taken() {
 /// The number of seeds with rings that change. `QUORATE_RING_SEEDS` sets another one: 2,000 are the long test.
 const RING_SEEDS: u64 = 90;
 
+/// With fewer, it is chance whether an audit refuses any sender.
+const RING_SEEDS_MIN: u64 = 24;
+
 #[test]
 fn no_seed_whose_ring_changes_while_it_serves_breaks_an_invariant() {
     let count =
         std::env::var("QUORATE_RING_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(scaled(RING_SEEDS));
-    let campaign = campaign::run(0..count, &Options { is_ring: true, ..options() });
+    let campaign = campaign::run(0..count.max(RING_SEEDS_MIN), &Options { is_ring: true, ..options() });
     println!("{}", report::table(&campaign));
     let broken: Vec<String> = campaign.failures.iter().map(|(seed, run)| report::run(*seed, run)).collect();
     assert!(broken.is_empty(), "replay with `quorate-sim --ring --seed SEED --trace`:\n{}", broken.join("\n"));
