@@ -128,11 +128,17 @@ impl Attempts {
         true
     }
 
-    /// How long a retry waits where the last writer wins. Its clock is above its fence, and a clock in the future would
-    /// beat later writes. It does not wait for a fence that comes from a wrong clock.
-    pub fn wait_ms(&self, address: &Address, layout: &Layout, wall_ms: u64) -> u64 {
+    /// How long a retry waits for the limits of its earlier attempts to pass, unless they come from a wrong clock.
+    pub fn wait_ms(&self, operation: &Operation, layout: &Layout, wall_ms: u64) -> u64 {
+        let must_wait = match Condition::of(&operation.action) {
+            // Its clock is above its fence, and a clock in the future would beat later writes.
+            None => is_lww(&operation.address, layout),
+            // It stores no fence, so only time keeps those attempts from extending a later value.
+            Some(Condition::Touch) => true,
+            Some(Condition::Absent(_) | Condition::Increment(_) | Condition::Update { .. }) => false,
+        };
         let wait_ms = hlc::wall_ms_of(self.last.after).saturating_sub(wall_ms);
-        if (1..=2 * MARGIN_MS).contains(&wait_ms) && is_lww(address, layout) { wait_ms } else { 0 }
+        if must_wait && wait_ms <= 2 * MARGIN_MS { wait_ms } else { 0 }
     }
 }
 

@@ -53,11 +53,11 @@ impl Engine {
 
     /// Pauses a retry that should wait for its fence, if it has twice that time left.
     pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
-        let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied && entry.is_plain()) else {
+        let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else {
             return false;
         };
         let Some(wall_ms) = entry.last.and_then(|last| self.wall_ms(now, last)) else { return false };
-        let wait_ms = entry.attempts.wait_ms(&entry.submission.operation.address, &self.layout, wall_ms);
+        let wait_ms = entry.attempts.wait_ms(&entry.submission.operation, &self.layout, wall_ms);
         let wait = Duration::from_millis(wait_ms);
         let waits = wait_ms > 0 && now + 2 * wait < entry.submission.deadline;
         if let Some(entry) = self.table.get_mut(ticket).filter(|_| waits) {

@@ -88,7 +88,7 @@ impl Tracked {
 
     /// How long its next attempt should wait.
     pub(super) fn wait_ms(&self, layout: &Layout, wall_ms: u64) -> u64 {
-        self.limits.map_or(0, |limits| limits.wait_ms(&self.operation.address, layout, wall_ms))
+        self.limits.map_or(0, |limits| limits.wait_ms(&self.operation, layout, wall_ms))
     }
 
     /// Records the failure of an attempt, and returns whether this node should make another one. A write that was certainly not applied is

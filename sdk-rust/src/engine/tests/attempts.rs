@@ -2,12 +2,13 @@
 
 use dynamo::{
     command::Attempt,
+    condition::Condition,
     hlc,
     layout::{BucketProperties, ConflictRule},
     operation::StaleStamp,
 };
 
-use super::{Action, Arc, Bench, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
+use super::{Action, Arc, Basis, Bench, ErrorCode, Failure, OpId, Outcome, Reply, failed, layout, stored};
 
 /// A year behind the client's own clock.
 const NODE_MS: u64 = 1_668_000_000_000;
@@ -73,6 +74,19 @@ fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
     let mut bench = bench(1);
     make_lww(&mut bench);
     bench.put("k", 5_000);
+    assert_retry_waits(bench);
+}
+
+#[test]
+fn a_retried_touch_waits_until_its_first_attempt_is_too_late() {
+    let mut bench = bench(1);
+    let (basis, op_id) = (Basis::Context(Condition::Touch.context()), OpId::NONE);
+    bench.submit("k", Action::Put { value: "".into(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 9 }, 5_000);
+    bench.settle();
+    assert_retry_waits(bench);
+}
+
+fn assert_retry_waits(mut bench: Bench) {
     let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "lost") };
     bench.answer(0, &Reply { outcome: Outcome::Failed(failure), ..stored() });
     bench.pass(499);
