@@ -54,6 +54,12 @@ const RING_BRANCHES: [&str; 15] = [
 const EXTENDED_BRANCHES: [&str; 7] =
     ["updates", "updates_combined", "updates_repeated", "updates_forgotten", "touched", "pages", "pages_empty"];
 
+/// Branches that need keys outside strong buckets, and those that strong keys alone rarely take.
+const PLAIN_BRANCHES: &str = "siblings bound_reads deleted expired twins recognised late_attempts pin_overflows \
+    without_own_disk repairs fetches upgrades witnessed local_gets levelled slow_disk_avoided bereft forsaken abandoned \
+    unlingered fallbacks minted_by_fallback hints_kept hints_delivered hints_overflowed kept_for_notes stripped \
+    rotten_hints";
+
 /// With fewer seeds than this, a branch can be missed by chance.
 const SEEDS_TO_JUDGE: u64 = 440;
 
@@ -68,12 +74,14 @@ pub struct Campaign {
     /// The processor time of all threads.
     pub worked: Duration,
     pub jobs: usize,
+    /// Whether all keys were in a strong bucket.
+    pub is_strong: bool,
 }
 
 pub fn run(seeds: Range<u64>, options: &Options) -> Campaign {
     let started = Instant::now();
     let next = AtomicU64::new(seeds.start);
-    let campaign = Mutex::new(Campaign { jobs: options.jobs, ..Campaign::default() });
+    let campaign = Mutex::new(Campaign { jobs: options.jobs, is_strong: options.is_strong, ..Campaign::default() });
     thread::scope(|scope| {
         for _ in 0..options.jobs {
             scope.spawn(|| {
@@ -128,6 +136,7 @@ impl Campaign {
         let has_autopilot = Fault::AUTOPILOT.iter().any(|fault| self.total.struck.contains_key(fault));
         let is_possible = |name: &str| {
             !RARE_BRANCHES.contains(&name)
+                && (!self.is_strong || PLAIN_BRANCHES.split(' ').all(|plain| plain != name))
                 && (self.total.sometimes.region_joins > 0) == name.starts_with("region_")
                 // Plans with the autopilot get no tiny bounds for pins.
                 && (name != "pin_overflows" || !has_autopilot)
