@@ -252,7 +252,8 @@ impl CatchingUp {
             refused => Some(reason(&refused)),
         };
         match code {
-            Some(code) if !may_do_without(state) => {
+            // A full node would mint over a record that it knows to be stale. Another owner can take the write.
+            Some(code) if code == ErrorCode::StorageFull || !may_do_without(state) => {
                 self.read.failure_reason.add(code);
                 self.fail(self.read.failure(state).lost(), state, shared)
             }

@@ -467,3 +467,22 @@ fn an_owner_that_is_cut_off_leaves_a_put_to_the_others_only_if_the_client_reache
         assert_eq!(mints, !has_alternative);
     }
 }
+
+#[test]
+fn a_full_owner_that_cannot_store_what_it_missed_mints_nothing() {
+    let mut desk = TestCoordinator::new(3, 3);
+    let (action, attempt) = Owners::new(Level::Available).call("new", Basis::Local).doubtful();
+    let operation = Operation { address: address(), consistency: at(Level::Available), action };
+    let operation = Command { operation, attempt: Attempt { catches_up: true, ..attempt } };
+    let (request, deadline) = (RequestId(1), desk.now.after(MARGIN_MS));
+    desk.step(Input::Client { request, operation, hops: 0, deadline, now_wall_ms: WALL_MS });
+    let (local, other, missed) = (desk.local_read(), desk.digest_at(1), written(2, "missed"));
+    desk.answer_local(local, ReplicaReply::Absent);
+    desk.answer(other, ReplicaReply::Digest(digest_of(&missed)));
+    let reader = desk.read_at(1);
+    desk.answer(reader, ReplicaReply::Record(record_of(&missed)));
+    let call = desk.take(|effect| if let Effect::LocalWrite { call, .. } = effect { *call } else { None });
+    desk.step(Input::LocalWrite { call, outcome: ReplicaReply::Failed(Failure::new(ErrorCode::StorageFull, "full")) });
+    let failure = desk.failure();
+    assert_eq!((failure.code, failure.maybe_applied), (ErrorCode::StorageFull, false));
+}
