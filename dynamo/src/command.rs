@@ -54,6 +54,8 @@ pub struct Attempts {
     refusals: u8,
     /// Refusals because of the time, not because of a fence.
     delays: u8,
+    /// The widest margin of its attempts.
+    margin_ms: u64,
 }
 
 /// The highest clocks in a caller's replies. Its later writes get higher ones, whichever node coordinates them.
@@ -106,6 +108,7 @@ impl Attempts {
     pub fn next(&mut self, wall_ms: u64, margin_ms: u64) -> Attempt {
         let StaleStamp { now, least } = self.refusal.unwrap_or(StaleStamp { now: 0, least: 0 });
         let in_time = hlc::clock_of(wall_ms).max(now).saturating_add(hlc::clock_of(margin_ms << self.delays));
+        self.margin_ms = self.margin_ms.max(margin_ms << self.delays);
         let above_fence = least.max(self.last.after).saturating_add(SLACK << (2 * self.refusals));
         self.last.limit = in_time.max(above_fence);
         self.last
@@ -130,15 +133,9 @@ impl Attempts {
 
     /// How long a retry waits for the limits of its earlier attempts to pass, unless they come from a wrong clock.
     pub fn wait_ms(&self, operation: &Operation, layout: &Layout, wall_ms: u64) -> u64 {
-        let must_wait = match Condition::of(&operation.action) {
-            // Its clock is above its fence, and a clock in the future would beat later writes.
-            None => is_lww(&operation.address, layout),
-            // It stores no fence, so only time keeps those attempts from extending a later value.
-            Some(Condition::Touch) => true,
-            Some(Condition::Absent(_) | Condition::Increment(_) | Condition::Update { .. }) => false,
-        };
         let wait_ms = hlc::wall_ms_of(self.last.after).saturating_sub(wall_ms);
-        if must_wait && wait_ms <= 2 * MARGIN_MS { wait_ms } else { 0 }
+        let is_plausible = wait_ms <= self.margin_ms + hlc::AHEAD_MS_MAX;
+        if is_plausible && retry_must_wait(operation, layout) { wait_ms } else { 0 }
     }
 }
 
@@ -165,6 +162,22 @@ impl SeenClocks {
 
     fn of(&self, address: &Address, layout: &Layout) -> &AtomicU64 {
         if is_lww(address, layout) { &self.lww } else { &self.other }
+    }
+}
+
+/// The part of [`MARGIN_MS`] that an attempt gives up, so that a retry can wait for its limit within `left_ms`.
+pub fn margin_reduction_ms(operation: &Operation, layout: &Layout, left_ms: u64) -> u64 {
+    let excess_ms = MARGIN_MS.saturating_sub(left_ms / 3);
+    if excess_ms > 0 && retry_must_wait(operation, layout) { excess_ms } else { 0 }
+}
+
+fn retry_must_wait(operation: &Operation, layout: &Layout) -> bool {
+    match Condition::of(&operation.action) {
+        // Its clock is above its fence, and a clock in the future would beat later writes.
+        None => is_lww(&operation.address, layout),
+        // It stores no fence, so only time keeps its earlier attempts from extending a later value.
+        Some(Condition::Touch) => true,
+        Some(Condition::Absent(_) | Condition::Increment(_) | Condition::Update { .. }) => false,
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dynamo::{
     bug::{self, Bug},
-    command::{Attempt, MARGIN_MS},
+    command::{Attempt, MARGIN_MS, margin_reduction_ms},
     condition::Condition,
     layout::NodeIndex,
     operation::Receipt,
@@ -44,14 +44,17 @@ impl Engine {
             entry.limited = entry.attempt;
             entry.limits = match wall_ms.filter(|_| can_have_limit) {
                 Some(wall_ms) => {
-                    Attempt { catches_up, has_alternative, ..entry.attempts.next(wall_ms, margin.as_millis() as u64) }
+                    let left_ms = entry.submission.deadline.saturating_duration_since(now).as_millis() as u64;
+                    let reduction_ms = margin_reduction_ms(&entry.submission.operation, &self.layout, left_ms);
+                    let attempt = entry.attempts.next(wall_ms, margin.as_millis() as u64 - reduction_ms);
+                    Attempt { catches_up, has_alternative, ..attempt }
                 }
                 None => Attempt::default(),
             };
         }
     }
 
-    /// Pauses a retry that should wait for its fence, if it has twice that time left.
+    /// Pauses a retry that must wait for its fence, even if it times out meanwhile.
     pub(super) fn waits_for_fence(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) -> bool {
         let Some(entry) = self.table.get(ticket).filter(|entry| entry.maybe_applied) else {
             return false;
@@ -59,7 +62,7 @@ impl Engine {
         let Some(wall_ms) = entry.last.and_then(|last| self.wall_ms(now, last)) else { return false };
         let wait_ms = entry.attempts.wait_ms(&entry.submission.operation, &self.layout, wall_ms);
         let wait = Duration::from_millis(wait_ms);
-        let waits = wait_ms > 0 && now + 2 * wait < entry.submission.deadline;
+        let waits = wait_ms > 0;
         if let Some(entry) = self.table.get_mut(ticket).filter(|_| waits) {
             (entry.stage, entry.prefer, entry.due) = (Stage::Paused, Some(link), now + wait);
             self.note(now + wait);

@@ -207,15 +207,18 @@ impl LocalCaller {
         let (mut attempts_in_doubt, mut pause) = (0_u32, Duration::ZERO);
         loop {
             // Later attempts get more time, for a cluster that is slow rather than broken.
-            let timeout =
-                call.timeout.saturating_sub(began.elapsed()).min(ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
+            let left = call.timeout.saturating_sub(began.elapsed());
+            let timeout = left.min(ATTEMPT_TIMEOUT * (1 + attempts_in_doubt / 3));
             let (now_ms, distance_ms) = (wall_ms(), self.driver.distance_ms());
-            let sent = pending.iter_mut().map(|(_, tracked)| tracked.command(now_ms, distance_ms)).collect();
+            let sent =
+                pending.iter_mut().map(|(_, tracked)| tracked.command(&layout, now_ms, distance_ms, left)).collect();
             let replies = self.attempt(LocalCall { timeout, ..call }, sent, attempts_in_doubt).await;
-            let has_time = began.elapsed() + pause + PAUSE_MIN < call.timeout;
+            let wait_of = |tracked: &Tracked| Duration::from_millis(tracked.wait_ms(&layout, wall_ms())).max(pause);
             let mut retried = Vec::new();
             for ((index, mut tracked), reply) in pending.into_iter().zip(replies) {
-                if matches!(&reply.outcome, Outcome::Failed(failure) if tracked.should_retry(failure)) && has_time {
+                if matches!(&reply.outcome, Outcome::Failed(failure) if tracked.should_retry(failure))
+                    && began.elapsed() + wait_of(&tracked) + PAUSE_MIN < call.timeout
+                {
                     retried.push((index, tracked));
                 } else {
                     finished.push((index, ids.finish(&tracked, reply)));
@@ -226,8 +229,7 @@ impl LocalCaller {
             }
             attempts_in_doubt += u32::from(retried.iter().any(|(_, tracked)| tracked.is_in_doubt));
             pending = retried;
-            let wait_ms = pending.iter().map(|(_, tracked)| tracked.wait_ms(&layout, wall_ms())).max().unwrap_or(0);
-            let wait = Duration::from_millis(wait_ms).min(call.timeout.saturating_sub(began.elapsed()) / 2).max(pause);
+            let wait = pending.iter().map(|(_, tracked)| wait_of(tracked)).max().unwrap_or(pause);
             let wait = if self.driver.has_backlog() { wait.max(HANG_UP_WAIT) } else { wait };
             if !wait.is_zero() {
                 sleep(wait).await;

@@ -4,13 +4,16 @@
 //! Updates of counters, sets and maps are the exception: the node's shared id is no lane, because it has many updates of a key in flight.
 //! They keep the id that their caller gave them, and without one they are never sent twice.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use dynamo::{
-    command::{Attempt, Attempts, Command, MARGIN_MS},
+    command::{Attempt, Attempts, Command, MARGIN_MS, margin_reduction_ms},
     condition::Condition,
     ident::{OpId, STAMP_MIN},
     layout::Layout,
@@ -80,9 +83,10 @@ impl WriteIds {
 }
 
 impl Tracked {
-    /// Its next attempt, in a ring whose longest round trip takes `distance_ms`.
-    pub(super) fn command(&mut self, wall_ms: u64, distance_ms: u32) -> Command {
-        let attempt = self.limits.as_mut().map(|limits| limits.next(wall_ms, MARGIN_MS + 2 * u64::from(distance_ms)));
+    /// Its next attempt, in a ring whose longest round trip takes `distance_ms`, for a call that has time `left`.
+    pub(super) fn command(&mut self, layout: &Layout, wall_ms: u64, distance_ms: u32, left: Duration) -> Command {
+        let margin_ms = MARGIN_MS - margin_reduction_ms(&self.operation, layout, left.as_millis() as u64);
+        let attempt = self.limits.as_mut().map(|limits| limits.next(wall_ms, margin_ms + 2 * u64::from(distance_ms)));
         Command { operation: self.operation.clone(), attempt: attempt.unwrap_or_default() }
     }
 

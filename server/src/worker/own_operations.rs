@@ -49,7 +49,8 @@ impl OwnOperations {
         let mut finished = Vec::with_capacity(pending.len());
         while !pending.is_empty() {
             let (now_ms, distance_ms) = (wall_ms(), self.0.driver.distance_ms());
-            let operations: Vec<_> = pending.iter_mut().map(|tracked| tracked.command(now_ms, distance_ms)).collect();
+            let operations: Vec<_> =
+                pending.iter_mut().map(|tracked| tracked.command(&layout, now_ms, distance_ms, RETRY_FOR)).collect();
             let replies = self.attempt(operations, self.0.driver.deadline(ATTEMPT_TIMEOUT_MS), false).await;
             let mut retried = Vec::new();
             for (mut tracked, reply) in pending.into_iter().zip(replies) {
@@ -66,8 +67,8 @@ impl OwnOperations {
                 }
             }
             pending = retried;
-            if !pending.is_empty() {
-                sleep(RETRY_PAUSE).await;
+            if let Some(wait_ms) = pending.iter().map(|tracked| tracked.wait_ms(&layout, wall_ms())).max() {
+                sleep(RETRY_PAUSE.max(Duration::from_millis(wait_ms))).await;
             }
         }
         Ok(finished)

@@ -10,6 +10,7 @@ use crate::{
         update::{Change, Update},
     },
     hlc,
+    layout::BucketProperties,
     layout::ConflictRule,
     reap::{Filter, Horizon, Purpose, Scope, confirms},
     replica::{Actors, Limits, Minter, Minting, Nonce, StoredRecord, mint},
@@ -485,4 +486,18 @@ fn a_full_owner_that_cannot_store_what_it_missed_mints_nothing() {
     desk.step(Input::LocalWrite { call, outcome: ReplicaReply::Failed(Failure::new(ErrorCode::StorageFull, "full")) });
     let failure = desk.failure();
     assert_eq!((failure.code, failure.maybe_applied), (ErrorCode::StorageFull, false));
+}
+
+#[test]
+fn a_retry_waits_for_any_margin_but_not_for_a_wrong_clock() {
+    let mut layout = layout(3, 3);
+    let properties = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
+    layout.buckets.insert(str::from_utf8(&address().bucket).unwrap().into(), properties);
+    let operation = Operation { address: address(), consistency: at(Level::Quorum), action: put_of("v", Basis::Local) };
+    for (ahead_ms, margin_ms, wait_ms) in [(0, 4_000, 4_000), (500, 500, 1_000), (501, 500, 0)] {
+        let mut attempts = Attempts::default();
+        attempts.next(WALL_MS + ahead_ms, margin_ms);
+        attempts.note_doubt();
+        assert_eq!(attempts.wait_ms(&operation, &layout, WALL_MS), wait_ms);
+    }
 }

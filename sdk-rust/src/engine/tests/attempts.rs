@@ -71,10 +71,12 @@ fn a_first_owner_that_missed_a_write_is_told_until_it_has_been_back_for_a_while(
 
 #[test]
 fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
-    let mut bench = bench(1);
-    make_lww(&mut bench);
-    bench.put("k", 5_000);
-    assert_retry_waits(bench);
+    for (timeout_ms, wait_ms) in [(5_000, 500), (1_500, 500), (900, 300), (300, 100)] {
+        let mut bench = bench(1);
+        make_lww(&mut bench);
+        bench.put("k", timeout_ms);
+        assert_retry_waits(bench, wait_ms);
+    }
 }
 
 #[test]
@@ -83,13 +85,13 @@ fn a_retried_touch_waits_until_its_first_attempt_is_too_late() {
     let (basis, op_id) = (Basis::Context(Condition::Touch.context()), OpId::NONE);
     bench.submit("k", Action::Put { value: "".into(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 9 }, 5_000);
     bench.settle();
-    assert_retry_waits(bench);
+    assert_retry_waits(bench, 500);
 }
 
-fn assert_retry_waits(mut bench: Bench) {
+fn assert_retry_waits(mut bench: Bench, wait_ms: u64) {
     let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "lost") };
     bench.answer(0, &Reply { outcome: Outcome::Failed(failure), ..stored() });
-    bench.pass(499);
+    bench.pass(wait_ms - 1);
     assert!(bench.calls.is_empty());
     bench.pass(2);
     assert!(last_attempt(&bench).is_retry());
