@@ -96,6 +96,8 @@ struct Attempt @0xe7b2c94a1d58f036 {
   hasAlternative @3 :Bool;
   # The client is connected to a majority of the owners besides this node, and would retry there. So if this node is cut
   # off from them, it refuses a put without a context, which could leave a sibling.
+  witness @4 :UInt16;
+  # Only between nodes: one more than the index of the owner at which the sender will confirm the second copy, or 0.
 }
 
 struct Waiter @0xd7c3a9e25b81f046 {

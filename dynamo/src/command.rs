@@ -11,7 +11,7 @@ use crate::{
     bug::{self, Bug},
     condition::Condition,
     hlc,
-    layout::{ConflictRule, Layout},
+    layout::{ConflictRule, Layout, NodeIndex},
     operation::{Action, Address, Failure, Operation, Outcome, StaleStamp},
 };
 
@@ -43,6 +43,8 @@ pub struct Attempt {
     pub catches_up: bool,
     /// Whether the caller can retry at a majority of the owners that does not include this node.
     pub has_alternative: bool,
+    /// For a write that is forwarded with W = 1: the owner at which the sender will confirm the second copy.
+    pub witness: Option<NodeIndex>,
 }
 
 /// Chooses the limits of one write. Only the caller that waits for the write may do that: a late attempt has no such

@@ -17,7 +17,7 @@ use super::{
     witnessing::{self, Witnessing},
 };
 use crate::{
-    command::Command,
+    command::{Attempt, Command},
     layout::REPLICAS_MAX,
     operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
@@ -211,7 +211,8 @@ impl Forwarding {
         if self.witness.is_some() {
             operation.consistency.w = 1;
         }
-        let operation = Box::new(Command { operation, attempt: state.attempt });
+        let attempt = Attempt { witness: self.witness.map(|witness| state.route.node(witness)), ..state.attempt };
+        let operation = Box::new(Command { operation, attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
         ForwardTarget::Other
     }

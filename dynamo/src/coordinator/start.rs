@@ -26,6 +26,7 @@ use super::{
     reading::{Purpose, Reading},
     route::Route,
     stage::{PendingOperation, Stage},
+    witnessing,
     writing::{MintedWrite, Writing},
 };
 use crate::{
@@ -68,7 +69,12 @@ pub(super) fn begin(
     shared: &mut Shared,
 ) -> Result<PendingOperation, Failure> {
     check(&request, waiting, shared)?;
-    let Request { id, operation: Command { operation, attempt }, hops, is_unrouted, deadline, now_wall_ms } = request;
+    let Request { id, operation: Command { mut operation, attempt }, hops, is_unrouted, deadline, now_wall_ms } =
+        request;
+    // The witness would learn of the write only through a later one, so watches could miss it.
+    if attempt.witness.is_some_and(|witness| shared.is_unreachable(witness)) {
+        operation.consistency.w = witnessing::COPIES;
+    }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = match Condition::of(&operation.action) {
         Some(Condition::Touch) => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// The coordinator's copy and the witness's.
-const COPIES: u8 = 2;
+pub(super) const COPIES: u8 = 2;
 
 /// How long the witness may take beyond one round trip: several flushes of a hard disk.
 const PATIENCE_MS: u64 = 100;

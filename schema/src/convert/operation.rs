@@ -5,6 +5,7 @@ use dynamo::{
     command::{Attempt, Command},
     condition::{Condition, Increment, Waiter},
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_stored_name},
+    layout::NodeIndex,
     operation::{Action, Address, Basis, Consistency, Failure, Operation},
     token,
 };
@@ -105,7 +106,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             update.set_op_sequence(op_id.sequence);
             update.set_is_retry(is_retry);
             update.set_seen_clock(*seen_clock);
-            if attempt.has_limit() {
+            if attempt != Attempt::default() {
                 encode_attempt(update.reborrow().init_attempt(), attempt);
             }
             update.set_ttl_ms(*ttl_ms);
@@ -115,7 +116,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             let mut touch = wire.init_touch();
             touch.set_bucket(bucket);
             touch.set_key(key);
-            if attempt.has_limit() {
+            if attempt != Attempt::default() {
                 encode_attempt(touch.reborrow().init_attempt(), attempt);
             }
             touch.set_ttl_ms(*ttl_ms);
@@ -158,7 +159,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             let (high, low) = halves(hash.unwrap_or(0));
             put.set_value_hash_high(high);
             put.set_value_hash_low(low);
-            if attempt.has_limit() {
+            if attempt != Attempt::default() {
                 encode_attempt(put.reborrow().init_attempt(), attempt);
             }
             encode_consistency(put.init_consistency(), &operation.consistency);
@@ -173,7 +174,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             delete.set_op_client(op_id.client);
             delete.set_op_sequence(op_id.sequence);
             delete.set_seen_clock(*seen_clock);
-            if attempt.has_limit() {
+            if attempt != Attempt::default() {
                 encode_attempt(delete.reborrow().init_attempt(), attempt);
             }
             encode_consistency(delete.init_consistency(), &operation.consistency);
@@ -186,12 +187,14 @@ fn encode_attempt(mut wire: wire::attempt::Builder<'_>, attempt: Attempt) {
     wire.set_after(attempt.after);
     wire.set_catches_up(attempt.catches_up);
     wire.set_has_alternative(attempt.has_alternative);
+    wire.set_witness(attempt.witness.map_or(0, |node| node.0.wrapping_add(1)));
 }
 
 fn decode_attempt(wire: capnp::Result<wire::attempt::Reader<'_>>) -> Result<Attempt, Failure> {
     let wire = wire.map_err(|error| malformed("attempt", error))?;
     let (catches_up, has_alternative) = (wire.get_catches_up(), wire.get_has_alternative());
-    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up, has_alternative })
+    let witness = wire.get_witness().checked_sub(1).map(NodeIndex);
+    Ok(Attempt { limit: wire.get_limit(), after: wire.get_after(), catches_up, has_alternative, witness })
 }
 
 /// The size of an operation, for keeping within [`BATCH_BYTES_MAX`].

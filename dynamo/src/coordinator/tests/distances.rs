@@ -76,6 +76,24 @@ fn a_copy_on_the_witness_itself_or_under_another_layout_is_not_enough() {
 }
 
 #[test]
+fn a_coordinator_that_cannot_reach_the_witness_waits_for_the_second_copy_itself() {
+    for (cut, copies) in [(1, 1), (2, 2)] {
+        let (mut witness, mut desk) = (distant(2), distant(0));
+        let action = put_of("v", Basis::Beside);
+        let operation = Operation { address: address(), consistency: at(Level::Quorum), action }.into();
+        let (request, deadline) = (RequestId(1), desk.now.after(BUDGET_MS));
+        witness.step(Input::Unrouted { request, operation, deadline, now_wall_ms: WALL_MS });
+        let Some(Effect::Forward { operation, .. }) = witness.effects.pop() else { panic!("it is forwarded") };
+        desk.cut_off(cut);
+        desk.step(Input::Client { request, operation: *operation, hops: 1, deadline, now_wall_ms: WALL_MS });
+        let (call, _) = desk.local_write();
+        desk.commit(call, minted(&written(1, "v"), true));
+        desk.store_at(3 - cut);
+        assert_eq!(desk.reply().receipt.durable, copies);
+    }
+}
+
+#[test]
 fn a_frozen_witness_suspends_the_shortcut() {
     let mut desk = distant(3);
     put_with_one_copy(&mut desk, 0, 4, true);
