@@ -79,13 +79,13 @@ pub enum State {
     Off,
     Paused,
     Idle,
-    /// For something that ends by itself.
+    /// For a transient condition.
     Waiting,
     /// By a guard; this may need an operator.
     Blocked,
 }
 
-/// What a node tells its peers' autopilots. They ask for it with the request `null`.
+/// A node's report to its peers' autopilots, which request it with `null`.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeReport {
@@ -97,7 +97,7 @@ pub struct NodeReport {
 }
 
 impl AutopilotAction {
-    /// Refuses what is wrong in any cluster.
+    /// Validates the parts that do not depend on cluster state.
     pub fn check(&self) -> Result<(), Failure> {
         match self {
             Self::Set { min_nodes: Some(count), .. } if !(1..=NODES_MAX).contains(&(*count as usize)) => {

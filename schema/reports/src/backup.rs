@@ -21,7 +21,7 @@ pub const SETTING_LINEAGE: &str = "backup.lineage";
 pub const RESTORING: &str = "a backup is being restored, and clients are refused until `quorate backup restore` \
                              completes; if it was interrupted, run it again";
 
-/// Most backups in the history, and most characters in each of their texts: nodes exchange their settings regularly.
+/// Limits on the history's length and on each string in it, because nodes exchange their settings regularly.
 const HISTORY_MAX: usize = 20;
 const TEXT_CHARS_MAX: usize = 256;
 

@@ -41,7 +41,7 @@ pub struct LoadRequest {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeLoad {
-    /// The node knows nothing about earlier times.
+    /// There is no data from before the node started.
     pub uptime_ms: u64,
     /// Oldest first.
     pub steps: Vec<LoadCounts>,
@@ -76,7 +76,7 @@ pub struct Sample {
 pub struct LoadHistory(Mutex<VecDeque<Sample>>);
 
 impl LoadRequest {
-    /// How long ago an interval began. That of interval [`STEPS`] is the end of the last one.
+    /// The age of an interval's start. [`STEPS`] gives the end of the last interval.
     pub fn age_ms(self, step: u64) -> u64 {
         u64::from(self.end_age_ms) + (STEPS - step) * u64::from(self.step_ms)
     }

@@ -1,4 +1,4 @@
-//! The JSON of `Admin.reaping`: what an operator asks of a node about reaping, and what the node reports.
+//! The JSON requests and reports of `Admin.reaping`.
 
 use dynamo::reap::Tally;
 use serde::{Deserialize, Serialize};
@@ -39,7 +39,7 @@ pub struct ReapStatus {
     pub totals: ReapTotals,
 }
 
-/// Counts of one node since its start.
+/// One node's counters since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReapTotals {

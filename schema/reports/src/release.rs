@@ -17,7 +17,7 @@ pub fn version() -> String {
     COMMIT.get().map_or_else(|| NUMBER.to_owned(), |commit| format!("{NUMBER}+{commit}"))
 }
 
-/// The version number and the commit in what [`version`] returned on some node.
+/// Splits a [`version`] string into the version number and the commit.
 pub fn split(version: &str) -> (&str, Option<&str>) {
     version.split_once('+').map_or((version, None), |(number, commit)| (number, Some(commit)))
 }

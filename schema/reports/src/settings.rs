@@ -84,7 +84,7 @@ struct Definition {
     safe_minimum: (u64, &'static str),
 }
 
-/// A value as operators read it.
+/// Formats a value for display.
 pub fn show(value_ms: Option<u64>) -> String {
     value_ms.map_or_else(|| "off".to_owned(), duration)
 }

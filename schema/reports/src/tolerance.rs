@@ -23,7 +23,7 @@ pub fn warnings(old: Option<&Layout>, new: &Layout) -> Vec<String> {
     warnings
 }
 
-/// What fails while one node is down, if each key has so many owners among so many nodes. `None` if nothing fails that worked before.
+/// Describes what fails while one node is down. `None` if fault tolerance does not decrease.
 fn one_down(owners: usize, nodes: usize, before: usize) -> Option<String> {
     let spare = |owners: usize| owners - majority(owners, 0);
     Some(match (owners, nodes) {
@@ -58,7 +58,7 @@ fn one_down(owners: usize, nodes: usize, before: usize) -> Option<String> {
     })
 }
 
-/// Roughly which part of all keys one node owns.
+/// The approximate share of keys that one node owns.
 fn share(owners: usize, nodes: usize) -> String {
     format!("about {} % of all keys", (100 * owners + nodes / 2) / nodes)
 }

@@ -3,7 +3,7 @@
 /// A year, as for every duration that the command accepts.
 pub const DURATION_MS_MAX: u64 = 365 * 86_400_000;
 
-/// A number of bytes in the unit that leaves one to four digits: 512 B, 3.4 MiB.
+/// Formats a size with a binary unit: 512 B, 3.4 MiB.
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     if count < 1024 {

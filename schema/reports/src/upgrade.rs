@@ -33,7 +33,7 @@ pub enum Stage {
     Complete,
     /// The members run different releases.
     Mixed,
-    /// The members run one release, and can go back to the one before.
+    /// The members run one release, and can still roll back.
     Pending,
     /// Some members are prepared for a version that the cluster does not have yet.
     Finalizing,
@@ -46,8 +46,8 @@ impl Program {
         commit.map_or_else(|| self.release.clone(), |commit| format!("{} ({commit})", self.release))
     }
 
-    /// The oldest release that opens the node's directory, if that is an older one than it runs.
-    pub fn way_back(&self) -> Option<&'static str> {
+    /// The oldest release that the node can roll back to, if any.
+    pub fn rollback_release(&self) -> Option<&'static str> {
         release_of(self.versions.prepared).filter(|_| self.versions.prepared < self.versions.supported)
     }
 }
@@ -55,7 +55,7 @@ impl Program {
 impl Stage {
     pub const ALL: [Self; 4] = [Self::Complete, Self::Mixed, Self::Pending, Self::Finalizing];
 
-    /// The stage in a word, for JSON and metrics.
+    /// The label in JSON and metrics.
     pub fn word(self) -> &'static str {
         match self {
             Self::Complete => "complete",
@@ -95,16 +95,16 @@ impl UpgradeState {
         }
     }
 
-    /// What keeps the cluster from a version.
+    /// What blocks an upgrade to this version.
     pub fn obstacle(&self, version: ClusterVersion) -> Option<Obstacle<String>> {
         let versions =
             |(name, program): &(String, Option<Program>)| (name.clone(), program.as_ref().map(|p| p.versions));
         obstacle(version, &self.0.iter().map(versions).collect::<Vec<_>>())
     }
 
-    /// "n1 and n2 run 0.2.0, n3 runs 0.1.0 (c68df649)", of the members that `is_meant` picks.
-    pub fn who_runs_what(&self, is_meant: impl Fn(NodeVersions) -> bool) -> String {
-        let groups = self.by_release(is_meant).into_iter().rev();
+    /// "n1 and n2 run 0.2.0, n3 runs 0.1.0 (c68df649)", for the members that match `filter`.
+    pub fn who_runs_what(&self, filter: impl Fn(NodeVersions) -> bool) -> String {
+        let groups = self.by_release(filter).into_iter().rev();
         let phrases = groups.map(|(release, names)| format!("{} {release}", subject(&names, "runs", "run")));
         phrases.collect::<Vec<_>>().join(", ")
     }
@@ -161,10 +161,10 @@ impl UpgradeState {
         self.0.iter().filter_map(|(_, program)| Some(program.as_ref()?.versions))
     }
 
-    fn by_release(&self, is_meant: impl Fn(NodeVersions) -> bool) -> BTreeMap<String, Vec<String>> {
+    fn by_release(&self, filter: impl Fn(NodeVersions) -> bool) -> BTreeMap<String, Vec<String>> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for (name, program) in &self.0 {
-            if let Some(program) = program.as_ref().filter(|program| is_meant(program.versions)) {
+            if let Some(program) = program.as_ref().filter(|program| filter(program.versions)) {
                 groups.entry(program.name()).or_default().push(name.clone());
             }
         }
@@ -173,12 +173,12 @@ impl UpgradeState {
     }
 }
 
-/// The name of the earlier release that brought a cluster version.
+/// The earlier release that introduced a cluster version.
 fn release_of(version: ClusterVersion) -> Option<&'static str> {
     commit_of(version).or((version == ClusterVersion::SETTINGS).then_some("0.2.0"))
 }
 
-/// The commit of the release that brought a cluster version, for the two releases that share a number.
+/// The commit that introduced a cluster version, for the two releases that share a number.
 fn commit_of(version: ClusterVersion) -> Option<&'static str> {
     match version {
         ClusterVersion::FIRST => Some("42c0db0"),

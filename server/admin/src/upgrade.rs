@@ -44,7 +44,7 @@ pub fn as_json(state: &UpgradeState) -> Value {
             let (version, commit) = release::split(release);
             json!({
                 "name": name, "answers": true, "version": version, "commit": commit,
-                "supported": versions.supported.0, "prepared": versions.prepared.0, "can_go_back": program.way_back().is_some(),
+                "supported": versions.supported.0, "prepared": versions.prepared.0, "can_go_back": program.rollback_release().is_some(),
             })
         }
     };

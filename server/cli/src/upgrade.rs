@@ -77,7 +77,7 @@ fn print_status(state: &UpgradeState, format: Output) -> Result<(), CommandError
         let [release, supported, prepared, back] = match program {
             None => ["not responding", "-", "-", "-"].map(str::to_owned),
             Some(program @ Program { versions, .. }) => {
-                let back = program.way_back().unwrap_or("-");
+                let back = program.rollback_release().unwrap_or("-");
                 [program.name(), versions.supported.to_string(), versions.prepared.to_string(), back.to_owned()]
             }
         };

@@ -1,5 +1,4 @@
-//! What operators are told about a node's certificate and the CAs above it: by `config check`, by `status` and in the
-//! log. Loading and verifying them is the job of `wire`.
+//! Warnings about a node's certificate chain, for `config check`, `status` and the log. `wire` loads and verifies it.
 
 use std::time::Duration;
 
@@ -8,10 +7,10 @@ use wire::{Certificate, DefectKind, Tls};
 
 const DAY_SECONDS: u64 = 86_400;
 
-/// Time enough to get another certificate.
+/// Enough time to renew a certificate.
 const CERTIFICATE_LEFT_MIN: Duration = Duration::from_secs(30 * DAY_SECONDS);
 
-/// Time enough to give a new CA to every client before the nodes use it.
+/// Enough time to distribute a new CA to every client before the nodes use it.
 const CA_LEFT_MIN: Duration = Duration::from_secs(60 * DAY_SECONDS);
 
 /// As often as `wire` looks for changed files.
@@ -36,7 +35,7 @@ pub fn check(config: &Config) -> Findings {
     let file = config.tls.certificate.display();
     let (mut errors, mut warnings) = (expired_cas(&chain), expiring(&chain));
     for defect in &defects {
-        // Without peers, only clients judge the issuer, and they may trust other CAs.
+        // Without peers, only clients verify the issuer, and they may trust other CAs.
         let findings = if defect.kind == DefectKind::Untrusted { &mut warnings } else { &mut errors };
         findings.push(format!("{file}: {defect}"));
     }
@@ -60,8 +59,8 @@ pub(crate) fn warnings(tls: &Tls) -> Vec<String> {
     warnings
 }
 
-/// Logs each warning when it appears, for ever: `status` can't reach a node whose certificate is refused.
-/// `peer_address` returns the address at which other nodes call this one, while there are any.
+/// Logs each new warning, because `status` can't reach a node whose certificate is rejected. Never returns.
+/// `peer_address` returns the advertised address if the node has peers.
 pub(crate) async fn monitor(tls: &Tls, peer_address: impl Fn() -> Option<String>) {
     let mut logged: Vec<String> = Vec::new();
     loop {

@@ -31,14 +31,14 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Memory for a message. The longest is a list of a few hundred founders.
+/// The memory budget for a message. The largest is a list of a few hundred founders.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 pub struct Init {
     pub endpoints: Vec<String>,
     pub tls: Option<Arc<Tls>>,
     pub secret: Secret,
-    /// The fewest founders; `None` for as many as a key has replicas.
+    /// The minimum number of founders; `None` for the replication factor.
     pub nodes_min: Option<u32>,
     /// Turns the autopilot on. Its `min_nodes` defaults to the number of replicas.
     pub autopilot: Option<AutopilotAction>,

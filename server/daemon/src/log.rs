@@ -1,7 +1,7 @@
-//! Structured logs on standard error, as text or JSON. Keys appear only as store keys (hashes); values and secrets are never logged.
+//! Structured logs on standard error, as text or JSON. Keys are logged only as hashes, and values and secrets never.
 //!
-//! A node never waits for the reader of its log ([`lines`]), and does not repeat equal lines ([`repeats`]). An event is
-//! always one line ([`escaping`]).
+//! Logging never blocks ([`lines`]), duplicates are suppressed ([`repeats`]), and an event is always one line
+//! ([`escaping`]).
 
 mod escaping;
 mod lines;
@@ -24,7 +24,7 @@ use tracing_subscriber::{
 
 use self::{escaping::EscapingWriter, lines::Lines, repeats::Repeats};
 
-/// The modules that the server had at its first release and where their messages come from today, besides the module of the same name.
+/// The first release's log targets, and the additional targets that each maps to.
 const RELEASED_MODULES: [(&str, &[&str]); 7] = [
     ("store", &["store"]),
     ("cli", &["cli"]),
@@ -35,7 +35,7 @@ const RELEASED_MODULES: [(&str, &[&str]); 7] = [
     ("worker", &["server::peer", "server::rpc"]),
 ];
 
-/// The modules of the store that log, by their released names, and where their messages come from today.
+/// The store's released log targets, and their current paths.
 const MOVED_STORE_MODULES: [(&str, &str); 10] = [
     ("commit_log", "wal::commit_log"),
     ("filesystem", "disk::filesystem"),
@@ -49,7 +49,7 @@ const MOVED_STORE_MODULES: [(&str, &str); 10] = [
     ("verify", "scrub::full"),
 ];
 
-/// The log of this process. Dropping it waits until all lines are written, unless the reader has stopped reading.
+/// A guard that flushes the log when it is dropped, with a timeout.
 #[derive(Debug)]
 #[must_use = "what was logged last is written when this is dropped"]
 pub struct Logging(Option<Lines>);
@@ -61,10 +61,10 @@ pub fn start(log: &Log) -> Logging {
     let repeats = Repeats::default();
     let lines = Lines::start(stderr(), {
         let repeats = repeats.clone();
-        move || repeats.tell()
+        move || repeats.log_summaries()
     });
     let has_colours = stderr().is_terminal();
-    // Without a thread of its own, each thread writes its lines itself.
+    // Without the writer thread, logging is synchronous.
     let (lines, writer) = match lines {
         Ok(lines) => {
             (Some(lines.clone()), BoxMakeWriter::new(move || EscapingWriter { out: lines.clone(), has_colours }))
@@ -95,10 +95,10 @@ impl Drop for Logging {
     }
 }
 
-/// The filter in which a directive for a module of the released server applies to all that was in it, and one for `server` to its other
-/// crates. What the filter says of such a module or crate itself comes later, and so takes precedence.
+/// Expands directives for released targets, and for `server`, to the current targets. The original directives come
+/// last, and so take precedence.
 fn with_released_modules(filter: &str) -> String {
-    let today = |directive: &str| -> Option<Vec<String>> {
+    let expand = |directive: &str| -> Option<Vec<String>> {
         let rest = directive.trim().strip_prefix("server")?;
         let Some(path) = rest.strip_prefix("::") else {
             let is_server = rest.is_empty() || rest.starts_with(['=', '[']);
@@ -108,7 +108,7 @@ fn with_released_modules(filter: &str) -> String {
         let (_, places) = RELEASED_MODULES.iter().find(|(name, _)| *name == module)?;
         Some(places.iter().map(|place| format!("{place}{rest}")).collect())
     };
-    let mut directives: Vec<String> = filter.split(',').filter_map(today).flatten().collect();
+    let mut directives: Vec<String> = filter.split(',').filter_map(expand).flatten().collect();
     directives.push(filter.to_owned());
     let filter = directives.join(",");
     let mut directives: Vec<String> = filter.split(',').filter_map(for_moved_store_module).collect();
@@ -116,7 +116,7 @@ fn with_released_modules(filter: &str) -> String {
     directives.join(",")
 }
 
-/// The same directive for the current path of a module of the store, if it names one that has moved.
+/// Rewrites a directive for a store module that has moved.
 fn for_moved_store_module(directive: &str) -> Option<String> {
     let path = directive.trim().strip_prefix("store::")?;
     let (module, rest) = path.split_at(path.find([':', '=', '[']).unwrap_or(path.len()));

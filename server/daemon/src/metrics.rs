@@ -1,5 +1,4 @@
-//! What a node measures of itself, under the names that dashboards and alerts use (docs/reference/metrics.md explains each). How they are written is
-//! the business of whoever serves them.
+//! Collects a node's metrics, which docs/reference/metrics.md documents. The HTTP server encodes them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -25,7 +24,7 @@ use crate::rpc::{peer_report::PeerReport, status};
 /// A metric with a value for each set of labels.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Metric {
-    /// Without the ending that the kind adds.
+    /// Without the type's suffix, such as `_total`.
     pub name: &'static str,
     pub help: &'static str,
     pub values: Values,
@@ -33,7 +32,7 @@ pub struct Metric {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Values {
-    /// Only grow.
+    /// Monotonic.
     Counter(Vec<(Labels, f64)>),
     Gauge(Vec<(Labels, f64)>),
     Histogram(Vec<(Labels, Histogram)>),
@@ -44,13 +43,13 @@ pub type Labels = Vec<(&'static str, String)>;
 /// Durations in seconds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Histogram {
-    /// Upper bounds, and how many were below each but not below the one before.
+    /// Upper bounds and non-cumulative counts.
     pub buckets: Vec<(f64, u64)>,
     pub count: u64,
     pub sum: f64,
 }
 
-/// All metrics of a node at this moment.
+/// A snapshot of all metrics.
 pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     let (known, store, hints) = (node.membership.ring_snapshot(), node.store.status(), node.store.hints().status());
     let counters = Counters::sum(&node.counters);
@@ -71,7 +70,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
     metrics
 }
 
-/// The counters of `status` that are metrics as they are: their names there, and here.
+/// The `status` counters that are exported unchanged: counter name, metric name and help.
 const COUNTED: &[(&str, &str, &str)] = &[
     ("overloads", "quorate_overloads", "Operations rejected because too many were in flight"),
     ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
@@ -92,7 +91,7 @@ const COUNTED: &[(&str, &str, &str)] = &[
 ];
 
 impl Metric {
-    /// Keeps the series whose labels pass a test.
+    /// Keeps the series whose labels match a predicate.
     pub fn retain(&mut self, keep: impl Fn(&Labels) -> bool) {
         match &mut self.values {
             Values::Counter(series) | Values::Gauge(series) => series.retain(|(labels, _)| keep(labels)),
@@ -133,8 +132,8 @@ impl Histogram {
     }
 }
 
-fn yes(is_so: bool) -> f64 {
-    f64::from(u8::from(is_so))
+fn flag(is_set: bool) -> f64 {
+    f64::from(u8::from(is_set))
 }
 
 fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Vec<Metric> {
@@ -158,7 +157,7 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             "quorate_node_state",
             "1 for the current state of this node",
             "state",
-            ["serving", "read-only", "draining", "failed", "outside"].map(|one| (one, yes(one == state))),
+            ["serving", "read-only", "draining", "failed", "outside"].map(|one| (one, flag(one == state))),
         ),
         Metric::gauge(
             "quorate_cluster_version",
@@ -169,7 +168,7 @@ fn about_node(node: &NodeParts, known: &RingSnapshot, store: &StoreStatus) -> Ve
             "quorate_upgrade_state",
             "1 for the current rolling upgrade state, as seen by this node",
             "state",
-            Stage::ALL.map(|one| (one.word(), yes(one == stage))),
+            Stage::ALL.map(|one| (one.word(), flag(one == stage))),
         ),
         Metric::gauge("quorate_ring_epoch", "Epoch of the latest layout known to this node", known.ring.epoch() as f64),
         Metric::gauge("quorate_ring_nodes", "Nodes in the ring that are assigned to own data", active as f64),
@@ -241,7 +240,7 @@ fn about_peers(node: &NodeParts, known: &RingSnapshot, hints: &HintStatus) -> Ve
     let PeerReport { listed, omitted } = PeerReport::new(node, known, hints);
     for peer in listed.iter().filter(|peer| !peer.has_departed) {
         let labels = || vec![("peer", peer.member.name.clone())];
-        up.push((labels(), yes(peer.health.is_reached())));
+        up.push((labels(), flag(peer.health.is_reached())));
         round_trips.push((labels(), f64::from(peer.round_trip_micros) / 1e6));
         kept.push((labels(), peer.hints.records as f64));
         kept_bytes.push((labels(), peer.hints.bytes as f64));
@@ -290,7 +289,7 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
         Metric::gauge(
             "quorate_store_refuses_writes",
             "Whether any part of the store is full, damaged or failed",
-            yes(store.shards.iter().any(refuses)),
+            flag(store.shards.iter().any(refuses)),
         ),
         Metric::gauge(
             "quorate_store_waiting_writes",
@@ -311,7 +310,7 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
     ]
 }
 
-/// Of buckets and users that may store only so much. Others are left out: there may be very many.
+/// Only buckets and users with a storage limit have series, which bounds cardinality.
 fn about_stored_limits(node: &NodeParts) -> [Metric; 4] {
     let (buckets, users) = (node.access.stored_by_buckets(), node.access.stored_by_users());
     let gauge = |name, help, (label, all): (&'static str, &[Stored]), value: fn(&Stored) -> Option<u64>| {
@@ -386,7 +385,7 @@ fn about_backups(node: &NodeParts) -> [Metric; 2] {
             help: "Time since the last successful backup began; absent before the first backup",
             values: Values::Gauge(age_ms.map(|ms| (Vec::new(), ms as f64 / 1e3)).into_iter().collect()),
         },
-        Metric::gauge("quorate_restoring", "Whether a backup is being restored", yes(history.restoring.is_some())),
+        Metric::gauge("quorate_restoring", "Whether a backup is being restored", flag(history.restoring.is_some())),
     ]
 }
 
@@ -399,7 +398,7 @@ fn about_regions(node: &NodeParts) -> [Metric; 8] {
     let counter =
         |name, help, value: fn(&LinkReport) -> f64| Metric { name, help, values: Values::Counter(series(value)) };
     [
-        gauge("quorate_region_up", "Whether this node can reach the region", |link| yes(link.is_up)),
+        gauge("quorate_region_up", "Whether this node can reach the region", |link| flag(link.is_up)),
         gauge("quorate_region_round_trip_seconds", "Recent round-trip time to the region", |link| {
             link.round_trip_ms as f64 / 1e3
         }),
@@ -437,7 +436,7 @@ fn about_reaping(node: &NodeParts, known: &RingSnapshot) -> Vec<Metric> {
     let (status, departures) = (node.reaping.status(node.clock.uptime()), node.membership.departures());
     let members = participants(known.layout(), &departures).filter_map(|(index, _)| known.layout().member(index));
     let waiting =
-        members.map(|member| (vec![("node", member.name.clone())], yes(status.waiting_for.contains(&member.name))));
+        members.map(|member| (vec![("node", member.name.clone())], flag(status.waiting_for.contains(&member.name))));
     let (totals, age_ms) = (status.totals, if status.after_ms.is_some() { status.since_audit_ms } else { 0 });
     vec![
         Metric {

@@ -1,8 +1,8 @@
-//! One node: makes the parts that the modules below work with, starts their threads, and stops them.
+//! A node's lifecycle: builds its components, and starts and stops their threads.
 //!
-//! Start: the data directory is opened, or created with a first layout; its layout is compared with the configuration; the store takes in
-//! the partitions that this node owns; the workers listen. Stop: new requests are refused, requests in flight finish (within a timeout),
-//! connections close, the store closes.
+//! Startup opens or creates the data directory, checks its layout against the configuration, adopts the owned
+//! partitions and starts the workers. Shutdown rejects new requests, drains those in flight with a timeout, and closes
+//! the connections and the store.
 
 mod error;
 mod joining;
@@ -29,9 +29,9 @@ pub use view::NodeView;
 use self::stop::StartCancellation;
 
 /// How often a draining node checks whether requests are still in flight.
-const DRAIN_LOOK: Duration = Duration::from_millis(10);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The parts of a node, as the threads get them that it starts.
+/// The state that each kind of thread shares.
 struct Node {
     gossip: Arc<gossip::NodeParts>,
     maintenance: Arc<maintenance::NodeParts>,
@@ -57,7 +57,7 @@ impl Node {
                 );
                 return;
             }
-            tokio::time::sleep(DRAIN_LOOK).await;
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The signals that stop a process in an orderly way: SIGTERM of a supervisor, SIGINT of Ctrl-C, SIGHUP of a terminal that closes.
+//! The signals that trigger a graceful shutdown: SIGTERM, SIGINT and SIGHUP.
 
 use std::{fs, future::Future, io};
 
@@ -7,17 +7,17 @@ use tokio::{
     signal::unix::{Signal, SignalKind, signal},
 };
 
-/// Receives the signals from its creation on, so that none is missed.
+/// Buffers signals from its creation on, so that none is missed.
 #[derive(Debug)]
 pub struct TerminationSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if the process was started to outlive its terminal.
+    /// `None` under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl TerminationSignals {
-    /// Starts to receive signals; must be called within a runtime.
+    /// Installs the handlers. Needs a runtime.
     pub fn listen() -> io::Result<Self> {
         let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup())).transpose()?;
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())?, hangup })

@@ -1,6 +1,5 @@
-//! Finds members of the ring at other addresses than those in the ring: it connects to the addresses of `join.through`, and the node that
-//! answers there identifies itself. So the members of a ring find each other again even after all of them have moved, and can agree on the
-//! new addresses.
+//! Peer discovery: probes the seed addresses in `join.through` for members whose address has changed. This lets a ring
+//! reconnect and commit the new addresses even after all of its members have moved.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -20,16 +19,16 @@ use tokio::time::{sleep, timeout};
 
 const LOG: &str = "server::peer::discovery";
 
-/// The pause between two attempts while a member is unreachable.
-const PAUSE: Duration = Duration::from_secs(2);
+/// The interval between probes while a member is unreachable.
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How long the node at an address may take to identify itself.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for connecting and the handshake.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Memory for an answer, which is short.
+/// The memory budget for a reply, which is short.
 const BUDGET_BYTES: usize = 1 << 20;
 
-/// Looks for unreachable members, for ever.
+/// Probes for unreachable members. Never returns.
 pub(crate) async fn discover_peers(connector: Arc<Connector>) {
     let Connector { config, membership, .. } = &*connector;
     let mut of_other_rings = BTreeSet::new();
@@ -39,14 +38,14 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
         let (missing, reached): (Vec<_>, Vec<_>) =
             known.others().partition(|(index, _)| known.gauges(*index).any(is_missing));
         if !missing.is_empty() {
-            // At the address of an unreachable member there may be another member: nodes can swap addresses.
+            // Also probe the addresses of unreachable members, because nodes can swap addresses.
             let taken: BTreeSet<String> =
                 reached.iter().flat_map(|(_, member)| membership.addresses_of(member)).collect();
             let own = [config.own_address(), config.listen.to_string()];
             let others =
                 config.join.through.iter().filter(|address| !taken.contains(*address) && !own.contains(address));
             for address in others {
-                let Ok(Some(hello)) = timeout(ANSWER_TIMEOUT, greet(&connector, address)).await else { continue };
+                let Ok(Some(hello)) = timeout(PROBE_TIMEOUT, probe(&connector, address)).await else { continue };
                 let index = known.index_of(hello.node).filter(|_| hello.cluster == known.layout().cluster);
                 let is_known = |index| {
                     known.layout().member(index).is_some_and(|member| membership.addresses_of(member).contains(address))
@@ -69,12 +68,12 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
                 }
             }
         }
-        sleep(PAUSE).await;
+        sleep(PROBE_INTERVAL).await;
     }
 }
 
-/// Asks the node at an address to identify itself, as a joining node does: a client would need a token.
-async fn greet(connector: &Connector, address: &str) -> Option<HelloReply> {
+/// Handshakes as a joining node, because a client would need a token.
+async fn probe(connector: &Connector, address: &str) -> Option<HelloReply> {
     let stream = connector.dial(address).await.ok()?;
     let (client, connection): (node::Client, _) =
         wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));

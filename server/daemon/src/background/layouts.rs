@@ -1,6 +1,6 @@
-//! Fetches the layouts that this node lacks, one after the other, first from the nodes that reported them and then from any: newer ones,
-//! and older ones that a new member needs to know the earlier owners of partitions. Each must follow the one before it by its hash, so a
-//! node that has one right layout has only right ones. Of a newer layout only the difference is fetched, if possible ([`server::membership::fetching`]).
+//! Fetches missing layouts in order, preferably from the nodes that reported them: newer ones, and the older ones that
+//! tell a new member the previous owners of partitions. Layouts form a hash chain, so one valid layout authenticates
+//! the rest. Newer layouts are fetched as deltas if possible ([`server::membership::fetching`]).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -19,36 +19,36 @@ use crate::host::NodeHost;
 
 const LOG: &str = "server::membership::layout_fetcher";
 
-/// Nodes that are asked for one layout beside those that reported it, before a pause.
+/// How many nodes to try per attempt, in addition to those that reported the layout.
 const ASKED_MAX: usize = 5;
 
-/// The pause before the same layout is asked for again.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The backoff between attempts to fetch a layout.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often to ask a random node for its newest epoch although none reported a newer one: for rings without gossip and requests.
+/// How often to poll a random node for its epoch. An idle ring without gossip has no other way to learn it.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The same for a node that is not in the ring yet: no node sends it anything, and it waits for the commit that adds it.
+/// The interval for a joining node, which gets no traffic while it waits for the commit that adds it.
 const POLL_INTERVAL_OUTSIDE: Duration = Duration::from_millis(500);
 
 /// The layout to fetch next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Missing {
-    /// The next after the newest here.
+    /// The successor of the newest local layout.
     Newer(u64),
-    /// The one before the oldest here.
+    /// The predecessor of the oldest local layout.
     Older(u64),
 }
 
 /// No node returned the layout.
-struct NotFetched {
+struct FetchError {
     /// The error of the last one.
     last: Failure,
-    /// A node that has newer layouts, but this one no more.
-    forgotten_by: Option<Member>,
+    /// A node that has newer layouts, but has pruned this one.
+    pruned_by: Option<Member>,
 }
 
-/// Fetches missing layouts, for ever.
+/// Never returns.
 pub(crate) async fn fetch_missing_layouts(host: &NodeHost) {
     let (mut newest, mut sources) = (0, BTreeSet::new());
     loop {
@@ -65,8 +65,8 @@ pub(crate) async fn fetch_missing_layouts(host: &NodeHost) {
         };
         if let Err(failure) = fetch(host, &sources, missing).await {
             tracing::debug!(target: LOG, ?missing, why = %failure.message, "a layout could not be fetched yet");
-            let _ = timeout(PAUSE, host.layout_fetch_queue.notified()).await;
-            sleep(PAUSE.mul_f64((jitter() % 100) as f64 / 1_000.0)).await;
+            let _ = timeout(RETRY_INTERVAL, host.layout_fetch_queue.notified()).await;
+            sleep(RETRY_INTERVAL.mul_f64((jitter() % 100) as f64 / 1_000.0)).await;
         }
     }
 }
@@ -87,8 +87,8 @@ async fn idle(host: &NodeHost) {
     let known = host.ring_snapshot();
     let others: Vec<&Member> = known.others().map(|(_, member)| member).collect();
     if let Some(member) = others.get(jitter() as usize % others.len().max(1)) {
-        let question = LayoutRequest { epoch: known.ring.epoch(), offset: u64::MAX, parent_hash: None };
-        match host.layout_piece(member, question).await {
+        let request = LayoutRequest { epoch: known.ring.epoch(), offset: u64::MAX, parent_hash: None };
+        match host.layout_piece(member, request).await {
             Ok(piece) if piece.newest > known.ring.epoch() => host.fetch_layout(piece.newest, Some(member.id)),
             Ok(_) => {}
             Err(failure) => {
@@ -118,7 +118,7 @@ fn missing(ring: &Ring, newest: u64) -> Option<Missing> {
 async fn fetch(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) -> Result<(), Failure> {
     let layout = match fetch_from_any(host, sources, missing).await {
         Ok(layout) => layout,
-        Err(failed) => match (missing, failed.forgotten_by) {
+        Err(failed) => match (missing, failed.pruned_by) {
             (Missing::Newer(_), Some(member)) => return skip_to_newest(host, &member).await,
             (Missing::Newer(_), None) | (Missing::Older(_), _) => return Err(failed.last),
         },
@@ -131,7 +131,7 @@ async fn fetch(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) ->
     applied.await
 }
 
-/// Continues with the newest layout of a node, because no node has the next one any more.
+/// Skips to a node's newest layout, because all nodes have pruned the next one.
 async fn skip_to_newest(host: &NodeHost, from: &Member) -> Result<(), Failure> {
     let newest = newest_epoch(host, from).await?;
     let layout = host.layout_source(from).whole(newest).await?;
@@ -140,12 +140,12 @@ async fn skip_to_newest(host: &NodeHost, from: &Member) -> Result<(), Failure> {
 
 /// The epoch of the newest layout that a node has.
 async fn newest_epoch(host: &NodeHost, of: &Member) -> Result<u64, Failure> {
-    let question = LayoutRequest { epoch: 0, offset: u64::MAX, parent_hash: None };
-    Ok(host.layout_piece(of, question).await?.newest)
+    let request = LayoutRequest { epoch: 0, offset: u64::MAX, parent_hash: None };
+    Ok(host.layout_piece(of, request).await?.newest)
 }
 
 /// Fetches the missing layout from the first node that returns it.
-async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) -> Result<Layout, NotFetched> {
+async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Missing) -> Result<Layout, FetchError> {
     let known = host.ring_snapshot();
     let (epoch, before) = match missing {
         Missing::Newer(epoch) => (epoch, epoch.checked_sub(1).and_then(|before| known.ring.layout(before))),
@@ -156,7 +156,7 @@ async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Mi
     let first = jitter() as usize % others.len().max(1);
     let others = others.iter().cycle().skip(first).take(others.len().min(ASKED_MAX)).copied();
     let last = Failure::new(ErrorCode::Unavailable, "there is no other node to ask");
-    let mut failed = NotFetched { last, forgotten_by: None };
+    let mut failed = FetchError { last, pruned_by: None };
     for member in reporters.into_iter().chain(others) {
         let source = host.layout_source(member);
         let layout = match before {
@@ -167,9 +167,9 @@ async fn fetch_from_any(host: &NodeHost, sources: &BTreeSet<NodeId>, missing: Mi
             Ok(layout) => return Ok(layout),
             Err(failure) => failed.last = failure,
         }
-        let has_not = failed.last.code == ErrorCode::StaleView;
-        if has_not && newest_epoch(host, member).await.is_ok_and(|newest| newest > epoch) {
-            failed.forgotten_by = Some(member.clone());
+        let is_missing = failed.last.code == ErrorCode::StaleView;
+        if is_missing && newest_epoch(host, member).await.is_ok_and(|newest| newest > epoch) {
+            failed.pruned_by = Some(member.clone());
         }
     }
     Err(failed)

@@ -1,6 +1,6 @@
-//! The changes of the ring that a node stages for itself when it starts: that it joins, or that its address has changed. It sends them to
-//! the members until one of them has them. Then an operator or the autopilot commits them; a node does not stage them again while its process
-//! runs, unless it is invited, so that a discarded change does not come back.
+//! The ring changes that a node stages for itself at startup: its join, or its new address. It resends them until a
+//! member has them; an operator or the autopilot then commits them. They are staged once per process, unless the node
+//! is invited again, so that a discarded change does not return.
 
 use std::{net::SocketAddr, sync::atomic::Ordering};
 
@@ -19,7 +19,7 @@ use crate::{host::NodeHost, identity::address::is_unspecified};
 
 const LOG: &str = "server::membership::own_changes";
 
-/// Stages the join of a node that is not in the ring yet, or the new address of a member. A node that has left the ring stages nothing.
+/// Stages this node's join, or its new address if it is a member. A node that has left stages nothing.
 pub(crate) async fn announce(host: &NodeHost) {
     let layout = host.layout();
     if let Err(failure) = host.staged() {
@@ -54,14 +54,13 @@ async fn repeat_when_invited(host: &NodeHost) {
     }
 }
 
-/// Stages this node's address, unless the ring has it already. Peers try the staged address at once when they don't find the node at the
-/// one in the ring.
+/// Stages this node's address if it has changed. Peers fall back to the staged address even before it is committed.
 async fn announce_address(host: &NodeHost, layout: &Layout) {
     let address = host.config.own_address();
     let Some(member) = layout.index_of(host.id).and_then(|index| layout.member(index)) else { return };
     // The address of a node that has left does not matter.
-    let is_looked_for = is_present(member.state) && host.departure_of(host.id).is_none();
-    let has_moved = is_looked_for && !member.addresses.contains(&address) && !listens_at_one(host, member).await;
+    let is_member = is_present(member.state) && host.departure_of(host.id).is_none();
+    let has_moved = is_member && !member.addresses.contains(&address) && !listens_on_ring_address(host, member).await;
     host.is_address_current.store(!has_moved, Ordering::Relaxed);
     if has_moved {
         let before = member.addresses.join(" and ");
@@ -82,9 +81,9 @@ async fn announce_address(host: &NodeHost, layout: &Layout) {
     }
 }
 
-/// Whether the node listens at an address that the ring has for it. Then an operator has changed the address in the ring, and the
-/// configuration still has the old one.
-async fn listens_at_one(host: &NodeHost, member: &Member) -> bool {
+/// Whether the node listens on one of its addresses in the ring. If so, an operator has changed the address there, and
+/// the configuration is stale.
+async fn listens_on_ring_address(host: &NodeHost, member: &Member) -> bool {
     for address in member.addresses.iter().filter(|address| !is_unspecified(address)) {
         let Ok(mut found) = tokio::net::lookup_host(address).await else { continue };
         if found.any(|found: SocketAddr| found == host.config.listen) {

@@ -1,5 +1,5 @@
-//! Spreads the two tables that all nodes share, the users and the cluster settings: to all nodes at the start and after a change, and later
-//! to one after the other, so that those that were away get them, too. A node that does not know the users yet asks all nodes until it does.
+//! Anti-entropy for the users and the cluster settings. A node pushes them to all peers at startup and after a change,
+//! and otherwise syncs with one random peer at a time. A node that has not received the users yet polls all peers.
 //!
 //! In a large ring, a node contacts only its [`topology::successors`], and each node whose users change does the same.
 
@@ -20,11 +20,11 @@ use crate::host::NodeHost;
 
 const LOG: &str = "server::maintenance::spread";
 
-/// How often this node compares its table with another one's. With a change that reached nobody, others are behind for about this time.
+/// The interval between syncs, and so the typical staleness after a failed push.
 const SYNC_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause of a node whose table is pending is this fraction of the time it has waited, within the limits below. Founders that
-/// start together serve at once, and a long wait costs little.
+/// While the table is pending, the backoff is this fraction of the time waited so far, within the limits below.
+/// Founders that start together serve at once, and a long wait costs little.
 const PENDING_PAUSE_DIVISOR: u32 = 20;
 const PENDING_PAUSE_MIN: Duration = Duration::from_millis(10);
 const PENDING_PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -32,10 +32,10 @@ const PENDING_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// How often the log says that the table is still pending.
 const PENDING_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How many nodes are told of a change at the same time.
+/// The fan-out of a push.
 const CALLS_MAX: usize = 32;
 
-/// Keeps the tables of all nodes the same, for ever.
+/// Never returns.
 pub(crate) async fn spread(host: &NodeHost) {
     let (access, membership) = (&host.node.access, &host.node.membership);
     let (mut is_first, started) = (true, Instant::now());
@@ -100,7 +100,7 @@ fn successors(known: &RingSnapshot) -> Vec<&Member> {
     topology::successors(me, &live).filter_map(|index| known.layout().member(index)).collect()
 }
 
-/// Returns whether the node's table is pending; `None` if the tables could not be compared. The node is asked again later.
+/// Syncs both tables with a peer. Returns whether its users are pending, or `None` if their sync failed.
 async fn compare(client: &NodeHost, member: &Member) -> Option<bool> {
     let users = compare_users(client, member).await;
     let is_pending = users.as_ref().ok().copied();
@@ -114,7 +114,7 @@ async fn compare(client: &NodeHost, member: &Member) -> Option<bool> {
     is_pending
 }
 
-/// Sends the table to a node that has another one, and merges that. Returns whether the node's table is pending.
+/// Exchanges and merges the users if the hashes differ. Returns whether the peer's table is pending.
 pub(crate) async fn compare_users(client: &NodeHost, member: &Member) -> Result<bool, Failure> {
     let access = &client.node.access;
     let table = access.snapshot().table.encode();

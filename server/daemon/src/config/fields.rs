@@ -1,5 +1,5 @@
-//! The table of settings: the meaning of each key, its default, and how its value is parsed. The commented file of `quorate config default`
-//! and the checks of `quorate config check` both use it, so neither can lack a key.
+//! The table of settings: each key's documentation, default and parser. `quorate config default` and `quorate config
+//! check` both use it, so they always cover the same keys.
 
 mod level;
 mod readers;
@@ -25,7 +25,7 @@ pub(super) struct Field {
     pub(super) key: &'static str,
     /// The default as TOML; `None` if the help has example lines instead.
     default: Option<fn(&Config) -> String>,
-    /// The meaning, the unit, how to choose a value; one line of the file each.
+    /// The lines of its comment in the default file. Those that start with `#` are examples.
     help: &'static [&'static str],
     /// Parses a value; the error says what is expected instead.
     pub(super) read: fn(&mut Config, &Value) -> Result<(), Vec<String>>,
@@ -563,12 +563,12 @@ pub fn default_file() -> String {
     file
 }
 
-/// A number of bytes as it may be written in the file, also with a unit.
+/// Parses a size with an optional unit.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     bytes(&Value::String(text.to_owned()))
 }
 
-/// How a default is written in the file.
+/// Formats a default as TOML.
 trait Print {
     fn print(&self) -> String;
 }

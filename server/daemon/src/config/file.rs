@@ -1,5 +1,5 @@
-//! Reads a configuration file in any form in which editors save it. If the text is not TOML, every wrong line is reported, with a
-//! correction. Values are never quoted in errors: one may be the secret.
+//! Reads a configuration file in any common encoding, and reports each syntax error with a suggested fix. Errors never
+//! quote values, because one may be the secret.
 
 use std::{
     fs::File,
@@ -14,22 +14,22 @@ use toml::{Table, de::DeTable};
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// Spellings of true and false in other languages and tools.
-const TRUTHS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
+const BOOLEANS: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 
 /// The text of a file in any of the usual encodings, without a byte order mark.
 pub(super) fn text(path: &Path) -> Result<String, String> {
     decoded(&bytes(path)?, path)
 }
 
-/// The secret in a file, and whether it begins with a byte order mark. All nodes must have the same secret, also those of earlier versions,
-/// for which a mark was part of it; only a file that they could not read at all is decoded.
+/// Reads a secret, and whether it starts with a byte order mark. Earlier releases treat the mark as part of the secret,
+/// and all nodes must agree, so only files that are not UTF-8 are transcoded.
 pub(super) fn secret(path: &Path) -> Result<(String, bool), String> {
     let text = String::from_utf8(bytes(path)?).or_else(|error| decoded(error.as_bytes(), path))?;
     let secret = text.trim();
     Ok((secret.to_owned(), secret.starts_with('\u{feff}')))
 }
 
-/// The secret in a file that may have changed.
+/// Reads and validates a secret for a reload.
 pub(crate) fn read_secret(path: &Path) -> Result<Secret, String> {
     let (secret, _) = secret(path)?;
     if secret.len() < SECRET_BYTES_MIN {
@@ -66,7 +66,7 @@ fn decoded(bytes: &[u8], path: &Path) -> Result<String, String> {
     let text = import::text(bytes);
     // Conversions may add a second byte order mark.
     let text = text.map(|text| text.trim_start_matches('\u{feff}').to_owned());
-    // Line ends of an old Macintosh.
+    // Classic Mac OS line endings.
     let text = text.map(|text| if text.contains('\n') { text } else { text.replace('\r', "\n") });
     text.map_err(|line| format!("line {line}: the text is not UTF-8: save {} as UTF-8", path.display()))
 }
@@ -79,7 +79,7 @@ fn plain(error: &io::Error) -> String {
     }
 }
 
-/// The settings of a file, or everything that keeps it from being read.
+/// Parses a file, or returns all of its syntax errors.
 pub(super) fn table(path: &Path) -> Result<Table, Vec<String>> {
     let place = path.display();
     let text = text(path).map_err(|error| vec![format!("{place}: {error}")])?;
@@ -102,14 +102,14 @@ pub(super) fn table(path: &Path) -> Result<Table, Vec<String>> {
         let line = text[..at].matches('\n').count() + 1;
         // Only the first error in a line is reported, because the others follow from it.
         if !described.iter().any(|(other, _)| *other == line) {
-            described.push((line, remedy(&text, at).unwrap_or_else(|| format!("not TOML: {}", error.message()))));
+            described.push((line, suggest_fix(&text, at).unwrap_or_else(|| format!("not TOML: {}", error.message()))));
         }
     }
     Err(described.into_iter().map(|(line, what)| format!("{place}: line {line}: {what}")).collect())
 }
 
-/// The correction of the mistake at an offset, if it is a common one.
-fn remedy(text: &str, at: usize) -> Option<String> {
+/// Suggests a fix for the syntax error at an offset, if it is a common one.
+fn suggest_fix(text: &str, at: usize) -> Option<String> {
     let begin = text[..at].rfind('\n').map_or(0, |newline| newline + 1);
     let line = text[begin..].lines().next().unwrap_or_default();
     if line.contains('\u{a0}') {
@@ -134,7 +134,7 @@ fn remedy(text: &str, at: usize) -> Option<String> {
     }
     let key = name_at_end(&line[..equals])?;
     let value = line[equals + 1..].split([',', '}', ']', '#']).next().unwrap_or_default().trim();
-    let is_truth = TRUTHS.iter().any(|truth| value.eq_ignore_ascii_case(truth));
+    let is_boolean = BOOLEANS.iter().any(|word| value.eq_ignore_ascii_case(word));
     match value.chars().next() {
         None if line[equals + 1..].trim().is_empty() => Some(format!("the value is missing after {key} =")),
         None | Some('[' | '{' | '\'') => None,
@@ -145,7 +145,7 @@ fn remedy(text: &str, at: usize) -> Option<String> {
         Some('“' | '”' | '„' | '‟' | '‘' | '’' | '‚' | '«' | '»' | '`' | '´') => {
             Some(format!("write {key} in straight quotes: {key} = \"…\""))
         }
-        Some(_) if is_truth => Some(format!("write {key} = true or {key} = false")),
+        Some(_) if is_boolean => Some(format!("write {key} = true or {key} = false")),
         Some(_) => Some(format!("write {key} in quotes: {key} = \"…\"")),
     }
 }

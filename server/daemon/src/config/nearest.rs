@@ -1,5 +1,4 @@
-//! Finds the known name that a misspelt one most likely means: the one with the least edit distance, if that is small enough for a typing
-//! error.
+//! Suggests corrections for typos, by edit distance.
 
 /// The known name nearest to `name`, unless none is near.
 pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {

@@ -1,9 +1,8 @@
-//! Resolves the paths in a configuration. A path in a file is relative to the folder of that file, wherever the node is started; one on the
-//! command line or in a variable is relative to the current folder; `~` is the home folder of the user.
+//! Resolves configured paths. A path in a file is relative to that file's directory, and one in a flag or variable to
+//! the working directory. `~` expands to the home directory.
 //!
-//! Earlier versions resolved every path relative to the current folder, took `~` for a folder with that name, and took the quotes in a
-//! variable for a part of the path. If there is a data directory or a file at such a path, it is still used, because a node that starts
-//! with an empty directory may found another ring.
+//! Earlier releases resolved every path against the working directory, and took `~` and quotes literally. Such a legacy
+//! path is still used if it exists, because a node that starts with an empty directory may found another ring.
 
 use std::{
     env, fs, io,
@@ -12,7 +11,7 @@ use std::{
 
 /// A path as it was written, and its source.
 #[derive(Clone, Debug)]
-pub(super) struct Written<'a> {
+pub(super) struct RawPath<'a> {
     pub(super) path: &'a Path,
     /// The file that contains it; `None` for the command line and the environment.
     pub(super) file: Option<&'a Path>,
@@ -20,26 +19,26 @@ pub(super) struct Written<'a> {
     pub(super) quoted: Option<&'a Path>,
 }
 
-impl Written<'_> {
-    /// The absolute path, and a note if it is one of an earlier version. `is_there` says whether a path has the expected content.
-    pub(super) fn resolve(&self, is_there: impl Fn(&Path) -> bool) -> Result<(PathBuf, Option<String>), String> {
+impl RawPath<'_> {
+    /// Returns the absolute path, with a warning if it is a legacy path. `exists` checks for the expected content.
+    pub(super) fn resolve(&self, exists: impl Fn(&Path) -> bool) -> Result<(PathBuf, Option<String>), String> {
         let started = |error: io::Error| format!("cannot determine the working directory: {error}");
-        let former = absolute(self.quoted.unwrap_or(self.path)).map_err(started)?;
+        let legacy = absolute(self.quoted.unwrap_or(self.path)).map_err(started)?;
         let usual = match self.usual() {
-            // A folder that has this very name is meant.
-            Err(_) if is_there(&former) => return Ok((former, None)),
+            // A directory with this literal name exists.
+            Err(_) if exists(&legacy) => return Ok((legacy, None)),
             usual => absolute(usual?).map_err(started)?,
         };
-        if usual == former || !is_there(&former) || is_same(&usual, &former) {
+        if usual == legacy || !exists(&legacy) || is_same(&usual, &legacy) {
             return Ok((usual, None));
         }
-        let (written, there, other) = (self.path.display(), former.display(), usual.display());
-        if is_there(&usual) {
+        let (written, there, other) = (self.path.display(), legacy.display(), usual.display());
+        if exists(&usual) {
             return Err(format!("{written} is ambiguous: both {there} and {other} exist; use an absolute path"));
         }
         let note =
             format!("{written} resolves to {there} in the working directory, not to {other}; use an absolute path");
-        Ok((former, Some(note)))
+        Ok((legacy, Some(note)))
     }
 
     fn usual(&self) -> Result<PathBuf, String> {
@@ -80,11 +79,11 @@ fn is_same(one: &Path, other: &Path) -> bool {
 mod tests {
     use std::{env, path::Path};
 
-    use super::Written;
+    use super::RawPath;
 
     #[test]
     fn a_path_in_a_file_is_relative_to_that_file() {
-        let written = Written { path: Path::new("data"), file: Some(Path::new("/etc/quorate/n1.toml")), quoted: None };
+        let written = RawPath { path: Path::new("data"), file: Some(Path::new("/etc/quorate/n1.toml")), quoted: None };
         let (beside, started) = (Path::new("/etc/quorate/data"), env::current_dir().unwrap().join("data"));
         assert_eq!(written.resolve(|_| false), Ok((beside.into(), None)));
         assert_eq!(written.resolve(|path| path == beside), Ok((beside.into(), None)));
@@ -93,26 +92,26 @@ mod tests {
         assert_eq!(path, started);
         assert!(note.unwrap().contains("use an absolute path"));
         assert!(written.resolve(|_| true).unwrap_err().contains("is ambiguous"));
-        let flag = Written { path: Path::new("data"), file: None, quoted: None };
+        let flag = RawPath { path: Path::new("data"), file: None, quoted: None };
         assert_eq!(flag.resolve(|_| true), Ok((started, None)));
-        let full = Written { path: Path::new("/srv/data"), ..written };
+        let full = RawPath { path: Path::new("/srv/data"), ..written };
         assert_eq!(full.resolve(|_| true), Ok(("/srv/data".into(), None)));
     }
 
     #[test]
     fn a_folder_whose_name_has_the_quotes_of_a_variable_is_found() {
         let (path, quoted) = (Path::new("/srv/data"), Path::new("\"/srv/data\""));
-        let written = Written { path, file: None, quoted: Some(quoted) };
+        let written = RawPath { path, file: None, quoted: Some(quoted) };
         assert_eq!(written.resolve(|_| false), Ok((path.into(), None)));
-        let former = env::current_dir().unwrap().join(quoted);
-        let (found, note) = written.resolve(|path| path == former).unwrap();
-        assert!(found == former && note.is_some());
+        let legacy = env::current_dir().unwrap().join(quoted);
+        let (found, note) = written.resolve(|path| path == legacy).unwrap();
+        assert!(found == legacy && note.is_some());
         assert!(written.resolve(|_| true).unwrap_err().contains("is ambiguous"));
     }
 
     #[test]
     fn a_tilde_is_the_home_folder() {
-        let resolve = |path| Written { path: Path::new(path), file: None, quoted: None }.resolve(|_| false);
+        let resolve = |path| RawPath { path: Path::new(path), file: None, quoted: None }.resolve(|_| false);
         match env::var_os("HOME") {
             Some(home) => assert_eq!(resolve("~/quorate").unwrap().0, Path::new(&home).join("quorate")),
             None => assert!(resolve("~/quorate").is_err()),
@@ -123,14 +122,14 @@ mod tests {
     #[test]
     fn what_only_shells_and_browsers_know_makes_no_folder() {
         for path in ["$HOME/quorate", "/srv/${HOST}/quorate", "file:///srv/quorate"] {
-            let written = Written { path: Path::new(path), file: None, quoted: None };
+            let written = RawPath { path: Path::new(path), file: None, quoted: None };
             assert!(written.resolve(|_| false).unwrap_err().contains("absolute path"), "{path}");
             // An earlier version has made one.
             assert_eq!(written.resolve(|_| true), Ok((std::path::absolute(path).unwrap(), None)));
         }
-        let spaced = Written { path: Path::new("/srv/data "), file: None, quoted: None };
+        let spaced = RawPath { path: Path::new("/srv/data "), file: None, quoted: None };
         assert_eq!(spaced.resolve(|_| false), Ok(("/srv/data".into(), None)));
-        let dollar = Written { path: Path::new("/srv/data$1"), file: None, quoted: None };
+        let dollar = RawPath { path: Path::new("/srv/data$1"), file: None, quoted: None };
         assert_eq!(dollar.resolve(|_| false), Ok(("/srv/data$1".into(), None)));
     }
 }

@@ -13,7 +13,7 @@ use toml::{Table, Value};
 use super::{
     fields::{FIELDS, SECRET_FILE, level_notes},
     file,
-    paths::Written,
+    paths::RawPath,
     unknown::unknown_setting,
     variables,
 };
@@ -37,18 +37,18 @@ pub struct ConfigError {
 struct Setting {
     place: String,
     key: String,
-    /// Its possible meanings, the likeliest first.
+    /// Candidate interpretations, most likely first.
     values: Vec<Value>,
-    is_of_file: bool,
+    is_from_file: bool,
 }
 
 /// A path as it was written, with its source.
-struct WrittenAt {
+struct PathSetting {
     place: String,
     path: PathBuf,
     /// The path with the quotes around it, if it is not from a file.
     quoted: Option<PathBuf>,
-    is_of_file: bool,
+    is_from_file: bool,
 }
 
 impl Source {
@@ -71,14 +71,12 @@ impl Source {
         self
     }
 
-    /// Variables that look like settings but are none: each as a sentence, with the setting that was probably meant. They have no effect,
-    /// which the operator should know.
+    /// Warnings about unknown `QUORATE_*` variables, with suggested corrections.
     pub fn misspelt_variables(&self) -> Vec<String> {
         self.environment.keys().filter_map(|name| variables::misspelt(name)).collect()
     }
 
-    /// Sets a key like a flag, which overrides the other sources; the value is written as in the file, but the quotes around texts may be
-    /// left out.
+    /// Overrides a key, as a flag does. The value is TOML, but strings need no quotes.
     #[must_use]
     pub fn set(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
         self.flags.push((key.into(), value.into()));
@@ -90,15 +88,16 @@ impl Source {
         self.load_with(&mut Vec::new())
     }
 
-    /// The same, and adds a note for each value that was interpreted.
+    /// Like [`Self::load`], and collects warnings about ambiguous values.
     pub fn load_with(&self, notes: &mut Vec<String>) -> Result<Config, ConfigError> {
         let mut errors = Vec::new();
         let mut config = Config::default();
-        let mut data = WrittenAt { place: "data".into(), path: config.data.clone(), quoted: None, is_of_file: false };
-        let mut secret_file: Option<WrittenAt> = None;
-        let mut accepted_file: Option<WrittenAt> = None;
-        let mut tls_files: BTreeMap<&str, WrittenAt> = BTreeMap::new();
-        for Setting { place, key, values, is_of_file } in self.settings(&mut errors) {
+        let mut data =
+            PathSetting { place: "data".into(), path: config.data.clone(), quoted: None, is_from_file: false };
+        let mut secret_file: Option<PathSetting> = None;
+        let mut accepted_file: Option<PathSetting> = None;
+        let mut tls_files: BTreeMap<&str, PathSetting> = BTreeMap::new();
+        for Setting { place, key, values, is_from_file } in self.settings(&mut errors) {
             let Some(field) = FIELDS.iter().find(|field| field.key == key) else {
                 errors.push(format!("{place}: {}", unknown_setting(&key)));
                 continue;
@@ -111,7 +110,7 @@ impl Source {
                     false
                 }
             };
-            // All nodes must have the same secret. Earlier versions take a value outside a file as it is, with its quotes.
+            // Earlier releases keep the quotes of a flag or variable, and all nodes must have the same secret.
             let is_secret = field.key == "cluster.secret";
             let fitting = if is_secret { values.iter().rev().find(fits) } else { values.iter().find(fits) };
             let Some(value) = fitting else {
@@ -120,11 +119,11 @@ impl Source {
             };
             let text = value.as_str().unwrap_or_default();
             let quoted = values.get(1).and_then(Value::as_str).filter(|_| values[0].is_str());
-            let written = |path: PathBuf| WrittenAt {
+            let written = |path: PathBuf| PathSetting {
                 place: format!("{place}: {key}"),
                 path,
                 quoted: quoted.map(PathBuf::from),
-                is_of_file,
+                is_from_file,
             };
             match field.key {
                 "data" => data = written(config.data.clone()),
@@ -199,18 +198,18 @@ impl Source {
 
     fn resolve(
         &self,
-        written: &WrittenAt,
-        is_there: impl Fn(&Path) -> bool,
+        written: &PathSetting,
+        exists: impl Fn(&Path) -> bool,
         notes: &mut Vec<String>,
     ) -> Result<PathBuf, String> {
-        let WrittenAt { place, path, quoted, is_of_file } = written;
+        let PathSetting { place, path, quoted, is_from_file } = written;
         if path.as_os_str().is_empty() {
             // The checks report this.
             return Ok(PathBuf::new());
         }
-        let file = self.file.as_deref().filter(|_| *is_of_file);
-        let (path, note) = Written { path, file, quoted: quoted.as_deref() }
-            .resolve(is_there)
+        let file = self.file.as_deref().filter(|_| *is_from_file);
+        let (path, note) = RawPath { path, file, quoted: quoted.as_deref() }
+            .resolve(exists)
             .map_err(|error| format!("{place}: {error}"))?;
         notes.extend(note.map(|note| format!("{place}: {note}")));
         Ok(path)
@@ -229,7 +228,7 @@ impl Source {
             place,
             key: key.to_owned(),
             values: parse(text),
-            is_of_file: false,
+            is_from_file: false,
         };
         for field in FIELDS {
             let variable = variables::of(field);
@@ -242,7 +241,7 @@ impl Source {
     }
 }
 
-/// Parses a value outside a file: as TOML if it is TOML, and as a text without its quotes (a name may look like a number).
+/// Parses a flag or variable both as TOML and as a bare string, because a name may look like a number.
 fn parse(text: &str) -> Vec<Value> {
     let table: Result<Table, _> = format!("value = {text}").parse();
     let toml = table.ok().and_then(|mut table| table.remove("value"));
@@ -254,18 +253,20 @@ fn flatten(place: &str, section: &str, table: &Table, settings: &mut Vec<Setting
     for (name, value) in table {
         let key = if section.is_empty() { name.clone() } else { format!("{section}.{name}") };
         match value {
-            // Of an unknown section every key is reported, with the section it belongs to.
+            // Descend into unknown sections too, so that each key gets a suggestion.
             Value::Table(inner)
                 if (!inner.is_empty() || is_section(&key)) && !FIELDS.iter().any(|field| field.key == key) =>
             {
                 flatten(place, &key, inner, settings);
             }
-            _ => settings.push(Setting { place: place.to_owned(), key, values: vec![value.clone()], is_of_file: true }),
+            _ => {
+                settings.push(Setting { place: place.to_owned(), key, values: vec![value.clone()], is_from_file: true })
+            }
         }
     }
 }
 
-/// Whether there are settings in the section with this name: it may be empty, with all of them commented out.
+/// Whether this is a known section. It may be empty in the file.
 fn is_section(key: &str) -> bool {
     FIELDS.iter().any(|field| field.key.strip_prefix(key).is_some_and(|rest| rest.starts_with('.')))
 }

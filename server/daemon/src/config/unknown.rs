@@ -3,7 +3,7 @@
 use super::{fields::FIELDS, nearest::nearest};
 
 /// Names of these settings in other servers.
-const ELSEWHERE: [(&str, &str); 16] = [
+const ALIASES: [(&str, &str); 16] = [
     ("port", "listen"),
     ("host", "listen"),
     ("bind", "listen"),
@@ -23,7 +23,7 @@ const ELSEWHERE: [(&str, &str); 16] = [
 ];
 
 /// The setting that an unknown key probably means; the key has dots or underscores.
-pub(super) fn meant(key: &str) -> Option<&'static str> {
+pub(super) fn suggest(key: &str) -> Option<&'static str> {
     let key = key.to_lowercase().replace('-', "_");
     let keys = || FIELDS.iter().map(|field| field.key);
     let same = |known: &str| known.replace('.', "_") == key.replace('.', "_");
@@ -32,13 +32,13 @@ pub(super) fn meant(key: &str) -> Option<&'static str> {
     }
     // The key may be in the wrong section, or in none.
     let name = last(&key);
-    let at_home = keys().filter(|known| last(known) == name || known.replace('.', "_").ends_with(&format!("_{key}")));
+    let same_name = keys().filter(|known| last(known) == name || known.replace('.', "_").ends_with(&format!("_{key}")));
     // If several sections have the name, the top-level one is the most common.
-    if let Some(known) = at_home.min_by_key(|known| known.matches('.').count()) {
+    if let Some(known) = same_name.min_by_key(|known| known.matches('.').count()) {
         return Some(known);
     }
-    let elsewhere = ELSEWHERE.iter().find(|(theirs, _)| *theirs == name || *theirs == key).map(|(_, ours)| *ours);
-    elsewhere.or_else(|| nearest(&key, keys())).or_else(|| nearest(name, keys()))
+    let alias = ALIASES.iter().find(|(theirs, _)| *theirs == name || *theirs == key).map(|(_, ours)| *ours);
+    alias.or_else(|| nearest(&key, keys())).or_else(|| nearest(name, keys()))
 }
 
 /// The error for an unknown key: which setting was probably meant, and in which section it belongs.
@@ -51,7 +51,7 @@ pub(super) fn unknown_setting(key: &str) -> String {
             inside.join(", ")
         );
     }
-    let Some(known) = meant(key) else {
+    let Some(known) = suggest(key) else {
         return format!("{key}: no such key; `quorate config default` prints all of them");
     };
     let place = match (section(known), section(key)) {

@@ -2,7 +2,7 @@
 
 use super::{
     fields::{FIELDS, Field},
-    unknown::meant,
+    unknown::suggest,
 };
 
 /// The prefix of a node's variables.
@@ -21,7 +21,7 @@ const OTHERS: [&str; 9] = [
     "QUORATE_TOKEN_FILE",
 ];
 
-/// Protocols in the variables of platforms.
+/// The protocols in Kubernetes and Docker service variables.
 const PROTOCOLS: [&str; 3] = ["tcp", "udp", "sctp"];
 
 /// The variable that sets a field.
@@ -31,12 +31,12 @@ pub(super) fn of(field: &Field) -> String {
 
 /// Whether a variable may be meant as a setting of a node.
 pub(super) fn is_ours(name: &str, value: &str) -> bool {
-    name.starts_with(PREFIX) && !is_of_platform(name, value)
+    name.starts_with(PREFIX) && !is_injected(name, value)
 }
 
-/// Kubernetes sets variables with the addresses of all services in every container, and Docker those of linked containers. If one is called
-/// quorate, they have the same prefix, such as QUORATE_SERVICE_HOST, QUORATE_PORT=tcp://10.0.0.1:7601 and QUORATE_PORT_7601_TCP_ADDR.
-fn is_of_platform(name: &str, value: &str) -> bool {
+/// Kubernetes and Docker inject variables for services and linked containers. Those of a service named quorate share
+/// our prefix: QUORATE_SERVICE_HOST, QUORATE_PORT=tcp://10.0.0.1:7601, QUORATE_PORT_7601_TCP_ADDR.
+fn is_injected(name: &str, value: &str) -> bool {
     let has_scheme =
         PROTOCOLS.iter().any(|protocol| value.strip_prefix(protocol).is_some_and(|rest| rest.starts_with("://")));
     let is_port_of_service = || {
@@ -55,13 +55,13 @@ fn is_of_platform(name: &str, value: &str) -> bool {
         || is_port_of_service()
 }
 
-/// The sentence for a variable that looks like a setting but is none.
+/// The warning for a variable that is not a known setting.
 pub(super) fn misspelt(name: &str) -> Option<String> {
     if OTHERS.contains(&name) || FIELDS.iter().any(|field| of(field) == name) {
         return None;
     }
     let key = name.strip_prefix(PREFIX).unwrap_or(name).to_lowercase();
-    let field = meant(&key).and_then(|key| FIELDS.iter().find(|field| field.key == key));
+    let field = suggest(&key).and_then(|key| FIELDS.iter().find(|field| field.key == key));
     Some(match field {
         Some(field) => format!("{name} is not a setting and has no effect; did you mean {}?", of(field)),
         None => format!("{name} is not a setting and has no effect; `quorate config default` lists all settings"),

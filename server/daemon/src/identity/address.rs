@@ -1,12 +1,11 @@
-//! The address at which other nodes reach a node that listens on all addresses. They can't use 0.0.0.0: a host that connects to it reaches
-//! itself.
+//! Chooses the advertised address of a node that listens on a wildcard address, which peers can't connect to.
 
 use std::net::{IpAddr, SocketAddr};
 
 use dynamo::layout::Member;
 use server::config::Config;
 
-/// Chooses an address of this machine for a node that listens on all of them, unless the configuration or the ring has one.
+/// Picks an interface address, unless the configuration or the ring already has an address for this node.
 pub(crate) fn choose_own_address(config: &mut Config, member: Option<&Member>) {
     let is_listed = config.cluster.members.iter().any(|member| member.name == config.name);
     if !config.listen.ip().is_unspecified() || !config.join.address.is_empty() || is_listed {
@@ -31,12 +30,12 @@ pub(crate) fn choose_own_address(config: &mut Config, member: Option<&Member>) {
     config.join.address = chosen;
 }
 
-/// Whether an address names no machine.
+/// Whether this is a wildcard address.
 pub(crate) fn is_unspecified(address: &str) -> bool {
     address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
 }
 
-/// The addresses that other hosts may reach, the likeliest first.
+/// The routable addresses, IPv4 first.
 fn choose(listen: IpAddr, all: impl Iterator<Item = IpAddr>) -> Vec<IpAddr> {
     let is_usable = |ip: &IpAddr| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),

@@ -1,5 +1,5 @@
-//! Names of nodes in the ring, and what happens to a node that returns with an empty disk. It can't return under its old identity, because
-//! quorums count on what the old node acknowledged. It joins under a new name and replaces the old node.
+//! Node names. A node that restarts with an empty disk can't keep its identity, because quorums rely on what it
+//! acknowledged. It joins under a new name and replaces its former self.
 
 use std::path::Path;
 
@@ -31,8 +31,8 @@ pub(crate) fn check_fit(config: &Config, layout: &Layout) -> Result<(), String> 
     Ok(())
 }
 
-/// Sets the node's name to the one in the ring. A node that returns to its address without its data takes the next free name with its own
-/// as a prefix, and replaces the node that it was.
+/// Adopts the node's name in the ring. A node that has lost its data takes the next free numeric suffix, and replaces
+/// its former self.
 pub(crate) fn resolve_name(config: &mut Config, layout: &Layout, me: NodeId) {
     if let Some(member) = layout.members.iter().find(|member| member.id == me) {
         if is_later_name(&member.name, &config.name) {
@@ -55,7 +55,7 @@ pub(crate) fn resolve_name(config: &mut Config, layout: &Layout, me: NodeId) {
     }
 }
 
-/// The commands that bring the data of a node in a ring of its own into the right ring.
+/// The commands that migrate data from an accidentally founded ring into the right one.
 pub(crate) fn import_instructions(data: &Path, ring_at: &str) -> String {
     let (data, ring_at) = (data.display(), if ring_at.is_empty() { "HOST:PORT" } else { ring_at });
     format!(
@@ -65,7 +65,7 @@ pub(crate) fn import_instructions(data: &Path, ring_at: &str) -> String {
     )
 }
 
-/// Whether a name in the ring stands for this node: its own name, or one that it took there when it returned without its data.
+/// Whether this is the node's configured name, with or without a successor's suffix.
 pub(crate) fn is_called(config: &Config, name: &str) -> bool {
     name == config.name || is_later_name(name, &config.name)
 }
@@ -74,8 +74,8 @@ fn present<'l>(layout: &'l Layout, name: &str) -> Option<&'l Member> {
     layout.members.iter().find(|member| member.name == name && member.state != MemberState::Gone)
 }
 
-/// The member that this node was before it lost its data: it has this node's address, where no other node can be. If the node lost its data
-/// more than once and the ring still has all former members, the active one.
+/// The member that this node was before it lost its data, identified by name and address. Prefers the active one if
+/// there are several.
 fn former_self<'l>(config: &Config, layout: &'l Layout) -> Option<&'l Member> {
     let own = config.own_address();
     let is_one = |member: &&Member| {

@@ -1,12 +1,12 @@
-//! Keeps each event on one line, whatever text of clients or peers it contains. This sits below the formatters, so that no call
-//! site can forget it. The escapes are also valid inside JSON strings.
+//! Escapes control characters, so that untrusted text can't split an event across lines. It wraps the output, so no
+//! call site can bypass it. The escapes are also valid inside JSON strings.
 
 use std::io::{self, Write};
 
 /// A writer for which each `write` is one event.
 pub(super) struct EscapingWriter<W> {
     pub(super) out: W,
-    /// Lets the formatter's colours pass. It escapes such sequences in messages itself.
+    /// Passes the formatter's ANSI colors through. The formatter itself escapes those in messages.
     pub(super) has_colours: bool,
 }
 
@@ -31,7 +31,7 @@ impl<W: Write> Write for EscapingWriter<W> {
     }
 }
 
-/// Control characters, Unicode's line and paragraph separators, and the marks that reorder text.
+/// Control characters, Unicode line and paragraph separators, and bidirectional overrides.
 fn is_disruptive(character: char) -> bool {
     character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -1,5 +1,5 @@
-//! Writes the lines of the log on a thread of its own, because the reader may stop reading: a terminal that is paused, a pipe that is full.
-//! Lines that exceed the buffer meanwhile are dropped and counted.
+//! A non-blocking log writer. A dedicated thread does the I/O, because a paused terminal or a full pipe would block.
+//! Lines that overflow the buffer are dropped and counted.
 
 use std::{
     io::{self, Write},
@@ -10,16 +10,16 @@ use std::{
 };
 
 /// Size of the buffer: a burst of some ten thousand lines, and little compared to the rest of a node's memory.
-const WAITING_BYTES_MAX: usize = 4 << 20;
+const BUFFER_BYTES_MAX: usize = 4 << 20;
 
-/// How long a process waits at its end until its last lines are read.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// Bounds the delay at exit if the output is blocked.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often the thread wakes up while nothing is logged.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Pause before the next attempt to write to a non-blocking output that is full.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// The backoff after `WouldBlock`.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The buffer; each `write` is one line.
 #[derive(Clone, Debug, Default)]
@@ -41,27 +41,27 @@ struct State {
 }
 
 impl Lines {
-    /// Starts the thread that writes to `out`, and calls `look` regularly.
-    pub(super) fn start(out: impl Write + Send + 'static, look: impl Fn() + Send + 'static) -> io::Result<Self> {
+    /// Starts the thread that writes to `out`, and calls `on_tick` regularly.
+    pub(super) fn start(out: impl Write + Send + 'static, on_tick: impl Fn() + Send + 'static) -> io::Result<Self> {
         let lines = Self::default();
         let writer = lines.clone();
-        thread::Builder::new().name("log".into()).spawn(move || writer.write_on(out, look))?;
+        thread::Builder::new().name("log".into()).spawn(move || writer.write_loop(out, on_tick))?;
         Ok(lines)
     }
 
-    /// Waits until everything is written, for a limited time.
+    /// Waits until the buffer is empty, or the timeout expires.
     pub(super) fn flush(&self) {
         let is_busy = |state: &mut State| state.is_writing || !state.waiting.is_empty();
-        drop(self.0.changed.wait_timeout_while(self.state(), FAREWELL, is_busy));
+        drop(self.0.changed.wait_timeout_while(self.state(), FLUSH_TIMEOUT, is_busy));
     }
 
-    fn write_on(&self, mut out: impl Write, look: impl Fn()) {
+    fn write_loop(&self, mut out: impl Write, on_tick: impl Fn()) {
         let (mut batch, mut reported) = (Vec::new(), 0);
         loop {
             let mut state = self.state();
             state.is_writing = false;
             self.0.changed.notify_all();
-            let waited = self.0.changed.wait_timeout_while(state, LOOK_EVERY, |state| state.waiting.is_empty());
+            let waited = self.0.changed.wait_timeout_while(state, TICK_INTERVAL, |state| state.waiting.is_empty());
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             mem::swap(&mut batch, &mut state.waiting);
             state.is_writing = true;
@@ -77,7 +77,7 @@ impl Lines {
                     "log lines have been dropped since startup because the log was not read fast enough"
                 );
             }
-            look();
+            on_tick();
         }
     }
 
@@ -86,13 +86,13 @@ impl Lines {
     }
 }
 
-/// Writes everything, however long that takes; after an error the rest is lost, because there is no other output to report it to.
+/// Blocks until everything is written. Errors are ignored, because there is nowhere to report them.
 fn write(out: &mut impl Write, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         match out.write(bytes) {
             Ok(written) if written > 0 => bytes = &bytes[written..],
             // Another process that shares the output has made it non-blocking; this thread can wait.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(LOOK_AGAIN),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(RETRY_INTERVAL),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Ok(_) | Err(_) => return,
         }
@@ -102,7 +102,7 @@ fn write(out: &mut impl Write, mut bytes: &[u8]) {
 impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut state = self.state();
-        if state.waiting.len() + line.len() > WAITING_BYTES_MAX {
+        if state.waiting.len() + line.len() > BUFFER_BYTES_MAX {
             state.dropped += 1;
         } else {
             state.waiting.extend_from_slice(line);
@@ -124,7 +124,7 @@ mod tests {
         time::Duration,
     };
 
-    use super::{Lines, WAITING_BYTES_MAX};
+    use super::{BUFFER_BYTES_MAX, Lines};
 
     #[test]
     fn who_logs_does_not_wait_for_a_reader_and_what_is_missing_is_counted() {
@@ -132,7 +132,7 @@ mod tests {
         let mut lines = Lines::start(writer, || {}).unwrap();
         let line = [[b'x'; 999].as_slice(), b"\n"].concat();
         // The reader has not started yet, and what fits into the pipe and into the buffer is far less.
-        let count = 2 * WAITING_BYTES_MAX / line.len() + 200;
+        let count = 2 * BUFFER_BYTES_MAX / line.len() + 200;
         for _ in 0..count {
             lines.write_all(&line).unwrap();
         }

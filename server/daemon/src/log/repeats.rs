@@ -1,5 +1,5 @@
-//! Suppresses repeated warnings and errors, such as those of a node that is out of file descriptors: the first is logged, equal ones are
-//! counted for a while and then logged as one line.
+//! Deduplicates warnings and errors, such as those of a node that is out of file descriptors. The first occurrence is
+//! logged, and repeats within a window are summarized in one line.
 
 use std::{
     collections::HashMap,
@@ -16,11 +16,11 @@ use tracing_subscriber::{Layer, layer::Context};
 
 const LOG: &str = "server::log::repeats";
 
-/// How long equal lines are counted: a few lines a minute are readable.
-const COUNTED_FOR: Duration = Duration::from_secs(10);
+/// The deduplication window: a few lines a minute are readable.
+const WINDOW: Duration = Duration::from_secs(10);
 
-/// Most different lines that are remembered; beyond them every line is logged.
-const REMEMBERED_MAX: usize = 1_024;
+/// The most distinct lines to track. Further ones are not deduplicated.
+const TRACKED_MAX: usize = 1_024;
 
 /// The lines that were logged recently.
 #[derive(Clone, Debug, Default)]
@@ -37,28 +37,28 @@ struct Repeat {
 impl Repeats {
     /// Whether a line is to be logged now.
     fn admit(&self, level: Level, line: String, now: Instant) -> bool {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(repeat) = said.get_mut(&line) {
+        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(repeat) = recent.get_mut(&line) {
             repeat.more += 1;
             return false;
         }
-        if said.len() < REMEMBERED_MAX {
-            said.insert(line, Repeat { since: now, level, more: 0 });
+        if recent.len() < TRACKED_MAX {
+            recent.insert(line, Repeat { since: now, level, more: 0 });
         }
         true
     }
 
-    /// Removes the lines whose time is over, and returns those that were repeated.
-    fn over(&self, now: Instant) -> Vec<(String, Repeat)> {
-        let mut said = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let over = said.extract_if(|_, repeat| now.saturating_duration_since(repeat.since) >= COUNTED_FOR);
-        over.filter(|(_, repeat)| repeat.more > 0).collect()
+    /// Removes expired entries, and returns those with repeats.
+    fn expired(&self, now: Instant) -> Vec<(String, Repeat)> {
+        let mut recent = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let expired = recent.extract_if(|_, repeat| now.saturating_duration_since(repeat.since) >= WINDOW);
+        expired.filter(|(_, repeat)| repeat.more > 0).collect()
     }
 
     /// Logs the repeated lines.
-    pub(super) fn tell(&self) {
-        let seconds = COUNTED_FOR.as_secs();
-        for (line, Repeat { level, more, .. }) in self.over(Instant::now()) {
+    pub(super) fn log_summaries(&self) {
+        let seconds = WINDOW.as_secs();
+        for (line, Repeat { level, more, .. }) in self.expired(Instant::now()) {
             if level == Level::ERROR {
                 tracing::error!(target: LOG, times = more, "repeated within {seconds} s: {line}");
             } else {
@@ -87,7 +87,7 @@ struct Line(String);
 impl Visit for Line {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let space = if self.0.is_empty() { "" } else { " " };
-        // Writing to a text does not fail.
+        // Writing to a `String` cannot fail.
         let _ = match field.name() {
             "message" => write!(self.0, "{space}{value:?}"),
             name => write!(self.0, "{space}{name}={value:?}"),
@@ -101,7 +101,7 @@ mod tests {
 
     use tracing::Level;
 
-    use super::{COUNTED_FOR, REMEMBERED_MAX, Repeats};
+    use super::{Repeats, TRACKED_MAX, WINDOW};
 
     #[test]
     fn equal_lines_become_one_with_a_count() {
@@ -109,16 +109,16 @@ mod tests {
         let admitted = (0..1_000).filter(|_| repeats.admit(Level::WARN, "full".into(), start)).count();
         assert_eq!(admitted, 1);
         assert!(repeats.admit(Level::WARN, "something else".into(), start));
-        assert!(repeats.over(start).is_empty(), "they are counted for a while");
-        let over = repeats.over(start + COUNTED_FOR);
-        assert_eq!((over.len(), over[0].0.as_str(), over[0].1.more), (1, "full", 999));
-        assert!(repeats.admit(Level::WARN, "full".into(), start + COUNTED_FOR));
+        assert!(repeats.expired(start).is_empty(), "they are counted for a while");
+        let expired = repeats.expired(start + WINDOW);
+        assert_eq!((expired.len(), expired[0].0.as_str(), expired[0].1.more), (1, "full", 999));
+        assert!(repeats.admit(Level::WARN, "full".into(), start + WINDOW));
     }
 
     #[test]
     fn what_is_remembered_is_bounded() {
         let (repeats, start) = (Repeats::default(), Instant::now());
-        assert!((0..2 * REMEMBERED_MAX).all(|number| repeats.admit(Level::WARN, number.to_string(), start)));
-        assert_eq!(repeats.0.lock().unwrap().len(), REMEMBERED_MAX);
+        assert!((0..2 * TRACKED_MAX).all(|number| repeats.admit(Level::WARN, number.to_string(), start)));
+        assert_eq!(repeats.0.lock().unwrap().len(), TRACKED_MAX);
     }
 }

@@ -1,4 +1,4 @@
-//! Why a node can't start or had to stop. Each message says what happened and what to do; each kind has its own exit code.
+//! Startup and fatal errors. Each message says what happened and what to do, and each kind has an exit code.
 
 use std::{io, path::PathBuf};
 
@@ -15,13 +15,13 @@ pub enum ServeError {
     /// The files for TLS can't be used.
     #[error("tls: {0}")]
     Tls(#[from] TlsError),
-    /// The process may use too little memory.
+    /// The memory limit is too low.
     #[error(transparent)]
     Memory(#[from] MemoryError),
     /// The node can't join the ring.
     #[error("can't join the ring: {0}")]
     Join(String),
-    /// The process received a signal to stop before the node served; nothing was done.
+    /// A signal cancelled startup.
     #[error("stopped by a signal during startup; nothing was done")]
     Stopped,
     /// The data directory belongs to another ring than the one the node should join.
@@ -53,23 +53,23 @@ pub enum ServeError {
         /// Each difference as a sentence.
         contradictions: Vec<String>,
     },
-    /// The store can't take in the partitions that this node owns.
+    /// The store can't adopt the partitions that this node owns.
     #[error("the store can't adopt the node's partitions: {}", .0.message)]
     Adopt(Failure),
     /// A new data directory can't be prepared for the cluster version.
     #[error("{}", .0.message)]
     Version(Failure),
-    /// The address can't be listened on.
+    /// Binding the listen address failed.
     #[error("can't listen: {0}. {advice}", advice = listening_advice(.0))]
     Listen(io::Error),
-    /// The operating system refused something else.
+    /// Any other operating system error.
     #[error("operating system error: {0}")]
     System(io::Error),
-    /// A peer rejected this node: it runs on another data directory than before, on an old copy of it, or beside another process on it,
-    /// or its release is too old for the cluster.
+    /// A peer rejected this node: its data directory is a different one, a stale copy or in use by another process, or
+    /// its release is too old for the cluster.
     #[error("this node stopped because a peer rejected it: {0}")]
     OldCopy(String),
-    /// A worker ended in a panic.
+    /// A worker panicked.
     #[error(
         "the node stopped because a worker panicked; no acknowledged writes are lost. Please report this with the \
          log"

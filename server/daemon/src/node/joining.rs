@@ -1,6 +1,5 @@
-//! A node without data that should join an existing ring asks the ring's nodes for the newest layout. Its data directory is created only
-//! when the layout is here; its identity is random. While no node answers it waits: a ring of its own would accept writes that the existing
-//! ring never sees.
+//! Bootstraps a joining node: fetches the newest layout from the seeds before the data directory is created. If no seed
+//! responds, the node waits, because founding a separate ring would accept writes that the existing ring never sees.
 
 use std::{
     sync::Arc,
@@ -35,35 +34,35 @@ use wire::Tls;
 use super::{ServeError, StartCancellation, waiting::WaitingNode};
 use crate::identity::naming;
 
-/// How often the log says that the node waits.
-const SAY_EVERY: Duration = Duration::from_secs(30);
+/// How often to log that the node is waiting.
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The pause between two rounds of attempts.
-const PAUSE: Duration = Duration::from_millis(300);
+/// The backoff between rounds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long one node may take to send its layout.
-const ATTEMPT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long the others may take after the first layout has come: whether all of them are in one ring matters more than a second.
-const OTHERS: Duration = Duration::from_secs(1);
+/// How long to wait for the other seeds after the first layout. Detecting two different rings is worth a second.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Memory for received messages: the pieces of one layout.
+/// The memory budget for the chunks of one layout.
 const BUDGET_BYTES: usize = 16 << 20;
 
-/// Longest layout that is accepted; see `membership/fetching.rs`.
+/// The largest accepted layout; see `membership/fetching.rs`.
 const LAYOUT_BYTES_MAX: u64 = 64 << 20;
 
 enum JoinError {
     /// Another attempt may succeed.
-    Passing(String),
+    Transient(String),
     /// The addresses belong to two rings, and the operator has to name nodes of one.
     Ambiguous(String),
     /// Every attempt would fail.
-    Lasting(String),
+    Permanent(String),
 }
 
-/// The newest layout of the ring that this node should join, from the configured addresses. `None` if no node answers and the configuration
-/// says to found a ring then; otherwise this waits without a limit, also for `quorate init`.
+/// Fetches the newest layout from the seeds. If none responds, returns `None` with `join.found`, and otherwise waits
+/// indefinitely for a seed or for `quorate init`.
 pub(super) fn newest_layout(
     config: &Config,
     tls: Option<&Arc<Tls>>,
@@ -75,7 +74,7 @@ pub(super) fn newest_layout(
     let waiting = WaitingNode::new(config, tls.cloned(), me);
     let layout = block_on(async {
         tokio::select! {
-            layout = ask_until_told(config, tls.map(|tls| &**tls), temporary_id, &waiting) => layout.map_err(ServeError::Join),
+            layout = poll_seeds(config, tls.map(|tls| &**tls), temporary_id, &waiting) => layout.map_err(ServeError::Join),
             layout = waiting.serve() => layout.map(Some).map_err(ServeError::Listen),
             () = stop.requested() => Err(ServeError::Stopped),
         }
@@ -86,20 +85,22 @@ pub(super) fn newest_layout(
     Ok(layout)
 }
 
-/// Refuses to start a node that is alone in its ring and has `join.through` addresses in another ring: its data and its configuration
-/// contradict each other, and only an operator can say which is right. If no address answers, the node serves, like the first node of a
-/// ring that waits for others.
+/// Refuses to start a single-node ring whose seeds belong to another ring: only an operator can tell whether the data
+/// or the configuration is right. If no seed responds, the node starts, as the first node of a new ring must.
 pub(super) fn check_ring(config: &Config, tls: Option<&Tls>, layout: &Layout, me: NodeId) -> Result<(), ServeError> {
     let is_alone = layout.members.iter().all(|member| member.id == me || member.state == MemberState::Gone);
-    if !is_alone || others(config).next().is_none() {
+    if !is_alone || seeds(config).next().is_none() {
         return Ok(());
     }
     // Under its own identity, the other ring might know this node and check its data directory.
     let temporary_id = drawn_id().map_err(ServeError::System)?;
     let found = block_on(async {
-        let mut asked: FuturesUnordered<_> = others(config)
-            .map(|address| async move { (address, timeout(OTHERS, ask(config, tls, temporary_id, address)).await) })
-            .collect();
+        let mut asked: FuturesUnordered<_> =
+            seeds(config)
+                .map(|address| async move {
+                    (address, timeout(GRACE_PERIOD, ask(config, tls, temporary_id, address)).await)
+                })
+                .collect();
         while let Some((address, answer)) = asked.next().await {
             if let Ok(Ok(other)) = answer
                 && other.index_of(me).is_none()
@@ -128,19 +129,19 @@ fn block_on<T>(future: impl Future<Output = T>) -> Result<T, ServeError> {
     Ok(runtime.block_on(future))
 }
 
-/// The addresses to ask, without this node's own: one list of all nodes may be used on every node.
-fn others(config: &Config) -> impl Iterator<Item = &str> {
+/// The seeds without this node, so that all nodes can share one list.
+fn seeds(config: &Config) -> impl Iterator<Item = &str> {
     let (own, listen) = (config.own_address(), config.listen.to_string());
     config.join.through.iter().map(String::as_str).filter(move |address| *address != own && *address != listen)
 }
 
-async fn ask_until_told(
+async fn poll_seeds(
     config: &Config,
     tls: Option<&Tls>,
     me: NodeId,
     waiting: &WaitingNode,
 ) -> Result<Option<Layout>, String> {
-    let mut said_at: Option<Instant> = None;
+    let mut logged_at: Option<Instant> = None;
     loop {
         let answer = tokio::select! {
             biased;
@@ -149,37 +150,37 @@ async fn ask_until_told(
         };
         let why = match answer {
             Ok(layout) => return Ok(Some(layout)),
-            Err(JoinError::Lasting(why)) => return Err(why),
-            Err(JoinError::Passing(_)) if config.join.found => return Ok(None),
-            Err(JoinError::Passing(why) | JoinError::Ambiguous(why)) => why,
+            Err(JoinError::Permanent(why)) => return Err(why),
+            Err(JoinError::Transient(_)) if config.join.found => return Ok(None),
+            Err(JoinError::Transient(why) | JoinError::Ambiguous(why)) => why,
         };
         waiting.found_no_ring.notify_one();
-        if said_at.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
-            said_at = Some(Instant::now());
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            logged_at = Some(Instant::now());
             tracing::warn!(
                 target: "server::node::joining",
                 "this node has no data and is WAITING FOR ITS RING: {why}. Until then it will not serve requests or \
                  found a ring. If there is no ring yet, run `quorate init`, or start one of the nodes once with --found"
             );
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Asks all nodes at once and returns the newest layout among their answers.
 async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &WaitingNode) -> Result<Layout, JoinError> {
-    let mut asked: FuturesUnordered<_> = others(config)
-        .map(|address| async move { (address, timeout(ATTEMPT, ask(config, tls, me, address)).await) })
+    let mut asked: FuturesUnordered<_> = seeds(config)
+        .map(|address| async move { (address, timeout(ATTEMPT_TIMEOUT, ask(config, tls, me, address)).await) })
         .collect();
-    let (mut passing, mut lasting) = (Vec::new(), Vec::new());
+    let (mut transient, mut permanent) = (Vec::new(), Vec::new());
     let mut newest: Option<(&str, Layout)> = None;
     loop {
-        let limit = if newest.is_some() { OTHERS } else { ATTEMPT * 2 };
+        let limit = if newest.is_some() { GRACE_PERIOD } else { ATTEMPT_TIMEOUT * 2 };
         let Ok(Some((address, answer))) = timeout(limit, asked.next()).await else { break };
         if matches!(answer, Ok(Ok(_))) {
             waiting.note_ring_at(address);
         }
-        match answer.unwrap_or_else(|_| Err(JoinError::Passing("timed out".to_owned()))) {
+        match answer.unwrap_or_else(|_| Err(JoinError::Transient("timed out".to_owned()))) {
             Ok(layout) => match &newest {
                 Some((other, before)) if before.cluster != layout.cluster => {
                     return Err(JoinError::Ambiguous(format!(
@@ -190,30 +191,30 @@ async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &Waiti
                 Some((_, before)) if before.epoch >= layout.epoch => {}
                 Some(_) | None => newest = Some((address, layout)),
             },
-            Err(JoinError::Lasting(why)) => lasting.push(format!("{address}: {why}")),
-            Err(JoinError::Passing(why) | JoinError::Ambiguous(why)) => passing.push(format!("{address}: {why}")),
+            Err(JoinError::Permanent(why)) => permanent.push(format!("{address}: {why}")),
+            Err(JoinError::Transient(why) | JoinError::Ambiguous(why)) => transient.push(format!("{address}: {why}")),
         }
     }
     match newest {
         Some((_, layout)) => Ok(layout),
-        None if !lasting.is_empty() => Err(JoinError::Lasting(lasting.join("; "))),
-        None if passing.is_empty() => Err(JoinError::Passing("join.through lists only this node".to_owned())),
-        None => Err(JoinError::Passing(format!("no node sent a layout ({})", passing.join("; ")))),
+        None if !permanent.is_empty() => Err(JoinError::Permanent(permanent.join("; "))),
+        None if transient.is_empty() => Err(JoinError::Transient("join.through lists only this node".to_owned())),
+        None => Err(JoinError::Transient(format!("no node sent a layout ({})", transient.join("; ")))),
     }
 }
 
 /// Asks the node at an address for its newest layout.
 async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
-    let passing = |error: std::io::Error| JoinError::Passing(error.to_string());
-    let stream = dial(address, tls, config.tls.optional).await.map_err(passing)?;
+    let transient = |error: std::io::Error| JoinError::Transient(error.to_string());
+    let stream = dial(address, tls, config.tls.optional).await.map_err(transient)?;
     let limits = wire::Limits::client(config.value_bytes_max as usize);
     let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);
-    converse(config, me, &client).await
+    fetch_layout(config, me, &client).await
 }
 
-async fn converse(config: &Config, me: NodeId, client: &node::Client) -> Result<Layout, JoinError> {
-    let lost = |error: capnp::Error| JoinError::Passing(error.to_string());
+async fn fetch_layout(config: &Config, me: NodeId, client: &node::Client) -> Result<Layout, JoinError> {
+    let lost = |error: capnp::Error| JoinError::Transient(error.to_string());
     let mut request = client.hello_request();
     outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
     let response = request.send().promise.await.map_err(lost)?;
@@ -225,7 +226,7 @@ async fn converse(config: &Config, me: NodeId, client: &node::Client) -> Result<
     loop {
         let piece = piece(&peer, LayoutRequest { epoch, offset: bytes.len() as u64, parent_hash: None }).await?;
         if piece.total > LAYOUT_BYTES_MAX || (epoch != 0 && piece.epoch != epoch) {
-            return Err(JoinError::Lasting("it sent an invalid layout".to_owned()));
+            return Err(JoinError::Permanent("it sent an invalid layout".to_owned()));
         }
         epoch = piece.epoch;
         bytes.extend_from_slice(&piece.bytes);
@@ -233,14 +234,14 @@ async fn converse(config: &Config, me: NodeId, client: &node::Client) -> Result<
             break;
         }
         if piece.bytes.is_empty() {
-            return Err(JoinError::Passing("it sent an incomplete layout".to_owned()));
+            return Err(JoinError::Transient("it sent an incomplete layout".to_owned()));
         }
     }
-    Layout::decode(&bytes).map_err(|error| JoinError::Lasting(error.to_string()))
+    Layout::decode(&bytes).map_err(|error| JoinError::Permanent(error.to_string()))
 }
 
 async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPiece, JoinError> {
-    let lost = |error: capnp::Error| JoinError::Passing(error.to_string());
+    let lost = |error: capnp::Error| JoinError::Transient(error.to_string());
     let mut request = peer.layout_request();
     question.encode(&RequestHeader::default(), request.get().init_request());
     let response = request.send().promise.await.map_err(lost)?;
@@ -248,12 +249,12 @@ async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPie
     LayoutPiece::decode(reply).map_err(refused)
 }
 
-/// An error that another name or secret of the cluster causes is permanent; others may pass.
+/// A wrong cluster name, secret or version is permanent. Other errors are transient.
 fn refused(failure: Failure) -> JoinError {
     let why = failure.message.into_owned();
     match failure.code {
         ErrorCode::WrongCluster | ErrorCode::Unauthenticated | ErrorCode::Forbidden | ErrorCode::Unsupported => {
-            JoinError::Lasting(why)
+            JoinError::Permanent(why)
         }
         ErrorCode::Internal
         | ErrorCode::InvalidRequest
@@ -266,6 +267,6 @@ fn refused(failure: Failure) -> JoinError {
         | ErrorCode::StaleView
         | ErrorCode::StorageFull
         | ErrorCode::ShuttingDown
-        | ErrorCode::Conflict => JoinError::Passing(why),
+        | ErrorCode::Conflict => JoinError::Transient(why),
     }
 }

@@ -1,5 +1,4 @@
-//! Opens a node: its data directory, which is created with an identity and a first layout if it is empty, and the parts that its threads
-//! share. The configuration must not contradict the directory.
+//! Opens or creates a node's data directory, checks it against the configuration, and builds the shared state.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -79,7 +78,7 @@ impl Node {
         let (config, store, clock) = (Arc::new(config), Arc::new(store), Clock::start());
         let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random()?)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
-        // The founders of a ring need no way back. It has their version as soon as they have all met.
+        // Founders never need to roll back. The ring reaches their version once they have all connected.
         if is_founder {
             membership.prepare_directory(config.cluster.version).map_err(ServeError::Version)?;
             if config.founders_have_same_release {
@@ -207,7 +206,7 @@ fn found(
     Ok((me, Some(layout.encode())))
 }
 
-/// Logs that a new ring was founded, so that an operator does not take it for the ring that this node belonged to.
+/// Warns of a new ring, so that an operator does not mistake it for the node's previous one.
 fn log_founding(layout: &Layout, config: &Config) {
     let names: Vec<&str> = layout.members.iter().map(|member| &*member.name).collect();
     tracing::warn!(

@@ -1,4 +1,4 @@
-//! Running a node in a process: starts its threads, stops them in order, and drains the node on a signal.
+//! Runs a node: starts its threads, and shuts it down gracefully on a signal.
 
 use std::{io, net::SocketAddr, sync::Arc, thread};
 
@@ -34,19 +34,19 @@ pub fn run(config: Config) -> Result<(), ServeError> {
     run_with(config, |_| Ok(()))
 }
 
-/// The same, with something beside the node that serves it as well: it is started when the node serves, and dropped when the node has drained.
-/// That repeats if the node has left its ring and starts anew to join it again.
+/// Runs a node until SIGTERM, SIGINT or SIGHUP, then drains it. A second signal stops it immediately. `frontend` starts
+/// another server, such as HTTP, whose guard is dropped after the drain. It is called again if the node rejoins.
 pub fn run_with<B>(
     mut config: Config,
-    mut beside: impl FnMut(NodeView) -> Result<B, ServeError>,
+    mut frontend: impl FnMut(NodeView) -> Result<B, ServeError>,
 ) -> Result<(), ServeError> {
     let runtime = runtime::Builder::new_current_thread().enable_all().build().map_err(ServeError::System)?;
-    // Before the node listens: a supervisor that sees it listen may send a signal.
-    let mut endings = {
+    // Install the handlers first: a supervisor may send a signal as soon as the node listens.
+    let mut signals = {
         let _context = runtime.enter();
         TerminationSignals::listen().map_err(ServeError::System)?
     };
-    while run_once(config.clone(), &runtime, &mut endings, &mut beside)? == Ending::Rejoin {
+    while run_once(config.clone(), &runtime, &mut signals, &mut frontend)? == Ending::Rejoin {
         Store::discard(&config.data)?;
         // These were meant for its first start.
         config.join.found = false;
@@ -64,12 +64,12 @@ enum Ending {
 fn run_once<B>(
     config: Config,
     runtime: &Runtime,
-    endings: &mut TerminationSignals,
-    beside: impl FnOnce(NodeView) -> Result<B, ServeError>,
+    signals: &mut TerminationSignals,
+    frontend: impl FnOnce(NodeView) -> Result<B, ServeError>,
 ) -> Result<Ending, ServeError> {
     // On its own thread, because the start may wait for the ring while this thread waits for signals.
-    let ((stop, stopped), (tell, mut started)) = (StartCancellation::new(), oneshot::channel());
-    let start = move || drop(tell.send(RunningNode::start_until(config, &stopped)));
+    let ((stop, stopped), (sender, mut started)) = (StartCancellation::new(), oneshot::channel());
+    let start = move || drop(sender.send(RunningNode::start_until(config, &stopped)));
     let starting = thread::Builder::new().name("start".to_owned()).spawn(start).map_err(ServeError::System)?;
     let mut signal = None;
     let started = runtime.block_on(async {
@@ -77,7 +77,7 @@ fn run_once<B>(
             tokio::select! {
                 biased;
                 started = &mut started => return started,
-                received = endings.next() => signal = Some(received),
+                received = signals.next() => signal = Some(received),
             }
             stop.send_replace(true);
         }
@@ -96,8 +96,8 @@ fn run_once<B>(
     };
     let lifecycle = Arc::clone(&running.node.workers.lifecycle);
     let view = NodeView::new(Arc::clone(&running.node.workers), running.address);
-    let beside = match beside(view.clone()) {
-        Ok(beside) => beside,
+    let frontend = match frontend(view.clone()) {
+        Ok(frontend) => frontend,
         Err(error) => {
             running.stop()?;
             return Err(error);
@@ -109,7 +109,7 @@ fn run_once<B>(
             return signal;
         }
         tokio::select! {
-            signal = endings.next() => signal,
+            signal = signals.next() => signal,
             _ = failed.wait_for(|failed| *failed) => "the node can't continue after an error",
             () = rejoining::invited(&running.node.workers.membership) => {
                 view.set_rejoining();
@@ -123,25 +123,25 @@ fn run_once<B>(
         runtime.block_on(async {
             tokio::select! {
                 () = tokio::time::sleep(time) => {}
-                _ = endings.next() => {}
+                _ = signals.next() => {}
             }
         });
     }
     lifecycle.drain();
-    let is_at_once = runtime.block_on(async {
+    let is_forced = runtime.block_on(async {
         tokio::select! {
             () = running.node.drained() => false,
-            _ = endings.next() => true,
+            _ = signals.next() => true,
         }
     });
-    if is_at_once {
+    if is_forced {
         tracing::warn!(target: LOG, "second signal: stopping immediately");
     } else {
-        // The workers serve its connections, and the last answers take a moment.
-        drop(beside);
+        // Its connections run on the workers, so it must finish before they stop.
+        drop(frontend);
     }
     running.end()?;
-    Ok(if view.is_rejoining() && !is_at_once { Ending::Rejoin } else { Ending::Exit })
+    Ok(if view.is_rejoining() && !is_forced { Ending::Rejoin } else { Ending::Exit })
 }
 
 impl RunningNode {
@@ -150,9 +150,9 @@ impl RunningNode {
         Self::start_until(config, &StartCancellation::never())
     }
 
-    /// The same, but a signal ends it while it waits for its ring.
+    /// Like [`Self::start`], but cancellable.
     fn start_until(config: Config, stop: &StartCancellation) -> Result<Self, ServeError> {
-        claim(config.listen).map_err(ServeError::Listen)?;
+        check_address_free(config.listen).map_err(ServeError::Listen)?;
         let node = Node::open(config, stop)?;
         let parts = Arc::clone(&node.workers);
         let mut address = parts.config.listen;
@@ -226,29 +226,28 @@ impl RunningNode {
         self.end()
     }
 
-    /// Stops the node at once: requests in flight get no answer, as if the process had been killed, except that the store closes.
+    /// Stops the node without draining: requests in flight get no reply, but the store closes cleanly.
     pub fn end(self) -> Result<(), ServeError> {
         let lifecycle = &self.node.workers.lifecycle;
         lifecycle.stop();
-        let mut is_well = !*lifecycle.failure().borrow();
+        let mut is_clean = !*lifecycle.failure().borrow();
         for worker in self.workers {
-            is_well &= worker.join().is_ok();
+            is_clean &= worker.join().is_ok();
         }
         self.gossip.into_iter().for_each(Gossip::join);
         for thread in self.threads {
-            is_well &= thread.join().is_ok();
+            is_clean &= thread.join().is_ok();
         }
         tracing::info!(target: LOG, "stopped");
         match lifecycle.refusal() {
             Some(why) => Err(ServeError::OldCopy(why.to_owned())),
-            None if is_well => Ok(()),
+            None if is_clean => Ok(()),
             None => Err(ServeError::Worker),
         }
     }
 }
 
-/// Starts gossip, if it is enabled. If its port is taken, the node serves all the same: calls detect later what gossip would report, and
-/// `status` says that gossip does not run.
+/// Starts gossip if it is enabled. A bind error is not fatal: RPCs still detect failures, and `status` warns.
 fn start_gossip(parts: &Arc<gossip::NodeParts>, address: SocketAddr) -> Option<Gossip> {
     if !parts.config.gossip.enabled {
         return None;
@@ -259,12 +258,12 @@ fn start_gossip(parts: &Arc<gossip::NodeParts>, address: SocketAddr) -> Option<G
         .ok()
 }
 
-/// Checks that no other process listens on the address. The workers share their port (SO_REUSEPORT), and the system would let another
-/// process of the same user share it too: connections would be spread over two nodes.
-fn claim(address: SocketAddr) -> io::Result<()> {
+/// Checks that the address is free. The workers use SO_REUSEPORT, so they would otherwise silently share the port with
+/// another node of the same user.
+fn check_address_free(address: SocketAddr) -> io::Result<()> {
     use socket2::{Domain, Protocol, Socket, Type};
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // Connections of a predecessor that linger in the system are no obstacle.
+    // Ignore a previous process's connections in TIME_WAIT.
     socket.set_reuse_address(true)?;
     let claimed = socket.bind(&address.into()).and_then(|()| socket.listen(1));
     claimed.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))

@@ -1,8 +1,8 @@
-//! Stops a node that does not serve yet: it may wait for its ring for days.
+//! Cancels startup, which may wait for a ring indefinitely.
 
 use tokio::sync::watch;
 
-/// Received by a node that is starting.
+/// A cancellation token.
 #[derive(Clone, Debug)]
 pub(crate) struct StartCancellation(watch::Receiver<bool>);
 
@@ -13,7 +13,7 @@ impl StartCancellation {
         (sender, Self(receiver))
     }
 
-    /// A receiver that never gets a signal.
+    /// A token that is never cancelled.
     pub(super) fn never() -> Self {
         Self::new().1
     }

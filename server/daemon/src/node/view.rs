@@ -1,4 +1,4 @@
-//! A running node as others in its process see it: what serves it over HTTP needs its state, its metrics and its users.
+//! An in-process handle to a running node, which gives the HTTP server its state, metrics and users.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
@@ -29,22 +29,22 @@ use crate::{
     rpc::status,
 };
 
-/// A node whose readiness was asked for within this time is behind a load balancer.
-const ASKED_LATELY: Duration = Duration::from_secs(60);
+/// A readiness probe within this window shows that the node is behind a load balancer.
+const PROBE_WINDOW: Duration = Duration::from_secs(60);
 
-/// Other nodes that a client is told of: any one that answers is enough.
+/// How many fallback endpoints a client gets. One that responds is enough.
 const OTHER_ENDPOINTS_MAX: usize = 3;
 
 #[derive(Clone)]
 pub struct NodeView {
     parts: Arc<NodeParts>,
     address: SocketAddr,
-    /// When its readiness was last asked for, in milliseconds after its start, plus one.
-    asked_ms: Arc<AtomicU64>,
-    /// The node stops soon, and serves until then.
+    /// The uptime at the last readiness probe, plus one; 0 if there was none.
+    probed_ms: Arc<AtomicU64>,
+    /// Readiness fails ahead of a shutdown, but the node still serves.
     is_leaving: Arc<AtomicBool>,
     is_rejoining: Arc<AtomicBool>,
-    /// How many connections of other interfaces its workers were given.
+    /// The round-robin counter for assigning connections to workers.
     served: Arc<AtomicUsize>,
 }
 
@@ -53,7 +53,7 @@ impl NodeView {
         Self {
             parts,
             address,
-            asked_ms: Arc::default(),
+            probed_ms: Arc::default(),
             is_leaving: Arc::default(),
             is_rejoining: Arc::default(),
             served: Arc::default(),
@@ -64,7 +64,7 @@ impl NodeView {
         &self.parts.config
     }
 
-    /// The addresses at which a client in this process reaches the cluster: this node's, and some of others while it drains or stops.
+    /// The endpoints for an in-process client: this node, and some peers while it drains or stops.
     pub fn endpoints(&self) -> Vec<String> {
         let ip = match self.address.ip() {
             IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
@@ -72,7 +72,7 @@ impl NodeView {
             ip => ip,
         };
         let (own, here) = (self.parts.config.own_address(), SocketAddr::new(ip, self.address.port()).to_string());
-        // A port that the system chose is in no configuration.
+        // An ephemeral port is not in the configuration.
         let own = Some(own).filter(|own| *own != here && !own.ends_with(":0"));
         let known = self.parts.membership.ring_snapshot();
         let count = if self.parts.lifecycle.check_welcome().is_ok() { 0 } else { OTHER_ENDPOINTS_MAX };
@@ -89,11 +89,10 @@ impl NodeView {
         self.parts.connector.tls.clone()
     }
 
-    /// Why clients should use other nodes; `Ok` if they need not. Other nodes do not matter: a load balancer must not take out all nodes
-    /// because one is down.
+    /// The readiness probe. It ignores peers, so that one failure can't make a load balancer remove every node.
     pub fn readiness(&self) -> Result<(), &'static str> {
         let now_ms = u64::try_from(self.parts.clock.uptime().as_millis()).unwrap_or(u64::MAX);
-        self.asked_ms.store(now_ms.saturating_add(1), Ordering::Relaxed);
+        self.probed_ms.store(now_ms.saturating_add(1), Ordering::Relaxed);
         if self.is_leaving.load(Ordering::Relaxed) {
             return Err("this node is stopping");
         }
@@ -143,27 +142,27 @@ impl NodeView {
         self.is_rejoining.store(true, Ordering::Relaxed);
     }
 
-    /// From now on load balancers should use other nodes. This one serves on.
+    /// Fails readiness from now on, while the node keeps serving.
     pub(super) fn leave(&self) {
         self.is_leaving.store(true, Ordering::Relaxed);
     }
 
-    /// How long a node that is to stop should serve on while its readiness check fails.
+    /// How long to keep serving after readiness starts to fail.
     pub(super) fn time_to_leave(&self) -> Option<Duration> {
-        let asked = self.asked_ms.load(Ordering::Relaxed).checked_sub(1).map(Duration::from_millis)?;
-        let is_late = self.parts.clock.uptime().saturating_sub(asked) > ASKED_LATELY;
+        let probed = self.probed_ms.load(Ordering::Relaxed).checked_sub(1).map(Duration::from_millis)?;
+        let is_late = self.parts.clock.uptime().saturating_sub(probed) > PROBE_WINDOW;
         (!is_late).then(|| Duration::from_millis(u64::from(self.parts.config.http.leave_ms)))
     }
 
-    /// The part of a trace that a request over HTTP is. `traceparent` is its header of that name; without it the node that coordinates
-    /// the request may begin a trace.
+    /// Starts the span of an HTTP request from its `traceparent` header. Without one, the coordinator may start a
+    /// trace.
     pub fn trace(&self, name: &str, traceparent: &str) -> Option<TraceSpan> {
         let traces = &self.parts.connector.traces;
         let parent = TraceContext::parse(traceparent).filter(|_| traces.is_on())?;
         traces.arrived(name.to_owned(), Some(parent))
     }
 
-    /// Has the workers serve connections of another interface than RPC, by turns. If the node has stopped, `serve` is dropped.
+    /// Runs a non-RPC connection on a worker, chosen round-robin. If the node has stopped, `serve` is dropped.
     pub async fn serve_on_worker<S: Future<Output = ()> + 'static>(
         &self,
         serve: impl FnOnce(WorkerHandle) -> S + Send + 'static,
@@ -177,18 +176,18 @@ impl NodeView {
         metrics::metrics(&self.parts)
     }
 
-    /// Whether the cluster has no users, so that everybody may do everything.
+    /// Whether the cluster has no users, so that authentication is off.
     pub fn is_open(&self) -> bool {
         self.parts.access.is_open()
     }
 
-    /// Refuses a token that is nobody's.
+    /// Rejects an unknown token.
     pub fn check_token(&self, token: &str) -> Result<(), Failure> {
         self.parts.access.check_token(token.as_bytes())
     }
 
-    /// The token with which a client in this process acts for the user of a certificate that was verified here. `None` while the cluster's
-    /// secret is the public default, because then anyone could make one.
+    /// A delegation token for a user whose certificate this process has verified. `None` while the cluster secret is
+    /// the public default, because anyone could forge one.
     pub fn token_for(&self, user: &str) -> Option<String> {
         let secrets = self.parts.membership.secrets.known();
         (!secrets.current.is_default()).then(|| delegated_token(&secrets.current, user))

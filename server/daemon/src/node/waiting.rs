@@ -40,7 +40,7 @@ use crate::{
         MESSAGE_BYTES_MAX,
         messages::{Candidate, ClusterOptions, Founder, Reply, Request, malformed},
     },
-    rpc::accepting::{PAUSE_AFTER_ERROR, shake_hands},
+    rpc::accepting::{ACCEPT_BACKOFF, handshake},
 };
 
 /// How long a sign of an existing ring keeps this node from founding one. Members reconnect more often than that.
@@ -110,16 +110,16 @@ impl WaitingNode {
         loop {
             tokio::select! {
                 accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                    Ok((stream, _)) => drop(connections.spawn_local(Rc::clone(self).converse(stream, budget.clone()))),
-                    Err(_) => sleep(PAUSE_AFTER_ERROR).await,
+                    Ok((stream, _)) => drop(connections.spawn_local(Rc::clone(self).serve_connection(stream, budget.clone()))),
+                    Err(_) => sleep(ACCEPT_BACKOFF).await,
                 },
                 Some(ended) = connections.join_next() => if let Ok(Some(layout)) = ended { return Ok(layout) },
             }
         }
     }
 
-    async fn converse(self: Rc<Self>, stream: TcpStream, budget: Budget) -> Option<Layout> {
-        let (stream, _) = shake_hands(self.tls.as_deref(), stream).await.ok()?;
+    async fn serve_connection(self: Rc<Self>, stream: TcpStream, budget: Budget) -> Option<Layout> {
+        let (stream, _) = handshake(self.tls.as_deref(), stream).await.ok()?;
         let is_encrypted = matches!(stream, Socket::Encrypted(_));
         let service = Rc::new(Service { node: Rc::clone(&self), is_encrypted, has_founded: Cell::new(false) });
         let client: node::Client = wire::new_client_from_rc(Rc::clone(&service));

@@ -40,7 +40,7 @@ use tokio::{
 /// Enough for TCP, TLS and `hello` around the world.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long an attempt at one address runs before the next one starts beside it.
+/// The delay before the next address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(500);
 
 /// A call to a region may take this many times its limit while other responses arrive: on a slow link, it waits behind
@@ -248,7 +248,7 @@ impl RegionClient {
     }
 }
 
-/// Endpoints and member addresses by turns, because either kind may be unreachable from here. `offset` spreads the load.
+/// Interleaves endpoints and member addresses, because either kind may be unreachable. `offset` spreads the load.
 ///
 /// Separate networks, such as two Kubernetes clusters, may use the same addresses. Those lead to this ring's `own` members.
 fn candidates<'r>(region: &'r Region, own: &[Member], offset: usize) -> Vec<&'r String> {

@@ -1,5 +1,4 @@
-//! Accepts connections and serves each until it ends. A connection is a task of its own: whatever its caller sends, and whatever bug that
-//! triggers, ends only this connection.
+//! The accept loop. Each connection is a separate task, so bad input or a panic closes only that connection.
 
 use std::{io, net::SocketAddr, rc::Rc, time::Duration};
 
@@ -16,17 +15,17 @@ use crate::certificates;
 
 const LOG: &str = "server::rpc::accepting";
 
-/// Bytes waiting to be sent at which a connection's next call has to wait: enough for several sends, so that the socket never runs dry, and
-/// little enough to be held for thousands of connections that do not read.
+/// The outgoing backlog at which a connection applies backpressure: enough to keep the socket busy, and small enough
+/// for thousands of stalled connections.
 const PAUSE_BYTES: usize = 128 << 10;
 
-/// How long a caller may take to begin TLS: as long as for `hello`.
+/// The same as the timeout for `hello`.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long to pause after an error of the system, most likely because no file descriptors are left; trying at once would only take time.
-pub(crate) const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(50);
+/// The backoff after a failed accept, which usually means that file descriptors have run out.
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// Starts the task that accepts a worker's connections, for ever. That of the first worker also monitors the node's certificate.
+/// Spawns a worker's accept loop. The first worker also monitors the node's certificate.
 pub(crate) fn start(driver: Rc<Driver>, listener: TcpListener) -> JoinHandle<()> {
     tokio::task::spawn_local(async move {
         tokio::join!(monitor_certificate(&driver), accept(Rc::clone(&driver), listener));
@@ -47,14 +46,14 @@ async fn accept(driver: Rc<Driver>, listener: TcpListener) {
             Ok((stream, address)) => {
                 driver.counters.connections_accepted.one();
                 match ConnectionSlot::take(&driver) {
-                    Some(place) => drop(tokio::task::spawn_local(keep(place, stream, address))),
+                    Some(slot) => drop(tokio::task::spawn_local(run_connection(slot, stream, address))),
                     // Closed at once: cheaper for both sides than a refusal that has to be encoded and read.
                     None => driver.counters.connections_refused.one(),
                 }
             }
             Err(error) => {
                 tracing::warn!(target: LOG, %error, "a connection could not be accepted");
-                tokio::time::sleep(PAUSE_AFTER_ERROR).await;
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -75,8 +74,8 @@ impl Drop for ConnectionSlot {
     }
 }
 
-async fn keep(place: ConnectionSlot, stream: TcpStream, address: SocketAddr) {
-    let driver = &place.0;
+async fn run_connection(slot: ConnectionSlot, stream: TcpStream, address: SocketAddr) {
+    let driver = &slot.0;
     match serve(driver, stream, address).await {
         Ok(CloseReason::Closed | CloseReason::PeerClosed) => tracing::trace!(target: LOG, %address, "connection ended"),
         Ok(CloseReason::Panicked { detail }) => {
@@ -94,8 +93,8 @@ async fn keep(place: ConnectionSlot, stream: TcpStream, address: SocketAddr) {
     }
 }
 
-/// Begins TLS if the caller does. One that does not is told in `hello` what it lacks.
-pub(crate) async fn shake_hands(tls: Option<&Tls>, stream: TcpStream) -> io::Result<(Socket, Option<Certificate>)> {
+/// Accepts TLS if the caller starts it. Plaintext callers are rejected later, in `hello`, with an explanation.
+pub(crate) async fn handshake(tls: Option<&Tls>, stream: TcpStream) -> io::Result<(Socket, Option<Certificate>)> {
     wire::tune(&stream)?;
     let handshake = async {
         match tls {
@@ -108,14 +107,14 @@ pub(crate) async fn shake_hands(tls: Option<&Tls>, stream: TcpStream) -> io::Res
 
 async fn serve(driver: &Rc<Driver>, stream: TcpStream, address: SocketAddr) -> io::Result<CloseReason> {
     let node = &driver.node;
-    let (stream, certificate) = shake_hands(node.connector.tls.as_deref(), stream).await?;
+    let (stream, certificate) = handshake(node.connector.tls.as_deref(), stream).await?;
     let origin = Origin { address, is_encrypted: matches!(stream, Socket::Encrypted(_)), certificate };
     let limits = fit_records(Limits::server(node.config.value_bytes_max as usize), node.membership.record_bytes_max());
     let limits = Limits { outgoing_pause_bytes: PAUSE_BYTES, ..limits };
-    let introduction = HelloService::new(Rc::clone(driver), origin);
-    let client: schema::node_capnp::node::Client = wire::new_client_from_rc(Rc::clone(&introduction));
+    let service = HelloService::new(Rc::clone(driver), origin);
+    let client: schema::node_capnp::node::Client = wire::new_client_from_rc(Rc::clone(&service));
     let connection = server::rpc::serve(stream, limits, node.connector.budgets.unidentified.clone(), client.client);
-    introduction.belongs_to(connection.clone());
-    drop(introduction);
+    service.set_connection(connection.clone());
+    drop(service);
     Ok(connection.closed().await)
 }

@@ -1,5 +1,4 @@
-//! `Admin`: requests of operators, about this node and about changes of the ring. None of them is frequent or fast; all of them are
-//! bounded, and every answer describes the state as it is, not as it should be.
+//! The `Admin` RPC: operators' requests about this node and the ring. They are rare, and their cost is bounded.
 
 mod autopilot;
 mod backups;
@@ -73,19 +72,19 @@ impl Admin {
         Self { driver, connection, caller, buckets, turn: Mutex::new(()), has_exported: Cell::new(false) }
     }
 
-    /// Notes an act of the caller in the audit log.
-    fn note(&self, act: Option<String>) {
-        if let (Some(caller), Some(act)) = (&self.caller, act) {
-            audit(caller, &act);
+    /// Writes an action to the audit log.
+    fn audit(&self, action: Option<String>) {
+        if let (Some(caller), Some(action)) = (&self.caller, action) {
+            audit(caller, &action);
         }
     }
 
-    /// Remembers for the history that the caller has made a decision.
+    /// Records the caller as the author of a commit, for the ring's history.
     async fn note_author(&self, decision: &Result<CommitResult, Failure>) {
         let author = self.caller.as_ref().map_or("", |caller| caller.user()).to_owned();
         if let (Ok(CommitResult { epoch, is_conflict: false, .. }), false) = (decision, author.is_empty()) {
             let (epoch, access) = (*epoch, Arc::clone(&self.driver.node.access));
-            // Its disk must not delay this thread.
+            // Disk I/O must not block this thread.
             let _ = tokio::task::spawn_blocking(move || access.note_commit(epoch, &author)).await;
         }
     }
@@ -95,9 +94,9 @@ impl Admin {
         if let Some(caller) = &self.caller {
             caller.check_properties(&change.bucket, &node.membership.layout())?;
         }
-        let act = descriptions::bucket(&change.bucket, &change.properties);
+        let action = descriptions::bucket(&change.bucket, &change.properties);
         if node.membership.regions.role().is_linked {
-            return self.set_bucket_in_regions(change, act).await;
+            return self.set_bucket_in_regions(change, action).await;
         }
         let strong = (change.properties.conflict_rule == ConflictRule::Strong).then(|| change.bucket.clone());
         let (host, author) = (
@@ -108,11 +107,11 @@ impl Admin {
         match &decision {
             Ok(decided) if decided.changes.is_empty() => {}
             Ok(_) => {
-                self.note(Some(format!("setBucket: {act}")));
+                self.audit(Some(format!("setBucket: {action}")));
                 self.note_author(&decision).await;
             }
             Err(failure) => {
-                self.note(failure.maybe_applied.then(|| format!("setBucket (may have been applied): {act}")))
+                self.audit(failure.maybe_applied.then(|| format!("setBucket (may have been applied): {action}")))
             }
         }
         let decided = decision?;
@@ -139,7 +138,7 @@ impl Admin {
         if !matches!(request, UsersRequest::List) {
             node.membership.regions.role().check_open()?;
         }
-        // What only takes away is never refused, so that a leaked token can always be removed.
+        // Revocations skip the version check, so that a leaked token can always be removed.
         let adds = match &request {
             UsersRequest::List => false,
             UsersRequest::User(change) => !change.only_takes_away(),
@@ -148,9 +147,9 @@ impl Admin {
         if adds {
             upgrade::require(&NodeHost::new(node), Feature::Users, node.access.is_in_use()).await?;
         }
-        let (access, act) = (Arc::clone(&node.access), describe(&request));
-        // Afterwards: only then are the names in it known to be names.
-        unblocked(move || access.users(request)).await.inspect(|_| self.note(act))
+        let (access, action) = (Arc::clone(&node.access), describe(&request));
+        // Audit afterwards, when the names have been validated.
+        unblocked(move || access.users(request)).await.inspect(|_| self.audit(action))
     }
 
     async fn change_token_only(&self, change: TokenOnly) -> Result<Users, Failure> {
@@ -159,12 +158,12 @@ impl Admin {
         node.membership.regions.role().check_open()?;
         upgrade::require(&NodeHost::new(node), Feature::TokenOnlyUsers, false).await?;
         let method = if change.is_token_only { "token" } else { "any" };
-        let (access, act) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
+        let (access, action) = (Arc::clone(&node.access), format!("change user {}: method {method}", change.user));
         let changed = unblocked(move || access.set_token_only(&change).and_then(|()| access.users(UsersRequest::List)));
-        changed.await.inspect(|_| self.note(Some(act)))
+        changed.await.inspect(|_| self.audit(Some(action)))
     }
 
-    /// Checks the caller's rights. And users are of use only in a ring whose nodes know each other by a secret.
+    /// Checks the caller's permissions. Users also require a cluster secret, or anyone could impersonate a node.
     fn check_change(&self, request: &UsersRequest) -> Result<(), Failure> {
         self.caller.as_ref().map_or(Ok(()), |caller| caller.check_request(request))?;
         if !matches!(request, UsersRequest::User(change) if !change.is_removal) {
@@ -184,7 +183,7 @@ impl Admin {
         Ok(())
     }
 
-    /// The view in this node's own status of the key's partition: these requests are about this node, not about a quorum.
+    /// The local replica's view of the key's partition. These requests involve no quorum.
     fn view(&self, address: &Address) -> View {
         let known = self.driver.ring_snapshot();
         let layout = known.layout();
@@ -193,7 +192,7 @@ impl Admin {
     }
 
     /// Everything that this node has stored for a key.
-    async fn everything_under(&self, address: &Address) -> Result<Inspection, Failure> {
+    async fn inspect_key(&self, address: &Address) -> Result<Inspection, Failure> {
         // A new region may receive records before the users that protect them.
         if self.driver.node.access.is_open() {
             self.driver.node.membership.regions.role().check_open()?;
@@ -248,8 +247,8 @@ impl Admin {
             )
         };
         let running = self.driver.node.worker_tasks.running(view.prefix).await.ok_or_else(unknown)?;
-        // Sync and rebuild may have read a record that they will write later, so for an operator they count as running operations. So does
-        // a former owner that still has to hand over its data, even if it waits for its turn: an old value may come back with it.
+        // Sync and rebuild count as in flight, because they may write a record that they read earlier. So does a
+        // pending handoff from a former owner, which may bring back an old value.
         let repairs = usize::from(self.driver.node.maintenance.works_on(view.prefix));
         let is_owner = {
             let known = self.driver.ring_snapshot();
@@ -317,7 +316,7 @@ impl Admin {
     }
 
     /// Writes the staged changes and their plan, or the failure.
-    fn tell(&self, arrival: &Arrival<'_>, staging: Result<StagedPlan, Failure>, wire: plan_reply::Builder<'_>) {
+    fn encode_plan(&self, arrival: &Arrival<'_>, staging: Result<StagedPlan, Failure>, wire: plan_reply::Builder<'_>) {
         let header = arrival.reply_header(&self.driver.node.client_limit);
         match staging {
             Ok(staging) => staging.encode(&header, wire),
@@ -371,12 +370,12 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let address = arrival.lifecycle().check_serving().and(decode_inspect(params.get()?.get_request()?));
         drop(params);
-        // One at a time on a connection, and none before the last answer is being sent: an answer may have megabytes, and a caller that
-        // does not read must not make this node build several of them.
+        // Backpressure: a reply may have megabytes, so a caller that does not read must not make this node build
+        // several.
         let _turn = self.turn.lock().await;
         self.connection.wait_for_outgoing_space().await;
         let inspection = match address {
-            Ok(address) => self.everything_under(&address).await,
+            Ok(address) => self.inspect_key(&address).await,
             Err(failure) => Err(failure),
         };
         let header = arrival.reply_header(&self.driver.node.client_limit);
@@ -409,7 +408,7 @@ impl admin::Server for Admin {
         let many = arrival.lifecycle().check_serving().and(ReapManyRequest::decode(params.get()?.get_request()?));
         drop(params);
         let results = match many {
-            Ok(many) => self.look_or_remove(&many).await,
+            Ok(many) => self.check_or_reap(&many).await,
             Err(failure) => Err(failure),
         };
         let header = arrival.reply_header(&self.driver.node.client_limit);
@@ -424,8 +423,8 @@ impl admin::Server for Admin {
     ) -> Result<(), Error> {
         let request = decode_json_request(params.get()?.get_request()?);
         let handle = async |request: ReapRequest| {
-            let act = matches!(request, ReapRequest::Run { dry_run: false, .. }).then(|| "reap".to_owned());
-            self.answer_reaping(request).await.inspect(|_| self.note(act))
+            let action = matches!(request, ReapRequest::Run { dry_run: false, .. }).then(|| "reap".to_owned());
+            self.answer_reaping(request).await.inspect(|_| self.audit(action))
         };
         self.answer_json(request, wire.get().init_reply(), handle).await;
         Ok(())
@@ -533,7 +532,7 @@ impl admin::Server for Admin {
             let compactor = self.driver.node.store.compactor();
             let CompactionStatus { id, is_running, copied_bytes, total_bytes, freed_bytes, errors } = match request {
                 CompactRequest::Start => {
-                    self.note(Some("compact".to_owned()));
+                    self.audit(Some("compact".to_owned()));
                     compactor.request(CompactionScope::All)
                 }
                 CompactRequest::Status => compactor.status(),
@@ -553,21 +552,21 @@ impl admin::Server for Admin {
             Ok(changes) => ring_changes::stage(&self.driver.node, changes).await,
             Err(failure) => Err(failure),
         };
-        self.tell(&arrival, staging, wire.get().init_reply());
+        self.encode_plan(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
 
     async fn plan(self: Rc<Self>, _: admin::PlanParams, mut wire: admin::PlanResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let staging = plan::staging(&NodeHost::new(&self.driver.node)).await;
-        self.tell(&arrival, staging, wire.get().init_reply());
+        self.encode_plan(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
 
     async fn clear(self: Rc<Self>, _: admin::ClearParams, mut wire: admin::ClearResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let staging = ring_changes::clear(&self.driver.node).await;
-        self.tell(&arrival, staging, wire.get().init_reply());
+        self.encode_plan(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
 
@@ -576,7 +575,7 @@ impl admin::Server for Admin {
         let epoch = params.get()?.get_request()?.get_epoch();
         drop(params);
         let staging = ring_changes::abort(&self.driver.node, epoch).await;
-        self.tell(&arrival, staging, wire.get().init_reply());
+        self.encode_plan(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
 
@@ -702,7 +701,7 @@ impl admin::Server for Admin {
             let ClientsRequest { end_user, end_address } = &request;
             let is_ending = !end_user.is_empty() || !end_address.is_empty();
             let whose = format!("{end_user}{end_address}");
-            self.note(is_ending.then(|| format!("end connections of {whose:?}")));
+            self.audit(is_ending.then(|| format!("end connections of {whose:?}")));
             self.driver.node.access.clients.list(&request)
         });
         let header = arrival.reply_header(&self.driver.node.client_limit);

@@ -1,4 +1,4 @@
-//! `Node`: the first capability of a connection. In `hello` the caller identifies itself, and gets the capabilities that it may use.
+//! `Node`, the bootstrap capability. `hello` authenticates the caller and returns the capabilities that it may use.
 
 use std::{
     cell::{Cell, RefCell},
@@ -84,7 +84,7 @@ impl HelloService {
     }
 
     /// Sets the connection, which is made after this interface.
-    pub(crate) fn belongs_to(&self, connection: ConnectionHandle) {
+    pub(crate) fn set_connection(&self, connection: ConnectionHandle) {
         *self.connection.borrow_mut() = Some(connection);
     }
 
@@ -101,7 +101,7 @@ impl HelloService {
         self.check_encryption(request.role)?;
         let audit = |failure: &Failure| {
             if failure.code == ErrorCode::Unauthenticated {
-                // Without the port, so that the log counts a node's attempts as repetitions of one line.
+                // Without the port, so that the log deduplicates a node's attempts.
                 let from = self.origin.address.ip();
                 tracing::warn!(target: "audit", %from, "audit: refused: {}", failure.message);
             }
@@ -122,7 +122,7 @@ impl HelloService {
         Ok((protocol, caller))
     }
 
-    /// With TLS, callers without it are refused here, because an error of TLS would not tell them why.
+    /// Rejects plaintext callers here, because a TLS error would not tell them why.
     fn check_encryption(&self, role: Role) -> Result<(), Failure> {
         let node = &self.driver.node;
         if node.connector.tls.is_none() || node.config.tls.optional {
@@ -145,7 +145,7 @@ impl HelloService {
 
     fn recognise(&self, request: &HelloRequest) -> Result<NodeId, Failure> {
         let node = &self.driver.node;
-        let peer = proven(node, request)?;
+        let peer = authenticate(node, request)?;
         let known = Arc::clone(&self.driver.ring_snapshot());
         check_peer(node, &known, peer)?;
         if node.membership.departure_of(peer.node) == Some(Departure::Rejected) {
@@ -173,7 +173,7 @@ impl HelloService {
         Ok(peer.node)
     }
 
-    fn recognise_client(&self, request: &HelloRequest) -> Result<Option<Rc<access::Caller>>, Failure> {
+    fn authenticate_client(&self, request: &HelloRequest) -> Result<Option<Rc<access::Caller>>, Failure> {
         if self.connection.borrow().is_none() {
             return Ok(None);
         }
@@ -193,8 +193,8 @@ impl HelloService {
         });
     }
 
-    /// Closes the connection of a process if a later process of the same node has connected. As a rule the earlier one is dead. If it is
-    /// alive, it reconnects, is rejected, and learns that there are two processes.
+    /// Closes the connection if a newer process of the same node has connected. The older one is usually dead;
+    /// otherwise it reconnects, is rejected, and learns of the duplicate.
     fn check_latest(&self, peer: NodeId) {
         let is_latest = self.driver.node.membership.known_peers.is_latest(peer, self.process.get());
         if let (false, Some(connection)) = (is_latest, self.connection.borrow().as_ref()) {
@@ -202,7 +202,7 @@ impl HelloService {
         }
     }
 
-    /// Gives the caller the capabilities that it may use. A client is recognised by what it has shown.
+    /// Grants the capabilities of the caller's role.
     fn admit(
         &self,
         caller: Caller,
@@ -267,8 +267,8 @@ impl Drop for HelloService {
             }
             Caller::Peer(peer) => {
                 counters.peers.subtract(1);
-                // The peer, the network or this node itself was down. A ping at once tells this node which, and tells a peer that
-                // considered this node down that it is back.
+                // The peer, the network or this node was down. An immediate ping finds out which, and tells the peer
+                // that this node is back.
                 let index = self.driver.ring_snapshot().index_of(peer);
                 if let Some(index) = index {
                     self.driver.ping_peer(index);
@@ -288,25 +288,25 @@ impl node::Server for HelloService {
             node.access.wait_while_pending(Duration::from_millis((node.config.deadlines.default_ms / 2).into())).await;
         }
         let _turn = self.turn.lock().await;
-        let mut met = request.and_then(|request| {
-            let met = arrival.lifecycle().check_serving().and_then(|()| self.admit_peer(&request)).and_then(
+        let mut admitted = request.and_then(|request| {
+            let admitted = arrival.lifecycle().check_serving().and_then(|()| self.admit_peer(&request)).and_then(
                 |(protocol, caller)| {
-                    let client = (caller == Caller::Client).then(|| self.recognise_client(&request)).transpose()?;
+                    let client = (caller == Caller::Client).then(|| self.authenticate_client(&request)).transpose()?;
                     Ok((protocol, caller, client.flatten()))
                 },
             );
-            if let Err(failure) = &met {
+            if let Err(failure) = &admitted {
                 let (role, client) = (request.role, &request.client);
                 tracing::warn!(target: "server::rpc::hello", ?role, client, code = ?failure.code, "hello refused: {}", failure.message);
             }
-            met
+            admitted
         });
-        if let Ok((_, Caller::Peer(peer), _)) = met {
-            met = node.membership.remember(peer).await.and(met);
+        if let Ok((_, Caller::Peer(peer), _)) = admitted {
+            admitted = node.membership.remember(peer).await.and(admitted);
         }
         let header = arrival.reply_header(&node.client_limit);
         let mut reply = wire.get().init_reply();
-        match met {
+        match admitted {
             Ok((protocol, caller, client)) => {
                 introduction(node, header, protocol).encode(reply.reborrow());
                 self.admit(caller, client, reply);
@@ -363,8 +363,8 @@ fn introduction(node: &NodeParts, header: schema::convert::ReplyHeader, protocol
     }
 }
 
-/// The versions of a peer. Of the two releases that report none, only the later one sends its address; before they have a data directory
-/// neither does, and the later one is assumed until the peer connects with a directory.
+/// A peer's versions. Of the two releases that report none, only the later one sends its address. Neither does without
+/// a data directory, and then the later one is assumed.
 fn versions_of(peer: &PeerIntroduction) -> NodeVersions {
     let is_first = peer.address.is_empty() && peer.directory != 0;
     peer.versions.unwrap_or(NodeVersions::unreported(if is_first {
@@ -412,8 +412,8 @@ fn wrong<T>(message: &'static str) -> Result<T, Failure> {
     Err(Failure::new(ErrorCode::WrongCluster, message))
 }
 
-/// The introduction of a node that has this cluster's name and secret.
-fn proven<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r PeerIntroduction, Failure> {
+/// Verifies a peer's cluster name and its proof of the secret.
+fn authenticate<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r PeerIntroduction, Failure> {
     let missing = || Failure::new(ErrorCode::InvalidRequest, "peer: this field is required when a node connects");
     let (peer, credentials) = (request.peer.as_ref().ok_or_else(missing)?, &*request.credentials);
     if !is_of_name(peer.cluster, &node.config.cluster.name) {
@@ -434,7 +434,7 @@ fn proven<'r>(node: &NodeParts, request: &'r HelloRequest) -> Result<&'r PeerInt
 
 /// Each region must be able to read the records of the other.
 fn check_region(node: &NodeParts, request: &HelloRequest) -> Result<RemoteNode, Failure> {
-    let peer = proven(node, request)?;
+    let peer = authenticate(node, request)?;
     let (theirs, own) = (versions_of(peer), node.membership.own_versions());
     node.membership.check_enabled(Feature::Regions)?;
     if !own.cluster.admits(theirs.supported) || !theirs.cluster.admits(own.supported) {
@@ -460,7 +460,7 @@ fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -
             "the calling node has the identity of this node; give every node its own name and data directory",
         );
     }
-    // The peer has founded a ring again from its list of members: whether the result is the same ring or another one, its data is lost.
+    // The peer has lost its data and founded a ring again from its member list.
     let former = node.membership.known_peers.former_directory(peer.node, peer.directory);
     if let Some(former) = former.filter(|_| known.index_of(peer.node).is_some()) {
         return Err(node.membership.rejected(peer.node, &PeerRejection::OtherDirectory { known: former }));
@@ -468,7 +468,7 @@ fn check_peer(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -
     other_rings::check(node, known, peer)
 }
 
-/// The error for a node that is rejected because it was replaced and locked out. The node stops when it receives it.
+/// The error for a replaced node that is locked out. The node stops when it receives it.
 fn locked_out(name: &str) -> Failure {
     Failure::with_message(
         ErrorCode::Corrupt,

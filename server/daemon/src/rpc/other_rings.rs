@@ -1,8 +1,7 @@
-//! Two rings with the same name and secret that meet: a node connects to an address that its ring has for a member, and a node of another
-//! ring answers. Neither ring applies the other's layouts, and no data of either is lost. As a rule the node that answers had lost its data
-//! directory and founded a ring of its own. The caller names the member that it expects; if that is this node, it belongs to the caller's
-//! ring, and stops before it accepts more writes that no other node has. If the address was reassigned to another cluster, the expected
-//! name is a different one, and that cluster goes on.
+//! Detects a split brain: a peer with the same cluster name and secret belongs to another ring. Neither ring applies
+//! the other's layouts. Usually this node lost its data directory and founded a new ring. If the caller expects this
+//! node's name at this address, this node stops before it accepts more writes that no other node has. Otherwise the
+//! address was reassigned to another cluster, which keeps running.
 
 use dynamo::operation::{ErrorCode, Failure};
 use schema::convert::PeerIntroduction;
@@ -38,7 +37,7 @@ pub(super) fn check(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduct
 }
 
 fn is_other_ring(known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
-    // Also compares earlier layouts: if the peer has a different one of the same epoch, the rings have different histories.
+    // Different layouts for the same epoch mean that the histories have diverged.
     let is_other_history = || {
         known.ring.layout(peer.epoch).is_some_and(|layout| match layout.epoch == known.ring.epoch() {
             true => peer.layout_hash != known.layout_hash,
@@ -50,7 +49,7 @@ fn is_other_ring(known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
     peer.cluster != known.layout().cluster || is_other_history() || is_later()
 }
 
-/// Whether this node belongs to the peer's ring: its own ring never had another member, and the other ring has it at this address.
+/// Whether this node belongs in the peer's ring: it has always been alone, and the peer expects it at this address.
 fn has_strayed(node: &NodeParts, known: &RingSnapshot, peer: &PeerIntroduction) -> bool {
     let is_later = peer.epoch > known.ring.epoch();
     let is_alone = is_alone(known) || (is_later && node.membership.known_peers.is_empty());

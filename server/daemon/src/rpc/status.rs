@@ -1,4 +1,4 @@
-//! `Kv.status`: the state of this node, with warnings for an operator in sentences.
+//! `Kv.status`: this node's state, counters and warnings.
 
 use std::fs;
 
@@ -68,7 +68,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
     encode_warnings(wire, &warnings);
 }
 
-/// What `status` calls the state of a node.
+/// The node's state, as `status` shows it.
 pub(crate) fn state(node: &NodeParts, store: &store::StoreStatus) -> &'static str {
     if node.lifecycle.refuses_clients() {
         "draining"
@@ -85,7 +85,7 @@ fn is_read_only(store: &store::StoreStatus) -> bool {
     store.shards.iter().any(|shard| shard.pressure != Pressure::Free)
 }
 
-/// What an operator should know of secrets, certificates and users.
+/// Warnings about secrets, certificates and users.
 fn security_warnings(node: &NodeParts) -> Vec<String> {
     let mut warnings = Vec::new();
     if node.membership.secrets.known().current.is_default() {
@@ -215,7 +215,7 @@ fn warnings(
             hints.aside
         )));
     }
-    // A node that was force-removed, has left or was replaced is expected to be down; `quorate status` counts what still needs it.
+    // Removed and departed nodes are expected to be down; `quorate status` counts what still needs them.
     let is_expected = |peer: &PeerView<'_>| peer.member.state == MemberState::Lost || peer.has_departed;
     for PeerView { member, health, .. } in peers.listed.iter().filter(|peer| !is_expected(peer)) {
         let name = &member.name;

@@ -1,12 +1,12 @@
-//! The filter of the log: a level, or levels by target, as in `tracing`. `tracing` takes every unknown word for a target, and then logs
-//! nothing else, not even errors; so words are checked here. Beside a level, an unknown word does no harm.
+//! Validates log filters. `tracing` treats an unknown word as a target and then logs nothing else, not even errors, so
+//! unknown words are accepted only together with a default level.
 
 use toml::Value;
 
 use super::readers::text;
 use crate::config::nearest::nearest;
 
-/// The levels, by their names in other programs.
+/// Level names and their common aliases.
 const LEVELS: [(&str, &str); 21] = [
     ("error", "error"),
     ("err", "error"),
@@ -39,25 +39,25 @@ const TARGETS: [&str; 2] = ["server", "wire"];
 pub(super) fn filter(value: &Value) -> Result<String, String> {
     let text = text(value)?;
     if parts(&text).next().is_none() {
-        return Err(wrong(&text));
+        return Err(unknown_level(&text));
     }
     let has_level = parts(&text).any(|part| level(part).is_some());
     let directives: Result<Vec<String>, String> = parts(&text).map(|part| directive(part, has_level)).collect();
     Ok(directives?.join(","))
 }
 
-/// The notes on an accepted filter: whether it was interpreted, and which words are no level.
-pub(in crate::config) fn notes(written: &str, taken: &str) -> Vec<String> {
-    let spelt = |text: &str| parts(text).map(str::to_lowercase).collect::<Vec<_>>().join(",").replace(' ', "");
-    let other = (spelt(written) != spelt(taken)).then(|| format!("{written:?} is interpreted as {taken:?}"));
-    let strange = parts(taken).filter(|part| !part.contains('=') && level(part).is_none() && !is_target(part));
-    let strange = strange.map(|part| {
+/// Warnings about a valid filter: aliases that were normalized, and words that are not levels.
+pub(in crate::config) fn notes(written: &str, parsed: &str) -> Vec<String> {
+    let normalize = |text: &str| parts(text).map(str::to_lowercase).collect::<Vec<_>>().join(",").replace(' ', "");
+    let other = (normalize(written) != normalize(parsed)).then(|| format!("{written:?} is interpreted as {parsed:?}"));
+    let unknown = parts(parsed).filter(|part| !part.contains('=') && level(part).is_none() && !is_target(part));
+    let unknown = unknown.map(|part| {
         format!(
             "{part:?} is not a level, so it enables all logging for the target of that name; use {part}=debug for \
              less"
         )
     });
-    other.into_iter().chain(strange).collect()
+    other.into_iter().chain(unknown).collect()
 }
 
 fn parts(text: &str) -> impl Iterator<Item = &str> {
@@ -72,11 +72,11 @@ fn is_target(part: &str) -> bool {
 /// `level`, `target`, or `target=level`.
 fn directive(part: &str, has_level: bool) -> Result<String, String> {
     match part.rsplit_once('=').filter(|(_, level)| !level.contains(['}', ']'])) {
-        Some((target, named)) => Ok(format!("{}={}", target.trim(), level(named).ok_or_else(|| wrong(named))?)),
+        Some((target, named)) => Ok(format!("{}={}", target.trim(), level(named).ok_or_else(|| unknown_level(named))?)),
         None => match level(part) {
             Some(level) => Ok(level.to_owned()),
             None if has_level || is_target(part) => Ok(part.to_owned()),
-            None => Err(wrong(part)),
+            None => Err(unknown_level(part)),
         },
     }
 }
@@ -86,12 +86,12 @@ fn level(name: &str) -> Option<&'static str> {
     LEVELS.iter().find(|(known, _)| *known == name).map(|(_, level)| *level)
 }
 
-fn wrong(word: &str) -> String {
-    let meant = nearest(word, LEVELS.iter().map(|(name, _)| *name)).and_then(level);
-    let meant = meant.map_or(String::new(), |level| format!("; did you mean {level}?"));
+fn unknown_level(word: &str) -> String {
+    let suggestion = nearest(word, LEVELS.iter().map(|(name, _)| *name)).and_then(level);
+    let suggestion = suggestion.map_or(String::new(), |level| format!("; did you mean {level}?"));
     format!(
         "{word:?} is not a level; use error, warn, info, debug or trace, or per-target levels such as \
-         info,server::gossip=debug{meant}"
+         info,server::gossip=debug{suggestion}"
     )
 }
 
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn levels_have_many_names_and_targets_stay() {
-        for (written, meant) in [
+        for (written, suggestion) in [
             ("WARNING", "warn"),
             (" Info ", "info"),
             ("info, server::gossip=DEBUG", "info,server::gossip=debug"),
@@ -118,8 +118,8 @@ mod tests {
             ("info,", "info"),
             ("info,capnp_rpc", "info,capnp_rpc"),
         ] {
-            assert_eq!(read(written).as_deref(), Ok(meant));
-            assert!(meant.parse::<EnvFilter>().is_ok());
+            assert_eq!(read(written).as_deref(), Ok(suggestion));
+            assert!(suggestion.parse::<EnvFilter>().is_ok());
         }
     }
 

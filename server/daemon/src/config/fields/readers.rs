@@ -18,7 +18,7 @@ pub(super) fn host_and_port(value: &Value) -> Result<String, String> {
     bare_address(&text(value)?).map(str::to_owned)
 }
 
-/// A list of addresses, or a text with addresses separated by commas.
+/// An array of addresses, or a comma-separated string.
 pub(super) fn addresses(value: &Value) -> Result<Vec<String>, String> {
     match value {
         Value::Array(list) => list.iter().map(host_and_port).collect(),
@@ -45,7 +45,7 @@ pub(super) fn boolean(value: &Value) -> Result<bool, String> {
     }
 }
 
-/// A whole number, also in quotes.
+/// An integer, optionally quoted.
 pub(super) fn number<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     let in_quotes = || value.as_str().and_then(|text| text.trim().parse().ok());
     let number = value.as_integer().or_else(in_quotes).ok_or("expected an integer")?;
@@ -62,7 +62,7 @@ pub(super) fn address(value: &Value) -> Result<SocketAddr, String> {
     bare_address(text)?.parse().map_err(|_| wrong())
 }
 
-/// An address, or nothing.
+/// An empty string is `None`.
 pub(super) fn optional_address(value: &Value) -> Result<Option<SocketAddr>, String> {
     if value.as_str().is_some_and(|text| text.trim().is_empty()) { Ok(None) } else { address(value).map(Some) }
 }

@@ -1,4 +1,4 @@
-//! Parses sizes and times: whole numbers in the unit of the key, or texts with a unit of their own, such as "20GB" and "5s".
+//! Parses sizes and durations: integers in the setting's unit, or strings with a suffix, such as "20GB" and "5s".
 
 use toml::Value;
 use wire::TIMES;
@@ -52,7 +52,7 @@ pub(super) fn hours<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     )
 }
 
-/// A number, or a text with a unit that is converted to `own`.
+/// Parses an integer, or a string with a suffix, which is converted to the unit `own`.
 fn amount<T: TryFrom<i64>>(value: &Value, units: &[Unit], own: f64, wrong: &str) -> Result<T, String> {
     let number = match value {
         Value::Integer(number) => Some(*number),

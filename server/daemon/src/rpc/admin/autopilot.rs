@@ -23,7 +23,7 @@ impl Admin {
             None => Ok(Reply::Node(control::autopilot::node_report(&host))),
             Some(AutopilotAction::Status) => requests::status(&host).await.map(Reply::Cluster),
             Some(action) => {
-                self.note(Some(format!("autopilot {}", json!(action))));
+                self.audit(Some(format!("autopilot {}", json!(action))));
                 requests::apply(&host, action).await.map(Reply::Cluster)
             }
         }

@@ -36,7 +36,7 @@ impl Admin {
         let (node, first) = (&self.driver.node, request.after.successor());
         node.membership.check_open()?;
         check_owner_of(&self.driver, request.epoch, &first)?;
-        self.note((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
+        self.audit((!self.has_exported.replace(true)).then(|| "exportRecords".to_owned()));
         let (store, bits) = (Arc::clone(&node.store), node.membership.layout().partition_bits);
         let (partition, after) = (first.id().prefix(bits), request.after);
         let corrupt = |message| Failure::with_message(ErrorCode::Corrupt, message);
@@ -101,11 +101,11 @@ impl Admin {
         match action {
             BackupAction::Status => {}
             BackupAction::Users => {
-                self.note(Some("export users".to_owned()));
+                self.audit(Some("export users".to_owned()));
                 users = STANDARD.encode(node.access.snapshot().table.encode());
             }
             BackupAction::Record(backup) => {
-                self.note(Some(format!("record backup {:?}", backup.id)));
+                self.audit(Some(format!("record backup {:?}", backup.id)));
                 self.remember(backup).await?;
                 self.spread_settings().await;
             }
@@ -127,18 +127,18 @@ impl Admin {
                 if let Some(other) = self.setting(SETTING_IMPORTING).await?.filter(|other| *other != id) {
                     return Err(invalid(&format!("backup {other:?} is being restored")));
                 }
-                self.note(Some(format!("begin restoring backup {id:?}")));
+                self.audit(Some(format!("begin restoring backup {id:?}")));
                 self.advance_restore(SETTING_RESTORING, id).await?;
             }
             BackupAction::BeginImport { id } => {
                 self.check_restoring(&id).await?;
-                self.note(Some(format!("begin importing backup {id:?}")));
+                self.audit(Some(format!("begin importing backup {id:?}")));
                 self.advance_restore(SETTING_IMPORTING, id).await?;
             }
             BackupAction::CancelRestore { id } => {
                 self.spread_settings().await;
                 if self.check_restoring(&id).await.is_ok() && self.setting(SETTING_IMPORTING).await?.is_none() {
-                    self.note(Some(format!("cancel restoring backup {id:?}")));
+                    self.audit(Some(format!("cancel restoring backup {id:?}")));
                     self.set(SETTING_RESTORING, "").await?;
                     self.spread_settings().await;
                 }
@@ -167,13 +167,13 @@ impl Admin {
         self.check_restoring(&backup.id).await?;
         let table = STANDARD.decode(users).ok().and_then(|bytes| AccessTable::decode(&bytes).ok());
         let (table, access) = (table.ok_or_else(|| invalid("the users are malformed"))?, Arc::clone(&node.access));
-        self.note(Some(format!("finish restoring backup {:?}", backup.id)));
+        self.audit(Some(format!("finish restoring backup {:?}", backup.id)));
         unblocked(move || access.restore(&table)).await?;
         // A node that admitted clients before it had the users would be open to everyone.
         let (layout, peers) = (node.membership.layout(), NodeHost::new(node));
         let others = node.membership.counted_members(&layout).into_iter().filter(|one| one.id != node.membership.id);
-        let told = stream::iter(others).map(|member| compare_users(&peers, member));
-        told.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
+        let syncs = stream::iter(others).map(|member| compare_users(&peers, member));
+        syncs.buffer_unordered(CALLS_MAX).try_collect::<Vec<_>>().await?;
         self.set(SETTING_LINEAGE, backup.cluster.clone()).await?;
         self.remember(backup).await?;
         self.set(SETTING_RESTORING, "").await?;

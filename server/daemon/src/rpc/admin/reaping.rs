@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::Admin;
 use crate::host::NodeHost;
 
-/// Keys that are checked before the worker's other calls have their turn: less than a millisecond's work.
+/// How many keys to check before yielding: less than a millisecond's work.
 const KEYS_PER_TURN: usize = 64;
 
 /// The clock by which values expire on this node.
@@ -44,7 +44,7 @@ impl Admin {
     }
 
     /// Checks whether records can be reaped, and reaps them if the request says so.
-    pub(super) async fn look_or_remove(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
+    pub(super) async fn check_or_reap(&self, many: &ReapManyRequest) -> Result<Vec<ReapCheck>, Failure> {
         self.driver.node.membership.regions.check_unlinked("Use `quorate reap` of the current release")?;
         let (clock, mut running, mut results) = (clock_now(), BTreeMap::new(), Vec::with_capacity(many.keys.len()));
         for some in many.keys.chunks(KEYS_PER_TURN) {
@@ -56,9 +56,9 @@ impl Admin {
                 }
             }
             let is_quiet = |view: &View| running.get(&view.prefix) == Some(&0);
-            let looked = self.look_at(some, &views, clock)?;
+            let checks = self.check_keys(some, &views, clock)?;
             results.extend(
-                looked
+                checks
                     .into_iter()
                     .zip(&views)
                     .map(|(result, view)| ReapCheck { is_clear: result.is_clear && is_quiet(view), ..result }),
@@ -72,7 +72,7 @@ impl Admin {
     }
 
     /// Checks some keys in the store.
-    fn look_at(&self, keys: &[Reap], views: &[View], clock: u64) -> Result<Vec<ReapCheck>, Failure> {
+    fn check_keys(&self, keys: &[Reap], views: &[View], clock: u64) -> Result<Vec<ReapCheck>, Failure> {
         let store = &self.driver.node.store;
         let question = |(reap, view): (&Reap, &View)| ReplicaRequest {
             view: *view,
@@ -83,7 +83,7 @@ impl Admin {
         let mut records = Vec::with_capacity(keys.len());
         store.snapshot().read_all(&questions, &mut records);
         let known = self.driver.ring_snapshot();
-        let look = |((reap, view), found): ((&Reap, &View), ReplicaReply)| {
+        let check = |((reap, view), found): ((&Reap, &View), ReplicaReply)| {
             let is_owner = known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me);
             let (is_dead, digest) = match found {
                 ReplicaReply::Absent => (true, None),
@@ -101,7 +101,7 @@ impl Admin {
             let is_hinted = !store.hints().hints_for_key(&reap.address.store_key)?.is_empty();
             Ok(ReapCheck { is_clear: is_dead && !is_hinted, digest })
         };
-        keys.iter().zip(views).zip(records).map(look).collect()
+        keys.iter().zip(views).zip(records).map(check).collect()
     }
 
     /// Reaps the records that passed the checks and still have the digest in the request.
@@ -111,8 +111,8 @@ impl Admin {
             let view = self.view(&reap.address);
             let since = self.driver.ring_snapshot().layout().spans.of(view.prefix).since;
             // While the key's partition moves, a former owner may bring the record back.
-            let is_at_rest = (view.lo, view.hi) == (since, since);
-            result.is_clear &= is_at_rest && result.digest.is_none_or(|digest| digest == reap.digest);
+            let is_settled = (view.lo, view.hi) == (since, since);
+            result.is_clear &= is_settled && result.digest.is_none_or(|digest| digest == reap.digest);
             if result.is_clear && result.digest.is_some() {
                 places.push(at);
                 let (store_key, digest) = (reap.address.store_key, reap.digest);

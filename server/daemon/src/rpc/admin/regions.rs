@@ -10,7 +10,7 @@ use super::Admin;
 
 impl Admin {
     pub(super) async fn answer_regions(&self, action: RegionAction) -> Result<RegionsReport, Failure> {
-        self.note((action != RegionAction::Status).then(|| format!("regions {}", json!(action))));
+        self.audit((action != RegionAction::Status).then(|| format!("regions {}", json!(action))));
         self.driver.node.regions.ask(|answer| Message::Operator(action, answer)).await
     }
 
@@ -18,7 +18,7 @@ impl Admin {
     pub(super) async fn set_bucket_in_regions(&self, change: SetBucket, act: String) -> Result<CommitResult, Failure> {
         let node = &self.driver.node;
         let changed = node.regions.ask(|answer| Message::SetBucket(change, answer)).await;
-        self.note(match &changed {
+        self.audit(match &changed {
             Ok(is_changed) => is_changed.then(|| format!("setBucket: {act}")),
             Err(failure) => failure.maybe_applied.then(|| format!("setBucket (may have been applied): {act}")),
         });

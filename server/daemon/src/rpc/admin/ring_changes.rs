@@ -1,5 +1,4 @@
-//! Requests of operators that change the ring: staging, planning and committing changes; and those that show its history and the moving
-//! partitions. [`control::ring`] does the work.
+//! The `Admin` requests that stage ring changes, and show history and transfers. [`control::ring`] does the work.
 
 use std::sync::Arc;
 
@@ -40,7 +39,7 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
     staged.map_err(|failure| unplanned("the changes are staged", failure))
 }
 
-/// The failure when a request was carried out, and then what is staged could not be collected or planned for the answer.
+/// The error for a request that was applied, but whose resulting plan could not be computed.
 fn unplanned(done: &str, failure: Failure) -> Failure {
     let message = format!("{done}, but planning failed: {}; next: quorate ring plan", failure.message);
     Failure { maybe_applied: true, message: message.into(), ..failure }
@@ -48,7 +47,7 @@ fn unplanned(done: &str, failure: Failure) -> Failure {
 
 /// Discards all staged changes of the nodes that can be reached.
 pub(super) async fn clear(node: &Arc<NodeParts>) -> Result<StagedPlan, Failure> {
-    // First collects the changes that other nodes have staged: a change that this node does not know can't be discarded.
+    // Collect the peers' staged changes first: only known changes can be discarded.
     plan::staging(&NodeHost::new(node)).await?;
     let taker = Arc::clone(node);
     unblocked(move || taker.membership.clear_staged()).await?;
@@ -88,7 +87,7 @@ pub(super) async fn abort(node: &Arc<NodeParts>, epoch: u64) -> Result<StagedPla
     stage(node, changes).await
 }
 
-/// Makes this node reject a replaced node that is down, from now on.
+/// Locks out a replaced node that is down.
 pub(super) async fn forget(node: &Arc<NodeParts>, forgotten: NodeId) -> Result<(), Failure> {
     let known = node.membership.ring_snapshot();
     let is_here = known
@@ -129,7 +128,7 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
         trouble: transfer.reason.unwrap_or_default(),
     };
     Transfers {
-        // The epoch that the maintenance thread works with: before it follows a newer layout, the numbers say nothing about that one.
+        // The totals apply to the maintenance thread's epoch, which may lag behind the ring's.
         epoch: totals.epoch,
         coming: totals.coming,
         // A leaving node counts as moving until another node has confirmed its departure.
@@ -143,7 +142,7 @@ pub(super) fn transfers(node: &NodeParts) -> Transfers {
     }
 }
 
-/// Refuses changes that are wrong whatever else is staged. Whether all changes together make a valid layout, the plan says.
+/// Validates a change in isolation. The planner validates the combination.
 fn check(node: &NodeParts, layout: &Layout, change: &Change) -> Result<(), Failure> {
     let refused = |message: String| Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     node.membership.regions.check_change(change)?;

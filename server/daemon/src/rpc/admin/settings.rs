@@ -20,7 +20,7 @@ impl Admin {
             let act = format!("set {} to {}", change.name, settings::show(change.value_ms));
             let membership = Arc::clone(&node.membership);
             unblocked(move || membership.set_setting(change.name, change.encode().as_bytes())).await?;
-            self.note(Some(act));
+            self.audit(Some(act));
             unconfirmed = self.spread_settings().await;
         }
         let membership = Arc::clone(&node.membership);
