@@ -52,10 +52,6 @@ pub(super) fn number<T: TryFrom<i64>>(value: &Value) -> Result<T, String> {
     T::try_from(number).map_err(|_| format!("{number} is out of range"))
 }
 
-pub(super) fn count(value: &Value) -> Result<usize, String> {
-    number(value)
-}
-
 pub(super) fn address(value: &Value) -> Result<SocketAddr, String> {
     let wrong = || "expected an IP address and port, such as \"127.0.0.1:7601\" or \"[::1]:7601\"".to_owned();
     let text = value.as_str().ok_or_else(wrong)?;
