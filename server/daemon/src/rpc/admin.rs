@@ -2,7 +2,6 @@
 
 mod autopilot;
 mod backups;
-mod json;
 mod reaping;
 mod regions;
 mod ring_changes;
@@ -26,18 +25,17 @@ use dynamo::{
 };
 use reports::{
     compact::{CompactReport, CompactRequest},
-    reap::ReapRequest,
-    settings::SettingsAction,
+    load::{LoadRequest, NodeLoad},
 };
 use schema::{
     admin_capnp::{admin, plan_reply},
-    bucket_report::{DropRequest, UsageRequest},
     convert::{
         ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, ExportPage, ExportRequest,
-        INSPECT_BYTES_MAX, InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, SetBucket,
-        StagedPlan, TokenOnly, Users, UsersRequest, decode_absent, decode_changes, decode_forget, decode_import,
-        decode_inspect, decode_json_request, decode_long_json_request, decode_reap, encode_drained, encode_finalized,
-        encode_forgotten, encode_history, encode_imported, encode_reapable, encode_reaped,
+        INSPECT_BYTES_MAX, InspectedRecord, Inspection, Reap, ReapManyRequest, RepairRun, RepairStatus, ReplyHeader,
+        SetBucket, StagedPlan, TokenOnly, Users, UsersRequest, decode_absent, decode_changes, decode_forget,
+        decode_import, decode_inspect, decode_json_request, decode_long_json_request, decode_reap, encode_drained,
+        encode_finalized, encode_forgotten, encode_history, encode_imported, encode_json_reply, encode_reapable,
+        encode_reaped,
     },
 };
 use server::{
@@ -198,10 +196,7 @@ impl Admin {
             self.driver.node.membership.regions.role().check_open()?;
         }
         let view = self.view(address);
-        let is_owner = {
-            let known = self.driver.ring_snapshot();
-            known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me)
-        };
+        let is_owner = self.owns(view);
         let held = match is_owner.then(|| self.held(address, view)).transpose()? {
             Some(InspectedRecord::Record(bytes)) => {
                 InspectedRecord::Record(record::without_guard(&address.store_key, bytes))
@@ -250,10 +245,7 @@ impl Admin {
         // Sync and rebuild count as in flight, because they may write a record that they read earlier. So does a
         // pending handoff from a former owner, which may bring back an old value.
         let repairs = usize::from(self.driver.node.maintenance.works_on(view.prefix));
-        let is_owner = {
-            let known = self.driver.ring_snapshot();
-            known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me)
-        };
+        let is_owner = self.owns(view);
         let leaving = usize::from(!is_owner && self.driver.node.store.has_leftover_records(&view));
         Ok(u32::try_from(running + repairs + leaving).unwrap_or(u32::MAX))
     }
@@ -311,13 +303,34 @@ impl Admin {
         }
     }
 
-    fn repairs(&self) -> RepairStatus {
-        self.driver.node.repair_status()
+    fn header(&self, arrival: &Arrival<'_>) -> ReplyHeader {
+        arrival.reply_header(&self.driver.node.client_limit)
+    }
+
+    fn owns(&self, view: View) -> bool {
+        let known = self.driver.ring_snapshot();
+        known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me)
+    }
+
+    async fn answer_load(&self, request: LoadRequest) -> Result<NodeLoad, Failure> {
+        self.driver.node.load(request)
+    }
+
+    async fn answer_compact(&self, request: CompactRequest) -> Result<CompactReport, Failure> {
+        let compactor = self.driver.node.store.compactor();
+        let CompactionStatus { id, is_running, copied_bytes, total_bytes, freed_bytes, errors } = match request {
+            CompactRequest::Start => {
+                self.audit(Some("compact".to_owned()));
+                compactor.request(CompactionScope::All)
+            }
+            CompactRequest::Status => compactor.status(),
+        };
+        Ok(CompactReport { id, is_running, copied_bytes, total_bytes, freed_bytes, errors })
     }
 
     /// Writes the staged changes and their plan, or the failure.
     fn encode_plan(&self, arrival: &Arrival<'_>, staging: Result<StagedPlan, Failure>, wire: plan_reply::Builder<'_>) {
-        let header = arrival.reply_header(&self.driver.node.client_limit);
+        let header = self.header(arrival);
         match staging {
             Ok(staging) => staging.encode(&header, wire),
             Err(failure) => StagedPlan::encode_failure(&header, &failure, wire),
@@ -329,19 +342,47 @@ impl Admin {
         if accepts_loss {
             self.driver.node.maintenance.accept_loss();
         }
-        self.repairs()
+        self.driver.node.repair_status()
     }
 }
 
+/// Implements methods whose requests and replies are JSON: `method(Params, Results): decoder => handler`.
+macro_rules! json_methods {
+    ($($method:ident($params:ident, $results:ident): $decode:ident => $($handler:ident).+,)+) => {$(
+        async fn $method(self: Rc<Self>, params: admin::$params, mut wire: admin::$results) -> Result<(), Error> {
+            let arrival = Arrival::now(&self.driver);
+            let json = arrival.lifecycle().check_serving().and($decode(params.get()?.get_request()?));
+            let reply = async {
+                let request = serde_json::from_slice(&json?).map_err(invalid_json)?;
+                serde_json::to_vec(&self.$($handler).+(request).await?)
+                    .map_err(|error| Failure::with_message(ErrorCode::Internal, error.to_string()))
+            };
+            encode_json_reply(&reply.await, &self.header(&arrival), wire.get().init_reply());
+            Ok(())
+        }
+    )+};
+}
+
 impl admin::Server for Admin {
+    json_methods! {
+        autopilot(AutopilotParams, AutopilotResults): decode_json_request => answer_autopilot,
+        backups(BackupsParams, BackupsResults): decode_long_json_request => answer_backups,
+        bucket_usage(BucketUsageParams, BucketUsageResults): decode_json_request => buckets.count,
+        compact(CompactParams, CompactResults): decode_json_request => answer_compact,
+        drop_bucket(DropBucketParams, DropBucketResults): decode_json_request => buckets.delete,
+        load(LoadParams, LoadResults): decode_json_request => answer_load,
+        reaping(ReapingParams, ReapingResults): decode_json_request => answer_reaping,
+        regions(RegionsParams, RegionsResults): decode_json_request => answer_regions,
+        settings(SettingsParams, SettingsResults): decode_json_request => answer_settings,
+    }
+
     async fn repair_status(
         self: Rc<Self>,
         _: admin::RepairStatusParams,
         mut wire: admin::RepairStatusResults,
     ) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
-        let header = arrival.reply_header(&self.driver.node.client_limit);
-        self.repairs().encode(&header, wire.get().init_reply());
+        self.driver.node.repair_status().encode(&self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -354,7 +395,7 @@ impl admin::Server for Admin {
         let request = params.get()?.get_request()?;
         let (run, accepts_loss) = (RepairRun::decode(request), request.get_accept_loss());
         let status = arrival.lifecycle().check_serving().map(|()| self.begin_repairs(run, accepts_loss));
-        let header = arrival.reply_header(&self.driver.node.client_limit);
+        let header = self.header(&arrival);
         match status {
             Ok(status) => status.encode(&header, wire.get().init_reply()),
             Err(failure) => RepairStatus::encode_failure(&header, &failure, wire.get().init_reply()),
@@ -374,11 +415,8 @@ impl admin::Server for Admin {
         // several.
         let _turn = self.turn.lock().await;
         self.connection.wait_for_outgoing_space().await;
-        let inspection = match address {
-            Ok(address) => self.inspect_key(&address).await,
-            Err(failure) => Err(failure),
-        };
-        let header = arrival.reply_header(&self.driver.node.client_limit);
+        let inspection = async { self.inspect_key(&address?).await }.await;
+        let header = self.header(&arrival);
         match inspection {
             Ok(inspection) => inspection.encode(&header, wire.get().init_reply()),
             Err(failure) => Inspection::encode_failure(&header, &failure, wire.get().init_reply()),
@@ -390,12 +428,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let reap = arrival.lifecycle().check_serving().and(decode_reap(params.get()?.get_request()?));
         drop(params);
-        let reaped = match reap {
-            Ok(reap) => self.remove(&reap).await,
-            Err(failure) => Err(failure),
-        };
-        let header = arrival.reply_header(&self.driver.node.client_limit);
-        encode_reaped(&header, &reaped, wire.get().init_reply());
+        let reaped = async { self.remove(&reap?).await }.await;
+        encode_reaped(&self.header(&arrival), &reaped, wire.get().init_reply());
         Ok(())
     }
 
@@ -407,36 +441,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let many = arrival.lifecycle().check_serving().and(ReapManyRequest::decode(params.get()?.get_request()?));
         drop(params);
-        let results = match many {
-            Ok(many) => self.check_or_reap(&many).await,
-            Err(failure) => Err(failure),
-        };
-        let header = arrival.reply_header(&self.driver.node.client_limit);
-        encode_reapable(&header, &results, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn reaping(
-        self: Rc<Self>,
-        params: admin::ReapingParams,
-        mut wire: admin::ReapingResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        let handle = async |request: ReapRequest| {
-            let action = matches!(request, ReapRequest::Run { dry_run: false, .. }).then(|| "reap".to_owned());
-            self.answer_reaping(request).await.inspect(|_| self.audit(action))
-        };
-        self.answer_json(request, wire.get().init_reply(), handle).await;
-        Ok(())
-    }
-
-    async fn backups(
-        self: Rc<Self>,
-        params: admin::BackupsParams,
-        mut wire: admin::BackupsResults,
-    ) -> Result<(), Error> {
-        let request = decode_long_json_request(params.get()?.get_request()?);
-        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_backups(action).await).await;
+        let results = async { self.check_or_reap(&many?).await }.await;
+        encode_reapable(&self.header(&arrival), &results, wire.get().init_reply());
         Ok(())
     }
 
@@ -451,7 +457,7 @@ impl admin::Server for Admin {
         self.connection.wait_for_outgoing_space().await;
         let request = arrival.lifecycle().check_serving().and(ExportRequest::decode(params.get()?.get_request()?));
         let page = async { self.export(request?).await }.await;
-        ExportPage::encode(&page, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        ExportPage::encode(&page, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -465,81 +471,7 @@ impl admin::Server for Admin {
             Ok((epoch, records)) => self.import(epoch, records).await,
             Err(failure) => Err(failure),
         };
-        encode_imported(&imported, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn bucket_usage(
-        self: Rc<Self>,
-        params: admin::BucketUsageParams,
-        mut wire: admin::BucketUsageResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        let handle = async |request: UsageRequest| self.buckets.count(request).await;
-        self.answer_json(request, wire.get().init_reply(), handle).await;
-        Ok(())
-    }
-
-    async fn drop_bucket(
-        self: Rc<Self>,
-        params: admin::DropBucketParams,
-        mut wire: admin::DropBucketResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        let handle = async |request: DropRequest| self.buckets.delete(request).await;
-        self.answer_json(request, wire.get().init_reply(), handle).await;
-        Ok(())
-    }
-
-    async fn autopilot(
-        self: Rc<Self>,
-        params: admin::AutopilotParams,
-        mut wire: admin::AutopilotResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_autopilot(action).await).await;
-        Ok(())
-    }
-
-    async fn regions(
-        self: Rc<Self>,
-        params: admin::RegionsParams,
-        mut wire: admin::RegionsResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        self.answer_json(request, wire.get().init_reply(), async |action| self.answer_regions(action).await).await;
-        Ok(())
-    }
-
-    async fn settings(
-        self: Rc<Self>,
-        params: admin::SettingsParams,
-        mut wire: admin::SettingsResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        let handle = async |action: SettingsAction| self.answer_settings(action).await;
-        self.answer_json(request, wire.get().init_reply(), handle).await;
-        Ok(())
-    }
-
-    async fn compact(
-        self: Rc<Self>,
-        params: admin::CompactParams,
-        mut wire: admin::CompactResults,
-    ) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        let handle = async |request: CompactRequest| {
-            let compactor = self.driver.node.store.compactor();
-            let CompactionStatus { id, is_running, copied_bytes, total_bytes, freed_bytes, errors } = match request {
-                CompactRequest::Start => {
-                    self.audit(Some("compact".to_owned()));
-                    compactor.request(CompactionScope::All)
-                }
-                CompactRequest::Status => compactor.status(),
-            };
-            Ok(CompactReport { id, is_running, copied_bytes, total_bytes, freed_bytes, errors })
-        };
-        self.answer_json(request, wire.get().init_reply(), handle).await;
+        encode_imported(&imported, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -548,10 +480,7 @@ impl admin::Server for Admin {
         let changes = params.get()?.get_request()?.get_changes().map_err(|error| unreadable(&error));
         let changes = changes.and_then(decode_changes);
         drop(params);
-        let staging = match changes {
-            Ok(changes) => ring_changes::stage(&self.driver.node, changes).await,
-            Err(failure) => Err(failure),
-        };
+        let staging = async { ring_changes::stage(&self.driver.node, changes?).await }.await;
         self.encode_plan(&arrival, staging, wire.get().init_reply());
         Ok(())
     }
@@ -583,11 +512,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let commit = CommitRequest::decode(params.get()?.get_request()?);
         drop(params);
-        let decision = match commit {
-            Ok(commit) => self.decide_plan(commit).await,
-            Err(failure) => Err(failure),
-        };
-        CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        let decision = async { self.decide_plan(commit?).await }.await;
+        CommitResult::encode(&decision, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -599,11 +525,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let wanted = SetBucket::decode(params.get()?.get_request()?);
         drop(params);
-        let decision = match wanted {
-            Ok(change) => self.decide_bucket(change).await,
-            Err(failure) => Err(failure),
-        };
-        CommitResult::encode(&decision, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        let decision = async { self.decide_bucket(wanted?).await }.await;
+        CommitResult::encode(&decision, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -614,14 +537,14 @@ impl admin::Server for Admin {
     ) -> Result<(), Error> {
         let (arrival, node) = (Arrival::now(&self.driver), &self.driver.node);
         let version = super::finalize::finalize(node).await;
-        encode_finalized(&version, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
+        encode_finalized(&version, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
     async fn history(self: Rc<Self>, _: admin::HistoryParams, mut wire: admin::HistoryResults) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let history = ring_changes::history(&self.driver.node).await;
-        encode_history(&history, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        encode_history(&history, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -632,7 +555,7 @@ impl admin::Server for Admin {
     ) -> Result<(), Error> {
         let arrival = Arrival::now(&self.driver);
         let transfers = ring_changes::transfers(&self.driver.node);
-        transfers.encode(&arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        transfers.encode(&self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -644,18 +567,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let absent = decode_absent(params.get()?.get_request()?);
         drop(params);
-        let overview = match absent {
-            Ok(absent) => {
-                let node = &self.driver.node;
-                overview::overview(&NodeHost::new(node), absent).await
-            }
-            Err(failure) => Err(failure),
-        };
-        ClusterOverview::encode(
-            &overview,
-            &arrival.reply_header(&self.driver.node.client_limit),
-            wire.get().init_reply(),
-        );
+        let overview = async { overview::overview(&NodeHost::new(&self.driver.node), absent?).await }.await;
+        ClusterOverview::encode(&overview, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -663,11 +576,8 @@ impl admin::Server for Admin {
         let arrival = Arrival::now(&self.driver);
         let node = decode_forget(params.get()?.get_request()?);
         drop(params);
-        let forgotten = match node {
-            Ok(node) => ring_changes::forget(&self.driver.node, node).await,
-            Err(failure) => Err(failure),
-        };
-        encode_forgotten(&forgotten, &arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        let forgotten = async { ring_changes::forget(&self.driver.node, node?).await }.await;
+        encode_forgotten(&forgotten, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -685,7 +595,7 @@ impl admin::Server for Admin {
             hide_from(caller, users);
         }
         let (node, mut reply) = (&self.driver.node, wire.get().init_reply());
-        Users::encode(&users, &arrival.reply_header(&node.client_limit), reply.reborrow());
+        Users::encode(&users, &self.header(&arrival), reply.reborrow());
         TokenOnly::encode_names(&node.access.token_only_users(self.caller.as_deref()), reply);
         Ok(())
     }
@@ -704,14 +614,7 @@ impl admin::Server for Admin {
             self.audit(is_ending.then(|| format!("end connections of {whose:?}")));
             self.driver.node.access.clients.list(&request)
         });
-        let header = arrival.reply_header(&self.driver.node.client_limit);
-        ConnectedClient::encode_all(&clients, &header, wire.get().init_reply());
-        Ok(())
-    }
-
-    async fn load(self: Rc<Self>, params: admin::LoadParams, mut wire: admin::LoadResults) -> Result<(), Error> {
-        let request = decode_json_request(params.get()?.get_request()?);
-        self.answer_json(request, wire.get().init_reply(), async |request| self.driver.node.load(request)).await;
+        ConnectedClient::encode_all(&clients, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -724,7 +627,7 @@ impl admin::Server for Admin {
         let begins = params.get()?.get_request()?.get_begin();
         drop(params);
         let counted = self.driver.node.hot_keys.ask(self.driver.now(), begins);
-        counted.encode(&arrival.reply_header(&self.driver.node.client_limit), wire.get().init_reply());
+        counted.encode(&self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
 
@@ -737,9 +640,13 @@ impl admin::Server for Admin {
             node.lifecycle.send_clients_away(!is_undone);
             node.operations_in_flight()
         });
-        encode_drained(&in_flight, &arrival.reply_header(&node.client_limit), wire.get().init_reply());
+        encode_drained(&in_flight, &self.header(&arrival), wire.get().init_reply());
         Ok(())
     }
+}
+
+fn invalid_json(error: serde_json::Error) -> Failure {
+    Failure::with_message(ErrorCode::InvalidRequest, format!("json: {error}; nothing was done"))
 }
 
 fn held(result: ReplicaReply) -> Result<InspectedRecord, Failure> {

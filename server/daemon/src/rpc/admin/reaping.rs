@@ -38,7 +38,9 @@ impl Admin {
                     let primary = known.list.name(known.list.primary);
                     host.regions.check_unlinked(&format!("Run it in {primary}, the primary, which reaps for all"))?;
                 }
-                Ok(json!(reaper::request_run(&host, scope, dry_run).await?))
+                let run = reaper::request_run(&host, scope, dry_run).await?;
+                self.audit((!dry_run).then(|| "reap".to_owned()));
+                Ok(json!(run))
             }
         }
     }
@@ -82,13 +84,11 @@ impl Admin {
         let questions: Vec<ReplicaRequest> = keys.iter().zip(views).map(question).collect();
         let mut records = Vec::with_capacity(keys.len());
         store.snapshot().read_all(&questions, &mut records);
-        let known = self.driver.ring_snapshot();
         let check = |((reap, view), found): ((&Reap, &View), ReplicaReply)| {
-            let is_owner = known.layout().owners(view.prefix).any(|owner| Some(owner) == known.me);
             let (is_dead, digest) = match found {
                 ReplicaReply::Absent => (true, None),
                 // A former owner's records are removed when it has handed over the partition.
-                _ if !is_owner => (true, None),
+                _ if !self.owns(*view) => (true, None),
                 ReplicaReply::Record(bytes) => match record::decode(&reap.address.store_key, &bytes) {
                     Ok(record) => {
                         let is_dead = record.object.live().all(|version| version.is_expired(clock));

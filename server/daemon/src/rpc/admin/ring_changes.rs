@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use control::{
-    ClusterState,
+    ClusterState, Host,
     ring::{decommission, descriptions, plan},
     upgrade,
 };
@@ -17,10 +17,7 @@ use dynamo::{
     upgrade::Feature,
 };
 use schema::convert::{HistoryEntry, StagedPlan, TRANSFERS_MAX, Transfer, Transfers};
-use server::{
-    membership::{PeerHealth, unblocked},
-    worker::NodeParts,
-};
+use server::{membership::PeerHealth, worker::NodeParts};
 
 use crate::host::NodeHost;
 
@@ -33,8 +30,7 @@ pub(super) async fn stage(node: &Arc<NodeParts>, changes: Vec<Change>) -> Result
     if changes.iter().any(is_strong) {
         upgrade::require(&NodeHost::new(node), Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
-    let taker = Arc::clone(node);
-    unblocked(move || taker.membership.stage_changes(changes)).await?;
+    NodeHost::new(node).blocking(move |host| host.stage_changes(changes)).await?;
     let staged = plan::staging(&NodeHost::new(node)).await;
     staged.map_err(|failure| unplanned("the changes are staged", failure))
 }
@@ -49,8 +45,7 @@ fn unplanned(done: &str, failure: Failure) -> Failure {
 pub(super) async fn clear(node: &Arc<NodeParts>) -> Result<StagedPlan, Failure> {
     // Collect the peers' staged changes first: only known changes can be discarded.
     plan::staging(&NodeHost::new(node)).await?;
-    let taker = Arc::clone(node);
-    unblocked(move || taker.membership.clear_staged()).await?;
+    NodeHost::new(node).blocking(move |host| host.clear_staged()).await?;
     let staged = plan::staging(&NodeHost::new(node)).await;
     staged.map_err(|failure| unplanned("the staged changes are discarded", failure))
 }
@@ -73,9 +68,8 @@ pub(super) async fn abort(node: &Arc<NodeParts>, epoch: u64) -> Result<StagedPla
     if newest.epoch == 1 {
         return refused("the ring was never changed; nothing was staged".to_owned());
     }
-    let reader = Arc::clone(node);
     let wanted = newest.epoch - 1;
-    let before = unblocked(move || layout_at(&reader, wanted)).await?;
+    let before = NodeHost::new(node).blocking(move |host| layout_at(&host.node, wanted)).await?;
     let changes = changes_to_revert(&before, &newest);
     if changes.is_empty() {
         return refused(format!(
@@ -100,14 +94,12 @@ pub(super) async fn forget(node: &Arc<NodeParts>, forgotten: NodeId) -> Result<(
         );
         return Err(Failure::with_message(ErrorCode::InvalidRequest, message));
     }
-    let taker = Arc::clone(node);
-    unblocked(move || taker.membership.lock_out(forgotten)).await
+    NodeHost::new(node).blocking(move |host| host.lock_out(forgotten)).await
 }
 
 /// The layouts in this node's store, the oldest first.
 pub(super) async fn history(node: &Arc<NodeParts>) -> Result<Vec<HistoryEntry>, Failure> {
-    let reader = Arc::clone(node);
-    unblocked(move || read_history(&reader)).await
+    NodeHost::new(node).blocking(move |host| read_history(&host.node)).await
 }
 
 /// The partitions that move to or from this node.
