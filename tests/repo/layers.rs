@@ -196,7 +196,6 @@ const STORE_MODULES: &[(&str, &str)] = &[
 /// The same inside `server/admin`.
 const ADMIN_RANKS: &[(&str, u8)] = &[
     ("regions", 2),
-    ("json_call", 0),
     ("encoding", 0),
     ("error", 0),
     ("format", 0),

@@ -7,8 +7,7 @@ use reports::names::{list, subject};
 
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Departure, NodeOverview, sleep},
-    json_call::{JsonMethod, call},
+    client::{ClusterConnection, Departure, JsonMethod, NodeOverview, sleep},
 };
 
 /// Each poll makes a node call all others.
@@ -19,7 +18,8 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Carries out an action through any node, and returns the state after it.
 pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> Result<AutopilotReport, AdminError> {
-    let report = connection.ask_for_feature(async |node| call(&node, JsonMethod::Autopilot, action).await).await;
+    let report =
+        connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Autopilot, action).await).await;
     report.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => error.next("run the command again"),
         error if error.code == "invalid_request" => error.next("quorate autopilot status; quorate ring show"),
@@ -29,7 +29,8 @@ pub async fn apply(connection: &ClusterConnection, action: &AutopilotAction) -> 
 
 /// The state from the first node that reports it; `None` if the autopilot is off, or the caller may not see it.
 pub async fn status_if_on(connection: &ClusterConnection) -> Option<AutopilotReport> {
-    let report = connection.ask_hedged(async |node| call(&node, JsonMethod::Autopilot, &AutopilotAction::Status).await);
+    let report =
+        connection.ask_hedged(async |node| node.call_serialized(JsonMethod::Autopilot, &AutopilotAction::Status).await);
     report.await.filter(|report: &AutopilotReport| report.activity.state != State::Off)
 }
 

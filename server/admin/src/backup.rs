@@ -4,8 +4,7 @@ pub use reports::backup::{BackupAction, BackupHistory, BackupReport, BackupSumma
 
 use crate::{
     AdminError,
-    client::{ClusterConnection, NodeReply},
-    json_call::{JsonMethod, call},
+    client::{ClusterConnection, JsonMethod, NodeReply},
 };
 
 pub async fn history(connection: &ClusterConnection) -> Result<BackupHistory, AdminError> {
@@ -14,11 +13,11 @@ pub async fn history(connection: &ClusterConnection) -> Result<BackupHistory, Ad
 
 /// Carries out an action through any node.
 pub async fn apply(connection: &ClusterConnection, action: &BackupAction) -> Result<BackupReport, AdminError> {
-    Ok(connection.ask_for_feature(async |node| call(&node, JsonMethod::Backups, action).await).await?)
+    Ok(connection.ask_for_feature(async |node| node.call_serialized(JsonMethod::Backups, action).await).await?)
 }
 
 /// Sends a request that changes nothing to every node.
 pub async fn ask_all(connection: &ClusterConnection, action: &BackupAction) -> Vec<NodeReply<BackupReport>> {
     connection.refresh_overview().await;
-    connection.ask(&connection.present(), async |node| call(&node, JsonMethod::Backups, action).await).await
+    connection.ask(&connection.present(), async |node| node.call_serialized(JsonMethod::Backups, action).await).await
 }

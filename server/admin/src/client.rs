@@ -29,8 +29,9 @@ pub use quorate::{
     bridge::parse_conflict_rule,
     operators::{
         Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,
-        HotKey, HotKeys, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right, Role, SetBucket,
-        StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users, UsersRequest,
+        HotKey, HotKeys, JsonMethod, Limits, LoadRange, NodeOverview, PlanNode, PlanReport, QuorumCoverage, Right,
+        Role, SetBucket, StagedPlan, Subject, Token, TokenEntry, Transfer, Transfers, UserChange, UserEntry, Users,
+        UsersRequest,
     },
     types::{Edit, Kind, Update},
 };

@@ -3,10 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use dynamo::{
-    ident::NodeId,
-    layout::{Layout, MemberState, NodeIndex},
-};
+use dynamo::{ident::NodeId, layout::NodeIndex};
 use serde_json::{Value, json};
 
 use crate::{
@@ -95,7 +92,7 @@ impl DrainCheck {
         // If no node answers that supports the request, nothing is known that speaks against the stop.
         let coverage = connection.overview(&sets).await.map(|overview| overview.coverage).unwrap_or_default();
         let [now, alone, then] = coverage[..] else { return Self::default() };
-        let is_active = |other: &&&NodeStatus| is_active(&layout, other.index);
+        let is_active = |other: &&&NodeStatus| layout.is_active(other.index);
         let missing = missing.iter().filter(is_active).map(|other| other.name.clone()).collect();
         Self { missing, without_missing: now, without_node: alone, without_both: then }
     }
@@ -133,10 +130,6 @@ impl DrainCheck {
             format!("while it is stopped, `quorum` operations will fail for {} partitions", format::grouped(fails))
         })
     }
-}
-
-fn is_active(layout: &Layout, index: NodeIndex) -> bool {
-    layout.member(index).is_some_and(|member| member.state == MemberState::Active)
 }
 
 #[cfg(test)]

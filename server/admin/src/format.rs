@@ -28,16 +28,7 @@ pub fn grouped(number: impl Into<u64>) -> String {
 
 /// A duration in its two largest units: 45s, 12m 3s, 4d 2h.
 pub fn duration(seconds: u64) -> String {
-    let units = [(86_400, "d"), (3_600, "h"), (60, "m"), (1, "s")];
-    let first = units.iter().position(|(size, _)| seconds >= *size).unwrap_or(units.len() - 1);
-    let (size, name) = units[first];
-    let mut text = format!("{}{name}", seconds / size);
-    if let Some((smaller, name)) = units.get(first + 1)
-        && seconds % size / smaller > 0
-    {
-        text.push_str(&format!(" {}{name}", seconds % size / smaller));
-    }
-    text
+    reports::units::duration(seconds.saturating_mul(1_000))
 }
 
 /// The wall time of a hybrid logical clock in UTC: 2007-10-14 09:30:00.123.

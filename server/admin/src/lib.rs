@@ -17,7 +17,6 @@ pub mod encoding;
 mod error;
 pub mod format;
 pub mod hot_keys;
-pub mod json_call;
 pub mod key_inspection;
 pub mod kv;
 pub mod load;

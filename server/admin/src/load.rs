@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     AdminError,
-    client::{ClusterConnection, NodeReply, wall_ms},
-    json_call::{JsonMethod, call},
+    client::{ClusterConnection, JsonMethod, NodeReply, wall_ms},
 };
 
 /// A shorter window would only interpolate between the same samples.
@@ -30,7 +29,9 @@ pub async fn query(connection: &ClusterConnection, window: Duration) -> Result<L
     let (asked_ms, step_ms) = (wall_ms(), window.as_millis() as u64 / STEPS);
     // Intervals end at multiples of their length, so that a chart keeps its shape from one report to the next.
     let request = LoadRequest { step_ms: step_ms as u32, end_age_ms: (asked_ms % step_ms) as u32 };
-    let nodes = connection.ask(&connection.present(), async |node| call(&node, JsonMethod::Load, &request).await).await;
+    let nodes = connection
+        .ask(&connection.present(), async |node| node.call_serialized(JsonMethod::Load, &request).await)
+        .await;
     Ok(LoadReport { asked_ms, request, nodes })
 }
 

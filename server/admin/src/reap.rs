@@ -10,9 +10,8 @@ use reports::{names::list, reap::ReapRequest, upgrade::COUNTER_CLUSTER};
 
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, Error, sleep},
+    client::{ClusterConnection, Error, JsonMethod, sleep},
     format::grouped,
-    json_call::{JsonMethod, call},
 };
 
 /// How often the leader is asked whether the audit has ended.
@@ -43,7 +42,7 @@ pub async fn audit(
     let mut request = ReapRequest::Run { bucket: bucket.map(str::to_owned), key: key.map(<[u8]>::to_vec), dry_run };
     let mut run = ReapRun { dry_run, ..ReapRun::default() };
     loop {
-        run = match call(&node, JsonMethod::Reaping, &request).await {
+        run = match node.call_serialized(JsonMethod::Reaping, &request).await {
             Ok(run) => run,
             Err(error) if error.code() == "unsupported" => return Ok(None),
             Err(error @ (Error::Connection(_) | Error::Timeout(_))) => {

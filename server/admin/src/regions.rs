@@ -7,8 +7,7 @@ pub use reports::regions::{RegionAction, RegionChange, RegionLink, RegionStatus,
 
 use crate::{
     AdminError, ErrorKind,
-    client::{ClusterConnection, RingRequestError, sleep},
-    json_call::{JsonMethod, call},
+    client::{ClusterConnection, JsonMethod, RingRequestError, sleep},
 };
 
 /// Each poll reaches every node of every region, so polls become rarer as a change goes on.
@@ -21,7 +20,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const STATUS_COMMAND: &str = "quorate region status";
 
 pub async fn status(connection: &ClusterConnection) -> Result<RegionsReport, AdminError> {
-    let report = connection.ask_in_turn(async |node| call(&node, JsonMethod::Regions, &RegionAction::Status).await);
+    let report =
+        connection.ask_in_turn(async |node| node.call_serialized(JsonMethod::Regions, &RegionAction::Status).await);
     report.await.map_err(|failed| match AdminError::from(failed) {
         error if error.kind == ErrorKind::MaybeApplied => {
             AdminError { kind: ErrorKind::Unavailable, ..error }.next("quorate status")
@@ -32,7 +32,8 @@ pub async fn status(connection: &ClusterConnection) -> Result<RegionsReport, Adm
 
 /// Starts a change through any node, and returns the state just after.
 pub async fn begin(connection: &ClusterConnection, action: &RegionAction) -> Result<RegionsReport, AdminError> {
-    let request = async |node: quorate::Node| call(&node.timeout(REQUEST_TIMEOUT), JsonMethod::Regions, action).await;
+    let request =
+        async |node: quorate::Node| node.timeout(REQUEST_TIMEOUT).call_serialized(JsonMethod::Regions, action).await;
     let failed = match connection.ask_for_feature(request).await {
         Ok(report) => return Ok(report),
         Err(failed) => failed,

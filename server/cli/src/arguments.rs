@@ -6,7 +6,7 @@ use clap::{
     Args, ValueEnum,
     builder::{EnumValueParser, OsStringValueParser, TypedValueParser},
 };
-use daemon::config::parse_bytes;
+pub use daemon::config::parse_bytes as size;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
@@ -208,11 +208,6 @@ fn name(kind: &str, text: &str) -> Result<String, String> {
     is_bucket_name(text.as_bytes())
         .then(|| text.to_owned())
         .ok_or_else(|| format!("a {kind} name must be 1 to 64 characters from A-Z a-z 0-9 . _ -"))
-}
-
-/// Parses a number of bytes, with or without a unit: 10MB.
-pub fn size(text: &str) -> Result<u64, String> {
-    parse_bytes(text)
 }
 
 #[cfg(test)]

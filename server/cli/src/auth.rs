@@ -282,11 +282,7 @@ fn method(Method { name, method, cluster }: Method) -> Result<Exit, CommandError
     let is_token_only =
         client::with_connection(&cluster, async |connection| Ok(users::token_only(connection, &name, wanted).await?))?;
     let method = if is_token_only { "token" } else { "any" };
-    match cluster.output {
-        Output::Json => output::print_json(&json!({"user": name, "method": method}))?,
-        Output::Table => output::print_line(method)?,
-    }
-    Ok(Exit::Done)
+    cluster.output.print(&json!({"user": name, "method": method}), method)
 }
 
 fn list(cluster: &Cluster) -> Result<Exit, CommandError> {

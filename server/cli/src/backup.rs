@@ -6,7 +6,6 @@ use admin::{AdminError, backup::BackupSummary};
 use backup::{CreateOptions, Key, Observer, Repository, RestoreOptions, Retention, Selection};
 use clap::{ArgGroup, Args, Subcommand, value_parser};
 use daemon::signals::TerminationSignals;
-use serde::Serialize;
 use serde_json::json;
 
 use crate::{
@@ -193,7 +192,7 @@ impl Create {
             bytes(summary.bytes_written),
             bytes(summary.bytes_total)
         );
-        print(cluster.output, &created, &text)
+        cluster.output.print(&created, &text)
     }
 }
 
@@ -217,7 +216,7 @@ fn list(Offline { storage, output }: &Offline) -> Result<Exit, CommandError> {
         rows.push([it.id.clone(), age, kind(it), grouped(it.records), bytes(it.bytes_written), bytes(it.bytes_total)]);
     }
     let text = if backups.is_empty() { "no backups".to_owned() } else { rows.to_string() };
-    print(*output, &json!({"backups": backups, "damaged": damaged}), &text)?;
+    output.print(&json!({"backups": backups, "damaged": damaged}), &text)?;
     Ok(if damaged.is_empty() { Exit::Done } else { Exit::Failed })
 }
 
@@ -229,11 +228,8 @@ impl Verify {
         let mut rows = Rows::new("BUCKET | >KEYS");
         verified.buckets.iter().for_each(|(name, keys)| rows.push([name.clone(), grouped(*keys)]));
         let (id, records) = (&verified.summary.id, grouped(verified.summary.records));
-        print(
-            output,
-            &verified,
-            &format!("{rows}\n\nbackup {id} is intact: {records} records, {} users", verified.users),
-        )
+        output
+            .print(&verified, &format!("{rows}\n\nbackup {id} is intact: {records} records, {} users", verified.users))
     }
 }
 
@@ -263,7 +259,7 @@ impl Restore {
         if restored.skipped > 0 {
             text += &format!("; {} keys were skipped", grouped(restored.skipped));
         }
-        print(cluster.output, &restored, &text).map(|done| if restored.skipped > 0 { Exit::Different } else { done })
+        cluster.output.print(&restored, &text).map(|done| if restored.skipped > 0 { Exit::Different } else { done })
     }
 }
 
@@ -277,7 +273,7 @@ impl Prune {
         let (remove, free) = if self.dry_run { ("would remove", "would free") } else { ("removed", "freed") };
         let mut lines: Vec<String> = pruned.removed.iter().map(|id| format!("{remove} {id}")).collect();
         lines.push(format!("{free} {}; {} backups remain", bytes(pruned.bytes_freed), pruned.kept.len()));
-        print(output, &pruned, &lines.join("\n"))
+        output.print(&pruned, &lines.join("\n"))
     }
 }
 
@@ -335,12 +331,4 @@ impl Observer for Terminal {
 fn kind(backup: &BackupSummary) -> String {
     [if backup.incremental { "incremental" } else { "full" }, if backup.encrypted { ", encrypted" } else { "" }]
         .concat()
-}
-
-fn print(format: Output, report: &impl Serialize, text: &str) -> Result<Exit, CommandError> {
-    match format {
-        Output::Json => output::print_json(report)?,
-        Output::Table => output::print_line(text)?,
-    }
-    Ok(Exit::Done)
 }

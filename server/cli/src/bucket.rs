@@ -101,8 +101,8 @@ impl Bucket {
             Self::Create(command) => command.run(),
             Self::Ensure(command) => command.run(),
             Self::Set(command) => command.run(),
-            Self::Empty(command) => command.run(),
-            Self::Drop(command) => command.run(),
+            Self::Empty(command) => command.deletion.delete(false),
+            Self::Drop(command) => command.deletion.delete(true),
         }
     }
 }

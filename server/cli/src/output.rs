@@ -12,6 +12,8 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, LineStyle, Table, TableStyle};
 use serde::Serialize;
 
+use crate::exit::{CommandError, Exit};
+
 pub use admin::format::{bytes, clock, duration, grouped};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -44,6 +46,17 @@ pub(crate) use say;
 
 pub fn is_terminal() -> bool {
     io::stdout().is_terminal()
+}
+
+impl Output {
+    /// Prints a successful command's result in this format.
+    pub fn print(self, json: &impl Serialize, text: &str) -> Result<Exit, CommandError> {
+        match self {
+            Self::Json => print_json(json)?,
+            Self::Table => print_line(text)?,
+        }
+        Ok(Exit::Done)
+    }
 }
 
 #[derive(Debug)]

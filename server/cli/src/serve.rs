@@ -125,7 +125,7 @@ impl Serve {
             return ExitCode::from(EXIT_FAILED);
         }
         let manager = ServiceManager::starting();
-        match daemon::run_with(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
+        match daemon::run(config, |node| HttpServer::start(node.clone()).map(|http| (manager.ready(node), http))) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 // With logging disabled, print the error to standard error.

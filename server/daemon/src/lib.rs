@@ -20,4 +20,4 @@ mod regions;
 mod rpc;
 pub mod signals;
 
-pub use node::{NodeView, RunningNode, ServeError, run, run_with};
+pub use node::{NodeView, RunningNode, ServeError, run};

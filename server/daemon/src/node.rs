@@ -23,7 +23,7 @@ use server::{
 };
 
 pub use error::ServeError;
-pub use running::{RunningNode, run, run_with};
+pub use running::{RunningNode, run};
 pub use view::NodeView;
 
 use self::stop::StartCancellation;

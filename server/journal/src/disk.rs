@@ -97,7 +97,7 @@ impl Folder {
             }
             opened => opened.map_err(failed("open the directory"))?,
         };
-        match lock(&handle) {
+        match lock_file(&handle) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(JournalError::Locked { path: path.to_owned() }),
             Err(TryLockError::Error(source)) => return Err(failed("lock the directory")(source)),
@@ -133,8 +133,8 @@ impl Folder {
     }
 }
 
-/// Tries for a moment: a child of the process that had the lock may hold a copy of it between fork and exec.
-fn lock(handle: &File) -> Result<(), TryLockError> {
+/// Takes an exclusive `flock`. Retries briefly: the holder may be exiting, or its child may be between fork and exec.
+pub fn lock_file(handle: &File) -> Result<(), TryLockError> {
     let began = Instant::now();
     loop {
         match handle.try_lock() {

@@ -24,7 +24,7 @@ mod record;
 mod replay;
 mod segments;
 
-pub use disk::{Disk, DiskFile, Folder};
+pub use disk::{Disk, DiskFile, Folder, lock_file};
 pub use error::JournalError;
 pub use record::RECORD_BYTES_MAX;
 

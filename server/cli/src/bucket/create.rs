@@ -118,11 +118,7 @@ impl Ensure {
         let report = client::with_connection(&self.cluster, async |connection| {
             Ok(ensure(connection, &self.name, self.conflict_rule, self.level).await?)
         })?;
-        match self.cluster.output {
-            Output::Json => output::print_json(&report)?,
-            Output::Table => output::say!("bucket {} is ready", self.name)?,
-        }
-        Ok(Exit::Done)
+        self.cluster.output.print(&report, &format!("bucket {} is ready", self.name))
     }
 }
 

@@ -25,7 +25,7 @@ Examples:
 )]
 pub struct Empty {
     #[command(flatten)]
-    deletion: Deletion,
+    pub(super) deletion: Deletion,
 }
 
 /// Delete a bucket's keys, properties and limits. Without --yes, count the keys and ask for confirmation if run in a
@@ -40,12 +40,12 @@ Examples:
 )]
 pub struct Drop {
     #[command(flatten)]
-    deletion: Deletion,
+    pub(super) deletion: Deletion,
 }
 
 /// Arguments of both commands.
 #[derive(Debug, Args)]
-struct Deletion {
+pub(super) struct Deletion {
     /// Bucket name.
     #[arg(value_parser = arguments::bucket)]
     name: String,
@@ -58,21 +58,9 @@ struct Deletion {
     cluster: Cluster,
 }
 
-impl Empty {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        self.deletion.delete(false)
-    }
-}
-
-impl Drop {
-    pub(super) fn run(self) -> Result<Exit, CommandError> {
-        self.deletion.delete(true)
-    }
-}
-
 impl Deletion {
     /// Deletes the keys, or says how many there are.
-    fn delete(&self, is_drop: bool) -> Result<Exit, CommandError> {
+    pub(super) fn delete(&self, is_drop: bool) -> Result<Exit, CommandError> {
         let (name, verb) = (&self.name, if is_drop { "drop" } else { "empty" });
         let (keys, is_deleted) = client::with_connection(&self.cluster, async |connection| {
             if !self.yes {

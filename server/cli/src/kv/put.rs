@@ -189,11 +189,7 @@ impl Increment {
                 Some(ttl) => bucket.increment_with_ttl(address.key.clone(), self.by, ttl).await?,
                 None => bucket.increment(address.key.clone(), self.by).await?,
             };
-            match self.cluster.output {
-                Output::Json => output::print_json(&json!({ "number": total }))?,
-                Output::Table => output::print_line(total.to_string())?,
-            }
-            Ok(Exit::Done)
+            self.cluster.output.print(&json!({ "number": total }), &total.to_string())
         })
     }
 }

@@ -248,11 +248,7 @@ impl Subject {
             let update = connection.bucket(Key::from(&address), consistency).edit(address.key.clone(), kind, edits);
             let written = ttl.into_iter().fold(update.n(consistency.n), Update::ttl).await?;
             let receipt = connection.describe(&written.receipt);
-            match self.cluster.output {
-                Output::Json => output::print_json(&stored_as_json(did, &written, &receipt))?,
-                Output::Table => output::say!("{did}: {receipt}")?,
-            }
-            Ok(Exit::Done)
+            self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
         })
     }
 

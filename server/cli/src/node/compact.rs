@@ -2,10 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use admin::{
-    client::{ClusterConnection, sleep},
-    json_call::{self, JsonMethod},
-};
+use admin::client::{ClusterConnection, JsonMethod, sleep};
 use clap::Args;
 use dynamo::layout::NodeIndex;
 use reports::{
@@ -130,5 +127,5 @@ async fn ask(
     index: NodeIndex,
     request: CompactRequest,
 ) -> Result<CompactReport, String> {
-    json_call::call(&connection.node(index), JsonMethod::Compact, &request).await.map_err(|error| error.to_string())
+    connection.node(index).call_serialized(JsonMethod::Compact, &request).await.map_err(|error| error.to_string())
 }

@@ -3,11 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use dynamo::operation::Failure;
-use schema::{
-    convert::{HelloReply, HelloRequest},
-    node_capnp::node,
-};
+use schema::{convert::HelloReply, node_capnp::node};
 use server::{
     membership::{PeerGauge, PeerHealth, founding::drawn_id},
     peer::{
@@ -80,12 +76,8 @@ async fn probe(connector: &Connector, address: &str) -> Option<HelloReply> {
     let _connection = Closing(connection);
     let hello =
         outsider_introduction(&connector.config, &connector.membership.secrets.known().current, drawn_id().ok()?);
-    say_hello(&client, &hello).await.ok()?.ok()
-}
-
-async fn say_hello(client: &node::Client, hello: &HelloRequest) -> capnp::Result<Result<HelloReply, Failure>> {
     let mut request = client.hello_request();
     hello.encode(request.get().init_request());
-    let response = request.send().promise.await?;
-    Ok(HelloReply::decode(response.get()?.get_reply()?))
+    let response = request.send().promise.await.ok()?;
+    HelloReply::decode(response.get().ok()?.get_reply().ok()?).ok()
 }

@@ -205,22 +205,16 @@ async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &Waiti
 
 /// Asks the node at an address for its newest layout.
 async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
-    let transient = |error: std::io::Error| JoinError::Transient(error.to_string());
     let stream = dial(address, tls, config.tls.optional).await.map_err(transient)?;
     let limits = wire::Limits::client(config.value_bytes_max as usize);
     let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);
-    fetch_layout(config, me, &client).await
-}
-
-async fn fetch_layout(config: &Config, me: NodeId, client: &node::Client) -> Result<Layout, JoinError> {
-    let lost = |error: capnp::Error| JoinError::Transient(error.to_string());
     let mut request = client.hello_request();
     outsider_introduction(config, &config.cluster.secret, me).encode(request.get().init_request());
-    let response = request.send().promise.await.map_err(lost)?;
-    let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
+    let response = request.send().promise.await.map_err(transient)?;
+    let reply = response.get().and_then(|response| response.get_reply()).map_err(transient)?;
     HelloReply::decode(reply).map_err(refused)?;
-    let peer = reply.get_peer().map_err(lost)?;
+    let peer = reply.get_peer().map_err(transient)?;
     let mut bytes: Vec<u8> = Vec::new();
     let mut epoch = 0;
     loop {
@@ -241,12 +235,15 @@ async fn fetch_layout(config: &Config, me: NodeId, client: &node::Client) -> Res
 }
 
 async fn piece(peer: &peer::Client, question: LayoutRequest) -> Result<LayoutPiece, JoinError> {
-    let lost = |error: capnp::Error| JoinError::Transient(error.to_string());
     let mut request = peer.layout_request();
     question.encode(&RequestHeader::default(), request.get().init_request());
-    let response = request.send().promise.await.map_err(lost)?;
-    let reply = response.get().and_then(|response| response.get_reply()).map_err(lost)?;
+    let response = request.send().promise.await.map_err(transient)?;
+    let reply = response.get().and_then(|response| response.get_reply()).map_err(transient)?;
     LayoutPiece::decode(reply).map_err(refused)
+}
+
+fn transient(error: impl ToString) -> JoinError {
+    JoinError::Transient(error.to_string())
 }
 
 /// A wrong cluster name, secret or version is permanent. Other errors are transient.

@@ -76,7 +76,8 @@ impl Node {
             log_founding(ring.newest(), &config);
         }
         let (config, store, clock) = (Arc::new(config), Arc::new(store), Clock::start());
-        let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random()?)?;
+        let random = getrandom::u64().map_err(|error| ServeError::System(io::Error::other(error)))?;
+        let membership = Membership::open(Arc::clone(&config), Arc::clone(&store), (id, ring), random)?;
         membership.adopt(&membership.ring_snapshot()).map_err(ServeError::Adopt)?;
         // Founders never need to roll back. The ring reaches their version once they have all connected.
         if is_founder {
@@ -177,13 +178,6 @@ fn fit_memory(config: &mut Config) -> Result<(), ServeError> {
         );
     }
     Ok(())
-}
-
-/// A random number.
-fn random() -> Result<u64, ServeError> {
-    let mut bytes = [0; 8];
-    getrandom::fill(&mut bytes).map_err(|error| ServeError::System(io::Error::other(error)))?;
-    Ok(u64::from_le_bytes(bytes))
 }
 
 /// The identity and the first layout for a new data directory.

@@ -29,14 +29,9 @@ pub struct RunningNode {
     address: SocketAddr,
 }
 
-/// Runs a node until SIGTERM, SIGINT or SIGHUP, then drains it. A second signal ends it at once.
-pub fn run(config: Config) -> Result<(), ServeError> {
-    run_with(config, |_| Ok(()))
-}
-
 /// Runs a node until SIGTERM, SIGINT or SIGHUP, then drains it. A second signal stops it immediately. `frontend` starts
 /// another server, such as HTTP, whose guard is dropped after the drain. It is called again if the node rejoins.
-pub fn run_with<B>(
+pub fn run<B>(
     mut config: Config,
     mut frontend: impl FnMut(NodeView) -> Result<B, ServeError>,
 ) -> Result<(), ServeError> {

@@ -34,7 +34,8 @@ use crate::certificates;
 
 pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_reply::Builder<'_>) {
     let (known, store) = (node.membership.ring_snapshot(), node.store.status());
-    let mut counters = counters(node);
+    let mut counters =
+        Vec::from_iter(Counters::sum(&node.counters).into_iter().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(store_counters(&store));
     let hints = node.store.hints().status();
     let peers = PeerReport::new(node, &known, &hints);
@@ -279,10 +280,6 @@ fn slow_disk(wait_ms: u32, known: &RingSnapshot) -> Option<String> {
              owners are coordinating its writes; check the disk"
         )
     })
-}
-
-fn counters(node: &NodeParts) -> Vec<Counter> {
-    Counters::sum(&node.counters).into_iter().map(|(name, value, help)| counter(name, value, help)).collect()
 }
 
 fn store_counters(store: &store::StoreStatus) -> Vec<Counter> {

@@ -7,17 +7,13 @@ use std::{
     fs::{File, OpenOptions, TryLockError},
     io::{Read, Seek, Write},
     path::Path,
-    process, thread,
-    time::{Duration, Instant},
+    process,
 };
 
 use crate::error::OpenError;
 
 /// The name of the lock file inside a data directory.
 pub(crate) const LOCK_FILE: &str = "LOCK";
-
-/// Much longer than a process takes to end, and short enough for an operator to wait for the error.
-const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a data directory, held until it is dropped or the process ends.
 #[derive(Debug)]
@@ -36,7 +32,7 @@ impl Lock {
             .truncate(false)
             .open(&path)
             .map_err(OpenError::io(&path, "could not open the lock file"))?;
-        match take_with_timeout(&file) {
+        match journal::lock_file(&file) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 let mut owner = String::new();
@@ -57,18 +53,6 @@ impl Lock {
             .and_then(|()| file.set_len(text.len() as u64))
             .map_err(OpenError::io(&path, "could not write the lock file"))?;
         Ok(Self { _file: file })
-    }
-}
-
-/// Tries for a moment: the process that holds the lock may be about to end, or a child of it may hold a copy between
-/// fork and exec.
-fn take_with_timeout(file: &File) -> Result<(), TryLockError> {
-    let began = Instant::now();
-    loop {
-        match file.try_lock() {
-            Err(TryLockError::WouldBlock) if began.elapsed() < LOCK_TIMEOUT => thread::sleep(LOCK_TIMEOUT / 50),
-            result => return result,
-        }
     }
 }
 
