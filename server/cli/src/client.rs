@@ -10,6 +10,7 @@ use std::{
 };
 
 use dynamo::layout::Layout;
+use futures_util::future::LocalBoxFuture;
 use quorate::Builder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
@@ -102,11 +103,18 @@ fn allow_open_files(needed: u64) {
 }
 
 pub fn block_on<T>(future: impl Future<Output = Result<T, CommandError>>) -> Result<T, CommandError> {
+    let mut result = None;
+    run_to_completion(Box::pin(async { result = Some(future.await) }))?;
+    result.expect("the future has completed")
+}
+
+/// Not generic, so that the scheduler is compiled once instead of for every command.
+fn run_to_completion(future: LocalBoxFuture<'_, ()>) -> Result<(), CommandError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let result = runtime.block_on(future);
+    runtime.block_on(future);
     // A thread may be blocked in a read of standard input; it is not waited for.
     runtime.shutdown_background();
-    result
+    Ok(())
 }
 
 /// Runs the asynchronous part of a command that needs one connection. After an error nothing is waited for but traces.

@@ -253,6 +253,11 @@ impl ClusterConnection {
         &self,
         question: impl AsyncFn(quorate::Node) -> Result<T, Error>,
     ) -> Result<T, RingRequestError> {
+        self.ask_these_in_turn(self.version_checking_nodes().await, question).await
+    }
+
+    /// Not generic, so that its requests are compiled only once.
+    async fn version_checking_nodes(&self) -> Vec<NodeIndex> {
         let checks = |status: &StatusAnswer| status.counters.iter().any(|counter| counter.name == COUNTER_CLUSTER);
         let mut asked = self.asked();
         if self.ask_hedged(async |node| node.status().await).await.is_some_and(|status| !checks(&status)) {
@@ -262,7 +267,7 @@ impl ClusterConnection {
                 .filter(|new| !new.is_empty())
                 .unwrap_or(asked);
         }
-        self.ask_these_in_turn(asked, question).await
+        asked
     }
 
     async fn ask_these_in_turn<T>(
