@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::{
     members::{Members, is_present},
     sync::{FairLock, lock},
-    tables::{Table, TableStore},
+    tables::{ClusterTable, Table, TableStore},
 };
 
 /// What the threads of one process share.
@@ -177,7 +177,7 @@ pub trait ClusterState: TableStore + Sized {
     /// Merges the staged changes of another node. Blocks until they are durable, if any is new.
     fn join_staged(&self, other: &StagedChanges) -> Result<StagedChanges, Failure> {
         edit_staged(self, "", |staged| {
-            staged.join(other);
+            staged.merge(other);
             Ok(())
         })
     }
@@ -219,7 +219,7 @@ pub trait ClusterState: TableStore + Sized {
 
     /// Merges the departures that a peer reported. Blocks until they are durable, if any is new.
     fn join_departures(&self, other: &Departures) -> Result<Departures, Failure> {
-        edit_departures(self, |known| known.join(other))
+        edit_departures(self, |known| known.merge(other))
     }
 
     /// Adds the departures in the next layout. A node that another one replaces does not come back, because an operator asked for the
@@ -263,7 +263,7 @@ pub trait ClusterState: TableStore + Sized {
 
     /// Prepares the directory if that is asked for, and merges the settings of another node. Blocks until both are durable.
     fn join_settings(&self, request: &SettingsRequest) -> Result<SettingsReply, Failure> {
-        let settings = self.edit_settings(request.prepare, |settings| settings.join(&request.settings))?;
+        let settings = self.edit_settings(request.prepare, |settings| settings.merge(&request.settings))?;
         Ok(SettingsReply { settings, versions: self.own_versions() })
     }
 

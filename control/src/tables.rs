@@ -6,9 +6,18 @@ use dynamo::{access::AccessTable, departures::Departures, settings::Settings, st
 
 use crate::sync::lock;
 
-pub trait ClusterTable: Clone + PartialEq {
+pub trait ClusterTable: Clone + Default + PartialEq {
     const KIND: TableKind;
     const ENCODE: fn(&Self) -> Vec<u8>;
+    const DECODE: fn(&[u8]) -> Result<Self, String>;
+
+    /// Joins another replica into this one.
+    fn merge(&mut self, other: &Self);
+
+    /// Decodes what [`TableStore::save`] stored. A table that was never saved is empty.
+    fn load(stored: Option<&[u8]>) -> Result<Self, String> {
+        stored.map_or_else(|| Ok(Self::default()), Self::DECODE)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,19 +78,42 @@ impl<T: ClusterTable> Transaction<'_, T> {
 impl ClusterTable for AccessTable {
     const KIND: TableKind = TableKind::Users;
     const ENCODE: fn(&Self) -> Vec<u8> = Self::encode;
+    const DECODE: fn(&[u8]) -> Result<Self, String> =
+        |bytes| Self::decode(bytes).map_err(|error| format!("users and permissions: {error}"));
+
+    fn merge(&mut self, other: &Self) {
+        self.join(other);
+    }
 }
 
 impl ClusterTable for Settings {
     const KIND: TableKind = TableKind::Settings;
     const ENCODE: fn(&Self) -> Vec<u8> = Self::encode;
+    const DECODE: fn(&[u8]) -> Result<Self, String> =
+        |bytes| Self::decode(bytes).map_err(|error| format!("the cluster settings: {error}"));
+
+    fn merge(&mut self, other: &Self) {
+        self.join(other);
+    }
 }
 
 impl ClusterTable for StagedChanges {
     const KIND: TableKind = TableKind::Staged;
     const ENCODE: fn(&Self) -> Vec<u8> = Self::encode;
+    const DECODE: fn(&[u8]) -> Result<Self, String> =
+        |bytes| Self::decode(bytes).map_err(|error| format!("the staged changes: {error}"));
+
+    fn merge(&mut self, other: &Self) {
+        self.join(other);
+    }
 }
 
 impl ClusterTable for Departures {
     const KIND: TableKind = TableKind::Departures;
     const ENCODE: fn(&Self) -> Vec<u8> = Self::encode;
+    const DECODE: fn(&[u8]) -> Result<Self, String> = |bytes| Ok(Self::decode(bytes));
+
+    fn merge(&mut self, other: &Self) {
+        self.join(other);
+    }
 }

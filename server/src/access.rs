@@ -14,7 +14,10 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use control::{ClusterState, tables::Table};
+use control::{
+    ClusterState,
+    tables::{ClusterTable, Table},
+};
 use dynamo::{
     access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
@@ -35,7 +38,11 @@ pub use self::{
 use store::{OpenError, Store};
 
 use self::{clients::Clients, full_buckets::FullBuckets, pending::Pending, rates::Rates};
-use crate::{config::Config, membership::Membership, process::clock::wall_ms};
+use crate::{
+    config::Config,
+    membership::{Membership, cluster_state::load_table},
+    process::clock::wall_ms,
+};
 
 const NO_OPERATOR: &str = "concurrent changes have removed every operator; stop one node and run `quorate auth recover \
     NAME --data DIRECTORY`";
@@ -83,7 +90,7 @@ impl Snapshot {
 impl Access {
     /// Reads the table that this node has stored.
     pub fn open(store: Arc<Store>, membership: Arc<Membership>, config: &Config) -> Result<Self, OpenError> {
-        let table = Table::new(store.access()?);
+        let table = Table::new(load_table(&store)?);
         let snapshot = Snapshot::new(table.get(), 1);
         Ok(Self {
             version: AtomicU64::new(snapshot.version),
@@ -250,7 +257,7 @@ impl Access {
             Failure::with_message(ErrorCode::InvalidRequest, message)
         })?;
         let is_news = self.edit(|table| {
-            table.join(&theirs);
+            table.merge(&theirs);
             Ok(())
         })?;
         if is_news && self.is_relayed() {

@@ -5,7 +5,7 @@ mod acceptor;
 mod alive_peers;
 mod apply_layouts;
 pub mod catch_up;
-mod cluster_state;
+pub mod cluster_state;
 mod deltas;
 mod encoded_layouts;
 pub mod fetching;
@@ -124,7 +124,7 @@ impl Membership {
             state,
             acceptor: LocalAcceptor::default(),
             versions: Versions::recall(&store)?,
-            regions: regions::KnownRegions::of(&store.settings()?),
+            regions: regions::KnownRegions::of(&cluster_state::load_table(&store)?),
             moving_partitions: AtomicU32::new(0),
             is_address_current: AtomicBool::new(false),
             config,

@@ -7,10 +7,9 @@ use control::{
     ClusterState,
     members::Members,
     state::{State, staging_failure},
-    tables::{TableKind, TableStore},
+    tables::{ClusterTable, TableKind, TableStore},
 };
 use dynamo::{
-    departures::Departures,
     ident::NodeId,
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
@@ -33,21 +32,32 @@ use super::Membership;
 use crate::process::clock::wall_ms;
 
 pub(crate) fn load(store: &Store, me: NodeId, ring: &Ring) -> Result<State, OpenError> {
-    let decode = |bytes: Vec<u8>| StagedChanges::decode(&bytes).map_err(|error| staging_failure("this node", &error));
-    let staged = store.staged().map_err(|error| staging_failure("this node", &error));
-    let staged = staged.and_then(|stored| stored.map_or(Ok(StagedChanges::default()), decode));
-    Ok(State::new(me, ring, store.settings()?, staged, Departures::decode(&store.departures()?.unwrap_or_default())))
+    let staged = load_table(store).map_err(|error| staging_failure("this node", &error));
+    Ok(State::new(me, ring, load_table(store)?, staged, load_table(store)?))
+}
+
+pub fn load_table<T: ClusterTable>(store: &Store) -> Result<T, OpenError> {
+    store.table(stored_name(T::KIND), T::load)
+}
+
+/// For offline tools. A running node commits a transaction instead.
+pub fn save_table<T: ClusterTable>(store: &Store, table: &T) -> Result<(), OpenError> {
+    store.put_table(stored_name(T::KIND), &T::ENCODE(table))
+}
+
+/// These names are part of the on-disk format.
+fn stored_name(kind: TableKind) -> &'static str {
+    match kind {
+        TableKind::Users => "access",
+        TableKind::Settings => "settings",
+        TableKind::Staged => "staged",
+        TableKind::Departures => "departures",
+    }
 }
 
 impl TableStore for Membership {
     fn save(&self, kind: TableKind, bytes: &[u8]) -> Result<(), String> {
-        let saved = match kind {
-            TableKind::Users => self.store.put_access(bytes),
-            TableKind::Settings => self.store.put_settings(bytes),
-            TableKind::Staged => self.store.put_staged(bytes),
-            TableKind::Departures => self.store.put_departures(bytes),
-        };
-        saved.map_err(|error| error.to_string())
+        self.store.put_table(stored_name(kind), bytes).map_err(|error| error.to_string())
     }
 }
 

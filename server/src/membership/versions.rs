@@ -13,6 +13,7 @@ use control::ClusterState;
 use dynamo::{
     ident::NodeId,
     operation::{ErrorCode, Failure},
+    settings::Settings,
     upgrade::{ClusterVersion, NodeVersions},
 };
 use reports::{
@@ -42,7 +43,7 @@ pub(super) struct Report {
 
 impl Versions {
     pub(super) fn recall(store: &Store) -> Result<Self, OpenError> {
-        let (settings, prepared) = (store.settings()?, store.prepared_at_open());
+        let (settings, prepared) = (super::cluster_state::load_table::<Settings>(store)?, store.prepared_at_open());
         let own =
             NodeVersions { supported: ClusterVersion::NEWEST, prepared, cluster: settings.version().min(prepared) };
         let is_restoring = AtomicBool::new(restoring(&settings).is_some());

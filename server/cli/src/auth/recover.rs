@@ -5,7 +5,13 @@ use std::path::PathBuf;
 
 use admin::users::new_token;
 use clap::Args;
-use dynamo::{access::ANONYMOUS, hlc, ident::NodeId};
+use dynamo::{
+    access::{ANONYMOUS, AccessTable},
+    hlc,
+    ident::NodeId,
+    settings::Settings,
+};
+use server::membership::cluster_state::{load_table, save_table};
 use store::{Store, StoreConfig};
 
 use crate::{
@@ -44,7 +50,8 @@ impl Recover {
         let config =
             StoreConfig { is_filesystem_forced: true, ..StoreConfig::new(&data, identity.cluster, identity.node) };
         let store = Store::open(&config).map_err(failed)?;
-        let (mut table, version) = (store.access().map_err(failed)?, store.settings().map_err(failed)?.version());
+        let mut table: AccessTable = load_table(&store).map_err(failed)?;
+        let version = load_table::<Settings>(&store).map_err(failed)?.version();
         if table.is_open() {
             return Err(failed("this node requires no authentication").next("quorate auth add NAME --operator"));
         }
@@ -57,7 +64,7 @@ impl Recover {
         // As the node stamps its own changes.
         let me = NodeId(identity.node.0 ^ identity.cluster);
         table.apply(change, version, hlc::wall_ms_of(client::clock_now()), me).map_err(failed)?;
-        store.put_access(&table.encode()).map_err(failed)?;
+        save_table(&store, &table).map_err(failed)?;
         output::print_line(token)?;
         Ok(Exit::Done)
     }

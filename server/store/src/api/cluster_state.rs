@@ -2,7 +2,7 @@
 //! changes, the nodes that have departed, the users, and the cluster settings. All of it is durable before the node
 //! tells its peers, because decisions rest on what it has promised and reported.
 
-use dynamo::{access::AccessTable, layout::Layout, settings::Settings, upgrade::ClusterVersion};
+use dynamo::{layout::Layout, upgrade::ClusterVersion};
 
 use super::store::Store;
 use crate::{
@@ -13,12 +13,8 @@ use crate::{
 /// The stamp of a layout is named by this and the epoch as 16 hexadecimal digits, so that stamps are sorted by epoch.
 const LAYOUT_PREFIX: &str = "layout/";
 const STAMP_ACCEPTOR: &str = "acceptor";
-const STAMP_STAGED: &str = "staged";
-const STAMP_DEPARTURES: &str = "departures";
-const STAMP_ACCESS: &str = "access";
 const STAMP_ACCESS_PENDING: &str = "access-pending";
 const STAMP_REGION_VOTES: &str = "region-votes";
-const STAMP_SETTINGS: &str = "settings";
 
 impl Store {
     /// The newest layout, encoded.
@@ -94,30 +90,14 @@ impl Store {
         self.directory.put_stamp(STAMP_ACCEPTOR, acceptor)
     }
 
-    /// The staged changes as they were last stored; `None` if there never were any.
-    pub fn staged(&self) -> Result<Option<Vec<u8>>, OpenError> {
-        self.directory.stamp_if_any(STAMP_STAGED)
+    /// Reads a replicated table. `load` gets `None` if it was never stored, and its error is reported as damage.
+    pub fn table<T>(&self, name: &str, load: fn(Option<&[u8]>) -> Result<T, String>) -> Result<T, OpenError> {
+        load(self.directory.stamp_if_any(name)?.as_deref()).map_err(|error| self.directory.damaged(error))
     }
 
-    /// Stores the staged changes durably.
-    pub fn put_staged(&self, staged: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_STAGED, staged)
-    }
-
-    /// The nodes that have departed, as they were last stored; `None` if there are none.
-    pub fn departures(&self) -> Result<Option<Vec<u8>>, OpenError> {
-        self.directory.stamp_if_any(STAMP_DEPARTURES)
-    }
-
-    /// The cluster's users and their rights; none if they were never stored.
-    pub fn access(&self) -> Result<AccessTable, OpenError> {
-        let Some(stored) = self.directory.stamp_if_any(STAMP_ACCESS)? else { return Ok(AccessTable::default()) };
-        AccessTable::decode(&stored).map_err(|error| self.directory.damaged(format!("users and permissions: {error}")))
-    }
-
-    /// Stores them durably.
-    pub fn put_access(&self, table: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_ACCESS, table)
+    /// Stores a replicated table durably. Releases that do not know its name ignore and keep it.
+    pub fn put_table(&self, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
+        self.directory.put_stamp(name, bytes)
     }
 
     /// The node's votes on the list of regions; empty if there are none.
@@ -140,17 +120,6 @@ impl Store {
         self.directory.put_stamp(STAMP_ACCESS_PENDING, &[u8::from(is_pending)])
     }
 
-    /// The cluster settings; the default if they were never stored. Releases before 0.2.0 ignore and keep them.
-    pub fn settings(&self) -> Result<Settings, OpenError> {
-        let Some(stored) = self.directory.stamp_if_any(STAMP_SETTINGS)? else { return Ok(Settings::default()) };
-        Settings::decode(&stored).map_err(|error| self.directory.damaged(format!("the cluster settings: {error}")))
-    }
-
-    /// Stores the cluster settings durably.
-    pub fn put_settings(&self, settings: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_SETTINGS, settings)
-    }
-
     /// The cluster version that a program had to support to open the directory, when this one did.
     pub fn prepared_at_open(&self) -> ClusterVersion {
         self.directory.prepared_at_open()
@@ -159,11 +128,6 @@ impl Store {
     /// Prepares the directory for a higher, supported version, durably: older releases refuse it from now on.
     pub fn prepare(&self, version: ClusterVersion) -> Result<(), OpenError> {
         self.directory.prepare(version)
-    }
-
-    /// Stores durably which nodes have departed.
-    pub fn put_departures(&self, departures: &[u8]) -> Result<(), OpenError> {
-        self.directory.put_stamp(STAMP_DEPARTURES, departures)
     }
 }
 

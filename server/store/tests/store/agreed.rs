@@ -51,13 +51,19 @@ fn promises_and_staged_changes_are_there_after_a_restart() {
     let directory = tempfile::tempdir().unwrap();
     let config = founded(directory.path());
     let store = Store::open(&config).unwrap();
-    assert_eq!((store.acceptor().unwrap(), store.staged().unwrap()), (None, None));
+    assert_eq!(
+        (store.acceptor().unwrap(), store.table("staged", |bytes| Ok(bytes.map(<[u8]>::to_vec))).unwrap()),
+        (None, None)
+    );
     store.put_acceptor(b"promised").unwrap();
-    store.put_staged(b"").unwrap();
+    store.put_table("staged", b"").unwrap();
     store.put_acceptor(b"accepted").unwrap();
     drop(store);
     let store = Store::open(&config).unwrap();
-    assert_eq!((store.acceptor().unwrap(), store.staged().unwrap()), (Some(b"accepted".into()), Some(Vec::new())));
+    assert_eq!(
+        (store.acceptor().unwrap(), store.table("staged", |bytes| Ok(bytes.map(<[u8]>::to_vec))).unwrap()),
+        (Some(b"accepted".into()), Some(Vec::new()))
+    );
 }
 
 #[test]
@@ -66,7 +72,7 @@ fn a_flipped_bit_in_what_was_agreed_is_said_and_never_read_as_nothing() {
     let config = founded(directory.path());
     let store = Store::open(&config).unwrap();
     store.put_acceptor(b"a promise to ballot nine").unwrap();
-    store.put_staged(b"n2 is to leave the ring").unwrap();
+    store.put_table("staged", b"n2 is to leave the ring").unwrap();
     store.put_layout(2, &layout(2).encode(), 5).unwrap();
     drop(store);
     let path = directory.path().join("data/node/data.mdb");
@@ -76,7 +82,7 @@ fn a_flipped_bit_in_what_was_agreed_is_said_and_never_read_as_nothing() {
     let store = Store::open(&config).unwrap();
     let errors = [
         store.acceptor().unwrap_err(),
-        store.staged().unwrap_err(),
+        store.table("staged", |bytes| Ok(bytes.map(<[u8]>::to_vec))).unwrap_err(),
         store.layouts().unwrap_err(),
         store.layout().unwrap_err(),
         store.put_layout(2, &layout(2).encode(), 5).unwrap_err(),
