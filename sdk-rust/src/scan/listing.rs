@@ -110,7 +110,8 @@ impl PartitionListing {
 
     /// Whether the next key, or the end of the partition, is known.
     pub(super) fn is_ready(&self) -> bool {
-        !self.lists.iter().any(OwnerList::needs_page)
+        let first = self.lists.iter().filter_map(OwnerList::next_key).min();
+        self.lists.iter().all(|list| !list.needs_page() || first.is_some_and(|key| key.0[..] <= list.cursor[..]))
     }
 
     /// The next key of a listing that is ready; `None` at its end.
@@ -151,11 +152,15 @@ impl PartitionListing {
         }
     }
 
-    /// Waits for one page for each list that needs one. A page may be empty without being the last.
+    /// Waits for a page for each list that is furthest behind. A page may be empty without being the last.
+    ///
+    /// Only those lists may change owners. A list that is ahead would free its owner to take over one that is behind,
+    /// and to count twice for the keys in between.
     pub(super) async fn fetch(&mut self, plan: &mut Plan) -> Result<(), Interrupted> {
+        let lowest = self.lists.iter().filter(|list| list.needs_page()).map(|list| &list.cursor).min().cloned();
         let mut at = 0;
         while at < self.lists.len() {
-            if !self.lists[at].needs_page() {
+            if !self.lists[at].needs_page() || Some(&self.lists[at].cursor) != lowest.as_ref() {
                 at += 1;
                 continue;
             }

@@ -1,9 +1,10 @@
-//! How far scans read ahead, and which calls the scan of a segment makes.
+//! Scans: read-ahead, segments, and owners whose lists are incomplete or misleading.
 
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
 use quorate::{Client, Id, Level, Scan, Segment};
+use schema::convert::ScanPage;
 
 use crate::support::{Cluster, TEST_TIMEOUT, run};
 
@@ -88,5 +89,30 @@ fn segments_read_only_their_partitions_and_add_up_to_the_whole_scan() {
         }
         assert_eq!(cursors(scan(2, 3).after(&whole[290])).await, whole[291..]);
         assert_eq!(scan(0, 3).after(&whole[290]).next().await.unwrap().unwrap_err().code(), "invalid_request");
+    });
+}
+
+#[test]
+fn an_owner_that_takes_over_another_list_does_not_count_twice() {
+    let cluster = Cluster::start(3);
+    run(async {
+        let key = keys_in(0).next().unwrap();
+        let owners = cluster.owners(&key);
+        let db = client_with(&cluster, [key].into_iter()).await;
+        let script = |owner: usize, from: &[u8], to: &[u8], unreadable| {
+            let page = ScanPage { keys: Vec::new(), cursor: to.to_vec().into(), unreadable };
+            cluster.node(owners[owner]).control.scan_pages.lock().unwrap().insert(from.to_vec(), page);
+        };
+        let (before, mut after) = ([0; 32], [0xff; 32]);
+        after[0] = 0xff >> BITS;
+        // The first owner missed the write, and has a damaged record after it.
+        script(0, &[], &after, 0);
+        script(0, &before, &after, 0);
+        script(0, &after, &[], 1);
+        // The second owner's copy is damaged, so only the third can list the key.
+        script(1, &[], &before, 0);
+        script(1, &before, &[], 1);
+        let scan = db.scan().level(Level::Quorum).segment(Segment::new(0, 1 << BITS).unwrap());
+        assert_eq!(cursors(scan).await.len(), 1);
     });
 }

@@ -9,6 +9,7 @@ mod node;
 pub mod notation;
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -18,6 +19,7 @@ use dynamo::{
     layout::{Layout, NodeIndex, spans::Spans},
     operation::{Failure, Operation, Reply},
 };
+use schema::convert::ScanPage;
 
 pub use map::Map;
 pub use node::Node;
@@ -65,6 +67,8 @@ pub struct Control {
     /// How often the keys of a partition were requested.
     pub scan_calls: Mutex<usize>,
     pub scan_fails: Mutex<bool>,
+    /// Scripted scan pages, by the cursor that requests them.
+    pub scan_pages: Mutex<BTreeMap<Vec<u8>, ScanPage>>,
     /// Whether it reports that its ring is one of two regions.
     pub is_linked: Mutex<bool>,
     /// Whether it never answers pings and requests for the keys of a partition.

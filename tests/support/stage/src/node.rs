@@ -44,6 +44,7 @@ impl Node {
             ring_calls: Mutex::default(),
             scan_calls: Mutex::default(),
             scan_fails: Mutex::default(),
+            scan_pages: Mutex::default(),
             is_linked: Mutex::default(),
             silent: Mutex::default(),
             map,
@@ -259,6 +260,8 @@ impl kv::Server for Service {
         let bits = self.control.layout.lock().unwrap().partition_bits;
         let page = if *self.control.scan_fails.lock().unwrap() {
             Err(Failure::new(ErrorCode::Unavailable, "a scripted failure"))
+        } else if let Some(page) = self.control.scan_pages.lock().unwrap().get(&scan.cursor[..]) {
+            Ok(page.clone())
         } else {
             // Pages of two keys, so that cursors are needed. Like a node of release 0.1.0, it ignores the prefix.
             let mut keys = self.control.map.partition(bits, scan.partition);
