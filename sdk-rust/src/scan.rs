@@ -58,6 +58,7 @@ pub struct Scan {
     all_buckets: bool,
     values: bool,
     deleted: bool,
+    with_losers: bool,
     with_groups: bool,
     prefix: Bytes,
     after: String,
@@ -121,6 +122,7 @@ impl Scan {
             all_buckets: false,
             values: false,
             deleted: false,
+            with_losers: false,
             with_groups: false,
             prefix: Bytes::new(),
             after: String::new(),
@@ -143,6 +145,12 @@ impl Scan {
     /// for operators.
     pub fn deleted(mut self) -> Self {
         self.deleted = true;
+        self
+    }
+
+    /// Returns the keys without reading them, including those whose values have lost to a delete.
+    pub(crate) fn with_losers(mut self) -> Self {
+        self.with_losers = true;
         self
     }
 
@@ -252,6 +260,7 @@ impl Scan {
         Ok(Plan {
             reading: Reading::new(self.bucket.clone(), only, self.values, self.consistency)?,
             deleted: self.deleted,
+            with_losers: self.with_losers,
             with_groups: self.with_groups,
             prefix: self.prefix.clone(),
             segment: self.segment,
@@ -308,6 +317,7 @@ impl Stream for Scan {
 struct Plan {
     reading: Reading,
     deleted: bool,
+    with_losers: bool,
     with_groups: bool,
     prefix: Bytes,
     segment: Segment,
@@ -345,6 +355,7 @@ impl Plan {
     async fn read(&mut self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
         let scanned = match self.deleted {
             true => keys.into_iter().filter(|key| key.siblings == 0).map(|key| Ok(key.into_scanned(None))).collect(),
+            false if self.with_losers => keys.into_iter().map(|key| Ok(key.into_scanned(None))).collect(),
             false => self.reading.read_each(keys).await,
         };
         self.left -= scanned.len();

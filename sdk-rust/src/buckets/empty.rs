@@ -78,8 +78,8 @@ pub async fn remove(client: &Client, name: &str, on_progress: impl FnMut(u32, u6
 /// Nodes before version 0.3 skip the keys that a read does not find, although they may have a value that lost to a delete.
 async fn delete_losers(client: &Client, name: &str, level: Level) -> Result<(), Error> {
     let delete = async |key: Scanned| client.bucket(&key.bucket).level(level).delete(key.key).await.map(drop);
-    // Only at this level does a scan return keys without reading them.
-    client.bucket(name).level(Level::One).scan().with_groups().try_for_each_concurrent(DELETES_IN_FLIGHT, delete).await
+    let keys = client.bucket(name).level(Level::One).scan().with_groups().with_losers();
+    keys.try_for_each_concurrent(DELETES_IN_FLIGHT, delete).await
 }
 
 /// A tour that finds every acknowledged write, and its level. Fails if the nodes that respond can't guarantee that.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use dynamo::{
-    layout::{Layout, Level},
+    layout::{ConflictRule, Layout, Level},
     operation::{Action, Address, Consistency, Operation},
     range_read::Required,
 };
@@ -76,6 +76,10 @@ impl Reading {
         self.consistency.level.unwrap_or_else(of_bucket)
     }
 
+    fn is_lww(&self, address: &Address) -> bool {
+        self.layout.bucket(address.name().bucket).conflict_rule == ConflictRule::LastWriterWins
+    }
+
     /// Reads the keys as far as that is needed: their values, or whether they are live at the level.
     pub(crate) async fn read(&self, keys: Vec<ListedKey>) -> Result<Vec<Scanned>, Error> {
         self.read_each(keys).await.into_iter().collect()
@@ -83,22 +87,25 @@ impl Reading {
 
     /// The same with the keys before the first error, followed by that error.
     pub(super) async fn read_each(&self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
-        let as_told = !self.values && self.level() == Level::One && self.consistency.r <= 1;
-        if as_told {
-            let live = keys.into_iter().filter(|key| key.siblings > 0);
-            return live.map(|key| Ok(key.into_scanned(None))).collect();
-        }
+        let trusts_lists = !self.values && self.level() == Level::One && self.consistency.r <= 1;
+        // Owners also list values that have lost to a later write or delete.
+        let needs_read = |key: &ListedKey| !trusts_lists || self.is_lww(&key.address);
         let action = Action::Get { without_values: !self.values };
-        let operations = keys.iter().map(|key| {
+        let operations = keys.iter().filter(|key| needs_read(key)).map(|key| {
             Ok(Operation {
                 address: key.address.clone(),
                 consistency: Consistency { w: 0, ..self.consistency }.in_bucket(&key.address.bucket, &self.layout),
                 action: action.clone(),
             })
         });
-        let answers = self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await;
+        let mut answers =
+            self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await.into_iter();
         let mut scanned = Vec::with_capacity(keys.len());
-        for (key, found) in keys.into_iter().zip(answers) {
+        for key in keys {
+            let Some(found) = needs_read(&key).then(|| answers.next()).flatten() else {
+                scanned.extend((key.siblings > 0).then(|| Ok(key.into_scanned(None))));
+                continue;
+            };
             match found {
                 Ok(Some(found)) => {
                     let found = found.with_origin(Origin::of(&key.address));

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use dynamo::layout::ConflictRule;
 use futures_util::{StreamExt, TryStreamExt};
 use quorate::{Client, Id, Level, Scan, Segment};
-use schema::convert::ScanPage;
+use schema::convert::{ScanKey, ScanPage};
 
 use crate::support::{Cluster, TEST_TIMEOUT, run};
 
@@ -114,5 +115,21 @@ fn an_owner_that_takes_over_another_list_does_not_count_twice() {
         script(1, &before, &[], 1);
         let scan = db.scan().level(Level::Quorum).segment(Segment::new(0, 1 << BITS).unwrap());
         assert_eq!(cursors(scan).await.len(), 1);
+    });
+}
+
+#[test]
+fn a_scan_at_level_one_reads_the_keys_of_lww_buckets_only() {
+    let cluster = Cluster::start(1);
+    let control = &cluster.node(0).control;
+    control.layout.lock().unwrap().buckets.entry("lww".to_owned()).or_default().conflict_rule =
+        ConflictRule::LastWriterWins;
+    // The owner lists keys that a read does not find.
+    let key = |bucket: &'static str| ScanKey { bucket: bucket.into(), key: "k".into(), siblings: 1, value_bytes: 1 };
+    let page = ScanPage { keys: vec![key("lww"), key("plain")], ..ScanPage::default() };
+    control.scan_pages.lock().unwrap().insert(Vec::new(), page);
+    run(async {
+        let first = cluster.client().await.scan_all().level(Level::One).next().await;
+        assert_eq!(first.unwrap().unwrap().bucket, "plain");
     });
 }

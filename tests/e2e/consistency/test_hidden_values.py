@@ -40,6 +40,14 @@ def wait_for_rule_change(ring: Region, name: str) -> None:
     wait_for(lambda: json.loads(ring.run(f"bucket describe {name} --output json"))["conflict_rule"] != "lww")
 
 
+def test_a_scan_at_level_one_omits_hidden_values(ring: Region) -> None:
+    hide_values(ring, "scanned")
+    everywhere = ring.db.bucket("scanned", level="all")
+    # The read repairs any owner that the writes have not reached yet.
+    everywhere.get_many(KEYS)
+    wait_for(lambda: len(list(everywhere.scan(level="one"))) == 1)
+
+
 @pytest.mark.parametrize(
     ("name", "command", "winners"),
     [
