@@ -22,6 +22,7 @@ pub(super) struct Pending {
     pub(super) asker: Asker,
     pub(super) request: Request,
     pub(super) deadline: Tick,
+    has_witness: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -76,7 +77,7 @@ impl World {
         process.next_request += 1;
         let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };
         self.oracle.arrived(&judged, self.plan.faults.rate(Fault::ClockJump) == 0);
-        let pending = Pending { asker, request: judged, deadline };
+        let pending = Pending { asker, request: judged, deadline, has_witness: operation.attempt.witness.is_some() };
         process.requests.insert(request, pending);
         self.tell_disks(node);
         if let Some(reply) = self.answer_locally(node, &operation, tick, wall_ms) {
@@ -127,12 +128,16 @@ impl World {
         let resumed_tick = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let incarnation = process.incarnation;
-        let Some(pending) = process.requests.remove(&request) else {
+        let Some(mut pending) = process.requests.remove(&request) else {
             return self.oracle.broken(Invariant::I12, || format!("n{node} replies twice to {request:?}"));
         };
         if tick > pending.deadline.after(1) && resumed_tick < pending.deadline {
             self.oracle
                 .broken(Invariant::I12, || format!("n{node} replies at {tick:?}, due at {:?}", pending.deadline));
+        }
+        // A coordinator that declines a witness owes both copies itself.
+        if pending.has_witness && reply.receipt.need == 2 {
+            pending.request.operation.consistency.w = 2;
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);
