@@ -4,15 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     crdt::{
         Kind,
         update::{Change, Update},
     },
+    operation::{Action, Operation},
 };
-use quorate::{
-    Action, Address, Basis, Builder, Client, Consistency, Error, NodeIndex, OpId, Operation, Outcome, Reply, Stats,
-};
+use quorate::{Address, Basis, Builder, Client, Consistency, Error, NodeIndex, Outcome, Reply, Stats};
 
 use crate::{load::Target, measure::OperationResult, report::Stores, slots::Slot};
 
@@ -170,11 +168,10 @@ impl Target for ClusterTarget {
     }
 
     async fn write(&self, _slot: Slot, key: Bytes, value: Bytes) -> OperationResult {
-        let (value, basis) = match &self.increment {
-            Some(update) => (update.clone(), Basis::Context(Condition::Update { is_retry: false }.context())),
-            None => (value, Basis::Local),
+        let action = match &self.increment {
+            Some(update) => Action::update(update.clone(), 0),
+            None => Action::put(value, Basis::Local, 0),
         };
-        let action = Action::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms: 0 };
         match self.submit(key, action).await {
             Ok(Reply { outcome: Outcome::Stored { .. }, .. }) => OperationResult::Well,
             Ok(Reply { .. }) => OperationResult::Failed("internal"),

@@ -1,6 +1,4 @@
 //! What a node executes: one attempt of an operation (`docs/concepts/protocol.md`, "Late attempts").
-//!
-//! The Rust client exports [`Operation`] with public fields, so it can't get new ones. They go into [`Command`].
 
 use core::{
     ops::Deref,
@@ -9,7 +7,6 @@ use core::{
 
 use crate::{
     bug::{self, Bug},
-    condition::Condition,
     hlc,
     layout::{ConflictRule, Layout, NodeIndex},
     operation::{Action, Address, Failure, Operation, Outcome, StaleStamp},
@@ -87,12 +84,9 @@ impl Attempt {
     /// Whether an action can have a limit, outside strong buckets.
     pub fn applies_to(action: &Action) -> bool {
         match action {
-            Action::Get { .. } => false,
-            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => match Condition::of(action) {
-                None | Some(Condition::Update { .. }) => !op_id.is_none(),
-                Some(Condition::Touch) => true,
-                Some(Condition::Absent(_) | Condition::Increment(_)) => false,
-            },
+            Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } => false,
+            Action::Put { op_id, .. } | Action::Delete { op_id, .. } | Action::Update { op_id, .. } => !op_id.is_none(),
+            Action::Touch { .. } => true,
         }
     }
 
@@ -144,7 +138,7 @@ impl Attempts {
 impl SeenClocks {
     /// Orders a write after everything that was observed.
     pub fn apply_to(&self, operation: &mut Operation, layout: &Layout) {
-        if let Action::Put { seen_clock, .. } | Action::Delete { seen_clock, .. } = &mut operation.action {
+        if let Some((_, seen_clock)) = operation.action.id_and_clock_mut() {
             *seen_clock = self.of(&operation.address, layout).load(Ordering::Relaxed);
         }
     }
@@ -174,12 +168,12 @@ pub fn margin_reduction_ms(operation: &Operation, layout: &Layout, left_ms: u64)
 }
 
 fn retry_must_wait(operation: &Operation, layout: &Layout) -> bool {
-    match Condition::of(&operation.action) {
+    match operation.action {
         // Its clock is above its fence, and a clock in the future would beat later writes.
-        None => is_lww(&operation.address, layout),
+        Action::Put { .. } | Action::Delete { .. } => is_lww(&operation.address, layout),
         // It stores no fence, so only time keeps its earlier attempts from extending a later value.
-        Some(Condition::Touch) => true,
-        Some(Condition::Absent(_) | Condition::Increment(_) | Condition::Update { .. }) => false,
+        Action::Touch { .. } => true,
+        Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => false,
     }
 }
 

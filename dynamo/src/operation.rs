@@ -1,14 +1,17 @@
 //! The operations of clients and their results: outcomes, receipts and errors (paper, sections 4.3 and 4.5). The
 //! schema's `Kv` in the protocol's own types, shared by the coordinator and the client.
 
+mod action;
+
 use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
-    ident::{KeyName, NameError, OpId, StoreKey, check_names, is_items_name, item_key, items_name},
+    ident::{KeyName, NameError, StoreKey, check_names, is_items_name, item_key, items_name},
     layout::{Layout, Level, NodeIndex, bucket_of},
 };
+pub use action::{Action, Increment, SUM_BYTES_MAX, Waiter};
 
 /// The record that an operation reads or writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,36 +231,6 @@ pub struct Operation {
     pub action: Action,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Read the live versions.
-    Get {
-        /// Return only lengths, clocks, hashes and the context, without the values.
-        without_values: bool,
-    },
-    /// Write a value.
-    Put {
-        value: Bytes,
-        /// XXH3-128 of the value, computed by the client; `None` to let the node compute it.
-        hash: Option<u128>,
-        basis: Basis,
-        /// Identifies the write across retries.
-        op_id: OpId,
-        seen_clock: u64,
-        /// The value expires after so many milliseconds; 0 for never. From [`TTL_IS_CLOCK_FROM`] on, the clock at which
-        /// it expires.
-        ttl_ms: u64,
-    },
-    /// Write a tombstone. With [`Basis::Local`] the coordinator reads at the operation's level first.
-    Delete {
-        /// [`Basis::Beside`] is refused: it would delete nothing.
-        basis: Basis,
-        /// Identifies the write across retries.
-        op_id: OpId,
-        seen_clock: u64,
-    },
-}
-
 /// A live version, as a read returns it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sibling {
@@ -376,7 +349,7 @@ pub struct Failure {
     pub stale_stamp: Option<Box<StaleStamp>>,
 }
 
-/// What a client needs to choose a stamp that a key accepts ([`OpId::stamped`]).
+/// What a client needs to choose a stamp that a key accepts ([`crate::ident::OpId::stamped`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StaleStamp {
     /// The proposer's time, as a clock.

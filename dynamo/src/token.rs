@@ -15,8 +15,8 @@ use bytes::{Buf, Bytes};
 
 use crate::{
     bug::{self, Bug},
-    ident::StoreKey,
-    operation::{ErrorCode, Failure},
+    ident::{OpId, StoreKey},
+    operation::{Action, Basis, ErrorCode, Failure},
     version::{
         Actor, CausalContext, Object,
         guard::GuardSummary,
@@ -49,6 +49,29 @@ pub enum TokenError {
     UnknownFormat,
     /// It has more than [`SEEN_ENTRIES_MAX`] entries.
     TooManyEntries,
+}
+
+impl Action {
+    /// A put on a caller's basis, whose context may be [`ABSENT`].
+    #[inline]
+    pub fn put(value: Bytes, basis: Basis, ttl_ms: u64) -> Self {
+        if of(&basis) == ABSENT {
+            return Self::PutIfAbsent { value, hash: None, waiter: None, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
+        }
+        Self::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms }
+    }
+
+    /// Whether its condition names no version, so that a late attempt can still succeed after a conflict.
+    pub fn expects_no_version(&self) -> bool {
+        let (Self::Put { basis, .. } | Self::Delete { basis, .. }) = self else { return self.is_conditional() };
+        of(basis) == ABSENT || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
+    }
+}
+
+/// The token of a basis; empty if it has none.
+#[inline]
+pub fn of(basis: &Basis) -> &[u8] {
+    if let Basis::Context(token) = basis { token } else { &[] }
 }
 
 /// Makes the token for a context.

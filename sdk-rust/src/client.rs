@@ -6,10 +6,10 @@ use std::{
 };
 
 use dynamo::{
-    condition::Condition,
     ident::OpId,
     layout::{Layout, NodeIndex},
-    operation::{Action, Basis, Consistency, Operation, Reply},
+    operation::{self, Basis, Consistency, Reply},
+    released::{self, Action, Operation},
 };
 use schema::convert::Status;
 
@@ -226,8 +226,9 @@ impl Client {
         completer: Arc<dyn Completer>,
     ) -> Result<OpId, Error> {
         if let Action::Put { basis: Basis::Context(context), .. } = &operation.action {
-            Condition::check_context(context).map_err(Error::from_failure)?;
+            released::check_context(context).map_err(Error::from_failure)?;
         }
+        let operation = operation.into();
         // The bucket's level applies instead of the client's, but no bucket can provide these two.
         let level = Some(self.shared().config.level).filter(|level| level.is_atomic() || level.is_each_quorum());
         self.bucket.handle().submit_with_level(level.unwrap_or_default(), operation, (deadline, None), token, completer)
@@ -235,9 +236,12 @@ impl Client {
 
     /// Like [`Client::submit`], as a future with the client's timeout. For load generators.
     #[doc(hidden)]
-    pub fn execute(&self, operation: Operation) -> impl Future<Output = Result<Reply, Error>> + use<> {
+    pub fn execute<O: Into<operation::Operation>>(
+        &self,
+        operation: O,
+    ) -> impl Future<Output = Result<Reply, Error>> + use<O> {
         let deadline = deadline::after(self.shared().config.timeout);
-        Request::with_deadline(Arc::clone(self.bucket.handle()), operation, deadline, None)
+        Request::with_deadline(Arc::clone(self.bucket.handle()), operation.into(), deadline, None)
     }
 
     /// Cancels a pending operation. Its completer is not called, unless that call is already in progress. A write that

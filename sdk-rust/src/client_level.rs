@@ -5,7 +5,7 @@
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, bucket_of},
-    operation::{Action, Consistency, Operation},
+    operation::{Consistency, Operation},
 };
 
 /// The consistency of a read in one bucket.
@@ -47,10 +47,10 @@ pub(crate) fn of_write(
 /// Nodes before version 0.3 refuse `each_quorum` in strong buckets, even where it means no more than `quorum`.
 pub(crate) fn spare_older_nodes(operation: &mut Operation, layout: &Layout, has_regions: bool) {
     if str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name)) {
-        match operation.action {
-            Action::Get { .. } => operation.consistency.w = 0,
-            Action::Put { .. } | Action::Delete { .. } if has_regions => {}
-            Action::Put { .. } | Action::Delete { .. } => operation.consistency = Consistency::SETTLING,
+        if !operation.action.is_write() {
+            operation.consistency.w = 0;
+        } else if !has_regions {
+            operation.consistency = Consistency::SETTLING;
         }
     }
 }

@@ -32,10 +32,9 @@ use std::{
 use dynamo::{
     bug::{self, Bug},
     command::{Attempt, SeenClocks},
-    condition::Condition,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
-    operation::{Action, Operation, Reply},
+    operation::{Operation, Reply},
 };
 use schema::convert::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, TraceContext, operation_bytes};
 
@@ -226,13 +225,10 @@ impl Engine {
 
     pub(crate) fn submit(&mut self, now: Instant, mut submission: Submission) {
         self.seen_clocks.apply_to(&mut submission.operation, &self.layout);
-        let kind = match submission.operation.action {
-            Action::Get { .. } => Kind::Read,
-            Action::Put { .. } | Action::Delete { .. } => Kind::Write,
-        };
+        let kind = if submission.operation.action.is_write() { Kind::Write } else { Kind::Read };
         self.note(submission.deadline);
         let Operation { address, action, .. } = &submission.operation;
-        let updated = Condition::is_update(action).then_some(address.store_key);
+        let updated = action.is_update().then_some(address.store_key);
         let ticket = self.table.insert(Entry::new(submission, kind));
         if updated.is_some_and(|key| !self.take_turn(ticket, key)) {
             return;

@@ -5,11 +5,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bytes::Bytes;
-use dynamo::{
-    condition::Condition,
-    operation::{Action, Address, Basis, Consistency},
-};
+use dynamo::operation::{Action, Address, Consistency};
 use tokio::{task::spawn_local, time::timeout};
 
 use crate::{
@@ -52,9 +48,7 @@ impl Get {
 }
 
 pub(crate) fn touch(ttl: Duration) -> Action {
-    let mut action = request::put(Bytes::new(), Basis::Context(Condition::Touch.context()));
-    request::expire(&mut action, ttl);
-    action
+    Action::touch(request::ttl_ms(ttl))
 }
 
 /// Renews what a read has found, if that is due.

@@ -7,7 +7,7 @@ use std::{
 
 use dynamo::{
     ident::OpId,
-    operation::{Action, Consistency, Operation},
+    operation::{Consistency, Operation},
 };
 use tokio::sync::watch;
 
@@ -126,11 +126,10 @@ impl Route<'_> {
         let Self { shared, session, max_staleness, level } = self;
         if level.level.is_some() && operation.consistency.level.is_none() {
             let (asked, layout, bucket) = (operation.consistency, shared.layout(), &operation.address.bucket);
-            operation.consistency = match operation.action {
-                Action::Get { .. } => client_level::of_read(asked, level, &layout, bucket),
-                Action::Put { .. } | Action::Delete { .. } => {
-                    client_level::of_write(asked, level, &layout, bucket, || shared.layout_and_rules().1.is_linked)
-                }
+            operation.consistency = if operation.action.is_write() {
+                client_level::of_write(asked, level, &layout, bucket, || shared.layout_and_rules().1.is_linked)
+            } else {
+                client_level::of_read(asked, level, &layout, bucket)
             };
         }
         if operation.consistency == Consistency::EACH_QUORUM {

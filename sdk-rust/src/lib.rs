@@ -126,7 +126,8 @@ pub use dynamo::{
     hlc,
     ident::{Id, KeyName, NodeId, OpId},
     layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
-    operation::{Action, Address, Basis, Consistency, Operation, Outcome, Receipt, Reply, Sibling},
+    operation::{Address, Basis, Consistency, Outcome, Receipt, Reply, Sibling},
+    released::{Action, Operation},
     segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Version},
 };

@@ -47,7 +47,7 @@ impl Outlet {
                 Some(Instant::now())
             }
             // Without such reads there is nothing to note.
-            (Action::Put { .. } | Action::Delete { .. }, _) if shared.has_recent_reads() => None,
+            (action, _) if action.is_write() && shared.has_recent_reads() => None,
             _ => return shared.submit(operation, deadline, trace, token, completer),
         };
         let noting = Noting { shared: Arc::clone(shared), key, read_at, completer };

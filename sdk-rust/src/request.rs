@@ -13,11 +13,11 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     hlc,
     ident::OpId,
     layout::Level,
     operation::{Action, Address, Basis, Consistency, Operation, Reply, TTL_IS_CLOCK_FROM},
+    released,
 };
 use schema::convert::TraceContext;
 
@@ -398,14 +398,16 @@ pub(crate) fn is_found(reply: Reply) -> Result<bool, Error> {
 
 /// Makes a write replace exactly the versions that `context` covers.
 pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), Error> {
-    Condition::check_context(context.as_bytes()).map_err(Error::from_failure)?;
+    released::check_context(context.as_bytes()).map_err(Error::from_failure)?;
     let under = |context: Context| match context.is_empty() {
         true => Basis::Beside,
         false => Basis::Context(context.into_bytes()),
     };
     match action {
-        Action::Get { .. } => {}
-        Action::Put { basis, .. } => *basis = under(context),
+        Action::Get { .. } | Action::Increment { .. } | Action::Update { .. } | Action::Touch { .. } => {}
+        Action::Put { value, ttl_ms, .. } | Action::PutIfAbsent { value, ttl_ms, .. } => {
+            *action = Action::put(std::mem::take(value), under(context), *ttl_ms)
+        }
         Action::Delete { .. } if context.is_empty() || context == Context::ABSENT => {
             return Err(Error::invalid("a delete with this context would delete nothing; nothing was sent"));
         }
@@ -416,15 +418,18 @@ pub(crate) fn set_context(action: &mut Action, context: Context) -> Result<(), E
 
 /// Sets the time to live of the value of a put.
 pub(crate) fn expire(action: &mut Action, ttl: Duration) {
-    if let Action::Put { ttl_ms: expires, .. } = action {
-        *expires = ttl_ms(ttl);
-    }
+    expire_at(action, ttl_ms(ttl));
 }
 
 /// Sets the clock at which the value of a put expires, as a read returned it; 0 for never.
 pub(crate) fn expire_at(action: &mut Action, clock: u64) {
-    if let Action::Put { ttl_ms: expires, .. } = action {
-        *expires = clock;
+    match action {
+        Action::Get { .. } | Action::Delete { .. } => {}
+        Action::Put { ttl_ms, .. }
+        | Action::PutIfAbsent { ttl_ms, .. }
+        | Action::Increment { ttl_ms, .. }
+        | Action::Update { ttl_ms, .. }
+        | Action::Touch { ttl_ms, .. } => *ttl_ms = clock,
     }
 }
 
@@ -441,7 +446,7 @@ pub(crate) fn ttl_ms(ttl: Duration) -> u64 {
 
 /// A put without its operation id, which is set when it is submitted.
 pub(crate) fn put(value: Bytes, basis: Basis) -> Action {
-    Action::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms: 0 }
+    Action::put(value, basis, 0)
 }
 
 /// A delete without its operation id, which is set when it is submitted.

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dynamo::{
-    condition::{Condition, Increment, Waiter},
-    operation::{Action, Basis, Operation, Outcome, Reply, Sibling},
+    ident::OpId,
+    operation::{Action, Basis, Increment, Outcome, Reply, Sibling, Waiter},
 };
 
 use crate::{Bucket, Error, IntoBytes, Lookup, PutEntry, Stored, deadline, request, update::pause_after};
@@ -65,8 +65,9 @@ impl Bucket {
         if !self.handle().shared.may_have_increments() {
             return self.add_in_client(key, increment, ttl, until).await;
         }
-        let operation = self.conditional(key.clone(), Bytes::new(), Condition::Increment(increment), ttl);
-        match self.carry_out(operation, until).await {
+        let ttl_ms = ttl.map_or(0, request::ttl_ms);
+        let action = Action::Increment { increment, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
+        match self.carry_out(self.operation(key.clone(), action), until).await {
             Ok(Reply { outcome: Outcome::Found { siblings, .. }, .. }) => {
                 let sum = siblings.first().and_then(|sum| str::from_utf8(&sum.value).ok()?.parse().ok());
                 sum.ok_or_else(|| Error::internal("a node's reply to an increment is not a number").with_doubt(true))
@@ -112,14 +113,10 @@ impl Bucket {
     ) -> Result<Stored, Error> {
         let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let waiter = Waiter { id: waiter, waited_ms: milliseconds(waited), patience_ms: milliseconds(patience) };
-        let operation = self.conditional(entry.key, entry.value, Condition::Absent(Some(waiter)), entry.ttl);
+        let (value, waiter, ttl_ms) = (entry.value, Some(waiter), entry.ttl.map_or(0, request::ttl_ms));
+        let action = Action::PutIfAbsent { value, hash: None, waiter, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
+        let operation = self.operation(entry.key, action);
         self.carry_out(operation, deadline::after(self.defaults().timeout)).await.and_then(Stored::from_reply)
-    }
-
-    fn conditional(&self, key: Bytes, value: Bytes, condition: Condition, ttl: Option<Duration>) -> Operation {
-        let mut action = request::put(value, Basis::Context(condition.context()));
-        ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
-        self.operation(key, action)
     }
 
     /// Writes a value if the current value equals the expected one, and fails with [`Error::Conflict`] otherwise.

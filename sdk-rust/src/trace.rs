@@ -52,7 +52,11 @@ impl<'a> Work<'a> {
     pub(crate) fn new(first: &'a Operation, count: usize) -> Self {
         let action = match first.action {
             Action::Get { .. } => "get",
-            Action::Put { .. } => "put",
+            Action::Put { .. }
+            | Action::PutIfAbsent { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. } => "put",
             Action::Delete { .. } => "delete",
         };
         Self { action, bucket: first.address.name().bucket, count }

@@ -33,7 +33,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("record", 3),
     ("token", 3),
     ("crdt", 3),
-    ("condition", 4),
+    ("released", 4),
     ("command", 5),
     ("group", 4),
     ("local_partitions", 4),

@@ -8,11 +8,11 @@ use dynamo::{
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Level, NodeIndex, View},
     operation::{
-        Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling,
-        StaleStamp,
+        self, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling, StaleStamp,
     },
     peer::{TreePath, TreeSum},
     reap::{self, Mark, Notes},
+    released::Action,
 };
 
 use super::{Phase, RegionId, Sender};
@@ -175,6 +175,7 @@ variants!(Action {
     1 Put { value, hash, basis, op_id, seen_clock, ttl_ms },
     2 Delete { basis, op_id, seen_clock },
 });
+converted!(operation::Action as Action, |action| action.clone().into(), |action| Some(action.into()));
 variants!(Outcome {
     0 Found { siblings, context }, 1 NotFound { context }, 2 Stored { context, siblings, clock }, 3 Failed(failure),
 });

@@ -4,9 +4,8 @@ use std::rc::Rc;
 
 use dynamo::{
     bug::{self, Bug},
-    condition::SUM_BYTES_MAX,
     coordinator::LocalWrite,
-    operation::{self, Action, ErrorCode, Failure, Operation, Outcome, Receipt},
+    operation::{self, ErrorCode, Failure, Operation, Outcome, Receipt, SUM_BYTES_MAX},
     tick::Tick,
 };
 
@@ -25,8 +24,7 @@ impl<H: Host> Replicator<H> {
     pub async fn forward(self: &Rc<Self>, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply> {
         let mut budget = Budget::default();
         let batches = operations.chunk_by(|_, next| {
-            let value_bytes = if let Action::Put { value, .. } = &next.action { value.len() } else { 0 };
-            budget.take(size_of::<Operation>() + next.address.key.len() + value_bytes) || {
+            budget.take(size_of::<Operation>() + next.address.key.len() + next.action.payload().len()) || {
                 budget = Budget::default();
                 false
             }
@@ -59,7 +57,7 @@ impl<H: Host> Replicator<H> {
         };
         let message = format!("strong keys are decided in the primary region: {}", failure.message);
         let reply = |operation: &Operation| {
-            let maybe_applied = failure.maybe_applied && !matches!(operation.action, Action::Get { .. });
+            let maybe_applied = failure.maybe_applied && operation.action.is_write();
             refusal(Failure { maybe_applied, ..unavailable(message.clone()) })
         };
         operations.iter().map(reply).collect()

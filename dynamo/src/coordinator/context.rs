@@ -20,10 +20,9 @@ use super::{
 use crate::{
     bug::{self, Bug},
     command::Attempt,
-    condition::Condition,
     ident::NodeId,
     layout::{Layout, NodeIndex, View},
-    operation::{Action, Address, Operation, Outcome, Receipt, Reply},
+    operation::{Address, Operation, Outcome, Receipt, Reply},
     quorum::{ReplicaIndex, ReplicaSet},
     region_role::RegionRole,
     replica::Write,
@@ -365,20 +364,14 @@ impl OperationState {
     }
 
     pub(super) fn writes(&self) -> bool {
-        match self.operation.action {
-            Action::Get { .. } => false,
-            Action::Put { .. } | Action::Delete { .. } => true,
-        }
+        self.operation.action.is_write()
     }
 
     /// Whether a node must not repeat it after an attempt that may have been applied: replicas can't recognise a write
     /// without an operation id, and only its client can retry an update, because it must leave its lane afterwards.
     pub(super) fn is_unrepeatable(&self) -> bool {
-        match &self.operation.action {
-            Action::Get { .. } => false,
-            action if Condition::is_update(action) && !bug::is_on(Bug::NodeResendsUpdate) => true,
-            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => op_id.is_none(),
-        }
+        let action = &self.operation.action;
+        action.is_update() && !bug::is_on(Bug::NodeResendsUpdate) || action.op_id().is_some_and(|id| id.is_none())
     }
 
     /// Whether a replica has reported a view that is newer than the operation's.

@@ -5,7 +5,7 @@
 
 use alloc::collections::BTreeMap;
 
-use crate::{condition::Waiter, ident::StoreKey, tick::Tick};
+use crate::{ident::StoreKey, operation::Waiter, tick::Tick};
 
 /// The shortest and longest pause between two attempts of a waiter.
 const PAUSE_MS_MIN: u64 = 2;

@@ -10,10 +10,9 @@ use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
-    condition::{Increment, Waiter},
     hlc,
     ident::{OpId, STAMP_MIN},
-    operation::{Failure, StaleStamp, value_hash},
+    operation::{Failure, Increment, StaleStamp, Waiter, value_hash},
     version::{
         CausalContext, Content, Object, Version,
         applied::{Applied, Recall},

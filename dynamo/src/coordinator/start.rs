@@ -32,7 +32,6 @@ use super::{
 use crate::{
     bug::{self, Bug},
     command::{Attempt, Command},
-    condition::Condition,
     hlc,
     ident::{OpId, StoreKey},
     layout::{BucketProperties, ConflictRule},
@@ -76,12 +75,15 @@ pub(super) fn begin(
         operation.consistency.w = witnessing::COPIES;
     }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
-    let consistency = match Condition::of(&operation.action) {
-        Some(Condition::Touch) => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,
-        Some(Condition::Update { .. }) if bucket.conflict_rule != ConflictRule::Siblings => {
-            return Err(merges_nothing());
-        }
-        Some(_) | None => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
+    let consistency = match operation.action {
+        Action::Touch { .. } => ResolvedConsistency::of_touch(&bucket, layout.replicas)?,
+        Action::Update { .. } if bucket.conflict_rule != ConflictRule::Siblings => return Err(merges_nothing()),
+        Action::Get { .. }
+        | Action::Put { .. }
+        | Action::PutIfAbsent { .. }
+        | Action::Delete { .. }
+        | Action::Increment { .. }
+        | Action::Update { .. } => ResolvedConsistency::resolve(&operation.consistency, &bucket, layout.replicas)?,
     };
     let can_have_limit = !consistency.is_strong && Attempt::applies_to(&operation.action);
     let attempt = if can_have_limit && attempt.has_limit() { attempt } else { Attempt::default() };
@@ -237,23 +239,21 @@ pub(super) fn coordinate(state: &mut OperationState, shared: &mut Shared) -> Res
             Reading::begin(purpose, state, shared).map(Stage::Reading)
         }
         Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
+            let basis = open_basis(basis, &address.store_key, shared)?;
+            let write = state.write(content_of(value, hash, shared)?, basis, op_id, seen_clock);
+            catch_up_and_write(Write { expires: expiry(state.now_wall_ms, ttl_ms), ..write }, state, shared)
+        }
+        Action::PutIfAbsent { .. } | Action::Increment { .. } => Err(needs_strong_bucket()),
+        Action::Touch { op_id, ttl_ms, .. } => {
             let (expires, rule) = (expiry(state.now_wall_ms, ttl_ms), state.consistency.rule);
-            let (basis, update) = match Condition::of(action) {
-                Some(Condition::Touch) => {
-                    return Reading::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Reading);
-                }
-                Some(Condition::Update { is_retry }) => {
-                    let (has_notes, bounds) = (shared.config.has_fences, shared.config.update_bounds);
-                    let terms = UpdateTerms { is_retry, has_notes, bounds, ..UpdateTerms::default() };
-                    (MintBasis::Local, Some(Box::new(terms)))
-                }
-                Some(Condition::Absent(_) | Condition::Increment(_)) | None => {
-                    (open_basis(basis, &address.store_key, shared)?, None)
-                }
-            };
-            let content = content_of(value, hash, shared)?;
-            let write = Write { expires, update, ..state.write(content, basis, op_id, seen_clock) };
-            if write.update.is_some() && decode_update(value)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
+            Reading::begin(Purpose::Touch { expires, rule, op_id }, state, shared).map(Stage::Reading)
+        }
+        Action::Update { ref changes, is_retry, op_id, seen_clock, ttl_ms } => {
+            let (has_notes, bounds) = (shared.config.has_fences, shared.config.update_bounds);
+            let update = Some(Box::new(UpdateTerms { is_retry, has_notes, bounds, ..UpdateTerms::default() }));
+            let (content, expires) = (content_of(changes, None, shared)?, expiry(state.now_wall_ms, ttl_ms));
+            let write = Write { expires, update, ..state.write(content, MintBasis::Local, op_id, seen_clock) };
+            if decode_update(changes)?.overwrites() && !bug::is_on(Bug::RemoveWithoutRead) {
                 return Reading::begin(Purpose::Update(Box::new(write)), state, shared).map(Stage::Reading);
             }
             catch_up_and_write(write, state, shared)
@@ -296,36 +296,35 @@ fn catch_up_and_write(mut write: Write, state: &mut OperationState, shared: &mut
 
 /// Has the owners decide an operation on a strong bucket.
 fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Failure> {
-    if let Action::Put { op_id, .. } | Action::Delete { op_id, .. } = &mut state.operation.action
+    if let Some((op_id, _)) = state.operation.action.id_and_clock_mut()
         && op_id.is_none()
     {
         // Without an id, this node would not recognise its own write after an attempt of which it does not know the end.
         *op_id = OpId { client: shared.config.proposer, sequence: shared.registers.next_serial() };
     }
     let store_key = &state.operation.address.store_key;
-    let change = match &state.operation.action {
-        Action::Get { .. } => None,
-        &Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
-            let mutation = match Condition::of(&state.operation.action) {
-                Some(Condition::Increment(increment)) => {
-                    check_increment(op_id, shared).map(|()| Mutation::Add(increment))?
-                }
-                Some(Condition::Absent(waiter)) => {
-                    Mutation::Set(content_of(value, hash, shared)?, Expected::NoValue(waiter))
-                }
-                Some(Condition::Touch) => Mutation::Touch,
-                Some(Condition::Update { .. }) => return Err(merges_nothing()),
-                None => Mutation::Set(content_of(value, hash, shared)?, expected(basis, store_key, shared)?),
-            };
-            Some(Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) })
+    let (mutation, op_id, seen_clock, ttl_ms) = match state.operation.action {
+        Action::Get { .. } => return Deciding::begin(None, state, shared).map(Stage::Deciding),
+        Action::Put { ref value, hash, ref basis, op_id, seen_clock, ttl_ms } => {
+            let content = content_of(value, hash, shared)?;
+            (Mutation::Set(content, expected(basis, store_key, shared)?), op_id, seen_clock, ttl_ms)
         }
+        Action::PutIfAbsent { ref value, hash, waiter, op_id, seen_clock, ttl_ms } => {
+            (Mutation::Set(content_of(value, hash, shared)?, Expected::NoValue(waiter)), op_id, seen_clock, ttl_ms)
+        }
+        Action::Increment { increment, op_id, seen_clock, ttl_ms } => {
+            check_increment(op_id, shared)?;
+            (Mutation::Add(increment), op_id, seen_clock, ttl_ms)
+        }
+        Action::Touch { op_id, seen_clock, ttl_ms } => (Mutation::Touch, op_id, seen_clock, ttl_ms),
+        Action::Update { .. } => return Err(merges_nothing()),
         Action::Delete { basis: Basis::Beside, .. } => return Err(deletes_nothing()),
-        &Action::Delete { ref basis, op_id, seen_clock } => {
-            let mutation = Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?);
-            Some(Change { mutation, op_id, seen_clock, expires: 0 })
+        Action::Delete { ref basis, op_id, seen_clock } => {
+            (Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?), op_id, seen_clock, 0)
         }
     };
-    Deciding::begin(change, state, shared).map(Stage::Deciding)
+    let change = Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) };
+    Deciding::begin(Some(change), state, shared).map(Stage::Deciding)
 }
 
 /// Only a lane remembers the sum for a retry.
@@ -344,7 +343,8 @@ fn check_increment(op_id: OpId, shared: &Shared) -> Result<(), Failure> {
 }
 
 fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expected, Failure> {
-    if matches!(basis, Basis::Context(context) if **context == token::ABSENT) {
+    // The schema also allows this context on a delete.
+    if token::of(basis) == token::ABSENT {
         return Ok(Expected::NoValue(None));
     }
     match open_basis(basis, store_key, shared)? {
@@ -362,6 +362,12 @@ fn expected(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Expe
 fn content_of(value: &Bytes, hash: Option<u128>, shared: &Shared) -> Result<Content, Failure> {
     let hash = check_value(value, hash, shared.config.value_bytes_max)?;
     Ok(Content::Value { bytes: value.clone(), hash })
+}
+
+fn needs_strong_bucket() -> Failure {
+    let message = "put-if-absent and increment require a strong bucket, because other buckets accept all concurrent \
+                   writes; nothing was done. Create the bucket with the conflict rule strong";
+    Failure::new(ErrorCode::InvalidRequest, message)
 }
 
 fn merges_nothing() -> Failure {
@@ -455,11 +461,7 @@ fn open_basis(basis: &Basis, store_key: &StoreKey, shared: &Shared) -> Result<Mi
     match basis {
         Basis::Local => Ok(MintBasis::Local),
         Basis::Beside => Ok(MintBasis::Beside),
-        Basis::Context(sealed) if Condition::parse(sealed).is_some() => Err(Failure::new(
-            ErrorCode::InvalidRequest,
-            "put-if-absent and increment require a strong bucket, because other buckets accept all concurrent \
-             writes; nothing was done. Create the bucket with the conflict rule strong",
-        )),
+        Basis::Context(sealed) if **sealed == token::ABSENT => Err(needs_strong_bucket()),
         Basis::Context(sealed) => {
             let open = |key| token::open(key, store_key, sealed);
             let opened = open(&shared.config.token_key);

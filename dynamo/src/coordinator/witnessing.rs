@@ -12,7 +12,6 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
-    condition::Condition,
     operation::{Action, Basis, Outcome, Reply},
     quorum::ReplicaIndex,
     record,
@@ -49,7 +48,7 @@ pub(super) fn choose(coordinator: ReplicaIndex, state: &OperationState, shared: 
     if shared.distances.to(route.node(coordinator)) == 0 || shared.now < shared.witnesses_resume {
         return None;
     }
-    let is_plain = state.writes() && !consistency.is_strong && Condition::of(&operation.action).is_none();
+    let is_plain = state.writes() && !consistency.is_strong && !operation.action.is_conditional();
     // With W = 1, the coordinator would not read from a majority first.
     let may_read = match &operation.action {
         Action::Put { basis: Basis::Context(token), .. } | Action::Delete { basis: Basis::Context(token), .. } => {
@@ -163,7 +162,11 @@ impl Witnessing {
                 (op_id, Content::Value { bytes: value.clone(), hash: xxhash_rust::xxh3::xxh3_128(value) })
             }
             Action::Delete { op_id, .. } => (op_id, Content::Tombstone),
-            Action::Get { .. } => return false,
+            Action::Get { .. }
+            | Action::PutIfAbsent { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. } => return false,
         };
         object.versions.iter().any(|version| (version.op_id, version.clock) == (*op_id, *clock))
             || object.recognise(op_id, &content) == DuplicateCheck::Overwritten

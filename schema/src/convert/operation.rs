@@ -3,11 +3,10 @@
 use bytes::Bytes;
 use dynamo::{
     command::{Attempt, Command},
-    condition::{Condition, Increment, Waiter},
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX, OpId, is_stored_name},
     layout::NodeIndex,
-    operation::{Action, Address, Basis, Consistency, Failure, Operation},
-    token,
+    operation::{Action, Address, Basis, Consistency, Failure, Increment, Operation, Waiter},
+    released, token,
 };
 
 use super::{
@@ -82,9 +81,8 @@ pub fn encode_attempts<'a>(
 
 pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operation, attempt: Attempt) {
     let (bucket, key) = (capnp::text::Reader::from(&*operation.address.bucket), &*operation.address.key);
-    let condition = Condition::of(&operation.action);
-    match (&operation.action, condition) {
-        (Action::Put { op_id, seen_clock, ttl_ms, .. }, Some(Condition::Increment(add))) => {
+    match &operation.action {
+        Action::Increment { increment: add, op_id, seen_clock, ttl_ms } => {
             let mut increment = wire.init_increment();
             increment.set_bucket(bucket);
             increment.set_key(key);
@@ -97,14 +95,14 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             increment.set_ttl_ms(*ttl_ms);
             encode_consistency(increment.init_consistency(), &operation.consistency);
         }
-        (Action::Put { value, op_id, seen_clock, ttl_ms, .. }, Some(Condition::Update { is_retry })) => {
+        Action::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
             let mut update = wire.init_update();
             update.set_bucket(bucket);
             update.set_key(key);
-            update.set_changes(value);
+            update.set_changes(changes);
             update.set_op_client(op_id.client);
             update.set_op_sequence(op_id.sequence);
-            update.set_is_retry(is_retry);
+            update.set_is_retry(*is_retry);
             update.set_seen_clock(*seen_clock);
             if attempt != Attempt::default() {
                 encode_attempt(update.reborrow().init_attempt(), attempt);
@@ -112,7 +110,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             update.set_ttl_ms(*ttl_ms);
             encode_consistency(update.init_consistency(), &operation.consistency);
         }
-        (Action::Put { ttl_ms, .. }, Some(Condition::Touch)) => {
+        Action::Touch { ttl_ms, .. } => {
             let mut touch = wire.init_touch();
             touch.set_bucket(bucket);
             touch.set_key(key);
@@ -122,7 +120,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             touch.set_ttl_ms(*ttl_ms);
             touch.set_is_each_quorum(operation.consistency.is_each_quorum() || operation.consistency.is_settling());
         }
-        (Action::Get { without_values }, _) => {
+        Action::Get { without_values } => {
             let mut get = wire.init_get();
             if *bucket.as_bytes() != *BUCKET_DEFAULT.as_bytes() {
                 get.set_bucket(bucket);
@@ -133,20 +131,24 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
                 encode_consistency(get.init_consistency(), &operation.consistency);
             }
         }
-        (Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms }, _) => {
+        Action::Put { value, hash, op_id, seen_clock, ttl_ms, .. }
+        | Action::PutIfAbsent { value, hash, op_id, seen_clock, ttl_ms, .. } => {
             let mut put = wire.init_put();
             put.set_bucket(bucket);
             put.set_key(key);
             put.set_value(value);
-            match basis {
-                Basis::Local => {}
-                Basis::Beside => put.set_beside(true),
-                // Also `token::ABSENT`, instead of `ifAbsent`: a node of the first release refuses that context, but would ignore
-                // the field and let every caller take a lock.
-                Basis::Context(_) if matches!(condition, Some(Condition::Absent(_))) => put.set_context(&token::ABSENT),
-                Basis::Context(context) => put.set_context(context),
+            if let Action::Put { basis, .. } = &operation.action {
+                match basis {
+                    Basis::Local => {}
+                    Basis::Beside => put.set_beside(true),
+                    Basis::Context(context) => put.set_context(context),
+                }
+            } else {
+                // Not `ifAbsent`: a node of the first release refuses this context, but would ignore that field and
+                // let every caller take a lock.
+                put.set_context(&token::ABSENT);
             }
-            if let Some(Condition::Absent(Some(waiter))) = condition {
+            if let Action::PutIfAbsent { waiter: Some(waiter), .. } = &operation.action {
                 let mut wire = put.reborrow().init_waiter();
                 wire.set_id(waiter.id);
                 wire.set_waited_ms(waiter.waited_ms);
@@ -164,7 +166,7 @@ pub fn encode_operation(wire: wire::operation::Builder<'_>, operation: &Operatio
             }
             encode_consistency(put.init_consistency(), &operation.consistency);
         }
-        (Action::Delete { basis, op_id, seen_clock }, _) => {
+        Action::Delete { basis, op_id, seen_clock } => {
             let mut delete = wire.init_delete();
             delete.set_bucket(bucket);
             delete.set_key(key);
@@ -200,16 +202,15 @@ fn decode_attempt(wire: capnp::Result<wire::attempt::Reader<'_>>) -> Result<Atte
 /// The size of an operation, for keeping within [`BATCH_BYTES_MAX`].
 pub fn operation_bytes(operation: &Operation) -> usize {
     let address = operation.address.bucket.len() + operation.address.key.len();
-    let (value, basis) = match &operation.action {
-        Action::Get { .. } => (0, &Basis::Local),
-        Action::Put { value, basis, .. } => (value.len(), basis),
-        Action::Delete { basis, .. } => (0, basis),
+    let context = match &operation.action {
+        Action::Get { .. } => 0,
+        Action::Put { basis, .. } | Action::Delete { basis, .. } => token::of(basis).len(),
+        // Older nodes count the reserved contexts of `dynamo::released` towards the limit.
+        Action::PutIfAbsent { waiter, .. } => waiter.map_or(1, |_| 18),
+        Action::Increment { .. } => 19,
+        Action::Update { .. } | Action::Touch { .. } => 2,
     };
-    let context = match basis {
-        Basis::Local | Basis::Beside => 0,
-        Basis::Context(context) => context.len(),
-    };
-    address + value + context
+    address + operation.action.payload().len() + context
 }
 
 /// Why an operation could not be read.
@@ -238,7 +239,11 @@ struct Draft {
 enum DraftAction {
     Get { without_values: bool },
     Put { value: Span, hash: Option<u128>, basis: Basis<Span>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    PutIfAbsent { value: Span, hash: Option<u128>, waiter: Option<Waiter>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     Delete { basis: Basis<Span>, op_id: OpId, seen_clock: u64 },
+    Increment { increment: Increment, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    Update { changes: Span, is_retry: bool, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    Touch { ttl_ms: u64 },
 }
 
 impl Draft {
@@ -256,6 +261,16 @@ impl Draft {
             DraftAction::Delete { basis, op_id, seen_clock } => {
                 Action::Delete { basis: basis.map_context(|span| bytes.slice(span)), op_id, seen_clock }
             }
+            DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms } => {
+                Action::PutIfAbsent { value: bytes.slice(value), hash, waiter, op_id, seen_clock, ttl_ms }
+            }
+            DraftAction::Increment { increment, op_id, seen_clock, ttl_ms } => {
+                Action::Increment { increment, op_id, seen_clock, ttl_ms }
+            }
+            DraftAction::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
+                Action::Update { changes: bytes.slice(changes), is_retry, op_id, seen_clock, ttl_ms }
+            }
+            DraftAction::Touch { ttl_ms } => Action::touch(ttl_ms),
         };
         let address = Address::new(bucket, bytes.slice(self.key));
         Command { operation: Operation { address, consistency: self.consistency, action }, attempt: self.attempt }
@@ -307,60 +322,50 @@ impl Reading {
     }
 
     fn put(&mut self, put: wire::put::Reader<'_>) -> Result<Draft, Refusal> {
+        // `None` for a put-if-absent.
         let basis = match (self.context(put.get_context())?, put.get_beside()) {
-            (None, false) if put.get_if_absent() => {
-                Basis::Context(self.bytes("ifAbsent", Ok(&token::ABSENT), CONTEXT_BYTES_MAX)?)
-            }
+            (None, false) if put.get_if_absent() => None,
             (_, _) if put.get_if_absent() => {
                 return Err(
                     invalid("ifAbsent", "a put-if-absent cannot have a context or be written as a sibling").into()
                 );
             }
-            (None, false) => Basis::Local,
-            (None, true) => Basis::Beside,
-            (Some(context), false) => Basis::Context(context),
+            (None, false) => Some(Basis::Local),
+            (None, true) => Some(Basis::Beside),
+            (Some(context), false) => (self.gather.get(context) != token::ABSENT).then_some(Basis::Context(context)),
             (Some(_), true) => {
                 return Err(invalid("beside", "a put cannot both have a context and be written as a sibling").into());
             }
         };
-        let basis = match basis {
-            Basis::Context(context) if put.has_waiter() && self.gather.get(context) == token::ABSENT => {
-                let wire = put.get_waiter().map_err(|error| malformed("waiter", error))?;
-                let waiter =
-                    Waiter { id: wire.get_id(), waited_ms: wire.get_waited_ms(), patience_ms: wire.get_patience_ms() };
-                Basis::Context(self.add(&Condition::Absent(Some(waiter)).context())?)
-            }
-            basis => basis,
+        let waiter = if basis.is_none() && put.has_waiter() {
+            let wire = put.get_waiter().map_err(|error| malformed("waiter", error))?;
+            Some(Waiter { id: wire.get_id(), waited_ms: wire.get_waited_ms(), patience_ms: wire.get_patience_ms() })
+        } else {
+            None
         };
-        let hash = whole(put.get_value_hash_high(), put.get_value_hash_low());
-        Ok(Draft {
-            bucket: self.bucket(put.get_bucket())?,
-            key: self.key(put.get_key())?,
-            attempt: decode_attempt(put.get_attempt())?,
-            consistency: decode_consistency(put.get_consistency())?,
-            action: DraftAction::Put {
-                value: self.bytes("value", put.get_value(), self.value_bytes_max)?,
-                hash: (hash != 0).then_some(hash),
-                basis,
-                op_id: OpId { client: put.get_op_client(), sequence: put.get_op_sequence() },
-                seen_clock: put.get_seen_clock(),
-                ttl_ms: put.get_ttl_ms(),
-            },
-        })
+        let (bucket, key) = (self.bucket(put.get_bucket())?, self.key(put.get_key())?);
+        let (attempt, consistency) = (decode_attempt(put.get_attempt())?, decode_consistency(put.get_consistency())?);
+        let value = self.bytes("value", put.get_value(), self.value_bytes_max)?;
+        let hash = Some(whole(put.get_value_hash_high(), put.get_value_hash_low())).filter(|hash| *hash != 0);
+        let op_id = OpId { client: put.get_op_client(), sequence: put.get_op_sequence() };
+        let (seen_clock, ttl_ms) = (put.get_seen_clock(), put.get_ttl_ms());
+        let action = match basis {
+            Some(basis) => DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms },
+            None => DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms },
+        };
+        Ok(Draft { bucket, key, consistency, action, attempt })
     }
 
     fn increment(&mut self, wire: wire::increment::Reader<'_>) -> Result<Draft, Refusal> {
-        let add =
+        let increment =
             Increment { by: wire.get_by(), magnitude_max: wire.get_magnitude_max(), resets_ttl: wire.get_resets_ttl() };
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: Attempt::default(),
             consistency: decode_consistency(wire.get_consistency())?,
-            action: DraftAction::Put {
-                value: self.add(&[])?,
-                hash: None,
-                basis: Basis::Context(self.add(&Condition::Increment(add).context())?),
+            action: DraftAction::Increment {
+                increment,
                 op_id: OpId { client: wire.get_op_client(), sequence: wire.get_op_sequence() },
                 seen_clock: wire.get_seen_clock(),
                 ttl_ms: wire.get_ttl_ms(),
@@ -369,16 +374,14 @@ impl Reading {
     }
 
     fn update(&mut self, wire: wire::update::Reader<'_>) -> Result<Draft, Refusal> {
-        let condition = Condition::Update { is_retry: wire.get_is_retry() };
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
             consistency: decode_consistency(wire.get_consistency())?,
-            action: DraftAction::Put {
-                value: self.bytes("changes", wire.get_changes(), self.value_bytes_max)?,
-                hash: None,
-                basis: Basis::Context(self.add(&condition.context())?),
+            action: DraftAction::Update {
+                changes: self.bytes("changes", wire.get_changes(), self.value_bytes_max)?,
+                is_retry: wire.get_is_retry(),
                 op_id: OpId { client: wire.get_op_client(), sequence: wire.get_op_sequence() },
                 seen_clock: wire.get_seen_clock(),
                 ttl_ms: wire.get_ttl_ms(),
@@ -387,14 +390,12 @@ impl Reading {
     }
 
     fn touch(&mut self, wire: wire::touch::Reader<'_>) -> Result<Draft, Refusal> {
-        let (value, basis) = (self.add(&[])?, Basis::Context(self.add(&Condition::Touch.context())?));
-        let ttl_ms = wire.get_ttl_ms();
         Ok(Draft {
             bucket: self.bucket(wire.get_bucket())?,
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
             consistency: if wire.get_is_each_quorum() { Consistency::EACH_QUORUM } else { Consistency::default() },
-            action: DraftAction::Put { value, hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms },
+            action: DraftAction::Touch { ttl_ms: wire.get_ttl_ms() },
         })
     }
 
@@ -446,7 +447,7 @@ impl Reading {
             Ok([]) => Ok(None),
             context => {
                 let context = self.bytes("context", context, CONTEXT_BYTES_MAX)?;
-                Condition::check_context(self.gather.get(context))?;
+                released::check_context(self.gather.get(context))?;
                 Ok(Some(context))
             }
         }

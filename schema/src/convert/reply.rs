@@ -2,10 +2,7 @@
 
 use std::ops::Range;
 
-use dynamo::{
-    condition::SUM_BYTES_MAX,
-    operation::{ErrorCode, Failure, Outcome, Receipt, Reply, Sibling},
-};
+use dynamo::operation::{ErrorCode, Failure, Outcome, Receipt, Reply, SUM_BYTES_MAX, Sibling};
 
 use super::{
     BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, CONTEXT_BYTES_MAX,

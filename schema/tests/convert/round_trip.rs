@@ -4,13 +4,14 @@ use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     command::{Attempt, Command},
-    condition::{Condition, Increment, Waiter},
     group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
-    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling},
+    operation::{
+        Action, Address, Basis, Consistency, ErrorCode, Failure, Increment, Operation, Outcome, Receipt, Reply,
+        Sibling, Waiter,
+    },
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
-    token::ABSENT,
 };
 use proptest::{collection::vec, option, prelude::*};
 use schema::{
@@ -37,7 +38,7 @@ fn op_id() -> impl Strategy<Value = OpId> {
 }
 
 fn context() -> impl Strategy<Value = Basis> {
-    bytes(1..60).prop_map(Basis::Context)
+    bytes(1..60).prop_filter("no token begins with zero", |token| token[0] != 0).prop_map(Basis::Context)
 }
 
 fn action() -> impl Strategy<Value = Action> {
@@ -47,15 +48,7 @@ fn action() -> impl Strategy<Value = Action> {
         (
             bytes(0..VALUE_BYTES_MAX),
             hash,
-            prop_oneof![
-                Just(Basis::Local),
-                Just(Basis::Beside),
-                Just(Basis::Context(Bytes::from_static(&ABSENT))),
-                any::<(u64, u32, u32)>().prop_map(|(id, waited_ms, patience_ms)| {
-                    Basis::Context(Condition::Absent(Some(Waiter { id, waited_ms, patience_ms })).context())
-                }),
-                context()
-            ],
+            prop_oneof![Just(Basis::Local), Just(Basis::Beside), context()],
             op_id(),
             any::<(u64, u64)>()
         )
@@ -70,15 +63,23 @@ fn action() -> impl Strategy<Value = Action> {
         (prop_oneof![Just(Basis::Local), context()], op_id(), any::<u64>())
             .prop_map(|(basis, op_id, seen_clock)| Action::Delete { basis, op_id, seen_clock }),
         (bytes(0..100), any::<bool>(), op_id(), any::<(u64, u64)>()).prop_map(
-            |(value, is_retry, op_id, (seen_clock, ttl_ms))| {
-                let basis = Basis::Context(Condition::Update { is_retry }.context());
-                Action::Put { value, hash: None, basis, op_id, seen_clock, ttl_ms }
+            |(changes, is_retry, op_id, (seen_clock, ttl_ms))| Action::Update {
+                changes,
+                is_retry,
+                op_id,
+                seen_clock,
+                ttl_ms
             }
         ),
+        any::<u64>().prop_map(Action::touch),
+        (bytes(0..100), option::of(1..u128::MAX), any::<Option<(u64, u32, u32)>>(), op_id(), any::<(u64, u64)>())
+            .prop_map(|(value, hash, waiter, op_id, (seen_clock, ttl_ms))| {
+                let waiter = waiter.map(|(id, waited_ms, patience_ms)| Waiter { id, waited_ms, patience_ms });
+                Action::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms }
+            }),
         (any::<(i64, u64, bool)>(), op_id(), any::<(u64, u64)>()).prop_map(
             |((by, magnitude_max, resets_ttl), op_id, (seen_clock, ttl_ms))| {
-                let basis = Basis::Context(Condition::Increment(Increment { by, magnitude_max, resets_ttl }).context());
-                Action::Put { value: Bytes::new(), hash: None, basis, op_id, seen_clock, ttl_ms }
+                Action::Increment { increment: Increment { by, magnitude_max, resets_ttl }, op_id, seen_clock, ttl_ms }
             }
         ),
     ]
@@ -88,7 +89,7 @@ fn operation() -> impl Strategy<Value = Operation> {
     ("(default|[A-Za-z0-9._-]{1,64})", bytes(1..100), consistency(), action()).prop_map(
         |(bucket, key, consistency, action)| Operation {
             address: Address::new(Bytes::from(bucket), key),
-            consistency,
+            consistency: if matches!(action, Action::Touch { .. }) { Consistency::default() } else { consistency },
             action,
         },
     )
@@ -229,7 +230,7 @@ proptest! {
 
     #[test]
     fn an_operation_alone_reads_as_in_a_batch(operation in operation(), limit in 1_u64.., after: u64, catches_up: bool) {
-        let attempt = if Attempt::applies_to(&operation.action) { Attempt { limit, after, catches_up, has_alternative: !catches_up, witness: catches_up.then_some(dynamo::layout::NodeIndex(0)) } } else { Attempt::default() };
+        let attempt = if Attempt::applies_to(&operation.action) { Attempt { limit, after, catches_up, has_alternative: !catches_up, witness: catches_up.then_some(NodeIndex(0)) } } else { Attempt::default() };
         let mut message = message();
         let mut wire: kv_capnp::operation::Builder<'_> = message.init_root();
         convert::encode_operation(wire.reborrow(), &operation, attempt);

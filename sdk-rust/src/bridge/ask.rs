@@ -347,7 +347,7 @@ impl<S: Sink + 'static> CallBuilder<'_, S> {
     }
 
     fn submit(&self, operation: Operation, completer: Arc<dyn Completer>) -> Result<Ticket, Error> {
-        let writes = !matches!(operation.action, Action::Get { .. });
+        let writes = operation.action.is_write();
         self.sink.expect(self.token, self.deadline, writes);
         let handle = self.update.as_ref().unwrap_or(self.bucket.handle());
         let trace = self.defaults.trace.map(Trace::from);

@@ -202,13 +202,9 @@ impl Shared {
         }
         let id = self.next_id();
         let sequence = id.sequence;
-        match &mut operation.action {
-            Action::Get { .. } => {}
-            Action::Put { value, hash, op_id, .. } => {
-                *op_id = id;
-                hash.get_or_insert_with(|| value_hash(value));
-            }
-            Action::Delete { op_id, .. } => *op_id = id,
+        operation.action.set_op_id(id);
+        if let Action::Put { value, hash, .. } | Action::PutIfAbsent { value, hash, .. } = &mut operation.action {
+            hash.get_or_insert_with(|| value_hash(value));
         }
         let trace = self.with_part(trace, &operation, 1);
         let queue = &self.queues[self.thread_of_key(&operation.address.store_key)];
@@ -426,10 +422,8 @@ fn empty_layout() -> Layout {
 /// Rejects what every node would reject, before it is sent.
 fn check(operation: &Operation, value_bytes_max: u32) -> Result<(), Error> {
     operation.address.check().map_err(Error::of_names)?;
-    if let Action::Put { value, .. } = &operation.action
-        && value.len() > value_bytes_max as usize
-    {
-        let got = value.len();
+    let got = operation.action.payload().len();
+    if got > value_bytes_max as usize {
         return Err(Error::too_large(format!(
             "value: {got} bytes, but the nodes allow {value_bytes_max}; nothing was sent"
         )));

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use dynamo::{
     bug::{self, Bug},
     command::{Attempt, MARGIN_MS, margin_reduction_ms},
-    condition::Condition,
     layout::NodeIndex,
     operation::Receipt,
 };
@@ -127,7 +126,7 @@ impl Engine {
 
 impl Entry {
     fn is_plain(&self) -> bool {
-        Condition::of(&self.submission.operation.action).is_none()
+        !self.submission.operation.action.is_conditional()
     }
 
     /// Whether an attempt with a limit was sent after this one. Only the last attempt fences off all others, so only its

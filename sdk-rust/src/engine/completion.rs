@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use dynamo::{
-    condition::Condition,
     layout::NodeIndex,
     operation::{Action, ErrorCode, Failure, Outcome, Reply, value_hash},
 };
@@ -21,7 +20,6 @@ use super::{
 use crate::{
     Error,
     retry::{self, AttemptError, NextStep},
-    routing::Kind,
 };
 
 /// The longest pause that a node is given when it asks for one.
@@ -377,15 +375,13 @@ impl Engine {
 
 /// Whether a reply is of the kind that was asked for.
 fn answers(entry: &Entry, reply: &Reply) -> bool {
-    let condition = Condition::of(&entry.submission.operation.action);
-    let writes = entry.kind == Kind::Write && condition != Some(Condition::Touch);
-    let adds = matches!(condition, Some(Condition::Increment(_)));
-    match &reply.outcome {
-        Outcome::Found { .. } if adds => true,
-        Outcome::Found { .. } | Outcome::NotFound { .. } => !writes,
-        Outcome::Stored { .. } => writes && !adds,
-        Outcome::Failed(_) => true,
-    }
+    let is_stored = matches!(reply.outcome, Outcome::Stored { .. });
+    let is_expected = match entry.submission.operation.action {
+        Action::Get { .. } | Action::Touch { .. } => !is_stored,
+        Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Delete { .. } | Action::Update { .. } => is_stored,
+        Action::Increment { .. } => matches!(reply.outcome, Outcome::Found { .. }),
+    };
+    is_expected || matches!(reply.outcome, Outcome::Failed(_))
 }
 
 /// Whether the values are those that were written, by the checksums that the writers made.

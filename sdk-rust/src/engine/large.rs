@@ -30,11 +30,9 @@ const ANSWER_WEIGHT: f32 = 1.0 / 32.0;
 /// good enough.
 pub(super) fn large_bytes(entry: &Entry, answer_bytes: f32) -> usize {
     let operation = &entry.submission.operation;
-    let answer = match operation.action {
-        _ if entry.alone => ANSWER_BYTES,
-        Action::Get { without_values: false } => answer_bytes as usize,
-        Action::Get { without_values: true } | Action::Put { .. } | Action::Delete { .. } => 0,
-    };
+    let has_values = matches!(operation.action, Action::Get { without_values: false });
+    let usual = if has_values { answer_bytes as usize } else { 0 };
+    let answer = if entry.alone { ANSWER_BYTES } else { usual };
     match operation_bytes(operation).max(answer) {
         bytes if bytes >= LARGE_BYTES => bytes,
         _ => 0,

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use dynamo::{condition::Condition, layout::NodeIndex};
+use dynamo::layout::NodeIndex;
 
 use super::{BATCH_WANTED, Effect, Engine, link::LinkId, table::Entry};
 use crate::routing::Kind;
@@ -95,7 +95,7 @@ impl Engine {
             }
             Kind::Write if self.locality.distance.is_zero() => None,
             // A node can't resend these, so it would save no round trip.
-            Kind::Write if Condition::of(&operation.action).is_some() || entry.is_strong_write(&self.layout) => None,
+            Kind::Write if operation.action.is_conditional() || entry.is_strong_write(&self.layout) => None,
             Kind::Write => {
                 let node = owners.find(|node| health(node).near)?;
                 (link(&node).distance_ms > Some(0)).then_some(node)

@@ -6,7 +6,6 @@
 use std::{sync::Arc, time::Instant};
 
 use dynamo::{
-    condition::Condition,
     layout::{Layout, Level},
     operation::Operation,
 };
@@ -52,7 +51,7 @@ impl Engine {
         if !(self.region.refuses_quorum || entry.has_moved) || self.is_strong(operation) {
             return None;
         }
-        if entry.has_moved && entry.maybe_applied && Condition::is_update(&operation.action) {
+        if entry.has_moved && entry.maybe_applied && operation.action.is_update() {
             let message = "the client changed regions while this update was unconfirmed, and sending it again could apply \
                            it twice; read the key before you retry";
             return Some(Error::unavailable(message).with_something_applied());

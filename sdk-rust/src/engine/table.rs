@@ -8,10 +8,8 @@ use std::{
 
 use dynamo::{
     command::{Attempt, Attempts},
-    condition::Condition,
     layout::{Layout, NodeIndex},
-    operation::{Action, Basis, ErrorCode, Failure},
-    token,
+    operation::{ErrorCode, Failure},
 };
 
 use super::{
@@ -141,19 +139,10 @@ impl Entry {
             // A strong bucket remembers what it has carried out, and says if it may have forgotten it. Another attempt can only
             // come later where no value is expected: the value may be gone by then.
             AttemptError::Refused(failure) if failure.code == ErrorCode::Conflict => {
-                self.maybe_applied &= failure.maybe_applied || self.expects_nothing();
+                self.maybe_applied &= failure.maybe_applied || self.submission.operation.action.expects_no_version();
             }
             _ => self.maybe_applied |= self.kind == Kind::Write && error.may_have_applied(),
         }
-    }
-
-    fn expects_nothing(&self) -> bool {
-        let (Action::Put { basis: Basis::Context(context), .. }
-        | Action::Delete { basis: Basis::Context(context), .. }) = &self.submission.operation.action
-        else {
-            return false;
-        };
-        Condition::parse(context).is_some() || token::covered(context).is_ok_and(|covered| covered.is_empty())
     }
 
     pub(super) fn is_strong_write(&self, layout: &Layout) -> bool {
@@ -171,9 +160,7 @@ impl Entry {
     pub(super) fn stamp(&mut self, stamps: &mut Stamps, now: Instant, random: &mut Random) {
         let lane = self.lane(stamps, now);
         let stamped = stamps.next(lane, now, random);
-        if let Action::Put { op_id, .. } | Action::Delete { op_id, .. } = &mut self.submission.operation.action {
-            *op_id = stamped;
-        }
+        self.submission.operation.action.set_op_id(stamped);
     }
 
     /// Whether it is a write that may have been stored.

@@ -504,12 +504,7 @@ proptest! {
         }
         prop_assert_eq!(bench.engine.load(), (0, 0));
         prop_assert!(bench.engine.members().all(|(_, _, health)| health.in_flight == 0));
-        let ids: Vec<OpId> = bench.sent.iter().flat_map(|(_, operations)| operations).filter_map(|operation| {
-            match operation.action {
-                Action::Put { op_id, .. } | Action::Delete { op_id, .. } => Some(op_id),
-                Action::Get { .. } => None,
-            }
-        }).collect();
+        let ids: Vec<OpId> = bench.sent.iter().flat_map(|(_, operations)| operations).filter_map(|operation| operation.action.op_id()).collect();
         for id in &ids {
             prop_assert!(ids.iter().filter(|other| *other == id).count() <= 3 + draining);
         }

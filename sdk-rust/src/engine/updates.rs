@@ -12,10 +12,9 @@ use std::{
 
 use dynamo::{
     bug::{self, Bug},
-    condition::Condition,
     crdt::codec::append_changes,
     ident::{OpId, StoreKey},
-    operation::{Action, Basis, Operation, Reply},
+    operation::{Action, Operation, Reply},
 };
 
 use super::{
@@ -65,10 +64,10 @@ pub(super) enum Turn {
 impl Entry {
     /// Tells nodes that an earlier attempt of this update may have been applied.
     pub(super) fn flag_retry(&mut self) {
-        if let (Turn::Own | Turn::Carrier { .. }, Action::Put { basis, .. }) =
+        if let (Turn::Own | Turn::Carrier { .. }, Action::Update { is_retry, .. }) =
             (&self.turn, &mut self.submission.operation.action)
         {
-            *basis = Basis::Context(Condition::Update { is_retry: true }.context());
+            *is_retry = true;
         }
     }
 
@@ -91,7 +90,9 @@ impl Engine {
 
     /// An entry was removed. `is_in_doubt` if one of its attempts had an unknown outcome.
     pub(super) fn end_turn(&mut self, entry: &Entry, is_in_doubt: bool) {
-        let Operation { address, action: Action::Put { op_id, .. }, .. } = &entry.submission.operation else { return };
+        let Operation { address, action: Action::Update { op_id, .. }, .. } = &entry.submission.operation else {
+            return;
+        };
         match entry.turn {
             Turn::None | Turn::Apart => {}
             Turn::Own | Turn::Carrier { .. } => {
@@ -166,8 +167,8 @@ impl Engine {
             riders.iter().filter_map(|rider| self.table.get(*rider)).map(|rider| &rider.submission).collect();
         // The last one has seen the highest clock.
         let mut operation = submissions.last()?.operation.clone();
-        if let Action::Put { value, hash, .. } = &mut operation.action {
-            (*value, *hash) = (changes.into(), None);
+        if let Action::Update { changes: combined, .. } = &mut operation.action {
+            *combined = changes.into();
         }
         let submission = Submission {
             operation,
@@ -194,21 +195,19 @@ impl Engine {
         entry.turn = turn;
         self.updates.sequence += 1;
         let lane = *self.updates.lane.get_or_insert_with(|| self.random.next());
-        if let Action::Put { op_id, .. } = &mut entry.submission.operation.action {
-            *op_id = OpId { client: lane, sequence: self.updates.sequence };
-        }
+        entry.submission.operation.action.set_op_id(OpId { client: lane, sequence: self.updates.sequence });
     }
 }
 
 /// Adds an entry's changes to those that begin with the `first` entry's, if one update can stand for both.
 fn combine(first: Option<&Entry>, entry: &Entry, changes: &mut Vec<u8>) -> bool {
-    let Action::Put { value, .. } = &entry.submission.operation.action else { return false };
+    let value = entry.submission.operation.action.payload();
     let Some(first) = first else {
         changes.extend_from_slice(value);
         return true;
     };
     let terms = |entry: &Entry| match (&entry.submission.operation, &entry.turn, &entry.submission.trace) {
-        (Operation { consistency, action: Action::Put { ttl_ms, .. }, .. }, Turn::None, None) => {
+        (Operation { consistency, action: Action::Update { ttl_ms, .. }, .. }, Turn::None, None) => {
             Some((*consistency, *ttl_ms))
         }
         (_, _, _) => None,

@@ -82,7 +82,12 @@ impl Session {
                 }
                 What::Read { without_values, asked: asked(&operation.consistency), is_behind: false }
             }
-            Action::Put { .. } | Action::Delete { .. } => {
+            Action::Put { .. }
+            | Action::PutIfAbsent { .. }
+            | Action::Delete { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. } => {
                 if seen.is_full()
                     && !operation.consistency.is_each_quorum()
                     && !is_safe(&operation.consistency, &bucket)

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use dynamo::{
-    condition::Condition,
     crdt::{
         self,
         update::{CHANGES_MAX, Change, Update},
     },
-    operation::{Action, Basis},
+    operation::Action,
 };
 
 use crate::{Error, request};
@@ -81,9 +80,7 @@ pub(crate) fn action(
     }
     let update = Update { kind: kind.stored(), changes };
     update.check().map_err(Error::from_failure)?;
-    let mut action = request::put(update.encode(), Basis::Context(Condition::Update { is_retry: false }.context()));
-    ttl.into_iter().for_each(|ttl| request::expire(&mut action, ttl));
-    Ok(action)
+    Ok(Action::update(update.encode(), ttl.map_or(0, request::ttl_ms)))
 }
 
 fn change(edit: Edit) -> Result<Change, Error> {

@@ -57,7 +57,7 @@ fn a_batch_has_at_most_256_operations_and_4_mib() {
         for seen in cluster.seen() {
             let call = calls.entry(seen.call).or_default();
             call.0 += 1;
-            if let Action::Put { value, .. } = &seen.operation.action {
+            if let dynamo::operation::Action::Put { value, .. } = &seen.operation.action {
                 call.1 += value.len();
             }
         }
@@ -217,10 +217,7 @@ fn the_core_gives_every_write_an_id_of_its_own() {
         let second = db.submit(put, deadline, 1, told.clone()).unwrap();
         assert!(first != second && first.client == second.client && first.client != 0);
         db.get("k").await.unwrap();
-        let ids = cluster.seen().into_iter().filter_map(|seen| match seen.operation.action {
-            Action::Put { op_id, .. } => Some(op_id),
-            Action::Get { .. } | Action::Delete { .. } => None,
-        });
+        let ids = cluster.seen().into_iter().filter_map(|seen| seen.operation.action.op_id());
         assert_eq!(ids.collect::<Vec<_>>(), [first, second]);
     });
 }

@@ -143,7 +143,7 @@ fn a_batch_has_a_result_for_each_entry_with_its_own_context() {
     assert_eq!(values, [&b"2"[..], b"beside"]);
     let ttl = |key: &[u8]| {
         let written = cluster.seen().into_iter().find(|seen| &seen.operation.address.key[..] == key).unwrap();
-        let quorate::Action::Put { ttl_ms, .. } = written.operation.action else { panic!() };
+        let dynamo::operation::Action::Put { ttl_ms, .. } = written.operation.action else { panic!() };
         ttl_ms
     };
     assert_eq!((ttl(b"brief"), ttl(b"new")), (60_000, 0));

@@ -8,9 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dynamo::operation::Action;
 use futures_util::{FutureExt, StreamExt};
 use quorate::{
-    Action, Builder, Client, Error,
+    Builder, Client, Error,
     bridge::{Answer, Ask, CallOptions, Ended, Outbox, PutEntry, Request, Ticket},
 };
 

@@ -3,10 +3,11 @@
 
 use std::{sync::Arc, thread, time::Duration};
 
+use dynamo::operation::Action;
 use dynamo::operation::TTL_IS_CLOCK_FROM;
 use futures_util::future::join_all;
 use quorate::{
-    Action, Bytes, Client, Error,
+    Bytes, Client, Error,
     bridge::{Answer, Ask, CallOptions, Outbox, Waiter},
 };
 
@@ -159,7 +160,7 @@ fn an_update_writes_with_the_clock_at_which_its_value_expires_or_with_a_new_time
         let times = || -> Vec<u64> {
             let written = cluster.seen().into_iter().filter_map(|seen| match seen.operation.action {
                 Action::Put { ttl_ms, .. } => Some(ttl_ms),
-                Action::Get { .. } | Action::Delete { .. } => None,
+                _ => None,
             });
             written.collect()
         };

@@ -7,7 +7,6 @@ use axum::http::HeaderMap;
 use bytes::Bytes;
 use dynamo::{
     access::Role,
-    condition::Condition,
     crdt::{
         self,
         update::{Change, Update},
@@ -15,6 +14,7 @@ use dynamo::{
     hlc,
     ident::OpId,
     operation::{Action, Address, Basis, Consistency, Operation, Outcome, Reply, TTL_IS_CLOCK_FROM},
+    released,
     token::ABSENT,
 };
 use futures_util::future::join_all;
@@ -57,15 +57,7 @@ impl Execution<'_> {
 
     /// Extends a key's life, and returns whether it has a value.
     pub(super) async fn touch(&self, address: &Address, ttl: Duration) -> Result<bool, Problem> {
-        let basis = Basis::Context(Condition::Touch.context());
-        let action = Action::Put {
-            value: Bytes::new(),
-            hash: None,
-            basis,
-            op_id: OpId::NONE,
-            seen_clock: 0,
-            ttl_ms: ttl_ms(Some(ttl)),
-        };
+        let action = Action::touch(ttl_ms(Some(ttl)));
         let operation = Operation { address: address.clone(), consistency: Consistency::default(), action };
         let began = Instant::now();
         let reply = self.connection.caller.execute(self.call(), &[operation]).await.pop().ok_or_else(mismatch)?;
@@ -123,7 +115,7 @@ impl Execution<'_> {
         let is_read = matches!(operation.action, Action::Get { .. });
         // The client gives a write a new id, so a write in doubt could be applied twice, and so could an update with
         // an id of its caller.
-        let has_id = matches!(operation.action, Action::Put { op_id, .. } if !op_id.is_none());
+        let has_id = operation.action.op_id().is_some_and(|id| !id.is_none());
         if matches!(&reply.outcome, Outcome::Failed(failure) if failure.retryable && (is_read || !failure.maybe_applied))
             && !has_id
             && let Some(left) = self.time_left(began)
@@ -170,7 +162,7 @@ impl Execution<'_> {
 
 /// A put that replaces what its context names: nothing if that is empty, and what the coordinator has if there is none.
 pub(super) fn put(value: Bytes, context: Option<&Context>, ttl_ms: u64) -> Result<Action, Problem> {
-    Ok(Action::Put { value, hash: None, basis: basis(context)?, op_id: OpId::NONE, seen_clock: 0, ttl_ms })
+    Ok(Action::put(value, basis(context)?, ttl_ms))
 }
 
 /// A TTL in the form that operations have.
@@ -196,7 +188,7 @@ fn basis(context: Option<&Context>) -> Result<Basis, Problem> {
         None => Ok(Basis::Local),
         Some([]) => Ok(Basis::Beside),
         Some(context) => {
-            Condition::check_context(context)?;
+            released::check_context(context)?;
             Ok(Basis::Context(Bytes::copy_from_slice(context)))
         }
     }
@@ -219,15 +211,17 @@ async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error>
             let get = if *without_values { get.without_values() } else { get };
             get.lookup().await.map(Executed::Read)
         }
-        action @ Action::Put { value, ttl_ms, .. } if Condition::is_update(action) => {
-            let (kind, edits) = edits(Update::decode(value).expect("this node has encoded the update"));
+        Action::Update { changes, ttl_ms, .. } => {
+            let (kind, edits) = edits(Update::decode(changes).expect("this node has encoded the update"));
             let update = bucket.edit(key, kind, edits).n(n);
             let update = if *ttl_ms > 0 { update.ttl(Duration::from_millis(*ttl_ms)) } else { update };
             update.await.map(Executed::Written)
         }
-        Action::Put { value, basis, ttl_ms, .. } => {
-            let put = bucket.put(key, value.clone()).n(n);
-            let put = context(basis)?.into_iter().fold(put, |put, context| put.context(context));
+        Action::Put { value, ttl_ms, .. } | Action::PutIfAbsent { value, ttl_ms, .. } => {
+            let context =
+                if let Action::Put { basis, .. } = &operation.action { context(basis)? } else { Some(Context::ABSENT) };
+            let put =
+                context.into_iter().fold(bucket.put(key, value.clone()).n(n), |put, context| put.context(context));
             let put = match *ttl_ms {
                 0 => put,
                 clock @ TTL_IS_CLOCK_FROM.. => {
@@ -242,6 +236,7 @@ async fn send(bucket: &Bucket, operation: &Operation) -> Result<Executed, Error>
             let delete = context(basis)?.into_iter().fold(delete, |delete, context| delete.context(context));
             delete.await.map(Executed::Written)
         }
+        Action::Increment { .. } | Action::Touch { .. } => unreachable!("`increment` and `touch` call the client"),
     }
 }
 

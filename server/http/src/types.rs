@@ -9,13 +9,12 @@ use axum::{
 use bytes::Bytes;
 use dynamo::{
     access::Role,
-    condition::Condition,
     crdt::{
         self, Kind, State,
         update::{CHANGES_MAX, Change, Update},
     },
     ident::OpId,
-    operation::{Action, Basis, value_hash},
+    operation::{Action, value_hash},
 };
 use import::readable;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -113,9 +112,8 @@ pub(super) async fn update(
     let value = Update { kind, changes }.encode();
     let op_id = idempotency_key.map_or(OpId::NONE, |key| lane(&connection.caller.user(token.as_bytes()), key, &value));
     // Another node may have had the same request before.
-    let basis = Basis::Context(Condition::Update { is_retry: !op_id.is_none() }.context());
-    let action =
-        Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms: execution::ttl_ms(parameters.ttl) };
+    let (is_retry, ttl_ms) = (!op_id.is_none(), execution::ttl_ms(parameters.ttl));
+    let action = Action::Update { changes: value, is_retry, op_id, seen_clock: 0, ttl_ms };
     let execution = Execution { connection, headers, token: &token, parameters: &parameters };
     let stored = execution.write(execution.operation(path.address.clone(), action)).await?;
     let mut response = with_status(StatusCode::NO_CONTENT, Body::empty());

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use dynamo::{
     access::{ANONYMOUS, OWNED_BUCKETS_MAX, Role, User},
     command::Command,
-    condition::Condition,
     ident::is_bucket_name,
     layout::{Layout, bucket_of, bucket_of_str},
     operation::{Action, ErrorCode, Failure, Operation},
@@ -227,15 +226,15 @@ impl Caller {
     }
 
     fn check_operation(&self, snapshot: &Snapshot, operation: &Operation) -> Result<(), Failure> {
-        let role = match operation.action {
-            Action::Get { .. } => Role::Read,
-            Action::Put { .. } | Action::Delete { .. } => Role::Write,
-        };
-        // An increment returns the number, and a touch what a read without values does.
-        if let Some(Condition::Increment(_) | Condition::Touch) = Condition::of(&operation.action) {
-            self.check_role(snapshot, Role::Read, operation.address.bucket_name())?;
+        let check = |role| self.check_role(snapshot, role, operation.address.bucket_name());
+        match operation.action {
+            Action::Get { .. } => check(Role::Read),
+            Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Delete { .. } | Action::Update { .. } => {
+                check(Role::Write)
+            }
+            // An increment returns the number, and a touch what a read without values does.
+            Action::Increment { .. } | Action::Touch { .. } => check(Role::Read).and_then(|()| check(Role::Write)),
         }
-        self.check_role(snapshot, role, operation.address.bucket_name())
     }
 
     fn check_role(&self, snapshot: &Snapshot, role: Role, bucket: &[u8]) -> Result<(), Failure> {

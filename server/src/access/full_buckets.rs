@@ -10,7 +10,6 @@ use std::{
 use dynamo::{
     access::{AccessTable, ENTRIES_MAX, User},
     command::Command,
-    condition::Condition,
     crdt::update::Update,
     ident::StoreKey,
     layout::View,
@@ -58,10 +57,8 @@ impl Access {
         }
         let layout = known.layout();
         for operation in operations {
-            if let Ok(Command {
-                operation: Operation { address, action: action @ (Action::Put { .. } | Action::Delete { .. }), .. },
-                ..
-            }) = operation
+            if let Ok(Operation { address, action, .. }) = operation.as_deref()
+                && action.is_write()
             {
                 let name = String::from_utf8_lossy(address.bucket_name());
                 let partition = layout.partition(&address.store_key.id());
@@ -156,12 +153,9 @@ impl<T: Clone> Recent<T> {
 
 fn adds_nothing(action: &Action) -> bool {
     match action {
-        Action::Put { value, .. } => {
-            Condition::of(action) == Some(Condition::Touch)
-                || Condition::is_update(action) && Update::decode(value).is_some_and(|update| update.only_removes())
-        }
-        Action::Delete { .. } => true,
-        Action::Get { .. } => false,
+        Action::Update { changes, .. } => Update::decode(changes).is_some_and(|update| update.only_removes()),
+        Action::Delete { .. } | Action::Touch { .. } => true,
+        Action::Get { .. } | Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } => false,
     }
 }
 

@@ -90,7 +90,7 @@ pub(crate) fn value_bytes(reply: &Reply) -> usize {
 }
 
 fn may_be_left_out(reply: &Reply) -> bool {
-    value_bytes(reply) > dynamo::condition::SUM_BYTES_MAX
+    value_bytes(reply) > dynamo::operation::SUM_BYTES_MAX
 }
 
 fn leave_out(reply: &mut Reply) {

@@ -246,7 +246,7 @@ impl LocalCaller {
             let message = "this node is still refusing requests; nothing was done";
             return vec![refusal(Failure::new(ErrorCode::Overloaded, message)); count];
         }
-        let has_writes = operations.iter().any(|operation| !matches!(operation.action, Action::Get { .. }));
+        let has_writes = operations.iter().any(|operation| operation.action.is_write());
         let (intake, Begun { results, buckets }) = match self.begin(call, operations, attempts_in_doubt) {
             Ok(begun) => begun,
             Err(failure) => {

@@ -14,11 +14,9 @@ use std::{
 
 use dynamo::{
     command::{Attempt, Attempts, Command, MARGIN_MS, margin_reduction_ms},
-    condition::Condition,
     ident::{OpId, STAMP_MIN},
     layout::Layout,
-    operation::{Action, Basis, ErrorCode, Failure, Operation, Outcome, Reply},
-    token,
+    operation::{ErrorCode, Failure, Operation, Outcome, Reply},
 };
 
 /// Attempts of a write in doubt whose error is unlikely to pass before its deadline.
@@ -53,11 +51,11 @@ impl WriteIds {
 
     /// Gives a write its id, which in a strong bucket is stamped with the clock `now`.
     pub(super) fn begin(&self, mut operation: Operation, is_strong: bool, now: u64) -> Tracked {
-        let (mut lane, is_update) = (None, Condition::is_update(&operation.action));
-        if !is_update && let Action::Put { op_id, .. } | Action::Delete { op_id, .. } = &mut operation.action {
+        let mut lane = None;
+        if operation.action.is_write() && !operation.action.is_update() {
             lane = is_strong.then(|| self.take_lane(now));
             let plain = || OpId { client: self.client, sequence: self.sequence.fetch_add(1, Ordering::Relaxed) };
-            *op_id = lane.unwrap_or_else(plain);
+            operation.action.set_op_id(lane.unwrap_or_else(plain));
         }
         let limits = (!is_strong && Attempt::applies_to(&operation.action)).then(Attempts::default);
         Tracked { operation, is_in_doubt: false, lane, limits, attempts: 0, position: 0 }
@@ -98,18 +96,15 @@ impl Tracked {
     /// Records the failure of an attempt, and returns whether this node should make another one. A write that was certainly not applied is
     /// not retried here, except with a new stamp: its caller can take it to another node.
     pub(super) fn should_retry(&mut self, failure: &Failure) -> bool {
-        let is_update = Condition::is_update(&self.operation.action);
-        let (Action::Put { op_id, basis, .. } | Action::Delete { op_id, basis, .. }) = &mut self.operation.action
-        else {
-            return false;
-        };
+        let action = &mut self.operation.action;
+        let Some(op_id) = action.op_id() else { return false };
         self.attempts += 1;
-        if is_update && op_id.is_none() {
+        if action.is_update() && op_id.is_none() {
             return false;
         }
         if failure.code == ErrorCode::Conflict {
             // A strong bucket recognises a write that it has applied. A late attempt can only succeed where no value is expected.
-            self.is_in_doubt = failure.maybe_applied || self.is_in_doubt && expects_no_value(basis);
+            self.is_in_doubt = failure.maybe_applied || self.is_in_doubt && action.expects_no_version();
             return false;
         }
         self.is_in_doubt |= failure.maybe_applied;
@@ -124,18 +119,13 @@ impl Tracked {
         if let Some(stale) = &failure.stale_stamp {
             (self.lane, self.limits) = (None, None);
             if !self.is_in_doubt {
-                *op_id = OpId::stamped(random(), stale.now.max(stale.least).saturating_add(self.position));
+                action.set_op_id(OpId::stamped(random(), stale.now.max(stale.least).saturating_add(self.position)));
             }
             return !self.is_in_doubt;
         }
         let is_lasting = matches!(failure.code, ErrorCode::StorageFull | ErrorCode::Corrupt | ErrorCode::ShuttingDown);
         self.is_in_doubt && failure.retryable && (!is_lasting || self.attempts < ATTEMPTS_MAX)
     }
-}
-
-fn expects_no_value(basis: &Basis) -> bool {
-    let Basis::Context(context) = basis else { return false };
-    Condition::parse(context).is_some() || token::covered(context).is_ok_and(|covered| covered.is_empty())
 }
 
 fn random() -> u64 {
@@ -146,15 +136,12 @@ fn random() -> u64 {
 mod tests {
     use bytes::Bytes;
     use dynamo::{
-        condition::Condition,
         coordinator::stale_stamp,
-        operation::{Address, Consistency, Receipt, StaleStamp},
-    };
-
-    use super::{
-        ATTEMPTS_MAX, Action, Basis, ErrorCode, Failure, OpId, Operation, Outcome, Reply, STAMP_MIN, Tracked, WriteIds,
+        operation::{Action, Address, Basis, Consistency, Receipt, StaleStamp},
         token,
     };
+
+    use super::{ATTEMPTS_MAX, ErrorCode, Failure, OpId, Operation, Outcome, Reply, STAMP_MIN, Tracked, WriteIds};
 
     const NOW: u64 = STAMP_MIN + 1_000;
 
@@ -224,8 +211,7 @@ mod tests {
     fn an_update_in_doubt_is_retried_only_under_the_id_of_its_caller() {
         let in_doubt = Failure { maybe_applied: true, retryable: true, ..Failure::new(ErrorCode::QuorumTimeout, "") };
         for (op_id, is_retry) in [(OpId::NONE, false), (OpId { client: 7, sequence: 1 }, true)] {
-            let basis = Basis::Context(Condition::Update { is_retry }.context());
-            let action = Action::Put { value: "".into(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
+            let action = Action::Update { changes: "".into(), is_retry, op_id, seen_clock: 0, ttl_ms: 0 };
             let address = Address::named("b", None, "k".into());
             let operation = Operation { address, consistency: Consistency::default(), action };
             let mut tracked = WriteIds::new().begin(operation.clone(), false, 0);

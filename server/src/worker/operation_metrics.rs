@@ -4,7 +4,6 @@
 use std::{array, time::Duration};
 
 use dynamo::{
-    condition::Condition,
     layout::Level,
     operation::{Action, ErrorCode, Operation, Outcome},
 };
@@ -82,17 +81,12 @@ impl Default for OperationMetrics {
     }
 }
 
-/// A touch counts as a get: it is an atomic read that writes no new version, and may find nothing.
-pub(crate) fn is_touch(action: &Action) -> bool {
-    Condition::of(action) == Some(Condition::Touch)
-}
-
 impl Asked {
     pub fn of(operation: &Operation) -> Self {
         let kind = match operation.action {
-            Action::Get { .. } => 0,
-            Action::Put { .. } if is_touch(&operation.action) => 0,
-            Action::Put { .. } => 1,
+            // A touch is an atomic read that writes no new version, and may find nothing.
+            Action::Get { .. } | Action::Touch { .. } => 0,
+            Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => 1,
             Action::Delete { .. } => 2,
         };
         let level = match operation.consistency.level {

@@ -6,10 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::{
-    command::Command,
-    operation::{Action, Failure},
-};
+use dynamo::{command::Command, operation::Failure};
 
 #[derive(Debug, Default)]
 pub struct WritesInFlight(Mutex<Calls>);
@@ -31,7 +28,7 @@ pub struct WriteCall {
 impl WritesInFlight {
     /// `None` if the call has no write.
     pub(super) fn begin(self: &Arc<Self>, operations: &[Result<Command, Failure>]) -> Option<WriteCall> {
-        let writes = operations.iter().flatten().filter(|operation| !matches!(operation.action, Action::Get { .. }));
+        let writes = operations.iter().flatten().filter(|operation| operation.action.is_write());
         let mut buckets = writes.map(|operation| &operation.address.bucket);
         let first = buckets.next()?;
         Some(self.begin_in(buckets.all(|bucket| bucket == first).then(|| first.clone())))

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use super::{Change, Decision, Expected, Mutation, Round, Rules};
 use crate::{
     bug::{Bug, assert_noticed},
-    condition::Increment,
     hlc::{AHEAD_MS_MAX, clock_of},
     ident::OpId,
-    operation::StaleStamp,
+    operation::{Increment, StaleStamp},
     version::{Content, Object, applied::LANES_MAX, register::Floor},
 };
 

@@ -28,8 +28,8 @@ impl Voting {
 
     fn put(&mut self, text: &str, sequence: u64, basis: Basis) {
         let value = Bytes::from(text.as_bytes().to_vec());
-        let op_id = OpId { client: 1, sequence };
-        let action = Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 };
+        let mut action = Action::put(value, basis, 0);
+        action.set_op_id(OpId { client: 1, sequence });
         self.desk.ask(Level::Quorum, action);
     }
 

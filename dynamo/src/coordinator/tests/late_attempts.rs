@@ -4,7 +4,6 @@ use super::*;
 use crate::{
     bug::{Bug, assert_noticed},
     command::{Attempt, Attempts, Command, MARGIN_MS},
-    condition::Condition,
     crdt::{
         Kind,
         update::{Change, Update},
@@ -194,10 +193,9 @@ fn a_fence_stops_a_late_put_or_delete_although_no_pin_is_left() {
 #[test]
 fn a_late_removal_erases_nothing_after_its_lane_is_forgotten() {
     assert_noticed(Bug::LateAttemptMinted, || {
-        let update = |client, change, is_retry| Action::Put {
-            value: Update { kind: Kind::Counter, changes: vec![change] }.encode(),
-            hash: None,
-            basis: Basis::Context(Condition::Update { is_retry }.context()),
+        let update = |client, change, is_retry| Action::Update {
+            changes: Update { kind: Kind::Counter, changes: vec![change] }.encode(),
+            is_retry,
             op_id: OpId { client, sequence: 1 },
             seen_clock: 0,
             ttl_ms: 0,
@@ -217,15 +215,13 @@ fn a_late_removal_erases_nothing_after_its_lane_is_forgotten() {
 
 #[test]
 fn a_touch_extends_a_state_that_expires_during_its_read() {
-    let put = |value, condition: Condition, ttl_ms| {
-        let (basis, op_id) = (Basis::Context(condition.context()), OpId { client: 1, sequence: ttl_ms });
-        Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
-    };
+    let id = |sequence| OpId { client: 1, sequence };
     let (mut owners, attempt) = (Owners::new(Level::Quorum), Attempts::default().next(WALL_MS, MARGIN_MS));
     let add = Update { kind: Kind::Counter, changes: vec![Change::Increment(Bytes::new(), 1)] }.encode();
-    owners.run(&[0, 1, 2], (put(add, Condition::Update { is_retry: false }, 10), attempt));
+    let update = Action::Update { changes: add, is_retry: false, op_id: id(10), seen_clock: 0, ttl_ms: 10 };
+    owners.run(&[0, 1, 2], (update, attempt));
     owners.step_ms = 20;
-    owners.run(&[0, 1, 2], (put(Bytes::new(), Condition::Touch, 9_000), attempt));
+    owners.run(&[0, 1, 2], (Action::Touch { op_id: id(9_000), seen_clock: 0, ttl_ms: 9_000 }, attempt));
     assert_eq!(owners.nodes[0].2.versions[0].expires, hlc::clock_of(WALL_MS + 9_000));
 }
 

@@ -2,13 +2,12 @@
 
 use dynamo::{
     command::Attempt,
-    condition::Condition,
     hlc,
     layout::{BucketProperties, ConflictRule},
     operation::StaleStamp,
 };
 
-use super::{Action, Arc, Basis, Bench, ErrorCode, Failure, OpId, Outcome, Reply, failed, layout, stored};
+use super::{Action, Arc, Bench, ErrorCode, Failure, Outcome, Reply, failed, layout, stored};
 
 /// A year behind the client's own clock.
 const NODE_MS: u64 = 1_668_000_000_000;
@@ -82,8 +81,7 @@ fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
 #[test]
 fn a_retried_touch_waits_until_its_first_attempt_is_too_late() {
     let mut bench = bench(1);
-    let (basis, op_id) = (Basis::Context(Condition::Touch.context()), OpId::NONE);
-    bench.submit("k", Action::Put { value: "".into(), hash: None, basis, op_id, seen_clock: 0, ttl_ms: 9 }, 5_000);
+    bench.submit("k", Action::touch(9), 5_000);
     bench.settle();
     assert_retry_waits(bench, 500);
 }

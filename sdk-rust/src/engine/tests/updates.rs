@@ -1,7 +1,6 @@
 //! Updates of counters: one in flight for a key, combined while they wait, and in a new lane after any doubt.
 
 use dynamo::{
-    condition::Condition,
     crdt::update::{Change, Update},
     ident::OpId,
     operation::{Action, ErrorCode},
@@ -24,12 +23,9 @@ impl Bench {
     /// The id, the retry flag and the sum of the update that was sent last.
     fn last_update(&self) -> (OpId, bool, i64) {
         let action = &self.sent.last().unwrap().1[0].action;
-        let (Action::Put { value, op_id, .. }, Some(Condition::Update { is_retry })) = (action, Condition::of(action))
-        else {
-            panic!("no update")
-        };
+        let Action::Update { changes, op_id, is_retry, .. } = action else { panic!("no update") };
         let by = |change| if let Change::Increment(_, by) = change { by } else { 0 };
-        (*op_id, is_retry, Update::decode(value).unwrap().changes.into_iter().map(by).sum())
+        (*op_id, *is_retry, Update::decode(changes).unwrap().changes.into_iter().map(by).sum())
     }
 
     fn assert_all_ended(&mut self) {

@@ -8,10 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dynamo::{
     access::Role,
-    condition::Condition,
-    ident::OpId,
     layout::{ConflictRule, bucket_of},
-    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
+    operation::{Action, Address, Consistency, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
     record::{self, Record},
     replica::{ReplicaReply, WriteOperation},
     version::Object,
@@ -97,7 +95,5 @@ fn replication(address: Address, has_regions: bool) -> Operation {
     if !has_regions {
         return Operation { address, consistency: Consistency::ATOMIC, action: Action::Get { without_values: true } };
     }
-    let (basis, ttl_ms) = (Basis::Context(Condition::Touch.context()), TTL_IS_CLOCK_FROM);
-    let action = Action::Put { value: Bytes::new(), hash: None, basis, op_id: OpId::NONE, seen_clock: 0, ttl_ms };
-    Operation { address, consistency: Consistency::EACH_QUORUM, action }
+    Operation { address, consistency: Consistency::EACH_QUORUM, action: Action::touch(TTL_IS_CLOCK_FROM) }
 }

@@ -9,7 +9,7 @@ use dynamo::{
 };
 
 use super::Driver;
-use crate::worker::operation_metrics::{Asked, is_touch};
+use crate::worker::operation_metrics::Asked;
 
 /// The kind of a client's operation, to count its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,9 +101,10 @@ pub(crate) fn kind(operation: &Result<Command, Failure>) -> Kind {
         Ok(operation) => {
             let asked = Asked::of(operation);
             match operation.action {
-                Action::Get { .. } => Kind::Get(asked),
-                Action::Put { .. } if is_touch(&operation.action) => Kind::Get(asked),
-                Action::Put { .. } => Kind::Put(asked),
+                Action::Get { .. } | Action::Touch { .. } => Kind::Get(asked),
+                Action::Put { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } => {
+                    Kind::Put(asked)
+                }
                 Action::Delete { .. } => Kind::Delete(asked),
             }
         }

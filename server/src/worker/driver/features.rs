@@ -3,8 +3,7 @@
 use control::ClusterState;
 use dynamo::{
     command::Command,
-    condition::Condition,
-    operation::{Failure, Operation},
+    operation::{Action, Failure, Operation},
     upgrade::Feature,
 };
 
@@ -23,6 +22,12 @@ impl Driver {
 }
 
 pub(super) fn needed_feature(operation: &Operation) -> Option<Feature> {
-    let is_typed = matches!(Condition::of(&operation.action), Some(Condition::Update { .. } | Condition::Touch));
-    (is_typed || operation.address.is_item()).then_some(Feature::DataTypes)
+    match operation.action {
+        Action::Update { .. } | Action::Touch { .. } => Some(Feature::DataTypes),
+        Action::Get { .. }
+        | Action::Put { .. }
+        | Action::PutIfAbsent { .. }
+        | Action::Delete { .. }
+        | Action::Increment { .. } => operation.address.is_item().then_some(Feature::DataTypes),
+    }
 }

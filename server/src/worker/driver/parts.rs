@@ -112,11 +112,8 @@ pub(super) fn weigh_writes(operations: &[Decoded]) -> usize {
 }
 
 fn weight(operation: &Decoded) -> usize {
-    match operation.as_ref().map(|operation| &operation.action) {
-        Ok(Action::Put { value, .. }) => 1 + value.len() / WRITE_BYTES,
-        Ok(Action::Delete { .. }) => 1,
-        Ok(Action::Get { .. }) | Err(_) => 0,
-    }
+    let weigh = |action: &Action| usize::from(action.is_write()) + action.payload().len() / WRITE_BYTES;
+    operation.as_ref().map_or(0, |operation| weigh(&operation.action))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use dynamo::{
     coordinator::stale_stamp,
     hlc,
     layout::Layout,
-    operation::{Action, ErrorCode, Failure, Operation, StaleStamp},
+    operation::{ErrorCode, Failure, Operation, StaleStamp},
     upgrade::Feature,
 };
 use tokio::{sync::oneshot, task::spawn_local};
@@ -79,8 +79,8 @@ impl Driver {
             return;
         }
         for operation in operations {
-            if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
-                operation.as_deref()
+            if let Ok(write) = operation.as_deref()
+                && let Some(op_id) = write.action.op_id()
                 && op_id.is_stamped()
                 && !is_strong_write(write, known.layout())
             {
@@ -98,8 +98,8 @@ impl Driver {
             return;
         }
         for operation in operations {
-            if let Ok(write @ Operation { action: Action::Put { op_id, .. } | Action::Delete { op_id, .. }, .. }) =
-                operation.as_deref()
+            if let Ok(write) = operation.as_deref()
+                && let Some(op_id) = write.action.op_id()
                 && !op_id.is_stamped()
                 && is_strong_write(write, known.layout())
             {
@@ -110,7 +110,7 @@ impl Driver {
 }
 
 fn is_strong_write(operation: &Operation, layout: &Layout) -> bool {
-    !matches!(operation.action, Action::Get { .. })
+    operation.action.is_write()
         && !layout.buckets.is_empty()
         && str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name))
 }

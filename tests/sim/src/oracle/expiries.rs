@@ -6,7 +6,6 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     hlc,
     ident::OpId,
     operation::{Action, Consistency, Operation, Outcome, Sibling},
@@ -60,9 +59,8 @@ impl Lifetime {
 impl Request {
     /// If it is a touch: the expiry that it asks for.
     pub(super) fn touches_until(&self) -> Option<u64> {
-        let action = &self.operation.action;
-        let Action::Put { ttl_ms, .. } = action else { return None };
-        (Condition::of(action) == Some(Condition::Touch)).then(|| hlc::clock_of(self.wall_ms + ttl_ms))
+        let Action::Touch { ttl_ms, .. } = self.operation.action else { return None };
+        Some(hlc::clock_of(self.wall_ms + ttl_ms))
     }
 }
 
@@ -94,7 +92,7 @@ impl Oracle {
             (true, true) => request.wall_ms - 1,
             (true, false) => 0,
         };
-        let Action::Put { op_id, .. } = request.operation.action else { return };
+        let Action::Touch { op_id, .. } = request.operation.action else { return };
         self.keys[key].expiries.touches.push((hlc::clock_of(now_ms), until, op_id));
         if self.kind(key).is_some() && !self.by_op_id.contains_key(&op_id) {
             self.add_write(op_id, &request.operation, None, Entitled::State);
@@ -103,10 +101,7 @@ impl Oracle {
 
     /// A call has ended. If it is a touch that failed without `maybe_applied`, it must never extend anything.
     pub fn touch_ended(&mut self, operation: &Operation, result: ClientResult) {
-        let (Action::Put { op_id, .. }, Some(Condition::Touch)) = (&operation.action, Condition::of(&operation.action))
-        else {
-            return;
-        };
+        let Action::Touch { op_id, .. } = &operation.action else { return };
         self.told(op_id, result);
         let key = self.number(&operation.address.store_key);
         let Expiries { touches, seen, .. } = &mut self.keys[key].expiries;

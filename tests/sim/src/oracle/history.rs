@@ -8,7 +8,6 @@ use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     hlc,
     ident::OpId,
     operation::{Action, Basis, Outcome},
@@ -110,11 +109,13 @@ impl History {
 
     pub fn begin(&mut self, action: &Action, began_us: u64, is_released: bool) {
         let (op_id, basis, value, ttl_ms) = match action {
-            Action::Put { op_id, basis, value, ttl_ms, .. } if Condition::of(action).is_none() => {
-                (op_id, basis, Some(value.clone()), *ttl_ms)
-            }
+            Action::Put { op_id, basis, value, ttl_ms, .. } => (op_id, basis, Some(value.clone()), *ttl_ms),
             Action::Delete { op_id, basis, .. } => (op_id, basis, None, 0),
-            Action::Put { .. } | Action::Get { .. } => return,
+            Action::Get { .. }
+            | Action::PutIfAbsent { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. } => return,
         };
         if let Some(&known) = self.by_op_id.get(op_id) {
             self.writes[known].is_repeated = true;

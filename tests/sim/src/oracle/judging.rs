@@ -45,8 +45,8 @@ impl Oracle {
             (_, Outcome::NotFound { context }) if is_read => {
                 self.judge_read(key, request, receipt, answered, (&[], context));
             }
-            (Action::Put { op_id, .. } | Action::Delete { op_id, .. }, Outcome::Stored { context, .. }) => {
-                let Some(&op) = self.by_op_id.get(op_id) else { return };
+            (action, Outcome::Stored { context, .. }) if action.is_write() => {
+                let Some(&op) = action.op_id().and_then(|op_id| self.by_op_id.get(&op_id)) else { return };
                 self.judge_acknowledgement(node, op, request, receipt, answered);
                 if let Some(context) = context.as_ref().filter(|_| self.ops[op].entitled != Entitled::State) {
                     self.judge_own_context(key, op, context);
@@ -65,7 +65,11 @@ impl Oracle {
         let asks_majority = |kind| ownership.is_majority(&demand, kind);
         let is_quorum = match operation.action {
             Action::Get { .. } => asks_majority(Kind::Read),
-            Action::Put { .. } => asks_majority(Kind::Write),
+            Action::Put { .. }
+            | Action::PutIfAbsent { .. }
+            | Action::Increment { .. }
+            | Action::Update { .. }
+            | Action::Touch { .. } => asks_majority(Kind::Write),
             Action::Delete { .. } => asks_majority(Kind::Read) && asks_majority(Kind::Write),
         };
         let owners = receipt.answered.len().saturating_sub(receipt.stand_ins.into());

@@ -6,8 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 pub const EPOCH: i64 = 1_000_000;
 
 /// What a client asks for.
@@ -199,6 +197,6 @@ impl Numbers {
     }
 }
 
-pub fn parse(value: &Bytes) -> Option<i64> {
+pub fn parse(value: &[u8]) -> Option<i64> {
     str::from_utf8(value).ok()?.parse().ok()
 }

@@ -411,7 +411,7 @@ impl RegionOracle {
         };
         let bits = match crdt::read(object.live().map(|version| State::decode(version.content.bytes()?)), kind) {
             Ok(Value::Counter(sum)) => sum,
-            Ok(Value::Set(members)) => members.iter().filter_map(parse).map(|bit| 1 << bit).sum(),
+            Ok(Value::Set(members)) => members.iter().filter_map(|value| parse(value)).map(|bit| 1 << bit).sum(),
             other => return self.broken(Invariant::I15, format!("key {key} holds {other:?}")),
         };
         let is_wrong = |bit: &usize| match history.updates.get(*bit) {

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     crdt::{
         Kind, State, Value,
         update::{Bounds, Change, Update},
@@ -88,7 +87,7 @@ impl Oracle {
 
     /// A client sends an attempt of an update.
     pub fn sent(&mut self, client: usize, operation: &Operation) {
-        let Action::Put { value, op_id, .. } = &operation.action else { return };
+        let Action::Update { changes: value, op_id, .. } = &operation.action else { return };
         if self.by_op_id.contains_key(op_id) {
             return;
         }
@@ -135,11 +134,9 @@ impl Oracle {
     /// A client has learned that its operation succeeded. For an update, `call` is the number of its call.
     pub fn confirmed(&mut self, action: &Action, call: usize, is_released: bool) {
         let op = match action {
-            Action::Put { op_id, .. } | Action::Delete { op_id, .. } if Condition::of(action).is_none() => {
-                self.by_op_id.get(op_id).copied()
-            }
-            _ if Condition::is_update(action) => self.calls.calls[call].op,
-            Action::Put { .. } | Action::Delete { .. } | Action::Get { .. } => None,
+            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => self.by_op_id.get(op_id).copied(),
+            Action::Update { .. } => self.calls.calls[call].op,
+            Action::Get { .. } | Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Touch { .. } => None,
         };
         // Nothing fences the attempts of an earlier call that failed.
         if let Some(op) = op.filter(|op| self.ops[*op].status == WriteStatus::Open) {

@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     crdt::update::{Change, Update},
     hlc,
     ident::OpId,
@@ -29,10 +28,10 @@ pub enum ClientResult {
 impl Oracle {
     pub fn asked(&mut self, operation: &Operation) {
         // A touch mints nothing, and an update gets its id when it is sent.
-        if self.registers.is_some() || Condition::of(&operation.action).is_some() {
+        if self.registers.is_some() {
             return;
         }
-        let (Action::Put { op_id, .. } | Action::Delete { op_id, .. }) = &operation.action else {
+        let (Action::Put { op_id, basis, .. } | Action::Delete { op_id, basis, .. }) = &operation.action else {
             return;
         };
         if let Some(&op) = self.by_op_id.get(op_id) {
@@ -40,11 +39,7 @@ impl Oracle {
             *status = if *status == WriteStatus::Denied { WriteStatus::Open } else { *status };
             return;
         }
-        let (value, basis) = match &operation.action {
-            Action::Put { value, basis, .. } => (Some(value.clone()), basis),
-            Action::Delete { basis, .. } => (None, basis),
-            Action::Get { .. } => return,
-        };
+        let value = if let Action::Put { value, .. } = &operation.action { Some(value.clone()) } else { None };
         let entitled = match (basis, &value) {
             (Basis::Local, Some(_)) => Entitled::Local,
             (Basis::Local, None) => Entitled::Found,
@@ -71,7 +66,14 @@ impl Oracle {
             entitled,
             demand: self.demand(&operation.consistency),
             began_us: self.now_us,
-            ttl_ms: if let Action::Put { ttl_ms, .. } = operation.action { ttl_ms } else { 0 },
+            ttl_ms: match operation.action {
+                Action::Put { ttl_ms, .. }
+                | Action::PutIfAbsent { ttl_ms, .. }
+                | Action::Increment { ttl_ms, .. }
+                | Action::Update { ttl_ms, .. }
+                | Action::Touch { ttl_ms, .. } => ttl_ms,
+                Action::Get { .. } | Action::Delete { .. } => 0,
+            },
             dots: Dots::default(),
             status: WriteStatus::Open,
             acknowledged: false,

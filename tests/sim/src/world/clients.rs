@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     ident::OpId,
     layout::{Layout, Level},
     operation::{Action, Basis, Consistency, Operation, Outcome, Reply},
@@ -28,7 +27,6 @@ use crate::{
     oracle::ClientResult,
     plan::{Plan, Workload},
     random::Random,
-    trace::Short,
 };
 
 /// How many old contexts a client keeps for each key.
@@ -316,7 +314,7 @@ impl World {
             MachineEffect::Send { call, node, operations, budget } => {
                 let to = number(node);
                 let budget_ms = budget.as_millis() as u64;
-                let updates = operations.iter().filter(|operation| Condition::is_update(&operation.action));
+                let updates = operations.iter().filter(|operation| operation.action.is_update());
                 updates.for_each(|update| self.oracle.sent(client, update));
                 self.send(party, to, 0, Body::Call { call, operations, budget_ms });
             }
@@ -408,16 +406,12 @@ impl World {
         if result.is_ok() {
             self.oracle.confirmed(&operation.action, pending.began, client < self.plan.strong.old_clients);
         }
-        if Condition::is_update(&operation.action) {
+        if operation.action.is_update() {
             self.oracle.call_ended(pending.began, told);
         }
         self.oracle.touch_ended(operation, told);
-        let op_id = match &operation.action {
-            // Only the engine retries an update or a touch.
-            action if Condition::of(action).is_some() => None,
-            Action::Put { op_id, .. } | Action::Delete { op_id, .. } => Some(*op_id),
-            Action::Get { .. } => None,
-        };
+        // Only the engine retries an update or a touch.
+        let op_id = operation.action.op_id().filter(|_| !operation.action.is_conditional());
         op_id.iter().for_each(|op_id| self.oracle.told(op_id, told));
         match result {
             Ok(reply) => {
@@ -443,18 +437,7 @@ impl World {
 }
 
 fn outline(operation: &Operation) -> String {
-    let basis = |basis: &Basis| match basis {
-        Basis::Local => "",
-        Basis::Beside => " beside",
-        Basis::Context(_) => " over a context",
-    };
-    let what = match &operation.action {
-        Action::Get { .. } => "get".to_owned(),
-        Action::Put { value, basis: on, .. } => {
-            extended::outline(&operation.action).unwrap_or_else(|| format!("put {}{}", Short(value), basis(on)))
-        }
-        Action::Delete { basis: on, .. } => format!("delete{}", basis(on)),
-    };
+    let what = extended::outline(&operation.action);
     let Consistency { level, r, w, n } = operation.consistency;
     format!("{what} {} {level:?} r{r} w{w} n{n}", String::from_utf8_lossy(&operation.address.key))
 }

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use dynamo::{
-    condition::Condition,
     crdt::{
         Kind,
         update::{Change, Update},
@@ -12,7 +11,7 @@ use dynamo::{
 };
 
 use super::World;
-use crate::plan::Extended;
+use crate::{plan::Extended, trace::Short};
 
 /// Members of a set, and fields of a map: few, so that changes of one meet.
 const MEMBERS: u64 = 6;
@@ -44,7 +43,7 @@ impl World {
         let (action, is_forged) = match self.oracle.kind(key) {
             _ if self.random.chance(extended.touches) => {
                 let ttl_ms = self.random.between(1, TTL_MS_MAX);
-                (self.conditional(client, Condition::Touch, Bytes::new(), ttl_ms), false)
+                (Action::Touch { op_id: self.op_id(client), seen_clock: 0, ttl_ms }, false)
             }
             _ if self.plan.is_strong => return (self.draw_number(client), false),
             Some(kind) => (self.draw_typed(client, (key, kind), extended), false),
@@ -68,7 +67,7 @@ impl World {
         let ttl_ms =
             if self.random.chance(extended.expiring) { *self.random.pick(&[500, 4_000, TTL_MS_MAX]) } else { 0 };
         let update = Update { kind, changes: vec![change] };
-        self.conditional(client, Condition::Update { is_retry: false }, update.encode(), ttl_ms)
+        Action::update(update.encode(), ttl_ms)
     }
 
     fn draw_change(&mut self, kind: Kind, extended: &Extended) -> Change {
@@ -86,30 +85,31 @@ impl World {
             (Kind::Set | Kind::Map, Some(_)) => Change::Remove(name),
         }
     }
-
-    /// The client's engine chooses the operation id of an update.
-    fn conditional(&mut self, client: usize, condition: Condition, value: Bytes, ttl_ms: u64) -> Action {
-        let op_id = if condition == Condition::Touch { self.op_id(client) } else { OpId::NONE };
-        let basis = Basis::Context(condition.context());
-        Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms }
-    }
 }
 
 /// The one change of an application's update.
 pub(super) fn change_of(action: &Action) -> Option<Change> {
-    let Action::Put { value, .. } = action else { return None };
-    Update::decode(value).filter(|_| Condition::is_update(action))?.changes.pop()
+    let Action::Update { changes, .. } = action else { return None };
+    Update::decode(changes)?.changes.pop()
 }
 
-/// A touch or an update, for the event log.
-pub(super) fn outline(action: &Action) -> Option<String> {
-    let Action::Put { value, op_id: OpId { client, sequence }, ttl_ms, .. } = action else { return None };
-    match Condition::of(action)? {
-        Condition::Touch => Some(format!("touch for {ttl_ms} ms")),
-        Condition::Update { is_retry } => {
-            let (changes, lane) = (Update::decode(value)?.changes, *client as u16);
-            Some(format!("update {lane:x}/{sequence} {changes:?} ttl={ttl_ms} retry={is_retry}"))
+/// An action, for the event log.
+pub(super) fn outline(action: &Action) -> String {
+    let on = |basis: &Basis| match basis {
+        Basis::Local => "",
+        Basis::Beside => " beside",
+        Basis::Context(_) => " over a context",
+    };
+    match action {
+        Action::Get { .. } => "get".to_owned(),
+        Action::Put { value, basis, .. } => format!("put {}{}", Short(value), on(basis)),
+        Action::PutIfAbsent { value, .. } => format!("put {} if absent", Short(value)),
+        Action::Delete { basis, .. } => format!("delete{}", on(basis)),
+        Action::Increment { increment, .. } => format!("increment by {}", increment.by),
+        Action::Touch { ttl_ms, .. } => format!("touch for {ttl_ms} ms"),
+        Action::Update { changes, is_retry, op_id: OpId { client, sequence }, ttl_ms, .. } => {
+            let (changes, lane) = (Update::decode(changes).map_or(Vec::new(), |update| update.changes), *client as u16);
+            format!("update {lane:x}/{sequence} {changes:?} ttl={ttl_ms} retry={is_retry}")
         }
-        Condition::Absent(_) | Condition::Increment(_) => None,
     }
 }

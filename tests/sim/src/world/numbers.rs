@@ -1,10 +1,7 @@
 //! Clients of strong keys that hold numbers: they put, increment, delete and take locks ([`crate::oracle::numbers`]).
 
 use bytes::Bytes;
-use dynamo::{
-    condition::{Condition, Increment, Waiter},
-    operation::{Action, Basis, Consistency, Operation, Outcome, Reply},
-};
+use dynamo::operation::{Action, Basis, Consistency, Increment, Operation, Outcome, Reply, Waiter};
 use quorate::Error;
 
 use super::World;
@@ -26,20 +23,24 @@ impl World {
             seen_clock: 0,
             ttl_ms,
         };
-        let only_if = |condition: Condition| Basis::Context(condition.context());
         let start = self.oracle.numbers(key).next_epoch() * EPOCH;
+        let if_absent = |waiter| {
+            let value = Bytes::from(start.to_string());
+            Action::PutIfAbsent { value, hash: None, waiter, op_id, seen_clock: 0, ttl_ms }
+        };
         let is_old = client < self.plan.strong.old_clients;
         let action = match (self.random.below(100), self.clients[client].numbers.get(&key).cloned()) {
             (0..12, _) => put(start, Basis::Local, ttl_ms),
-            (12..16, _) => put(start, only_if(Condition::Absent(None)), ttl_ms),
+            (12..16, _) => if_absent(None),
             (16..20, _) if !is_old => {
                 let waiter =
                     Waiter { id: client as u64, waited_ms: self.random.below(3) as u32 * 500, patience_ms: 1_000 };
-                put(start, only_if(Condition::Absent(Some(waiter))), ttl_ms)
+                if_absent(Some(waiter))
             }
             (20..28, _) => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
             (28..60, _) if !is_old => {
-                put(0, only_if(Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false })), ttl_ms)
+                let increment = Increment { by: 1, magnitude_max: 0, resets_ttl: false };
+                Action::Increment { increment, op_id, seen_clock: 0, ttl_ms }
             }
             (28..70, Some((number, context))) => put(number + 1, Basis::Context(context), 0),
             _ => Action::Get { without_values: false },
@@ -49,14 +50,15 @@ impl World {
 
     /// Tells the oracle of an operation; returns the number of its call.
     pub(super) fn begin_number(&mut self, key: usize, action: &Action) -> usize {
-        let intent = match (action, Condition::of(action)) {
-            (Action::Get { .. }, _) | (_, Some(Condition::Touch)) => Intent::Read,
-            (Action::Delete { .. }, _) => Intent::Delete,
-            (_, Some(Condition::Increment(_))) => Intent::Increment(None),
-            (Action::Put { value, basis: Basis::Context(_), .. }, None) => Intent::Increment(parse(value)),
-            (Action::Put { value, ttl_ms, .. }, condition) => {
+        let intent = match action {
+            Action::Get { .. } | Action::Touch { .. } => Intent::Read,
+            Action::Delete { .. } => Intent::Delete,
+            Action::Increment { .. } => Intent::Increment(None),
+            Action::Update { .. } => unreachable!("strong buckets have no data types"),
+            Action::Put { value, basis: Basis::Context(_), .. } => Intent::Increment(parse(value)),
+            Action::Put { value, ttl_ms, .. } | Action::PutIfAbsent { value, ttl_ms, .. } => {
                 let epoch = parse(value).unwrap_or(0) / EPOCH;
-                Intent::Put { epoch, if_absent: condition.is_some(), expires: *ttl_ms > 0 }
+                Intent::Put { epoch, if_absent: action.is_conditional(), expires: *ttl_ms > 0 }
             }
         };
         self.oracle.numbers(key).begin(intent)
@@ -70,10 +72,10 @@ impl World {
         result: &Result<Reply, Error>,
     ) {
         let key = self.oracle.number(&operation.address.store_key);
-        let written = if let Action::Put { value, .. } = &operation.action { parse(value) } else { None };
+        let written = parse(operation.action.payload());
         let (number, clock, context) = match result.as_ref().map(|reply| &reply.outcome) {
             // A touch returns no value, so its version must have been seen before.
-            Ok(Outcome::Found { siblings, .. }) if Condition::of(&operation.action) == Some(Condition::Touch) => {
+            Ok(Outcome::Found { siblings, .. }) if matches!(operation.action, Action::Touch { .. }) => {
                 let Some(number) = self.oracle.numbers(key).at_clock(siblings[0].clock) else { return };
                 (Some(number), siblings[0].clock, None)
             }

@@ -32,7 +32,9 @@ impl World {
                 let context = if let Basis::Context(context) = &basis { Some(context) } else { None };
                 let name = format!("c{client}-{}", op_id.sequence);
                 let value = self.oracle.registers().next(key, context, op_id, name);
-                Action::Put { value, hash: None, basis, op_id, seen_clock: 0, ttl_ms: 0 }
+                let mut put = Action::put(value, basis, 0);
+                put.set_op_id(op_id);
+                put
             }
         };
         Operation { address, consistency: Consistency::default(), action }
@@ -60,10 +62,10 @@ impl World {
             (Action::Get { .. }, Ok(Outcome::NotFound { context })) => {
                 (registers.found(key, began, None, context), Some(context))
             }
-            (Action::Put { op_id, .. }, Ok(Outcome::Stored { context, .. })) => {
+            (Action::Put { op_id, .. } | Action::PutIfAbsent { op_id, .. }, Ok(Outcome::Stored { context, .. })) => {
                 (registers.stored(key, op_id, context.as_ref()), context.as_ref())
             }
-            (Action::Put { op_id, .. }, Err(error)) => {
+            (Action::Put { op_id, .. } | Action::PutIfAbsent { op_id, .. }, Err(error)) => {
                 let is_refused = matches!(error, Error::Conflict(_));
                 (registers.failed(key, op_id, error.maybe_applied(), is_refused), None)
             }
@@ -75,7 +77,7 @@ impl World {
         }
         let context: Option<Bytes> = context.cloned();
         context.iter().for_each(|context| self.clients[client].remember(key, context));
-        if let (Action::Put { .. }, Err(error)) = (&operation.action, result)
+        if let (Action::Put { .. } | Action::PutIfAbsent { .. }, Err(error)) = (&operation.action, result)
             // A client that stamps chooses the ids itself, and retries until its deadline.
             && client < self.plan.strong.old_clients
             && error.retryable()

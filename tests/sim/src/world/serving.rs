@@ -5,7 +5,7 @@ use dynamo::{
     command::Command,
     coordinator::{CallId, Input, RequestId},
     layout::NodeIndex,
-    operation::{Action, Operation, Outcome, Reply},
+    operation::{Operation, Outcome, Reply},
     tick::Tick,
 };
 
@@ -183,13 +183,7 @@ impl World {
 
 /// An operation and its result, in one line.
 fn outline(operation: &Operation, reply: &Reply) -> String {
-    let what = match &operation.action {
-        Action::Get { .. } => "get".to_owned(),
-        Action::Put { value, .. } => {
-            extended::outline(&operation.action).unwrap_or_else(|| format!("put {}", Short(value)))
-        }
-        Action::Delete { .. } => "delete".to_owned(),
-    };
+    let what = extended::outline(&operation.action);
     let outcome = match &reply.outcome {
         Outcome::Found { siblings, .. } => {
             let values: Vec<String> = siblings.iter().map(|one| Short(&one.value).to_string()).collect();

@@ -13,7 +13,7 @@ use std::{
 use dynamo::{
     ident::StoreKey,
     layout::{Layout, MemberState, View},
-    operation::{Action, Outcome, Reply},
+    operation::{Outcome, Reply},
     record,
     replica::ReplicaReply,
     segment::Segment,
@@ -335,7 +335,7 @@ impl World {
         let (log, state) = (&self.watches.logs[&node], &self.nodes[node]);
         let process = state.process.as_ref().expect("only a running node replies");
         let mut requests = process.requests.iter();
-        let oldest = requests.find(|(_, pending)| !matches!(pending.request.operation.action, Action::Get { .. }));
+        let oldest = requests.find(|(_, pending)| pending.request.operation.action.is_write());
         let imports = process.imports.iter().filter(|(_, guard)| guard.strong_count() > 0).map(|(number, _)| *number);
         let excerpt = log.read(None, ReadFrom::of_request(log.id(), request.log, request.after, 0));
         let change =

@@ -40,6 +40,9 @@ impl Map {
                 state.write(&operation.address, Some(value.clone()), basis, *op_id)
             }
             Action::Delete { basis, op_id, .. } => state.write(&operation.address, None, basis, *op_id),
+            Action::PutIfAbsent { .. } | Action::Increment { .. } | Action::Update { .. } | Action::Touch { .. } => {
+                Outcome::Failed(Failure::new(ErrorCode::InvalidRequest, "the stage has only plain keys"))
+            }
         };
         Reply { outcome, receipt: Receipt { epoch: 1, need: 1, durable: 1, replicas: 3, ..Receipt::default() } }
     }

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, OpId},
     layout::{Layout, Member, MemberState, NodeIndex, SLOT_EMPTY, spans::Spans},
-    operation::{Action, Basis, ErrorCode, Failure, Outcome, Receipt, Reply, Sibling, value_hash},
+    operation::{Basis, ErrorCode, Failure, Outcome, Receipt, Reply, Sibling, value_hash},
+    released::Action,
 };
 use serde_json::{Map, Value, json};
 
@@ -265,7 +266,8 @@ pub fn layout_as_json(name: &str, layout: &Layout) -> Value {
 }
 
 fn operation(node: usize, seen: &Seen) -> Value {
-    let (name, basis, ttl_ms) = match &seen.operation.action {
+    let action = Action::from(seen.operation.action.clone());
+    let (name, basis, ttl_ms) = match &action {
         Action::Get { without_values: false } => ("get", None, 0),
         Action::Get { without_values: true } => ("exists", None, 0),
         Action::Put { basis, ttl_ms, .. } => ("put", Some(basis), *ttl_ms),
@@ -294,8 +296,5 @@ fn operation(node: usize, seen: &Seen) -> Value {
 }
 
 fn op_id(seen: &Seen) -> OpId {
-    match seen.operation.action {
-        Action::Put { op_id, .. } | Action::Delete { op_id, .. } => op_id,
-        Action::Get { .. } => OpId::NONE,
-    }
+    seen.operation.action.op_id().unwrap_or(OpId::NONE)
 }

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dynamo::{
     command::{Attempt, Attempts, Command, MARGIN_MS},
-    condition::{Condition, Increment},
     crdt::{
         Kind,
         update::{Change, Update},
@@ -14,7 +13,7 @@ use dynamo::{
     hlc,
     ident::OpId,
     layout::Level,
-    operation::{Action, Basis, Consistency, Operation, Outcome},
+    operation::{Action, Basis, Consistency, Increment, Operation, Outcome},
     region_role::RegionRole,
 };
 
@@ -130,7 +129,7 @@ impl Client {
         let basis = self.contexts[key].clone().filter(|_| globe.chance(400)).map_or(Basis::Local, Basis::Context);
         let ttl_ms = 1 + globe.below(TTL_MS_MAX);
         let action = if globe.chance(globe.regions.touches) {
-            put(Bytes::new(), Basis::Context(Condition::Touch.context()), op_id, 4 * ttl_ms)
+            Action::Touch { op_id, seen_clock: 0, ttl_ms: 4 * ttl_ms }
         } else if globe.chance(globe.regions.deletes) {
             Action::Delete { basis, op_id, seen_clock: 0 }
         } else if globe.chance(300) {
@@ -232,8 +231,7 @@ impl Client {
             Kind::Counter | Kind::Map => Change::Increment(Bytes::new(), 1 << bit),
         };
         let (update, op_id) = (Update { kind, changes: vec![change] }, OpId { client: 1 + bit as u64, sequence: 1 });
-        let action =
-            |is_retry| put(update.encode(), Basis::Context(Condition::Update { is_retry }.context()), op_id, 0);
+        let action = |is_retry| Action::Update { changes: update.encode(), is_retry, op_id, seen_clock: 0, ttl_ms: 0 };
         let consistency = self.any_level();
         let (ring, outcome) = self.with_retry(key, consistency, action).await;
         self.globe.oracle().update_ended(ring, (key, bit), consistency, &outcome);
@@ -278,12 +276,12 @@ impl Client {
 }
 
 pub(super) fn strong_action(intent: Intent, op_id: OpId) -> Action {
-    let increment = Condition::Increment(Increment { by: 1, magnitude_max: 0, resets_ttl: false });
+    let increment = Increment { by: 1, magnitude_max: 0, resets_ttl: false };
     match intent {
         Intent::Read => GET,
         Intent::Put { epoch, .. } => put((epoch * EPOCH).to_string().into(), Basis::Local, op_id, 0),
         Intent::Delete => Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 },
-        Intent::Increment(_) => put("0".into(), Basis::Context(increment.context()), op_id, 0),
+        Intent::Increment(_) => Action::Increment { increment, op_id, seen_clock: 0, ttl_ms: 0 },
     }
 }
 

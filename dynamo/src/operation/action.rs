@@ -1,0 +1,160 @@
+//! What an operation does to its key.
+
+use bytes::Bytes;
+
+use super::{Basis, ErrorCode, Failure};
+use crate::ident::OpId;
+
+/// The longest sum as text. An increment is answered like a read, but can't be repeated like one: a node never replaces a reply
+/// with so few bytes of values by a request to try again.
+pub const SUM_BYTES_MAX: usize = "-9223372036854775808".len();
+
+/// Fields that several variants have:
+/// * `op_id` identifies a write across retries, and `seen_clock` is the highest clock that its caller has seen.
+/// * `hash` is XXH3-128 of the value; `None` lets the node compute it.
+/// * `ttl_ms` is 0 for no expiry, a duration, or a clock ([`super::TTL_IS_CLOCK_FROM`]).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Read the live versions.
+    Get { without_values: bool },
+    /// Write a value.
+    Put { value: Bytes, hash: Option<u128>, basis: Basis, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    /// In a strong bucket: write a value if the key has none, and no other waiter is ahead of this one.
+    PutIfAbsent { value: Bytes, hash: Option<u128>, waiter: Option<Waiter>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    /// Write a tombstone. With [`Basis::Local`] the coordinator reads first; [`Basis::Beside`] is refused.
+    Delete { basis: Basis, op_id: OpId, seen_clock: u64 },
+    /// In a strong bucket: add to a number. It is answered like a read of the sum.
+    Increment { increment: Increment, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    /// Apply an encoded [`crate::crdt::update::Update`]. `is_retry` if an earlier attempt may have been applied.
+    Update { changes: Bytes, is_retry: bool, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+    /// Extend the expiry of the key's values. It is answered like a read without values.
+    Touch { op_id: OpId, seen_clock: u64, ttl_ms: u64 },
+}
+
+/// A client that waits for a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Waiter {
+    /// Random, and the same in all its attempts.
+    pub id: u64,
+    pub waited_ms: u32,
+    /// How much longer it will wait.
+    pub patience_ms: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Increment {
+    pub by: i64,
+    /// A sum further from zero is refused; 0 for no limit.
+    pub magnitude_max: u64,
+    /// Whether the action's time to live replaces that of an existing number. Otherwise it applies only to a new one.
+    pub resets_ttl: bool,
+}
+
+impl Action {
+    pub fn touch(ttl_ms: u64) -> Self {
+        Self::Touch { op_id: OpId::NONE, seen_clock: 0, ttl_ms }
+    }
+
+    pub fn update(changes: Bytes, ttl_ms: u64) -> Self {
+        Self::Update { changes, is_retry: false, op_id: OpId::NONE, seen_clock: 0, ttl_ms }
+    }
+
+    #[inline]
+    pub fn is_write(&self) -> bool {
+        self.op_id().is_some()
+    }
+
+    pub fn is_update(&self) -> bool {
+        matches!(self, Self::Update { .. })
+    }
+
+    /// Whether it is a write that depends on the key's value without naming a version.
+    pub fn is_conditional(&self) -> bool {
+        match self {
+            Self::Get { .. } | Self::Put { .. } | Self::Delete { .. } => false,
+            Self::PutIfAbsent { .. } | Self::Increment { .. } | Self::Update { .. } | Self::Touch { .. } => true,
+        }
+    }
+
+    /// The value or the changes that it carries.
+    #[inline]
+    pub fn payload(&self) -> &[u8] {
+        match self {
+            Self::Put { value, .. } | Self::PutIfAbsent { value, .. } | Self::Update { changes: value, .. } => value,
+            Self::Get { .. } | Self::Delete { .. } | Self::Increment { .. } | Self::Touch { .. } => &[],
+        }
+    }
+
+    /// `None` for a read.
+    #[inline]
+    pub fn op_id(&self) -> Option<OpId> {
+        match self {
+            Self::Get { .. } => None,
+            Self::Put { op_id, .. }
+            | Self::PutIfAbsent { op_id, .. }
+            | Self::Delete { op_id, .. }
+            | Self::Increment { op_id, .. }
+            | Self::Update { op_id, .. }
+            | Self::Touch { op_id, .. } => Some(*op_id),
+        }
+    }
+
+    /// Does nothing to a read.
+    #[inline]
+    pub fn set_op_id(&mut self, id: OpId) {
+        if let Some((op_id, _)) = self.id_and_clock_mut() {
+            *op_id = id;
+        }
+    }
+
+    pub(crate) fn id_and_clock_mut(&mut self) -> Option<(&mut OpId, &mut u64)> {
+        match self {
+            Self::Get { .. } => None,
+            Self::Put { op_id, seen_clock, .. }
+            | Self::PutIfAbsent { op_id, seen_clock, .. }
+            | Self::Delete { op_id, seen_clock, .. }
+            | Self::Increment { op_id, seen_clock, .. }
+            | Self::Update { op_id, seen_clock, .. }
+            | Self::Touch { op_id, seen_clock, .. } => Some((op_id, seen_clock)),
+        }
+    }
+}
+
+impl Increment {
+    /// The sum after adding to a value, which is a number as text; no value counts as 0.
+    pub fn apply(&self, value: Option<&[u8]>) -> Result<i64, Failure> {
+        let refuse = |message| Failure::with_message(ErrorCode::InvalidRequest, message);
+        // A file or a shell may have added a line end.
+        let parse = |value| core::str::from_utf8(value).ok()?.trim().parse::<i64>().ok();
+        let number = value.map_or(Some(0), parse).ok_or_else(|| {
+            let message = "the key's value is not a 64-bit integer; nothing was written. Put an integer first";
+            refuse(message.into())
+        })?;
+        let Self { by, magnitude_max, .. } = *self;
+        match number.checked_add(by) {
+            None => Err(refuse(alloc::format!("adding {by} to {number} overflows 64 bits; nothing was written"))),
+            Some(sum) if magnitude_max > 0 && sum.unsigned_abs() > magnitude_max => Err(refuse(alloc::format!(
+                "the sum {sum} is outside ±{magnitude_max}, the range that the client can represent exactly; \
+                 nothing was written"
+            ))),
+            Some(sum) => Ok(sum),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Increment;
+
+    #[test]
+    fn numbers_are_added_and_everything_else_is_refused() {
+        let add = |by, magnitude_max| Increment { by, magnitude_max, resets_ttl: false };
+        let of = |value: &str, by| add(by, 0).apply(Some(value.as_bytes())).ok();
+        assert_eq!(add(-3, 0).apply(None), Ok(-3));
+        assert_eq!((of("41", 1), of(" -7\r\n", 2), of("+5", 0)), (Some(42), Some(-5), Some(5)));
+        assert_eq!((of("", 1), of("1.5", 1), of("ten", 1)), (None, None, None));
+        assert_eq!((of("9223372036854775807", 1), of("9223372036854775808", 1)), (None, None));
+        assert!(add(1, 0).apply(Some(b"\xff1")).is_err());
+        assert_eq!([10, -10, 11, -11].map(|by| add(by, 10).apply(None).ok()), [Some(10), Some(-10), None, None]);
+    }
+}
