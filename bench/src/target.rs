@@ -8,9 +8,9 @@ use dynamo::{
         Kind,
         update::{Change, Update},
     },
-    operation::{Action, Operation},
+    operation::{Action, Consistency, Operation},
 };
-use quorate::{Address, Basis, Builder, Client, Consistency, Error, NodeIndex, Outcome, Reply, Stats};
+use quorate::{Address, Basis, Builder, Client, Error, NodeIndex, Outcome, Reply, Stats};
 
 use crate::{load::Target, measure::OperationResult, report::Stores, slots::Slot};
 

@@ -2,6 +2,7 @@
 //! schema's `Kv` in the protocol's own types, shared by the coordinator and the client.
 
 mod action;
+mod consistency;
 
 use alloc::{borrow::Cow, boxed::Box, string::String, vec::Vec};
 
@@ -9,9 +10,10 @@ use bytes::Bytes;
 
 use crate::{
     ident::{KeyName, NameError, StoreKey, check_names, is_items_name, item_key, items_name},
-    layout::{Layout, Level, NodeIndex, bucket_of},
+    layout::{NodeIndex, bucket_of},
 };
 pub use action::{Action, Increment, SUM_BYTES_MAX, Waiter};
+pub use consistency::{Consistency, ReadQuorum, WriteQuorum};
 
 /// The record that an operation reads or writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,136 +65,6 @@ impl From<NameError> for Failure {
     fn from(error: NameError) -> Self {
         let code = if error.is_too_large() { ErrorCode::TooLarge } else { ErrorCode::InvalidRequest };
         Self::with_message(code, alloc::format!("{error}; nothing was done"))
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Consistency {
-    /// The consistency level; `None` for the bucket's.
-    pub level: Option<Level>,
-    /// How many replicas must answer a read; 0 for the level's number.
-    pub r: u8,
-    /// How many replicas must have a write on disk before it is acknowledged; 0 for the level's number.
-    pub w: u8,
-    /// How many owners of the preference list are used; 0 for all N.
-    pub n: u8,
-}
-
-/// As [`Consistency::r`], with the level `quorum`: the level `atomic`, a read whose result is on a majority of the owners
-/// before the reply, so that no later read returns anything older. [`Level`] has no variant for it, because applications
-/// match on that.
-pub const R_ATOMIC: u8 = u8::MAX;
-
-/// As [`Consistency::r`] in a strong bucket: a settling read, which runs a round even if the owners agree, so that no
-/// proposal from before it can be chosen later. For watches. On a write it means `each_quorum`, in a form that nodes before
-/// version 0.3 ignore instead of refusing.
-const R_SETTLING: u8 = u8::MAX - 1;
-
-/// As [`Consistency::w`], with the level `quorum`: the level `each_quorum`, a write that is on a majority of the owners in
-/// every region before the reply. Reads treat it as `quorum`.
-pub const W_EACH_QUORUM: u8 = u8::MAX;
-
-/// The highest count that a majority satisfies for every N. `atomic` and `each_quorum` leave no room for a count, so with
-/// a higher one their level is `all`: they also wait for every owner in the local region.
-const COUNT_IN_MAJORITY_MAX: u8 = 2;
-
-impl Consistency {
-    /// The highest `r` or `w` that is a count and not a level. It exceeds every N, so nodes refuse it.
-    #[doc(hidden)]
-    pub const COUNT_MAX: u8 = R_SETTLING - 1;
-
-    /// The level `atomic`.
-    pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: R_ATOMIC, w: 0, n: 0 };
-
-    /// The level `each_quorum`.
-    pub const EACH_QUORUM: Self = Self { level: Some(Level::Quorum), r: 0, w: W_EACH_QUORUM, n: 0 };
-
-    /// A settling read of a strong key.
-    #[doc(hidden)]
-    pub const SETTLING: Self = Self { level: Some(Level::Quorum), r: R_SETTLING, w: 0, n: 0 };
-
-    #[doc(hidden)]
-    pub fn is_settling(&self) -> bool {
-        self.r == R_SETTLING
-    }
-
-    pub fn is_atomic(&self) -> bool {
-        self.r == R_ATOMIC
-    }
-
-    /// Changes the level. `atomic` consists of two fields, which may be set one by one, and so remains at `quorum`.
-    /// `each_quorum` does not: a caller must be able to fall back to `quorum` while a region is unreachable.
-    pub fn set_level(&mut self, level: Level) {
-        self.level = Some(level);
-        if self.is_atomic() && level != Level::Quorum {
-            self.r = 0;
-        }
-        if self.is_each_quorum() {
-            self.w = 0;
-        }
-    }
-
-    pub fn is_each_quorum(&self) -> bool {
-        self.w == W_EACH_QUORUM
-    }
-
-    /// Changes the level to `each_quorum`.
-    pub fn set_each_quorum(&mut self) {
-        if !self.is_each_quorum() {
-            self.require_majority_and(self.w);
-            self.w = W_EACH_QUORUM;
-        }
-    }
-
-    /// Changes the level to `atomic`.
-    pub fn set_atomic(&mut self) {
-        if !self.is_atomic() {
-            self.require_majority_and(self.r);
-            self.r = R_ATOMIC;
-        }
-    }
-
-    /// Sets how many replicas must answer a read. No count turns `atomic` on or off.
-    pub fn set_r(&mut self, count: u8) {
-        if self.is_atomic() { self.require_majority_and(count) } else { self.r = count.min(Self::COUNT_MAX) }
-    }
-
-    /// Sets how many replicas must store a write. No count turns `each_quorum` on or off.
-    pub fn set_w(&mut self, count: u8) {
-        if self.is_each_quorum() { self.require_majority_and(count) } else { self.w = count.min(Self::COUNT_MAX) }
-    }
-
-    /// Applies the level, `r` and `w` of `other`, where it has them.
-    #[doc(hidden)]
-    pub fn override_with(&mut self, other: Self) {
-        other.level.into_iter().for_each(|level| self.set_level(level));
-        match other.r {
-            0 => {}
-            R_ATOMIC => self.r = R_ATOMIC,
-            count => self.set_r(count),
-        }
-        match other.w {
-            0 => {}
-            W_EACH_QUORUM => self.w = W_EACH_QUORUM,
-            count => self.set_w(count),
-        }
-    }
-
-    fn require_majority_and(&mut self, count: u8) {
-        let is_raised = (self.is_atomic() || self.is_each_quorum()) && self.level == Some(Level::All);
-        self.level = Some(if is_raised || count > COUNT_IN_MAJORITY_MAX { Level::All } else { Level::Quorum });
-    }
-
-    /// What a task that covers many buckets asks for in this one: strong buckets decide by majorities alone, and refuse
-    /// anything else but `each_quorum`.
-    #[must_use]
-    pub fn in_bucket(self, name: &[u8], layout: &Layout) -> Self {
-        let is_strong = core::str::from_utf8(name).is_ok_and(|name| layout.is_strong(name));
-        match (is_strong, self.is_each_quorum()) {
-            (true, true) => Self::EACH_QUORUM,
-            (true, false) => Self::default(),
-            (false, _) => self,
-        }
     }
 }
 

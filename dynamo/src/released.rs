@@ -1,13 +1,15 @@
 //! The operation types that the Rust client exports, and their conversions to and from [`crate::operation`].
 //!
 //! Applications match on them exhaustively, so they never change. Newer actions are puts with a reserved context, which
-//! begins with zero, as no token does. Regions also forward operations in this form.
+//! begins with zero, as no token does. Newer levels are reserved values of `r` and `w`, as in the schema. Regions also
+//! forward operations in this form.
 
 use bytes::{Buf, Bytes};
 
 use crate::{
     ident::OpId,
-    operation::{self, Address, Basis, Consistency, ErrorCode, Failure, Increment, Waiter},
+    layout::{Layout, Level},
+    operation::{self, Address, Basis, ErrorCode, Failure, Increment, ReadQuorum, Waiter, WriteQuorum},
     token,
 };
 
@@ -16,6 +18,10 @@ const INCREMENT: u8 = 2;
 const UPDATE: u8 = 3;
 const RETRIED_UPDATE: u8 = 4;
 const TOUCH: u8 = 5;
+
+const R_SETTLING: u8 = 254;
+const R_ATOMIC: u8 = 255;
+const W_EACH_QUORUM: u8 = 255;
 
 /// An operation of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +61,64 @@ pub enum Action {
     },
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Consistency {
+    /// The consistency level; `None` for the bucket's.
+    pub level: Option<Level>,
+    /// How many replicas must answer a read; 0 for the level's number.
+    pub r: u8,
+    /// How many replicas must have a write on disk before it is acknowledged; 0 for the level's number.
+    pub w: u8,
+    /// How many owners of the preference list are used; 0 for all N.
+    pub n: u8,
+}
+
+impl Consistency {
+    #[doc(hidden)]
+    pub const COUNT_MAX: u8 = operation::Consistency::COUNT_MAX;
+
+    /// The level `atomic`.
+    pub const ATOMIC: Self = Self { level: Some(Level::Quorum), r: R_ATOMIC, w: 0, n: 0 };
+
+    /// The level `each_quorum`.
+    pub const EACH_QUORUM: Self = Self { level: Some(Level::Quorum), r: 0, w: W_EACH_QUORUM, n: 0 };
+
+    pub fn is_atomic(&self) -> bool {
+        self.r == R_ATOMIC
+    }
+
+    pub fn is_each_quorum(&self) -> bool {
+        self.w == W_EACH_QUORUM
+    }
+
+    /// Changes the level. `atomic` remains if the new level is `quorum`; `each_quorum` does not.
+    pub fn set_level(&mut self, level: Level) {
+        self.change(|full| full.set_level(level));
+    }
+
+    /// Changes the level to `each_quorum`.
+    pub fn set_each_quorum(&mut self) {
+        self.change(operation::Consistency::set_each_quorum);
+    }
+
+    /// Changes the level to `atomic`.
+    pub fn set_atomic(&mut self) {
+        self.change(operation::Consistency::set_atomic);
+    }
+
+    /// Removes the options that this bucket would refuse if it is strong.
+    #[must_use]
+    pub fn in_bucket(self, name: &[u8], layout: &Layout) -> Self {
+        operation::Consistency::from(self).in_bucket(name, layout).into()
+    }
+
+    fn change(&mut self, change: impl FnOnce(&mut operation::Consistency)) {
+        let mut full = (*self).into();
+        change(&mut full);
+        *self = full.into();
+    }
+}
+
 /// Refuses a caller's context that would select another operation. No read returns one.
 pub fn check_context(context: &[u8]) -> Result<(), Failure> {
     let message = "invalid context; nothing was done. Send the context returned by a read of this key";
@@ -70,7 +134,65 @@ fn reserved(context: &[u8]) -> Option<(u8, &[u8])> {
 
 impl From<Operation> for operation::Operation {
     fn from(Operation { address, consistency, action }: Operation) -> Self {
-        Self { address, consistency, action: action.into() }
+        Self { address, consistency: consistency.into(), action: action.into() }
+    }
+}
+
+impl From<Consistency> for operation::Consistency {
+    fn from(Consistency { level, r, w, n }: Consistency) -> Self {
+        Self { level, r: r.into(), w: w.into(), n }
+    }
+}
+
+impl From<operation::Consistency> for Consistency {
+    fn from(operation::Consistency { level, r, w, n }: operation::Consistency) -> Self {
+        Self { level, r: r.into(), w: w.into(), n }
+    }
+}
+
+impl From<u8> for ReadQuorum {
+    #[inline]
+    fn from(number: u8) -> Self {
+        match number {
+            0 => Self::OfLevel,
+            R_SETTLING => Self::Settling,
+            R_ATOMIC => Self::Atomic,
+            count => Self::Count(count),
+        }
+    }
+}
+
+impl From<ReadQuorum> for u8 {
+    #[inline]
+    fn from(quorum: ReadQuorum) -> Self {
+        match quorum {
+            ReadQuorum::OfLevel => 0,
+            ReadQuorum::Count(count) => count,
+            ReadQuorum::Settling => R_SETTLING,
+            ReadQuorum::Atomic => R_ATOMIC,
+        }
+    }
+}
+
+impl From<u8> for WriteQuorum {
+    #[inline]
+    fn from(number: u8) -> Self {
+        match number {
+            0 => Self::OfLevel,
+            W_EACH_QUORUM => Self::EachQuorum,
+            count => Self::Count(count),
+        }
+    }
+}
+
+impl From<WriteQuorum> for u8 {
+    #[inline]
+    fn from(quorum: WriteQuorum) -> Self {
+        match quorum {
+            WriteQuorum::OfLevel => 0,
+            WriteQuorum::Count(count) => count,
+            WriteQuorum::EachQuorum => W_EACH_QUORUM,
+        }
     }
 }
 

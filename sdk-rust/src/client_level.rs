@@ -5,7 +5,7 @@
 
 use dynamo::{
     layout::{BucketProperties, ConflictRule, Layout, Level, bucket_of},
-    operation::{Consistency, Operation},
+    operation::{Consistency, Operation, WriteQuorum},
 };
 
 /// The consistency of a read in one bucket.
@@ -48,7 +48,7 @@ pub(crate) fn of_write(
 pub(crate) fn spare_older_nodes(operation: &mut Operation, layout: &Layout, has_regions: bool) {
     if str::from_utf8(&operation.address.bucket).is_ok_and(|name| layout.is_strong(name)) {
         if !operation.action.is_write() {
-            operation.consistency.w = 0;
+            operation.consistency.w = WriteQuorum::OfLevel;
         } else if !has_regions {
             operation.consistency = Consistency::SETTLING;
         }

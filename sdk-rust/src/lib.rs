@@ -126,8 +126,8 @@ pub use dynamo::{
     hlc,
     ident::{Id, KeyName, NodeId, OpId},
     layout::{ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
-    operation::{Address, Basis, Consistency, Outcome, Receipt, Reply, Sibling},
-    released::{Action, Operation},
+    operation::{Address, Basis, Outcome, Receipt, Reply, Sibling},
+    released::{Action, Consistency, Operation},
     segment::{InvalidSegment, Segment},
     version::{Actor, CausalContext, Content, Dot, Version},
 };

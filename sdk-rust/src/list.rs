@@ -12,11 +12,12 @@ use bytes::Bytes;
 use dynamo::{
     group::{Item, PAGE_ITEMS_MAX, Query},
     layout::Level,
+    operation::Consistency,
 };
 use futures_util::future::BoxFuture;
 
 use crate::{
-    Bucket, Consistency, Error, IntoBytes, Scanned, client_level, deadline,
+    Bucket, Error, IntoBytes, Scanned, client_level, deadline,
     request::Defaults,
     scan::{
         check_bound,

@@ -8,7 +8,7 @@ use std::{
 use dynamo::{
     ident::{OpId, StoreKey},
     layout::{ConflictRule, Level},
-    operation::{Action, Consistency, Operation, Reply},
+    operation::{Action, Consistency, Operation, ReadQuorum, Reply},
 };
 
 use crate::{Completer, Error, driver::Shared, trace::Trace};
@@ -66,7 +66,7 @@ impl Outlet {
 
 /// Whether a read asks for nothing better than what was read before.
 fn may_be_old(Consistency { level, r, n, .. }: &Consistency) -> bool {
-    *level != Some(Level::All) && (*r, *n) == (0, 0)
+    *level != Some(Level::All) && (*r, *n) == (ReadQuorum::OfLevel, 0)
 }
 
 /// Results arrive on an I/O thread, whoever they are from.

@@ -7,12 +7,10 @@ use bytes::Bytes;
 use dynamo::{
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Level, NodeIndex, View},
-    operation::{
-        self, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling, StaleStamp,
-    },
+    operation::{self, Address, Basis, ErrorCode, Failure, Operation, Outcome, Receipt, Reply, Sibling, StaleStamp},
     peer::{TreePath, TreeSum},
     reap::{self, Mark, Notes},
-    released::Action,
+    released::{Action, Consistency},
 };
 
 use super::{Phase, RegionId, Sender};
@@ -196,9 +194,13 @@ structure!(Mark { process, count });
 structure!(Sender { id, epoch, mark });
 structure!(BucketProperties { level, r, w, conflict_rule });
 structure!(Consistency { level, r, w, n });
+converted!(operation::Consistency as Consistency, |asked| (*asked).into(), |asked| Some(asked.into()));
 structure!(Operation { address, consistency, action });
 structure!(Sibling { value, value_bytes, clock, hash, expires });
 structure!(Receipt { answered, epoch, need, durable, stand_ins, repaired, replicas });
 structure!(Reply { outcome, receipt });
 structure!(StaleStamp { now, least });
 structure!(Failure { code, message, retryable, maybe_applied, retry_after_ms, need, got, owners, stale_stamp });
+
+#[cfg(test)]
+mod tests;

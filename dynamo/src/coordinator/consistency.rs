@@ -6,7 +6,7 @@ use alloc::format;
 use crate::{
     bug::{self, Bug},
     layout::{BucketProperties, ConflictRule, Level},
-    operation::{Consistency, ErrorCode, Failure},
+    operation::{Consistency, ErrorCode, Failure, ReadQuorum, WriteQuorum},
     quorum::majority,
 };
 
@@ -66,33 +66,37 @@ impl ResolvedConsistency {
         }
         let majority_or_all =
             if asked.level == Some(Level::All) { RequiredReplies::All } else { RequiredReplies::Majority };
-        if asked.is_each_quorum() {
-            if asked.n != 0 {
-                return Err(Failure::new(ErrorCode::InvalidRequest, "each_quorum cannot set n; nothing was done"));
-            }
-            let level = if asked.is_atomic() { asked.level } else { Some(Level::Quorum) };
-            let local = Self::resolve(&Consistency { level, w: 0, ..*asked }, bucket, replicas)?;
-            return Ok(Self { write: majority_or_all, ..local });
+        if asked.is_each_quorum() && asked.n != 0 {
+            return Err(Failure::new(ErrorCode::InvalidRequest, "each_quorum cannot set n; nothing was done"));
         }
         let is_atomic = asked.is_atomic();
-        let level = if is_atomic { Level::Quorum } else { asked.level.unwrap_or(bucket.level) };
+        let level =
+            if is_atomic || asked.is_each_quorum() { Level::Quorum } else { asked.level.unwrap_or(bucket.level) };
         let n = if asked.n == 0 { replicas } else { asked.n };
-        if n > replicas || (asked.r > n && !is_atomic) || asked.w > n {
+        if n > replicas {
             return Err(too_much(asked, replicas));
         }
-        let usual = match level {
+        let of_level = |bucket_count: u8| match level {
+            _ if bucket_count > 0 && asked.level.is_none() && !asked.is_each_quorum() => {
+                RequiredReplies::Number(bucket_count)
+            }
             Level::One => RequiredReplies::Number(1),
             Level::Available | Level::Quorum => RequiredReplies::Majority,
             Level::All => RequiredReplies::All,
         };
-        let wanted = |asked_number: u8, bucket_number: u8| match (asked_number, asked.level, bucket_number) {
-            (1.., _, _) => RequiredReplies::Number(asked_number),
-            (0, None, 1..) => RequiredReplies::Number(bucket_number),
-            (0, Some(_), _) | (0, None, 0) => usual,
+        let read = match asked.r {
+            ReadQuorum::OfLevel => of_level(bucket.r),
+            ReadQuorum::Atomic => majority_or_all,
+            ReadQuorum::Count(count) if count <= n => RequiredReplies::Number(count),
+            ReadQuorum::Count(_) | ReadQuorum::Settling => return Err(too_much(asked, replicas)),
+        };
+        let write = match asked.w {
+            WriteQuorum::OfLevel => of_level(bucket.w),
+            WriteQuorum::EachQuorum => majority_or_all,
+            WriteQuorum::Count(count) if count <= n => RequiredReplies::Number(count),
+            WriteQuorum::Count(_) => return Err(too_much(asked, replicas)),
         };
         let is_sloppy = level == Level::Available || bug::is_on(Bug::FallbackCountsForQuorum);
-        let read = if is_atomic { majority_or_all } else { wanted(asked.r, bucket.r) };
-        let write = wanted(asked.w, bucket.w);
         let owners = if n == replicas { usize::MAX } else { usize::from(n) };
         Ok(Self { owners, read, write, is_sloppy, is_strong: false, is_atomic, rule: bucket.conflict_rule })
     }
@@ -109,8 +113,8 @@ impl ResolvedConsistency {
 
     /// In a strong bucket a majority decides, and nothing else would keep its promise.
     fn strong(asked: &Consistency) -> Result<Self, Failure> {
-        let is_plain = (asked.r == 0 || asked.is_atomic() || asked.is_settling())
-            && (asked.w == 0 || asked.is_each_quorum())
+        let is_plain = matches!(asked.r, ReadQuorum::OfLevel | ReadQuorum::Atomic | ReadQuorum::Settling)
+            && matches!(asked.w, WriteQuorum::OfLevel | WriteQuorum::EachQuorum)
             && asked.n == 0;
         if !matches!(asked.level, None | Some(Level::Quorum)) || !is_plain {
             let message = "the bucket is strong, so every operation uses a majority of the owners and cannot set another \
@@ -131,7 +135,7 @@ impl ResolvedConsistency {
 }
 
 fn too_much(asked: &Consistency, replicas: u8) -> Failure {
-    let Consistency { level: _, r, w, n } = asked;
+    let (r, w, n) = (u8::from(asked.r), if asked.is_each_quorum() { 0 } else { u8::from(asked.w) }, asked.n);
     Failure::with_message(
         ErrorCode::InvalidRequest,
         format!(
@@ -152,7 +156,7 @@ mod tests {
     /// The resolved numbers for a key with so many owners.
     fn resolve(level: Option<Level>, [r, w, n]: [u8; 3], owners: usize) -> Result<(usize, u8, u8), ErrorCode> {
         let bucket = BucketProperties { r: 1, w: 3, ..BucketProperties::default() };
-        let consistency = ResolvedConsistency::resolve(&Consistency { level, r, w, n }, &bucket, 3)
+        let consistency = ResolvedConsistency::resolve(&Consistency { level, r: r.into(), w: w.into(), n }, &bucket, 3)
             .map_err(|failure| failure.code)?;
         let in_use = consistency.owners.min(owners);
         let number = |wanted: RequiredReplies| wanted.of(in_use as u8, 0, false);
@@ -192,8 +196,8 @@ mod tests {
     #[test]
     fn fallbacks_count_at_the_level_available_alone_whatever_the_numbers_are() {
         let bucket = BucketProperties { level: Level::Available, ..BucketProperties::default() };
-        let is_sloppy = |level, w| {
-            let consistency = Consistency { level, w, ..Consistency::default() };
+        let is_sloppy = |level, w: u8| {
+            let consistency = Consistency { level, w: w.into(), ..Consistency::default() };
             ResolvedConsistency::resolve(&consistency, &bucket, 3).unwrap().is_sloppy
         };
         for level in [Level::One, Level::Quorum, Level::All, Level::Available] {

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     command::{Attempt, Command},
     layout::REPLICAS_MAX,
-    operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
+    operation::{ErrorCode, Failure, Outcome, Receipt, Reply, WriteQuorum},
     quorum::{CONFIGURATIONS_MAX, ReplicaIndex, ReplicaSet},
 };
 
@@ -209,7 +209,7 @@ impl Forwarding {
         let mut operation = state.operation.clone();
         self.witness = witnessing::choose(replica, state, shared);
         if self.witness.is_some() {
-            operation.consistency.w = 1;
+            operation.consistency.w = WriteQuorum::Count(1);
         }
         let attempt = Attempt { witness: self.witness.map(|witness| state.route.node(witness)), ..state.attempt };
         let operation = Box::new(Command { operation, attempt });

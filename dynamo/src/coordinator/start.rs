@@ -35,7 +35,7 @@ use crate::{
     hlc,
     ident::{OpId, StoreKey},
     layout::{BucketProperties, ConflictRule},
-    operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM},
+    operation::{Action, Address, Basis, ErrorCode, Failure, Operation, TTL_IS_CLOCK_FROM, WriteQuorum},
     quorum::CONFIGURATIONS_MAX,
     replica::{Fencing, MintBasis, UpdateTerms, Write, decode_update},
     ring::LookupError,
@@ -72,7 +72,7 @@ pub(super) fn begin(
         request;
     // The witness would learn of the write only through a later one, so watches could miss it.
     if attempt.witness.is_some_and(|witness| shared.is_unreachable(witness)) {
-        operation.consistency.w = witnessing::COPIES;
+        operation.consistency.w = WriteQuorum::Count(witnessing::COPIES);
     }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
     let consistency = match operation.action {

@@ -98,8 +98,8 @@ fn wire_code(code: ErrorCode) -> wire::ErrorCode {
 
 pub(super) fn encode_consistency(mut wire: wire::consistency::Builder<'_>, consistency: &Consistency) {
     wire.set_level(wire_level(consistency.level));
-    wire.set_r(consistency.r);
-    wire.set_w(consistency.w);
+    wire.set_r(consistency.r.into());
+    wire.set_w(consistency.w.into());
     wire.set_n(consistency.n);
 }
 
@@ -120,7 +120,7 @@ pub(super) fn decode_consistency(
             ));
         }
     };
-    Ok(Consistency { level, r: consistency.get_r(), w: consistency.get_w(), n: consistency.get_n() })
+    Ok(Consistency { level, r: consistency.get_r().into(), w: consistency.get_w().into(), n: consistency.get_n() })
 }
 
 fn wire_level(level: Option<Level>) -> wire::Level {

@@ -236,7 +236,8 @@ pub(super) fn encode_bucket(
     properties: &BucketProperties,
 ) {
     bucket.set_name(name);
-    let consistency = Consistency { level: Some(properties.level), r: properties.r, w: properties.w, n: 0 };
+    let consistency =
+        Consistency { level: Some(properties.level), r: properties.r.into(), w: properties.w.into(), n: 0 };
     encode_consistency(bucket.reborrow().init_consistency(), &consistency);
     bucket.set_conflict_rule(match properties.conflict_rule {
         ConflictRule::Siblings => wire::ConflictRule::Siblings,
@@ -262,7 +263,7 @@ pub(super) fn decode_bucket(
         }
     };
     let level = consistency.level.unwrap_or_default();
-    Ok((name, BucketProperties { level, r: consistency.r, w: consistency.w, conflict_rule }))
+    Ok((name, BucketProperties { level, r: consistency.r.into(), w: consistency.w.into(), conflict_rule }))
 }
 
 /// Everything but the slots, which are left empty.

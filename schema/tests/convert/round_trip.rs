@@ -30,7 +30,13 @@ fn level() -> impl Strategy<Value = Option<Level>> {
 }
 
 fn consistency() -> impl Strategy<Value = Consistency> {
-    (level(), 0..8u8, 0..8u8, 0..8u8).prop_map(|(level, r, w, n)| Consistency { level, r, w, n })
+    let number = || prop_oneof![0..8u8, 253..=255u8];
+    (level(), number(), number(), 0..8u8).prop_map(|(level, r, w, n)| Consistency {
+        level,
+        r: r.into(),
+        w: w.into(),
+        n,
+    })
 }
 
 fn op_id() -> impl Strategy<Value = OpId> {

@@ -266,7 +266,7 @@ impl Defaults {
 
     /// These defaults, overridden by the options of one call.
     fn with(mut self, options: &CallOptions) -> Self {
-        self.consistency.override_with(options.consistency());
+        self.consistency.override_with(options.consistency().into());
         if options.n > 0 {
             self.consistency.n = options.n;
         }

@@ -114,7 +114,7 @@ impl ScanPages {
         scan = if options.values { scan.values() } else { scan };
         scan = if options.all_buckets { scan.all_buckets() } else { scan };
         scan = if options.deleted { scan.deleted() } else { scan };
-        scan = scan.consistency(Consistency { level: options.level, r: options.r, ..Consistency::default() });
+        scan = scan.consistency(Consistency { level: options.level, r: options.r, ..Consistency::default() }.into());
         let timeout = if range.prefix.is_empty() { timeout } else { deadline::TIMEOUT_MAX };
         scan = range
             .limit

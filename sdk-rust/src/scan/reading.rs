@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dynamo::{
     layout::{ConflictRule, Layout, Level},
-    operation::{Action, Address, Consistency, Operation},
+    operation::{Action, Address, Consistency, Operation, ReadQuorum, WriteQuorum},
     range_read::Required,
 };
 
@@ -35,7 +35,8 @@ impl Reading {
         consistency: Consistency,
     ) -> Result<Self, Error> {
         let layout = bucket.handle().shared.layout();
-        let is_default = matches!(consistency, Consistency { level: None | Some(Level::Quorum), r: 0, n: 0, .. });
+        let is_default =
+            matches!(consistency, Consistency { level: None | Some(Level::Quorum), r: ReadQuorum::OfLevel, n: 0, .. });
         if !is_default && only.as_ref().is_some_and(|name| layout.is_strong(name)) {
             return Err(Error::invalid(
                 "the bucket is strong and is always read from a majority of the owners, so a scan or list takes no \
@@ -60,9 +61,11 @@ impl Reading {
     /// How many owners' lists are needed.
     pub(crate) fn required(&self) -> Required {
         match (self.level(), self.consistency.r) {
-            (_, r @ 1..) if !self.consistency.is_atomic() => Required::Count(r),
+            (_, ReadQuorum::Count(r)) => Required::Count(r),
             (Level::One, _) => Required::Count(1),
-            (Level::Available, 0) if self.only.is_some() || !self.layout.has_strong_bucket() => Required::Available,
+            (Level::Available, ReadQuorum::OfLevel) if self.only.is_some() || !self.layout.has_strong_bucket() => {
+                Required::Available
+            }
             (Level::Available | Level::Quorum, _) => Required::Majority,
             (Level::All, _) => Required::All,
         }
@@ -87,14 +90,17 @@ impl Reading {
 
     /// The same with the keys before the first error, followed by that error.
     pub(super) async fn read_each(&self, keys: Vec<ListedKey>) -> Vec<Result<Scanned, Error>> {
-        let trusts_lists = !self.values && self.level() == Level::One && self.consistency.r <= 1;
+        let trusts_lists = !self.values
+            && self.level() == Level::One
+            && matches!(self.consistency.r, ReadQuorum::OfLevel | ReadQuorum::Count(1));
         // Owners also list values that have lost to a later write or delete.
         let needs_read = |key: &ListedKey| !trusts_lists || self.is_lww(&key.address);
         let action = Action::Get { without_values: !self.values };
         let operations = keys.iter().filter(|key| needs_read(key)).map(|key| {
             Ok(Operation {
                 address: key.address.clone(),
-                consistency: Consistency { w: 0, ..self.consistency }.in_bucket(&key.address.bucket, &self.layout),
+                consistency: Consistency { w: WriteQuorum::OfLevel, ..self.consistency }
+                    .in_bucket(&key.address.bucket, &self.layout),
                 action: action.clone(),
             })
         });

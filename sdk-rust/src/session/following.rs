@@ -9,7 +9,7 @@ use std::{
 use dynamo::{
     ident::OpId,
     layout::{BucketProperties, ConflictRule, Level},
-    operation::{Action, Address, Consistency, Operation, Outcome, Receipt, Reply},
+    operation::{Action, Address, Consistency, Operation, Outcome, ReadQuorum, Receipt, Reply, WriteQuorum},
     token,
     version::CausalContext,
 };
@@ -236,17 +236,19 @@ fn covered(context: &[u8]) -> Result<CausalContext, Error> {
 fn asked(consistency: &Consistency) -> Asked {
     match consistency {
         _ if consistency.is_atomic() && consistency.n == 0 => Asked::Majority,
-        Consistency { level: Some(Level::All), r: 0, n: 0, .. } => Asked::All,
+        Consistency { level: Some(Level::All), r: ReadQuorum::OfLevel, n: 0, .. } => Asked::All,
         _ => Asked::Some,
     }
 }
 
 /// Whether a write is on a majority of the owners when it is acknowledged, so that every majority shows it.
 fn is_safe(consistency: &Consistency, bucket: &BucketProperties) -> bool {
-    let w = if consistency.level.is_none() && consistency.w == 0 { bucket.w } else { consistency.w };
-    matches!(consistency.level.unwrap_or(bucket.level), Level::Quorum | Level::All)
-        && (w == 0 || consistency.is_each_quorum())
-        && consistency.n == 0
+    let has_count = match consistency.w {
+        WriteQuorum::OfLevel => consistency.level.is_none() && bucket.w > 0,
+        WriteQuorum::Count(_) => true,
+        WriteQuorum::EachQuorum => false,
+    };
+    matches!(consistency.level.unwrap_or(bucket.level), Level::Quorum | Level::All) && !has_count && consistency.n == 0
 }
 
 #[cfg(test)]

@@ -206,7 +206,7 @@ fn options_of_a_call_go_before_the_buckets() {
     let seen = cluster.seen().pop().unwrap().operation;
     assert_eq!(&seen.address.bucket[..], b"carts");
     let consistency = seen.consistency;
-    let numbers = (consistency.r, consistency.w, consistency.n);
+    let numbers = (u8::from(consistency.r), u8::from(consistency.w), consistency.n);
     assert_eq!((consistency.level, numbers), (Some(quorate::Level::One), (1, 2, 2)));
 }
 

@@ -10,7 +10,7 @@ pub use daemon::config::parse_bytes as size;
 use dynamo::{
     ident::{KEY_BYTES_MAX, is_bucket_name},
     layout::{Level, REPLICAS_MAX},
-    operation::Consistency,
+    operation::{Consistency, ReadQuorum, WriteQuorum},
 };
 
 use super::{client::Url, output::Output, url::UrlParser};
@@ -163,7 +163,7 @@ impl LevelName {
 /// Parses the level of a bucket.
 pub fn bucket_level() -> impl TypedValueParser<Value = Level> {
     EnumValueParser::<LevelName>::new().try_map(|name| match name.consistency() {
-        Consistency { level: Some(level), r: 0, w: 0, .. } => Ok(level),
+        Consistency { level: Some(level), r: ReadQuorum::OfLevel, w: WriteQuorum::OfLevel, .. } => Ok(level),
         _ => Err(
             "this level can't be a bucket's default because older clients do not support it; request it on each read or write",
         ),

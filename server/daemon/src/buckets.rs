@@ -19,7 +19,7 @@ use dynamo::{
     hlc,
     ident::{OpId, StoreKey, is_bucket_name},
     layout::{ConflictRule, Level, bucket_of},
-    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome},
+    operation::{Action, Address, Basis, Consistency, ErrorCode, Failure, Operation, Outcome, WriteQuorum},
     record::{self, Record},
 };
 use schema::bucket_report::{Cursor, DropKeys, DropPage, DropRequest, PARTITIONS_MAX, Usage, UsagePage, UsageRequest};
@@ -125,7 +125,7 @@ impl BucketPages {
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
         let level = Some(if needs_all { Level::All } else { Level::Quorum });
         let is_each_quorum = is_each_quorum && self.driver.node.membership.regions.role().is_linked;
-        let w = if is_each_quorum { Consistency::EACH_QUORUM.w } else { 0 };
+        let w = if is_each_quorum { WriteQuorum::EachQuorum } else { WriteQuorum::OfLevel };
         // A key that a read does not find may still have a value: behind a later write, or in another region.
         let deletes_absent = is_each_quorum || layout.bucket(&bucket).conflict_rule == ConflictRule::LastWriterWins;
         let consistency = Consistency { level, w, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);

@@ -295,7 +295,7 @@ mod tests {
     fn parameters_have_units_and_are_never_ignored() {
         let read = |query: &str, known| Parameters::of(&format!("/x?{query}").parse::<Uri>().unwrap(), known);
         let written = read("level=QUORUM&w=2&ttl=1h30m&timeout=500ms&as_sibling", WRITE).unwrap();
-        assert_eq!((written.consistency.level, written.consistency.w), (Some(Level::Quorum), 2));
+        assert_eq!((written.consistency.level, u8::from(written.consistency.w)), (Some(Level::Quorum), 2));
         assert_eq!(
             (written.ttl, written.timeout),
             (Some(Duration::from_secs(5_400)), Some(Duration::from_millis(500)))

@@ -99,7 +99,7 @@ fn where_all_hold_the_same_digests_are_enough() {
 
 #[test]
 fn only_a_put_that_writes_to_a_majority_asks_one() {
-    let with = |level, w| Consistency { level: Some(level), w, ..Consistency::default() };
+    let with = |level, w: u8| Consistency { level: Some(level), w: w.into(), ..Consistency::default() };
     let asks = |consistency, basis| {
         let mut desk = TestCoordinator::new(3, 3);
         desk.ask_with_hops(0, consistency, put_of("v", basis));

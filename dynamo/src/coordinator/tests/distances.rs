@@ -19,7 +19,7 @@ fn distant(me: u16) -> TestCoordinator {
 /// Takes the write that was forwarded to the first owner, and returns its explicit W.
 fn forwarded(desk: &mut TestCoordinator) -> (CallId, u8) {
     desk.take(|effect| match effect {
-        Effect::Forward { call, to: NodeIndex(0), operation, .. } => Some((*call, operation.consistency.w)),
+        Effect::Forward { call, to: NodeIndex(0), operation, .. } => Some((*call, operation.consistency.w.into())),
         _ => None,
     })
 }

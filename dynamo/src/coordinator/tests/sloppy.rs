@@ -239,7 +239,7 @@ fn owners_that_are_silent_are_replaced_as_far_as_w_lacks_them_and_still_count_wh
 #[test]
 fn a_late_owner_and_its_fallback_are_two_nodes() {
     let mut desk = desk_of(0);
-    desk.ask_with_hops(0, Consistency { w: 3, ..at(Level::Available) }, put_of("v", Basis::Local));
+    desk.ask_with_hops(0, Consistency { w: 3.into(), ..at(Level::Available) }, put_of("v", Basis::Local));
     desk.commit_put(&written(1, "v"));
     let ((first, _), (second, _)) = (desk.merge_at(1), desk.merge_at(2));
     desk.pass(100);

@@ -17,7 +17,7 @@ use daemon::signals::TerminationSignals;
 use dynamo::{
     ident::{BUCKET_DEFAULT, KeyName, StoreKey},
     layout::{ConflictRule, Layout},
-    operation::Consistency,
+    operation::{Consistency, ReadQuorum},
     record::{self, Record as Stored},
     segment::Segment,
 };
@@ -209,7 +209,7 @@ impl Dump {
         if consistency.level.is_none() {
             consistency.level = Some(coverage::level(&dumper.layout, self.bucket.as_deref()));
             let is_strong = self.bucket.as_ref().is_some_and(|bucket| dumper.layout.is_strong(bucket));
-            if consistency.r == 0 && !is_strong {
+            if consistency.r == ReadQuorum::OfLevel && !is_strong {
                 self.wait_for_hints(connection, consistency).await?;
             }
         }

@@ -12,7 +12,11 @@ use admin::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use clap::Args;
-use dynamo::{layout::Level, operation::Sibling, segment::Segment};
+use dynamo::{
+    layout::Level,
+    operation::{ReadQuorum, Sibling},
+    segment::Segment,
+};
 use futures_util::StreamExt;
 use import::readable;
 
@@ -189,7 +193,7 @@ impl Scan {
         let connection = client::connect(&self.cluster).await?;
         let (bucket, mut consistency) = (self.bucket.as_deref(), self.replicas.consistency());
         let is_sloppy = bucket.is_none_or(|name| connection.layout().bucket(name).level == Level::Available);
-        if is_sloppy && consistency.level.is_none() && consistency.r == 0 {
+        if is_sloppy && consistency.level.is_none() && consistency.r == ReadQuorum::OfLevel {
             consistency = coverage::require(&connection, bucket, Level::Quorum).await?;
         }
         let limit = self.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);

@@ -48,7 +48,7 @@ fn a_batch_is_answered_in_order_and_each_operation_for_itself() {
         let mut gets: Vec<Operation> = keys.iter().map(|key| get(key)).collect();
         gets.insert(500, get("absent"));
         let mut refused = get("refused");
-        refused.consistency.r = 9;
+        refused.consistency.set_r(9);
         gets.insert(501, refused);
         let replies = client.execute(&gets).await;
         assert!(values(&replies[500]).is_empty());
@@ -136,7 +136,7 @@ fn limits_are_named_when_they_are_passed() {
         let too_many: Vec<Operation> = (0..1_025).map(|_| get("k")).collect();
         let failure = client.try_execute(&too_many, 0).await.unwrap_err();
         assert_eq!(failure.code, ErrorCode::TooLarge);
-        let r_above_n = Operation { consistency: Consistency { r: 4, ..Default::default() }, ..get("k") };
+        let r_above_n = Operation { consistency: Consistency { r: 4.into(), ..Default::default() }, ..get("k") };
         assert_eq!(code(&client.one(r_above_n).await), Some(ErrorCode::InvalidRequest));
     });
 }

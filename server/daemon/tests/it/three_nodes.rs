@@ -123,7 +123,7 @@ fn a_node_that_was_away_is_repaired_by_reads() {
         // What node 2 holds itself, asked for without any other node's help.
         let alone: Vec<Operation> = keys
             .iter()
-            .map(|key| Operation { consistency: Consistency { r: 1, ..Default::default() }, ..get(key) })
+            .map(|key| Operation { consistency: Consistency { r: 1.into(), ..Default::default() }, ..get(key) })
             .collect();
         until(async || clients[2].execute(&alone).await.iter().all(|found| values(found) == [b"new"])).await;
         assert!(clients[0].counter("repairs").await >= 50);

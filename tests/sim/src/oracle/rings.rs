@@ -70,8 +70,8 @@ pub enum Kind {
 impl Demand {
     /// The quorums of a consistency; `level` is the default.
     pub fn of(asked: &Consistency, level: Level) -> Self {
-        let r = if asked.is_atomic() { 0 } else { asked.r };
-        Self { level: asked.level.unwrap_or(level), r, w: asked.w, n: asked.n }
+        let r = if asked.is_atomic() { 0 } else { asked.r.into() };
+        Self { level: asked.level.unwrap_or(level), r, w: asked.w.into(), n: asked.n }
     }
 
     pub fn is_strict(&self) -> bool {

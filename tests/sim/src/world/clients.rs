@@ -260,7 +260,7 @@ impl World {
                 if (level, n) == (Level::Quorum, 0) && r == w {
                     return Consistency::ATOMIC;
                 }
-                Consistency { level: Some(level), r, w, n: n as u8 }
+                Consistency { level: Some(level), r: r.into(), w: w.into(), n: n as u8 }
             }
         }
     }
@@ -438,7 +438,7 @@ impl World {
 
 fn outline(operation: &Operation) -> String {
     let what = extended::outline(&operation.action);
-    let Consistency { level, r, w, n } = operation.consistency;
+    let quorate::Consistency { level, r, w, n } = operation.consistency.into();
     format!("{what} {} {level:?} r{r} w{w} n{n}", String::from_utf8_lossy(&operation.address.key))
 }
 

@@ -245,7 +245,7 @@ impl World {
         }
         let consistency = match self.plan.is_strong {
             true => Consistency::default(),
-            false => Consistency { level: Some(Level::Quorum), r: left, w: 0, n: 0 },
+            false => Consistency { level: Some(Level::Quorum), r: left.into(), ..Consistency::default() },
         };
         let address = self.oracle.address(key).clone();
         // Clients avoid a node that did not answer for up to half a minute.

@@ -5,7 +5,7 @@ use dynamo::{
     command::Command,
     coordinator::{CallId, Input, RequestId},
     layout::NodeIndex,
-    operation::{Operation, Outcome, Reply},
+    operation::{Operation, Outcome, Reply, WriteQuorum},
     tick::Tick,
 };
 
@@ -137,7 +137,7 @@ impl World {
         }
         // A coordinator that declines a witness owes both copies itself.
         if pending.has_witness && reply.receipt.need == 2 {
-            pending.request.operation.consistency.w = 2;
+            pending.request.operation.consistency.w = WriteQuorum::Count(2);
         }
         // A forwarded reply was checked at the other node.
         let is_relayed = process.relayed.take().is_some_and(|relayed| relayed == reply);

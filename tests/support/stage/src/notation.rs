@@ -10,7 +10,7 @@ use dynamo::{
     ident::{NodeId, OpId},
     layout::{Layout, Member, MemberState, NodeIndex, SLOT_EMPTY, spans::Spans},
     operation::{Basis, ErrorCode, Failure, Outcome, Receipt, Reply, Sibling, value_hash},
-    released::Action,
+    released::{Action, Consistency},
 };
 use serde_json::{Map, Value, json};
 
@@ -278,7 +278,7 @@ fn operation(node: usize, seen: &Seen) -> Value {
         Basis::Beside => "beside",
         Basis::Context(_) => "context",
     });
-    let consistency = seen.operation.consistency;
+    let consistency = Consistency::from(seen.operation.consistency);
     json!({
         "node": format!("n{node}"),
         "do": name,
