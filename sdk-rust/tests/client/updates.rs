@@ -101,7 +101,7 @@ fn updates_that_were_given_up_keep_nobody_waiting() {
         db.put("set", "a").await.unwrap();
         let gate = cluster.block_node(0);
         let mut waiting = Box::pin(join_all((0..100).map(|_| db.update("set", |_| "never"))));
-        assert!(futures_util::poll!(&mut waiting).is_pending());
+        assert!(futures_util::future::poll_immediate(&mut waiting).await.is_none());
         drop(waiting);
         drop(gate);
         db.update("set", |seen| with(seen, "b")).await.unwrap();
