@@ -17,7 +17,7 @@ use crate::{
     layout::{NodeIndex, View},
     peer::{MoveQuery, MoveRequest},
     replica::MoveOperation,
-    round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
+    round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
     tick::Tick,
 };
 
@@ -124,6 +124,9 @@ impl FillStep {
     fn fence_answered(&mut self, now: Tick, asked: &[NodeIndex], answers: &[RoundAnswer]) -> TaskStep {
         let view = self.active.view;
         let Some((mine, others)) = answers.split_first() else { return self.fail(MoveError::Changed) };
+        if merge_result(mine) == MergeResult::Full {
+            return self.fail(MoveError::StoreFull);
+        }
         // This node's row has a newer view: the next attempt starts from there.
         if status_of(mine).is_none_or(|status| status.view != view) {
             return self.fail(MoveError::Changed);
