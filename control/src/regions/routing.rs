@@ -5,7 +5,7 @@ use std::{pin::Pin, rc::Rc};
 
 use dynamo::{
     bug::{self, Bug},
-    layout::{MemberState, NodeIndex},
+    layout::NodeIndex,
     operation::{ErrorCode, Failure},
 };
 
@@ -132,10 +132,9 @@ impl<H: Host> Replicator<H> {
         is_later && !list.is_open(*me) && matches!(self.host.state(), LocalState { records: 0, hints: 0, .. })
     }
 
-    /// Only a member can be a gateway, because the owners refuse the writes of other nodes.
+    /// Owners refuse the writes of a node that audits omit, even while the layout still lists it.
     fn is_member(&self) -> bool {
-        let state = self.host.me().and_then(|me| Some(self.host.ring().newest().member(me)?.state));
-        matches!(state, Some(MemberState::Active | MemberState::Leaving))
+        self.check_audited(&[self.host.sender().id]).is_ok()
     }
 
     pub(super) fn adopt(self: &Rc<Self>, membership: &Membership) -> Result<(), Failure> {
