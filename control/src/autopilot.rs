@@ -25,7 +25,7 @@ use reports::{
 use schema::convert::StageReply;
 
 use crate::{
-    ClusterState, Host,
+    ClusterState, Event, Host,
     ring::commit,
     survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
     sync::lock,
@@ -152,6 +152,7 @@ fn report(answer: &StageReply, own: NodeReport) -> Report {
 }
 
 async fn commit(host: &impl Host, layout: Arc<Layout>, commit: &Commit) -> Result<(), Failure> {
+    host.observe(Event::AutopilotCommit(commit));
     let decided = commit::decide(host, layout, &commit.plan).await?;
     if !decided.is_conflict {
         let (epoch, action) = (decided.epoch, commit.action.code());

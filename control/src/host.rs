@@ -7,11 +7,12 @@ use std::{ops::Deref, pin::pin, time::Duration};
 use bytes::Bytes;
 use dynamo::{
     acceptor::AcceptorReply,
+    autopilot::Commit,
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, View},
     operation::Failure,
-    reap::{self, Answer, Filter, Notes, RegionAsk},
+    reap::{self, Answer, AuditPlan, Blocked, Filter, Notes, RegionAsk, Tally},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
     staging::Change,
     tick::Tick,
@@ -49,6 +50,13 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
     /// Rejects a ring change that the other regions rule out.
     fn check_change(&self, change: &Change) -> Result<(), Failure>;
 
+    fn tuning(&self) -> Tuning {
+        let reaper_poll = Duration::from_millis(250);
+        Tuning { settle_ms: 100, listed_max: usize::MAX, slow_audit_ms: 60_000, reaper_poll, splits_partitions: true }
+    }
+
+    fn observe(&self, _: Event<'_>) {}
+
     fn now(&self) -> Tick {
         Tick(u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX))
     }
@@ -69,6 +77,29 @@ pub trait Host: Deref<Target: ClusterState> + Peers + Replica + Sized + 'static 
     async fn offload<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
         self.blocking(|host| Ok(work(host))).await.expect("offloaded work does not panic")
     }
+}
+
+/// What the simulator changes, because its runs are short and its rings small.
+pub struct Tuning {
+    /// The pause before the fence. A write that takes longer from one node to another is refused once, like a lost one.
+    pub settle_ms: u64,
+    /// Lowers the number of records that a node lists in one audit.
+    pub listed_max: usize,
+    /// While all nodes respond, an audit may take this long before values are stripped. With a short `reap.after`,
+    /// stripping would otherwise change the records that a running audit is about to remove.
+    pub slow_audit_ms: u64,
+    /// How often the reaper reads the settings and the peers' health.
+    pub reaper_poll: Duration,
+    pub splits_partitions: bool,
+}
+
+/// The decisions that the simulator checks.
+pub enum Event<'e> {
+    AuditStarted(&'e AuditPlan),
+    AuditRequest(&'e reap::Request),
+    AuditEnded(&'e Result<Tally, Blocked>),
+    LockedOut(NodeId),
+    AutopilotCommit(&'e Commit),
 }
 
 /// A host's calls to other nodes. Each has a timeout.

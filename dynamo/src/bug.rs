@@ -449,6 +449,14 @@ bugs! {
     OldRegionReplicates,
     /// Tombstones are reaped before the regions have recorded each other's generations.
     ReapKeepsGeneration,
+    /// A replaced node is locked out after one missed audit.
+    EarlyLockOut,
+    /// A node joins an audit without storing the departures that come with it.
+    DepartureSkipped,
+    /// A node strips the values in its hints by its own clock.
+    HintStrippedByOwnClock,
+    /// A commit takes what is staged now, although the operator reviewed another plan.
+    ChangedPlanCommitted,
 }
 
 /// Whether this failpoint is switched on.

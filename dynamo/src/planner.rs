@@ -25,7 +25,7 @@ mod summary;
 use alloc::{collections::BTreeMap, string::String, vec, vec::Vec};
 use core::fmt;
 
-pub use change::{plan_change, plan_hash};
+pub use change::{plan_change, plan_hash, plan_staged};
 pub use history::RingHistory;
 pub use quorum_coverage::{QuorumCoverage, UnavailablePartitions, active_owners, coverage, unavailable};
 pub use summary::{Balance, NodeSummary, Summary};

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use dynamo::{
+    bug::{self, Bug},
     hint::{HintKey, HintOperation},
     layout::View,
     operation::{Address, Failure},
@@ -12,9 +13,11 @@ use dynamo::{
     record::{self, Record},
 };
 
-use crate::Host;
+use crate::{ClusterState, Host};
 
 pub(super) async fn strip_hints(host: &impl Host, horizon: Horizon) -> Result<(), Failure> {
+    let horizon =
+        if bug::is_on(Bug::HintStrippedByOwnClock) { Horizon::agreed(vec![host.wall_ms()], 0) } else { horizon };
     let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Strip };
     for target in host.hint_targets() {
         let mut after = None;

@@ -14,10 +14,6 @@ use crate::{ClusterState, Host, state::reaping::FULL_STRIP_INTERVAL_MS};
 /// The pause after a pass of stripping is at least this many times its duration. A pass reads the tombstones too.
 const STRIP_PAUSE_FACTOR: u32 = 4;
 
-/// While all nodes respond, an audit may take this long before values are stripped. With a short `reap.after`, stripping
-/// would otherwise change the records that a running audit is about to remove.
-const SLOW_AUDIT_MS: u64 = 60_000;
-
 /// Does this node's jobs in audits, forever.
 pub(super) async fn run_jobs(host: &impl Host) {
     let mut differing = Vec::new();
@@ -41,7 +37,8 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
     // Node indexes stay valid in later layouts.
     let layout = host.layout();
     match job {
-        Job::Sweep(mut sweep) => {
+        Job::Sweep(sweep) => {
+            let mut sweep = sweep.with_limit(host.tuning().listed_max);
             tasks::run(host, &layout, &mut sweep, || host.reaping().participant().is_current(ticket))
                 .await?
                 .map(JobResult::Swept)
@@ -74,7 +71,7 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         let pause =
             Duration::from_millis(if is_full { 0 } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);
         let ReapStatus { since_audit_ms, waiting_for, .. } = host.reaping().status(host.uptime());
-        let is_only_slow = waiting_for.is_empty() && since_audit_ms < SLOW_AUDIT_MS;
+        let is_only_slow = waiting_for.is_empty() && since_audit_ms < host.tuning().slow_audit_ms;
         let grace_ms = policy.strip_grace_ms(if is_only_slow { 0 } else { since_audit_ms }, is_full);
         let grace_ms = grace_ms.or(host.reaping().progress().overdue_ms);
         let Some(grace_ms) = grace_ms.filter(|_| host.elapsed(last_pass) >= pause) else { continue };

@@ -4,6 +4,7 @@
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
 use dynamo::{
+    bug::{self, Bug},
     ident::NodeId,
     layout::{Layout, NodeIndex},
     reap::{self, Audit, AuditPlan, Blocked, Policy, Scope, Tally},
@@ -13,15 +14,9 @@ use futures_util::future::join;
 use reports::{names::list, reap::ReapRun};
 
 use super::tasks;
-use crate::{ClusterState, Host, state::reaping::BarrierRequest};
+use crate::{ClusterState, Event, Host, state::reaping::BarrierRequest};
 
 const LOG: &str = "server::reaper::leading";
-
-/// How often the settings and the peers' health are read.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The pause before the fence. A write that takes longer from one node to another is refused once, like a lost one.
-const SETTLE_MS: u64 = 100;
 
 /// A failed audit is repeated sooner than usual: most failures are a restart or a ring change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -40,7 +35,7 @@ pub(super) async fn lead(host: &impl Host) {
     let following = async {
         loop {
             follow(host, &blocked_by.borrow());
-            host.sleep(POLL_INTERVAL).await;
+            host.sleep(host.tuning().reaper_poll).await;
         }
     };
     join(following, start_audits(host, &blocked_by)).await;
@@ -69,14 +64,15 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
             last_audit = host.uptime();
             leader.run_scheduled(host, policy).await;
         } else {
-            let _ = host.timeout(POLL_INTERVAL, host.reaping().run_requested.notified()).await;
+            let _ = host.timeout(host.tuning().reaper_poll, host.reaping().run_requested.notified()).await;
         }
     }
 }
 
 async fn run_barrier(host: &impl Host, BarrierRequest { salt, bits, answer }: BarrierRequest) {
     let layout = host.layout();
-    let plan = AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: false, salt, settle_ms: SETTLE_MS };
+    let plan =
+        AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: false, salt, settle_ms: host.tuning().settle_ms };
     let mut audit = Audit::new(&layout, host.departures(), plan).in_region(host.region_role()).barrier();
     let result = tasks::run(host, &layout, &mut audit, || true).await;
     answer(result.and_then(|ended| ended.map(|_| audit.notes(bits)).map_err(|blocked| *blocked.failure)));
@@ -117,15 +113,13 @@ impl Leader<'_> {
     async fn run_scheduled(&mut self, host: &impl Host, policy: Policy) {
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
         self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
-        let candidate = result.err().and_then(|blocked| blocked.may_lock_out);
-        let before = self.silent.filter(|(id, _)| Some(*id) == candidate);
-        self.silent = before.or(candidate.map(|id| (id, host.uptime())));
         let (Some((id, since)), Some(after_ms)) = (self.silent, policy.lock_out_after_ms) else { return };
-        if host.elapsed(since) >= Duration::from_millis(after_ms) {
+        if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
             // The next audit tells the other nodes, and proceeds only when all have stored it.
             let name = self.blocked_by.borrow().concat();
             match host.blocking(move |host| host.lock_out(id)).await {
                 Ok(()) => {
+                    host.observe(Event::LockedOut(id));
                     tracing::warn!(target: LOG, node = name, "locked out an unresponsive replaced node so that reaping can continue")
                 }
                 Err(failure) => {
@@ -160,10 +154,15 @@ impl Leader<'_> {
         is_dry_run: bool,
     ) -> Result<Tally, Blocked> {
         let layout = host.layout();
-        let plan = AuditPlan { scope, grace_ms, is_dry_run, salt: host.random(), settle_ms: SETTLE_MS };
+        let plan = AuditPlan { scope, grace_ms, is_dry_run, salt: host.random(), settle_ms: host.tuning().settle_ms };
+        host.observe(Event::AuditStarted(&plan));
         let mut audit = Audit::new(&layout, host.departures(), plan).in_region(host.region_role());
         let abandoned = |failure| Err(Blocked::from(failure));
         let result = tasks::run(host, &layout, &mut audit, || true).await.unwrap_or_else(abandoned);
+        host.observe(Event::AuditEnded(&result));
+        let candidate = result.as_ref().err().and_then(|blocked| blocked.may_lock_out);
+        let before = self.silent.filter(|(id, _)| Some(*id) == candidate);
+        self.silent = before.or(candidate.map(|id| (id, host.uptime())));
         let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
         match &result {
             Ok(tally) => tracing::debug!(target: LOG, ?tally, "a reaping audit has completed"),

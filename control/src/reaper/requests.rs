@@ -4,6 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
+    bug::{self, Bug},
     ident::{StoreKey, is_bucket_name, is_stored_name},
     layout::{Layout, View},
     operation::{ErrorCode, Failure},
@@ -26,7 +27,9 @@ pub async fn answer(host: &impl Host, request: Request) -> Result<Reply, Failure
     match request {
         Request::Clock => Ok(Reply::Clock(host.wall_ms())),
         Request::Open { epoch, region_term, departures } => {
-            host.blocking(move |host| host.join_departures(&departures)).await?;
+            if !bug::is_on(Bug::DepartureSkipped) {
+                host.blocking(move |host| host.join_departures(&departures)).await?;
+            }
             with_state(host, |state, _| reaping.participant_mut().open(epoch, region_term, state))
         }
         Request::Start { ticket, step } => with_state(host, |state, _| {

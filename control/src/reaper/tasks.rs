@@ -11,7 +11,7 @@ use dynamo::{
 use futures_util::{StreamExt, stream};
 
 use super::requests::{answer, write_all};
-use crate::{ClusterState, Host};
+use crate::{ClusterState, Event, Host};
 
 /// Most nodes that are asked at the same time.
 const CALLS_MAX: usize = 32;
@@ -69,6 +69,7 @@ async fn execute(host: &impl Host, layout: &Layout, ask: Ask) -> Result<Answer, 
         }
         Ask::Regions(ask) => host.ask_regions(ask).await.map(Answer::Reply),
         Ask::Node { to, request } => {
+            host.observe(Event::AuditRequest(&request));
             let reply = match layout.member(to) {
                 Some(member) if member.id == host.id() => answer(host, request).await,
                 Some(member) => host.reap(member, &request).await,

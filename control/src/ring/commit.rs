@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use dynamo::{
+    bug::{self, Bug},
     layout::Layout,
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
@@ -105,7 +106,7 @@ async fn same_plan(
 ) -> Result<Plan, Failure> {
     let name = |plan: &Plan| plan_hash(ring.newest(), &plan.layout);
     let plan = planned(host, ring, survey).await.map_err(|error| no_plan(&error))?;
-    if name(&plan) == commit.plan {
+    if name(&plan) == commit.plan || bug::is_on(Bug::ChangedPlanCommitted) {
         return Ok(plan);
     }
     // Since the plan was made, the last partition of an earlier change may have become stable. Partitions of an undone change may then go

@@ -7,7 +7,7 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
-    planner::{Balance, Plan, PlanError, UnavailablePartitions, plan_change, plan_hash, unavailable},
+    planner::{Balance, Plan, PlanError, UnavailablePartitions, plan_hash, plan_staged, unavailable},
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     staging::{Change, StagingError},
@@ -69,9 +69,9 @@ pub(super) async fn plan_with(
     if let Some(id) = rejoining {
         return Err(PlanError::Staging(StagingError::NodeRemoved(id)));
     }
-    let (ring, survey) = (Arc::clone(ring), survey.clone());
+    let (ring, survey, splits) = (Arc::clone(ring), survey.clone(), host.tuning().splits_partitions);
     // With the earlier layouts, the partitions of an undone change go back to the nodes they came from.
-    host.offload(move |_| plan_change(&ring, &survey.staged, &progress(&survey, ring.newest()))).await
+    host.offload(move |_| plan_staged((&ring).into(), &survey.staged, &progress(&survey, ring.newest()), splits)).await
 }
 
 /// The error for a commit when there is no plan.

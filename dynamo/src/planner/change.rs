@@ -23,12 +23,22 @@ pub fn plan_change<'a>(
     staged: &StagedChanges,
     proven: &RebalanceProgress,
 ) -> Result<Plan, PlanError> {
-    let past = past.into();
+    plan_staged(past.into(), staged, proven, true)
+}
+
+/// Like [`plan_change`]. Without `may_split`, only a staged change splits partitions.
+pub fn plan_staged(
+    past: RingHistory<'_>,
+    staged: &StagedChanges,
+    proven: &RebalanceProgress,
+    may_split: bool,
+) -> Result<Plan, PlanError> {
     let old = past.newest();
     if staged.pending(old).is_empty() && !concurrent_moves::has_lost_owners(old) {
         return Err(PlanError::NothingStaged);
     }
-    let desired = staged.desired(old, proven).map_err(PlanError::Staging)?;
+    let mut desired = staged.desired(old, proven).map_err(PlanError::Staging)?;
+    desired.partition_bits = desired.partition_bits.or((!may_split).then_some(old.partition_bits));
     let plan = plan_after(Some(past), &desired)?;
     limits::check(old, &plan.layout).map_err(PlanError::Limit)?;
     Ok(plan)

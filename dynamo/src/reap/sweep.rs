@@ -114,7 +114,7 @@ impl Sweep {
     /// The same with a lower limit of listed records.
     #[must_use]
     pub fn with_limit(self, listed_max: usize) -> Self {
-        Self { listed_max, ..self }
+        Self { listed_max: listed_max.min(LISTED_MAX), ..self }
     }
 
     /// Lists the records that every one of these answers confirms.

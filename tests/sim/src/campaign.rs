@@ -21,7 +21,11 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 7] = [
+const RARE_BRANCHES: [&str; 11] = [
+    "region_own_users",
+    "region_older_imports",
+    "stripped_hints",
+    "locked_out",
     "updates_by_fallback",
     "retried_after_reaping",
     "unchangeable",
@@ -32,7 +36,8 @@ const RARE_BRANCHES: [&str; 7] = [
 ];
 
 /// Branches that need a ring that changes.
-const RING_BRANCHES: [&str; 15] = [
+const RING_BRANCHES: [&str; 16] = [
+    "plans_changed",
     "layouts_decided",
     "layouts_learned",
     "clients_refreshed",

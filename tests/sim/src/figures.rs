@@ -156,6 +156,12 @@ sometimes! {
     reaped_expired,
     /// Records whose expired values were stripped.
     stripped,
+    /// Of those, hints.
+    stripped_hints,
+    /// Replaced nodes that a reaper locked out.
+    locked_out,
+    /// Commits that were refused because the staged changes no longer gave the reviewed plan.
+    plans_changed,
     /// Writes of peers that a fence refused.
     refused_writes,
     /// Writes that were refused because their sender is no member.
@@ -214,6 +220,10 @@ sometimes! {
     region_cancellations,
     /// Nodes that took a new region id after a cancelled join.
     region_rejoins,
+    /// Joins that were cancelled because the ring got a user before its first list.
+    region_own_users,
+    /// Imports that became a key's newest version although an acknowledged one had a higher clock.
+    region_older_imports,
     /// Corrupt records that were rebuilt in a region.
     region_rebuilt,
     /// Versions from other regions that watches had to deliver.

@@ -66,6 +66,11 @@ pub enum Invariant {
     I28,
     /// One client's sequential puts at `available` leave no siblings while one node at a time is noticeably away.
     I29,
+    /// A replaced node is locked out only after it has missed audits for the configured time, and no audit proceeds
+    /// without it until every participant has stored that.
+    I30,
+    /// A commit that succeeds has decided the plan that its operator reviewed.
+    I31,
     /// The code under test never panics.
     Panic,
 }
@@ -102,6 +107,8 @@ impl Invariant {
             Self::I27 => "no attempt of an acknowledged write removes or hides a later write",
             Self::I28 => "an overwritten value never returns",
             Self::I29 => "sequential puts leave no siblings",
+            Self::I30 => "a lock-out is never early, and all nodes store it",
+            Self::I31 => "only the reviewed plan is committed",
             Self::Panic => "the code under test never panics",
         }
     }

@@ -150,7 +150,7 @@ impl Plan {
         plan
     }
 
-    /// The plan of a cluster in which nothing happens by itself, for [`crate::world::World::scripted`]. Its nodes look for
+    /// The plan of a cluster in which nothing happens by itself, for [`crate::world::Simulation::scripted`]. Its nodes look for
     /// hints, but sync and scrub only on request. The first `founders` nodes are its ring, which a test may change if there
     /// are more.
     pub fn quiet((nodes, founders): (usize, usize), partition_bits: u8, keys: usize) -> Self {

@@ -7,7 +7,7 @@ use crate::{
     figures::Figures,
     invariant::{Invariant, Violation},
     plan::Plan,
-    world::{self, World},
+    world::{self, Simulation},
 };
 
 #[derive(Clone, Debug)]
@@ -23,7 +23,7 @@ pub fn run(plan: Plan, is_shown: bool) -> Run {
         if let Some(regions) = &plan.regions {
             return world::regions::run(&plan, regions, is_shown);
         }
-        let mut world = World::new(plan, is_shown);
+        let mut world = Simulation::new(plan, is_shown);
         world.run();
         Run { hash: world.hash(), figures: world.figures().clone(), violation: world.violation().cloned() }
     }));

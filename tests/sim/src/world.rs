@@ -2,7 +2,9 @@
 //! network, disks and clocks that follow the plan. One thread, one event queue, one seed.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
+    rc::Rc,
     sync::Arc,
     time::Duration,
 };
@@ -15,7 +17,6 @@ use dynamo::{
 };
 
 use crate::{
-    exemption::Exemption,
     figures::Figures,
     invariant::{Invariant, Violation},
     oracle::Oracle,
@@ -27,40 +28,45 @@ use crate::{
 mod autopilot;
 mod background;
 mod clients;
-mod deciding;
 #[path = "../../../dynamo/tests/support/disk.rs"]
 pub mod disk;
 mod ending;
+mod executor;
 mod extended;
 mod faults;
 #[path = "../../../dynamo/tests/support/hint_store.rs"]
 pub mod hint_store;
 mod hints;
+mod host;
 mod listing;
 mod losing;
 mod moving;
 mod network;
 mod node;
 mod numbers;
+mod operators;
 mod peers;
 mod queue;
-mod reap_calls;
-mod reaper;
+mod reaping;
 pub mod regions;
 mod registers;
 mod ring;
 mod script;
 mod serving;
+mod simulation;
 mod store;
 mod watching;
 
 use autopilot::Piloting;
 use clients::Client;
+use executor::Executor;
 use faults::FaultEnd;
 use network::Network;
 use node::Node;
+pub use operators::Outcome;
 use queue::{Event, Queue};
 use regions::RegionState;
+pub use simulation::Simulation;
 use watching::Watches;
 
 /// The longest simulated time of a run's first phase: clients whose requests are always rejected must not make it
@@ -81,12 +87,23 @@ pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
 /// The bucket that resolves siblings by last writer wins.
 const BUCKET_LWW: &str = "lww";
 
+/// Holds the world while tasks are polled.
+type Lent = Rc<RefCell<Option<Box<World>>>>;
+
 #[derive(Debug)]
 pub struct World {
     plan: Plan,
     random: Random,
     now_us: u64,
     queue: Queue,
+    /// The tasks of the control planes, by node. Their timers are events.
+    tasks: Rc<Executor<usize>>,
+    lent: Lent,
+    /// Each running task of a reaper holds a clone.
+    reaper_tasks: Rc<()>,
+    /// Each ring change in progress holds a clone.
+    operators: Rc<()>,
+    locked_out: BTreeSet<usize>,
     decided: BTreeMap<u64, Arc<Layout>>,
     nodes: Vec<Node>,
     /// Nodes in proposed force-removals, which may be decided at any time.
@@ -115,8 +132,7 @@ pub struct World {
 }
 
 impl World {
-    /// The cluster of a plan, before its first event.
-    pub fn new(plan: Plan, is_shown: bool) -> Self {
+    fn new(plan: Plan, is_shown: bool) -> Self {
         let mut random = Random::new(plan.seed ^ 0x5151);
         let layout = Arc::new(layout(&plan, &mut random));
         let keys = (0..plan.keys).map(|key| key_of(&plan, &layout, key)).collect();
@@ -130,6 +146,11 @@ impl World {
             random,
             now_us: 0,
             queue: Queue::default(),
+            tasks: Rc::default(),
+            lent: Lent::default(),
+            reaper_tasks: Rc::default(),
+            operators: Rc::default(),
+            locked_out: BTreeSet::new(),
             watches: Watches::new(plan.seed, &layout),
             piloting: Piloting::default(),
             region: RegionState::new(plan.nodes),
@@ -154,6 +175,8 @@ impl World {
         world.declare_kinds();
         world.check_short_ids();
         (0..world.plan.nodes).for_each(|node| world.note_rows(node));
+        world.set_reap_after(world.plan.reaping.after_ms);
+        world.start_autopilot();
         (0..world.plan.nodes).for_each(|node| world.start(node));
         for client in 0..world.plan.clients {
             let at_us = world.random.below(if world.plan.workload == Workload::Hot {
@@ -167,26 +190,7 @@ impl World {
             world.schedule_strike(fault);
         }
         world.queue.push(1_000_000, Event::RequestAudit);
-        world.start_autopilot();
         world
-    }
-
-    /// Runs both phases, up to the first broken invariant.
-    pub fn run(&mut self) {
-        Exemption::UnstampedStrongWrite.excuses(self.plan.strong.has_numbers && self.plan.strong.old_clients > 0);
-        while self.oracle.violation().is_none() && !self.is_safety_over() {
-            self.step();
-        }
-        if self.oracle.violation().is_none() {
-            self.converge();
-        }
-        if self.oracle.violation().is_none() {
-            self.judge_watches();
-        }
-        if self.oracle.violation().is_none() {
-            self.reap_at_last();
-        }
-        self.finish();
     }
 
     pub fn violation(&self) -> Option<&Violation> {
@@ -206,7 +210,7 @@ impl World {
         is_done || self.now_us > SAFETY_MS_MAX * 1_000
     }
 
-    fn step(&mut self) {
+    fn handle_next_event(&mut self) {
         let Some((at_us, event)) = self.queue.pop() else {
             return self
                 .oracle
@@ -260,9 +264,8 @@ impl World {
             Event::ServeAgain { node, incarnation, message } if self.is_process(node, incarnation) => {
                 self.arrive(*message)
             }
-            Event::WakeReaper { node, incarnation, wake } if self.is_process(node, incarnation) => {
-                self.wake_reaper(node, wake)
-            }
+            Event::Timer { expired, .. } => expired.set(()),
+            Event::Stop(node) => self.stop(node),
             Event::RequestAudit => self.request_audit(),
             Event::AutopilotRound => self.autopilot_round(),
             Event::Start(node) => self.start(node),

@@ -83,7 +83,7 @@ const MOVING: &[(Bug, &[(Fault, u32)])] = &[
     (Bug::KeepAcksAcrossViews, &[]),
     (Bug::NoRaiseWhileJoint, &[]),
     (Bug::TwoLayoutsForOneEpoch, &[(Fault::DoubleCommit, 3_000)]),
-    (Bug::AcceptorForgets, &[(Fault::DoubleCommit, 3_000), (Fault::Crash, 3_000)]),
+    (Bug::ChangedPlanCommitted, &[(Fault::DoubleCommit, 3_000)]),
     (Bug::AcceptBelowPromise, &[(Fault::DoubleCommit, 3_000)]),
     (Bug::NoFence, &[]),
     (Bug::FullWithOne, &[]),
@@ -163,7 +163,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Plan {
 }
 
 fn staged(bug: Bug, seed: u64) -> Option<Plan> {
-    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, lagging]
+    [reaping::plan, extended::plan, autopilot::plan, regions::plan, retries::plan, lagging, competing]
         .into_iter()
         .find_map(|plan| plan(bug, seed))
 }
@@ -188,6 +188,24 @@ fn lagging(bug: Bug, seed: u64) -> Option<Plan> {
         _ => return None,
     }
     Some(plan)
+}
+
+/// A plan with little else than competing proposals, slow enough for an acceptor to restart between two of them.
+fn competing(bug: Bug, seed: u64) -> Option<Plan> {
+    let mut faults = Faults::NONE;
+    for (fault, rate) in [(Fault::DoubleCommit, 1_500), (Fault::Crash, 10_000), (Fault::Reorder, 300)] {
+        faults.set(fault, rate);
+    }
+    let plan = Plan {
+        nodes: 3,
+        founders: 3,
+        replicas: 3,
+        partition_bits: 1,
+        faults,
+        reaping: Reaping::OFF,
+        ..Plan::new(seed)
+    };
+    (bug == Bug::AcceptorForgets).then_some(Plan { clients: 1, operations: 60, think_ms: 1_500, zones: 1, ..plan })
 }
 
 /// Why a failpoint breaks no invariant in the simulator, if it does not.

@@ -69,6 +69,17 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
             (plan.expiring, plan.keys) = (800, 40);
             &[]
         }
+        Bug::HintStrippedByOwnClock => {
+            let (after_ms, wrong_clock) = (Some(3_000), Some((0, 3_600_000)));
+            plan.reaping = Reaping { after_ms, wrong_clock, nearly_full: Some(0), ..Reaping::OFF };
+            (plan.expiring, plan.keys) = (800, 40);
+            &[(Fault::Crash, 3_000)]
+        }
+        Bug::EarlyLockOut | Bug::DepartureSkipped => {
+            plan.reaping = Reaping { after_ms: Some(3_000), lock_out_after_ms: 4_000, ..Reaping::OFF };
+            (plan.nodes, plan.think_ms) = (6, 400);
+            &[(Fault::Wipe, 3_000), (Fault::Replace, 10_000)]
+        }
         _ => return None,
     };
     faults.iter().for_each(|(fault, rate)| plan.faults.set(*fault, *rate));

@@ -5,10 +5,15 @@ use crate::random::Random;
 
 const STREAM: u64 = 0x4ea9;
 
+/// Longer than any outage that ends, because a lock-out loses the writes that only its node has.
+const LOCK_OUT_AFTER_MS: u64 = 30_000;
+
 #[derive(Clone, Copy, Debug)]
 pub struct Reaping {
     /// The setting `reap.after`; `None` for `off`.
     pub after_ms: Option<u64>,
+    /// The setting `reap.lock_out_after`.
+    pub lock_out_after_ms: u64,
     /// The mean time between two audits that operators request, which have no grace period.
     pub operator_every_ms: Option<u64>,
     /// The pause between drain and fence.
@@ -32,6 +37,7 @@ pub struct Reaping {
 impl Reaping {
     pub const OFF: Self = Self {
         after_ms: None,
+        lock_out_after_ms: LOCK_OUT_AFTER_MS,
         operator_every_ms: None,
         settle_ms: 0,
         listed_max: usize::MAX,
@@ -64,7 +70,7 @@ impl Plan {
             nearly_full: random.chance(300).then(|| random.index(self.founders)),
             restarts: *random.pick(&[0, 0, 100]),
             hides_removals: random.chance(400),
-            lagging: None,
+            ..Reaping::OFF
         };
         if self.reaping.nearly_full.is_some() {
             self.expiring = 400;

@@ -13,7 +13,11 @@ use dynamo::{
     staging::Change,
 };
 
-use super::{World, queue::Event, ring::number};
+use super::{
+    Simulation, World,
+    operators::{Intent, Outcome},
+    ring::number,
+};
 use crate::{exemption::Exemption, invariant::Invariant, oracle::Dots};
 
 /// How long replicas may take to become equal after the last fault, without a single read: the longest time between two
@@ -35,13 +39,16 @@ const READS_MAX: u32 = 12;
 
 const READ_MS: u64 = 4_000;
 
-impl World {
+impl Simulation {
     /// Ends all faults except permanent losses, and requires that replicas converge.
     pub(super) fn converge(&mut self) {
         self.trace.line(self.now_us, || "the storm is over".to_owned());
         self.heal();
         if self.network.stalled_until_us > self.now_us {
             self.run_for((self.network.stalled_until_us - self.now_us).div_ceil(1_000));
+        }
+        while self.has_operators() && self.violation().is_none() {
+            self.step();
         }
         self.finish_autopilot();
         if self.plan.changes_ring() && !self.wait_until_stable() {
@@ -109,8 +116,9 @@ impl World {
             }
             if self.lost_member().is_some() || self.has_lost_owners() {
                 self.make_good(self.lost_member());
-            } else if let Some(member) = self.hopeless() {
-                self.force_remove_at_last(&member);
+            } else if let Some((member, office)) = self.hopeless().zip(self.last_office()) {
+                // `ring transfers` advises this.
+                self.change_ring(office, &[Change::Lost(member.id)]);
             }
             self.accept_losses(accepts_from_us);
             self.run_for(2_000);
@@ -118,6 +126,71 @@ impl World {
         self.can_be_changed()
     }
 
+    /// Replaces a lost node, or removes it if there is no new one; and moves partitions that had to stay with
+    /// force-removed owners.
+    fn make_good(&mut self, lost: Option<Member>) {
+        let newest = Arc::clone(self.newest());
+        let Some(office) = self.last_office() else { return };
+        let accepts_force_removal = self.accepts_force_removal();
+        let Some(lost) = lost else {
+            self.change_ring(office, &[]);
+            return;
+        };
+        let mut changes = self.replacement(&newest, &lost);
+        if changes.is_empty() {
+            changes = vec![Change::Leave(lost.id)];
+        }
+        // If too much waits for the node already, operators are advised to force-remove it, and do so if nothing is
+        // lost.
+        if accepts_force_removal || self.change_ring(office, &changes) == Outcome::Refused {
+            changes.push(Change::Lost(lost.id));
+            self.change_ring(office, &changes);
+        }
+    }
+
+    /// A read of all remaining owners, until it succeeds.
+    fn read_everywhere(&mut self, key: usize) {
+        let left = self.owners_left(key).len() as u8;
+        let is_minority = self.plan.is_strong && 2 * usize::from(left) <= self.oracle.owners(key).len();
+        if Exemption::LostMajority.excuses(left == 0 || is_minority) || self.oracle.violation().is_some() {
+            return;
+        }
+        let consistency = match self.plan.is_strong {
+            true => Consistency::default(),
+            false => Consistency { level: Some(Level::Quorum), r: left.into(), ..Consistency::default() },
+        };
+        let address = self.oracle.address(key).clone();
+        // Clients avoid a node that did not answer for up to half a minute.
+        for _ in 0..READS_MAX {
+            let operation =
+                Operation { address: address.clone(), consistency, action: Action::Get { without_values: false } };
+            self.clients[0].last = None;
+            self.submit_operation(0, operation, false, READ_MS);
+            self.advance_client(0);
+            while self.clients[0].last.is_none() && self.oracle.violation().is_none() {
+                self.step();
+            }
+            if matches!(self.clients[0].last, Some(Ok(_))) {
+                return;
+            }
+            self.run_for(READ_MS);
+            // A client that reaches none of its nodes asks its endpoints.
+            if let Some(office) = self.last_office() {
+                let client = self.plan.nodes;
+                self.serve_client_layout(office, client);
+            }
+        }
+        self.oracle.broken(Invariant::I12, || format!("key {key} can't be read although all its owners are well"));
+    }
+
+    /// Runs an operator's session to its end.
+    pub fn change_ring(&mut self, office: usize, changes: &[Change]) -> Outcome {
+        let session = self.operate(office, changes.to_vec(), Intent::Commit);
+        self.wait_for(session).unwrap_or(Outcome::Interrupted)
+    }
+}
+
+impl World {
     /// Whether an operator has reverted the replacement of a destroyed node, and refuses the loss that removing it again
     /// would mean. The ring then rightly waits for that node.
     fn has_revived_lost_member(&self) -> bool {
@@ -145,28 +218,6 @@ impl World {
     pub(super) fn lost_member(&self) -> Option<Member> {
         let is_lost = |member: &&Member| member.state == MemberState::Active && self.nodes[number(member.id)].is_out;
         self.newest().members.iter().find(is_lost).cloned()
-    }
-
-    /// Replaces a lost node, or removes it if there is no new one; and moves partitions that had to stay with
-    /// force-removed owners.
-    fn make_good(&mut self, lost: Option<Member>) {
-        let newest = Arc::clone(self.newest());
-        let Some(office) = self.last_office() else { return };
-        let accepts_force_removal = self.accepts_force_removal();
-        let Some(lost) = lost else {
-            self.propose(office, &[]);
-            return;
-        };
-        let mut changes = self.replacement(&newest, &lost);
-        if changes.is_empty() {
-            changes = vec![Change::Leave(lost.id)];
-        }
-        // If too much waits for the node already, operators are advised to force-remove it, and do so if nothing is
-        // lost.
-        if accepts_force_removal || !self.propose(office, &changes) {
-            changes.push(Change::Lost(lost.id));
-            self.propose(office, &changes);
-        }
     }
 
     /// The node by which changes are made at the end. Perhaps only lost nodes knew the newest layout: then the
@@ -215,6 +266,11 @@ impl World {
     pub(super) fn heal(&mut self) {
         self.is_stormy = false;
         self.network.heal();
+        // So that replicas can be compared.
+        self.set_reap_after(None);
+        for node in self.locked_out.clone() {
+            self.switch_off(node);
+        }
         for node in 0..self.plan.nodes {
             let healed = &mut self.nodes[node];
             healed.is_full = false;
@@ -225,49 +281,6 @@ impl World {
             }
             self.start(node);
         }
-    }
-
-    /// Handles all events of this time, or those up to the first broken invariant.
-    pub fn run_for(&mut self, duration_ms: u64) {
-        let until_us = self.now_us + duration_ms * 1_000;
-        self.queue.push(until_us, Event::Rest);
-        while self.now_us < until_us && self.oracle.violation().is_none() {
-            self.step();
-        }
-    }
-
-    /// A read of all remaining owners, until it succeeds.
-    fn read_everywhere(&mut self, key: usize) {
-        let left = self.owners_left(key).len() as u8;
-        let is_minority = self.plan.is_strong && 2 * usize::from(left) <= self.oracle.owners(key).len();
-        if Exemption::LostMajority.excuses(left == 0 || is_minority) || self.oracle.violation().is_some() {
-            return;
-        }
-        let consistency = match self.plan.is_strong {
-            true => Consistency::default(),
-            false => Consistency { level: Some(Level::Quorum), r: left.into(), ..Consistency::default() },
-        };
-        let address = self.oracle.address(key).clone();
-        // Clients avoid a node that did not answer for up to half a minute.
-        for _ in 0..READS_MAX {
-            let operation =
-                Operation { address: address.clone(), consistency, action: Action::Get { without_values: false } };
-            self.clients[0].last = None;
-            self.submit_operation(0, operation, false, READ_MS);
-            self.advance_client(0);
-            while self.clients[0].last.is_none() && self.oracle.violation().is_none() {
-                self.step();
-            }
-            if matches!(self.clients[0].last, Some(Ok(_))) {
-                return;
-            }
-            self.run_for(READ_MS);
-            // A client that reaches none of its nodes asks its endpoints.
-            if let Some(office) = self.last_office() {
-                self.serve_client_layout(office, self.plan.nodes);
-            }
-        }
-        self.oracle.broken(Invariant::I12, || format!("key {key} can't be read although all its owners are well"));
     }
 
     /// The running owners of a key.

@@ -31,7 +31,7 @@ impl Process {
 impl World {
     pub(super) fn submit_hint(&mut self, node: usize, origin: Origin, operation: HintOperation) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
-        process.reaper.noted.iter_mut().for_each(|notes| notes.add_key(operation.store_key()));
+        process.audits.noted.iter_mut().for_each(|notes| notes.add_key(operation.store_key()));
         process.hints_submitted += 1;
         process.hint_queue.push_back((origin, operation));
         self.arm_hint_writer(node);

@@ -1,5 +1,5 @@
 //! Force-removals: of nodes with a lost directory, of nodes that are away and come back later, and of healthy ones.
-//! They are planned and decided like every other change ([`super::deciding`]); the oracle knows what may be lost.
+//! They are planned and decided like every other change ([`super::operators`]); the oracle knows what may be lost.
 
 use std::sync::Arc;
 
@@ -12,6 +12,7 @@ use dynamo::{
 use super::{
     World,
     disk::Disk,
+    operators::Intent,
     queue::Event,
     ring::{identity, number},
 };
@@ -70,11 +71,9 @@ impl World {
         self.doomed.extend(doomed);
         // An operator who accepts no loss does not remove one of two remaining nodes while the other is dead: no plan
         // can know that.
-        if !is_safe && !self.plan.accepts_loss {
-            self.planned(office, &changes);
-            return false;
-        }
-        self.propose(office, &changes)
+        let commits = is_safe || self.plan.accepts_loss;
+        self.operate(office, changes, if commits { Intent::Commit } else { Intent::Review });
+        commits
     }
 
     /// Whether operators force-remove nodes although data may be lost.
@@ -90,13 +89,6 @@ impl World {
             MemberState::Lost | MemberState::Gone => false,
         };
         self.newest().members.iter().find(is_hopeless).cloned()
-    }
-
-    /// An operator follows the advice of `ring transfers`.
-    pub(super) fn force_remove_at_last(&mut self, member: &Member) {
-        if let Some(office) = self.last_office() {
-            self.propose(office, &[Change::Lost(member.id)]);
-        }
     }
 
     /// A member that can be force-removed: half of the time one with a lost directory, if there is one.
@@ -125,7 +117,8 @@ impl World {
         }
     }
 
-    /// These nodes were force-removed by a layout that was just seen. Some of them are dead, with their disks.
+    /// These nodes were force-removed by a layout that was just seen. Some of them are dead, with their disks,
+    /// unless the run is scripted.
     pub(super) fn note_force_removed(&mut self, lost: &[usize]) {
         if lost.is_empty() {
             return;
@@ -137,7 +130,11 @@ impl World {
         }
         (0..self.plan.keys).for_each(|key| self.part(key, 0));
         for &node in lost {
-            if self.nodes[node].process.is_none() && !self.nodes[node].is_out && self.random.chance(DEAD) {
+            if self.nodes[node].process.is_none()
+                && !self.nodes[node].is_out
+                && self.plan.operations > 0
+                && self.random.chance(DEAD)
+            {
                 self.trace.line(self.now_us, || format!("n{node} is dead"));
                 self.lose_directory(node, Disk::default());
             }

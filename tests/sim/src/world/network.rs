@@ -4,14 +4,12 @@
 use bytes::Bytes;
 use dynamo::{
     coordinator::{ForwardFailed, PeerCallResult},
-    reap::Request,
     replica::{ReplicaAction, ReplicaReply},
 };
 
 use super::{
     World,
     queue::{Body, Caller, Connection, Event, Message, Party},
-    reap_calls::unanswered,
 };
 use crate::plan::Fault;
 
@@ -105,7 +103,7 @@ impl World {
         let stall = match &message.body {
             Body::Call { .. } | Body::Forward { .. } => Some((Fault::Stall, &STALLS_US)),
             Body::Ask { operation, .. } if is_write(&operation.action) => Some((Fault::Delay, &DELAYS_US)),
-            Body::AskReap { request, .. } if matches!(**request, Request::Remove { .. }) => {
+            Body::Control { is_removal: true, .. } => {
                 self.plan.reaping.delays_removals.then_some((Fault::Delay, &DELAYS_US))
             }
             _ => None,
@@ -121,7 +119,7 @@ impl World {
     fn connection(&self, from: Party, to: Party) -> Connection {
         let process = |party: Party| self.nodes.get(party)?.process.as_ref();
         process(from).map_or_else(Connection::default, |sender| Connection {
-            mark: sender.reaper.participant.mark(),
+            mark: sender.control.reaping.participant().mark(),
             epoch: self.nodes[from].ring.epoch(),
             region_term: self.role(from).term,
             receiver: process(to).map_or(0, |receiver| receiver.incarnation),
@@ -227,17 +225,11 @@ impl World {
             Body::AnswerMove { call, answer } if self.is_process(to, incarnation) => {
                 self.hear_move(to, from, call, answer);
             }
-            Body::AskReap { call, request } if is_connected => self.serve_reap(to, call, *request),
-            Body::AskReap { call, .. } => self.answer_reap(to, call, unanswered()),
-            Body::AnswerReap { call, answer } => self.hear_reap(call, *answer),
+            Body::Control { handler, .. } => handler.run(self, is_connected),
             Body::Gossip { epoch } if is_up => self.hear_gossip(to, from, epoch),
             Body::AskLayout { .. } if is_up && from >= self.plan.nodes => self.serve_client_layout(to, from),
             Body::AskLayout { epoch } if is_up => self.serve_layout(to, from, epoch),
             Body::Layout { layout, newest } if is_up => self.hear_layout(to, from, &layout, newest),
-            Body::Ballot(question) if is_up => self.serve_ballot(to, from, question),
-            Body::BallotAnswer { proposing, ballot, answer } if is_up => {
-                self.hear_ballot(to, from, proposing, ballot, answer);
-            }
             Body::AnswerTree { call, answer } if self.is_process(to, incarnation) => {
                 self.hear_tree(to, from, call, answer)
             }

@@ -2,12 +2,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    rc::Rc,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use dynamo::{
     acceptor::Acceptor,
-    autopilot::Autopilot,
     bug::{self, Bug},
     coordinator::{Coordinator, CoordinatorConfig, Effect, ForwardFailed, Input, PeerCallResult, RequestId},
     crdt::update::Bounds,
@@ -23,16 +24,16 @@ use dynamo::{
 };
 
 use super::{
-    WALL_MS, World, autopilot,
+    WALL_MS, World,
     background::is_read,
-    deciding::Proposing,
     disk::Disk,
     hint_store::HintStore,
     hints::Keeping,
+    host::{Control, Tables},
     moving::Waiting,
     peers::Peer,
     queue::{Body, Caller, Event},
-    reaper::{Reaper, Wake},
+    reaping::Audits,
     regions::Notice,
     serving::{Batch, Pending},
     store::{Committing, Origin},
@@ -65,6 +66,7 @@ pub(super) struct Node {
     pub(super) ring: Arc<Ring>,
     /// The views of its rows that coordinator and maintenance have received.
     pub(super) views: BTreeMap<(u8, u32), View>,
+    pub(super) tables: Tables,
     pub(super) promises: Option<Vec<u8>>,
     /// An older copy of its directory.
     pub(super) copy: Option<Disk>,
@@ -89,7 +91,8 @@ pub(super) struct Process {
     pub(super) scheduler: MaintenanceScheduler,
     /// The scheduler's next deadline, which is too costly to compute after every event.
     pub(super) maintenance_due: Option<Tick>,
-    pub(super) reaper: Reaper,
+    pub(super) control: Rc<Control>,
+    pub(super) audits: Audits,
     /// Unreadable records that were not reported to maintenance yet.
     pub(super) corrupt: Vec<StoreKey>,
     /// A commit failed: no more commits until the next start.
@@ -108,8 +111,6 @@ pub(super) struct Process {
     pub(super) batches: BTreeMap<u64, Batch>,
     pub(super) next_batch: u64,
     pub(super) acceptor: Acceptor,
-    pub(super) proposing: Vec<Proposing>,
-    pub(super) autopilot: Autopilot,
     /// The rows are not up to date with the ring yet.
     pub(super) is_follow_due: bool,
 }
@@ -141,6 +142,7 @@ impl Node {
             is_waiting: at >= plan.founders,
             ring: Arc::new(Ring::new(Arc::clone(layout))),
             views: BTreeMap::new(),
+            tables: Tables::default(),
             promises: None,
             copy: None,
             unreadable: BTreeSet::new(),
@@ -149,6 +151,10 @@ impl Node {
 
     pub(super) fn tick(&self, now_us: u64) -> Tick {
         Tick((u128::from(now_us) * u128::from(self.rate) / 1_000_000_000) as u64)
+    }
+
+    pub(super) fn uptime(&self, now_us: u64) -> Duration {
+        Duration::from_micros(now_us * self.rate / 1_000_000)
     }
 
     pub(super) fn wall_ms(&self, now_us: u64) -> u64 {
@@ -169,6 +175,10 @@ impl Node {
 impl World {
     pub(super) fn is_process(&self, node: usize, incarnation: u64) -> bool {
         self.nodes[node].process.as_ref().is_some_and(|process| process.incarnation == incarnation)
+    }
+
+    pub(super) fn running(&mut self, node: usize) -> &mut Process {
+        self.nodes[node].process.as_mut().expect("the node runs")
     }
 
     /// Starts a node's process, unless it runs or must not.
@@ -194,7 +204,7 @@ impl World {
             update_bounds: self.plan.extended.map_or(Bounds::DEFAULT, |extended| extended.bounds),
             ..CoordinatorConfig::new(me, ring, TokenKey([1; 32]))
         };
-        let acceptor = self.restored_acceptor(node);
+        let acceptor = Acceptor::restore(self.nodes[node].ring.epoch(), self.nodes[node].promises.as_deref());
         let values =
             Limits { siblings_max: limits.siblings_max, memory: limits.memory, ..Limits::new(limits.value_bytes_max) };
         let replica = Replica::new(self.nonce(), values);
@@ -219,7 +229,8 @@ impl World {
             keeping: None,
             maintenance_due: scheduler.next_deadline(),
             scheduler,
-            reaper: Reaper::new(self.incarnations, self.nodes[node].tick(self.now_us)),
+            control: Rc::new(Control::load(self, node)),
+            audits: Audits::default(),
             corrupt: Vec::new(),
             has_failed: false,
             armed_us: None,
@@ -232,14 +243,12 @@ impl World {
             batches: BTreeMap::new(),
             next_batch: 0,
             acceptor,
-            proposing: Vec::new(),
-            autopilot: Autopilot::new(autopilot::OPTIONS),
             is_follow_due: false,
         });
         let incarnation = self.incarnations;
         self.apply_role(node);
         self.notify(node, Notice::Started);
-        self.wake_reaper_in(node, 250_000, Wake::Schedule);
+        self.start_control(node);
         let at_us = self.now_us + self.random.around(self.plan.repair.scrub_every_ms * 1_000);
         self.queue.push(at_us, Event::Scrub { node, incarnation });
         if self.plan.changes_ring() {
@@ -263,6 +272,7 @@ impl World {
         self.count_process(node);
         let Some(process) = self.nodes[node].process.take() else { return };
         self.trace.line(self.now_us, || format!("n{node} dies"));
+        self.tasks.cancel(|owner| owner == Some(node));
         self.notify(node, Notice::Stopped);
         self.watches.stopped(node, process.committing.is_some() || process.keeping.is_some());
         if let Some(committing) = process.committing {
@@ -278,6 +288,12 @@ impl World {
         for client in 0..self.plan.clients {
             self.send(node, self.plan.nodes + client, 0, Body::Closed);
         }
+    }
+
+    /// Stops a node for good.
+    pub fn switch_off(&mut self, node: usize) {
+        self.stop(node);
+        self.nodes[node].is_out = true;
     }
 
     /// Adds the counters of a process to the figures of the run.
@@ -300,7 +316,6 @@ impl World {
             if scheduler.is_some_and(|due| due <= tick) {
                 self.step_maintenance(node, maintenance::Input::Deadline);
             }
-            self.wake_proposals(node);
             self.arm(node);
         }
     }
@@ -330,8 +345,7 @@ impl World {
 
     pub(super) fn arm(&mut self, node: usize) {
         let Some(process) = self.nodes[node].process.as_ref() else { return };
-        let proposals = process.proposing.iter().map(|one| one.machine.next_deadline());
-        let deadlines = proposals.chain([process.coordinator.next_deadline(), process.maintenance_due]);
+        let deadlines = [process.coordinator.next_deadline(), process.maintenance_due].into_iter();
         let Some(at_us) = deadlines.flatten().min().map(|next| self.nodes[node].when_us(next).max(self.now_us)) else {
             return;
         };

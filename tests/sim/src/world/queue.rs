@@ -3,18 +3,17 @@
 use std::{cmp::Reverse, collections::BinaryHeap, sync::Arc};
 
 use dynamo::{
-    acceptor::{AcceptorReply, Ballot},
     command::Command,
     coordinator::{CallId, ForwardFailed, PeerCallResult},
     group::{OwnerList, Query},
     layout::Layout,
     operation::Reply,
     peer::{MoveAnswer, MoveRequest, TreeAnswer, TreeRequest},
-    reap::{self, Mark},
+    reap::Mark,
     replica::ReplicaRequest,
 };
 
-use super::{FaultEnd, deciding::BallotQuestion, reap_calls::ReapCall, reaper::Wake};
+use super::{FaultEnd, executor::Promise, host::Handler};
 use crate::plan::Fault;
 
 /// Nodes come first, then clients.
@@ -65,8 +64,10 @@ pub(super) enum Event {
     RequestAudit,
     /// Every node runs a round of its autopilot.
     AutopilotRound,
-    /// A node's reaper is woken.
-    WakeReaper { node: usize, incarnation: u64, wake: Wake },
+    /// A timer of a node's control plane expires.
+    Timer { node: usize, expired: Promise<()> },
+    /// A node's process ends.
+    Stop(usize),
     /// A fault strikes, and will strike again.
     Strike(Fault),
     /// A fault ends.
@@ -132,20 +133,14 @@ pub(super) enum Body {
     AskMove { call: CallId, question: MoveRequest },
     /// Its answer.
     AnswerMove { call: CallId, answer: MoveAnswer },
-    /// A request of a node's reaper.
-    AskReap { call: ReapCall, request: Box<reap::Request> },
-    /// Its answer.
-    AnswerReap { call: ReapCall, answer: Box<reap::Answer> },
+    /// A request of the control plane, or its reply.
+    Control { handler: Handler, is_removal: bool },
     /// The epoch of a node's newest layout.
     Gossip { epoch: u64 },
     /// A request for a layout.
     AskLayout { epoch: u64 },
     /// A layout, and the newest epoch that its sender knows.
     Layout { layout: Arc<Layout>, newest: u64 },
-    /// A request to an acceptor.
-    Ballot(BallotQuestion),
-    /// Its answer.
-    BallotAnswer { proposing: u64, ballot: Ballot, answer: AcceptorReply },
     /// An operation forwarded by a node that does not own its key.
     Forward { call: CallId, operation: Box<Command>, budget_ms: u64 },
     /// Its result.
@@ -226,10 +221,11 @@ impl Event {
             Self::Start(node) => (28, *node as u64),
             Self::Strike(fault) => (29, *fault as u64),
             Self::Mend(_) => (30, 0),
+            Self::Stop(node) => (43, *node as u64),
             Self::Rest => (35, 0),
             Self::RequestAudit => (37, 0),
             Self::AutopilotRound => (42, 0),
-            Self::WakeReaper { node, .. } => (38, *node as u64),
+            Self::Timer { node, .. } => (38, *node as u64),
         }
     }
 
@@ -247,7 +243,7 @@ impl Event {
             | Self::Heartbeat { node, .. }
             | Self::Overdue { node, .. }
             | Self::Probe { node, .. }
-            | Self::WakeReaper { node, .. }
+            | Self::Timer { node, .. }
             | Self::Gossip { node, .. }
             | Self::WantLayout { node, .. }
             | Self::ServeAgain { node, .. } => Some(*node),
@@ -273,10 +269,7 @@ impl Body {
             Self::Gossip { .. } => 11,
             Self::AskLayout { .. } => 12,
             Self::Layout { .. } => 13,
-            Self::Ballot(_) => 14,
-            Self::BallotAnswer { .. } => 15,
-            Self::AskReap { .. } => 16,
-            Self::AnswerReap { .. } => 17,
+            Self::Control { .. } => 14,
             Self::AskList { .. } => 50,
             Self::AnswerList { .. } => 51,
             Self::Bypassed => 60,

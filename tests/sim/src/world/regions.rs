@@ -9,12 +9,12 @@ use std::{
 };
 
 use control::regions::Replicator;
-use dynamo::{
-    coordinator::RegionWork,
-    reap::{Answer, JobResult},
-};
+use dynamo::coordinator::RegionWork;
 
-use super::World;
+use super::{
+    Simulation, World,
+    executor::{Executor, Promise},
+};
 use crate::{
     figures::{Figures, Sometimes},
     invariant::Invariant,
@@ -27,7 +27,6 @@ use crate::{
 
 mod checks;
 mod clients;
-mod executor;
 mod hooks;
 mod host;
 mod links;
@@ -35,8 +34,6 @@ mod old_copies;
 mod operators;
 mod script;
 
-use executor::Executor;
-pub(super) use executor::Promise;
 pub(super) use hooks::{Notice, RegionState};
 use host::SimHost;
 use links::Links;
@@ -54,8 +51,8 @@ struct Place {
 struct Globe {
     plan: Plan,
     regions: Regions,
-    rings: Vec<RefCell<World>>,
-    executor: Executor,
+    rings: Vec<RefCell<Simulation>>,
+    executor: Executor<Place>,
     /// Of the running processes.
     replicators: RefCell<BTreeMap<Place, Rc<Replicator<SimHost>>>>,
     links: RefCell<Links>,
@@ -70,7 +67,7 @@ struct Globe {
 /// Runs a plan to its end or to the first broken invariant.
 pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
     let ring = |ring: usize| {
-        let mut world = World::new(plan.of_ring(regions, ring), is_shown);
+        let mut world = Simulation::new(plan.of_ring(regions, ring), is_shown);
         world.trace.set_prefix(format!("r{ring} "));
         world.nodes.iter_mut().for_each(|node| node.wall_offset_ms = regions.rings[ring].skew_ms as i64);
         RefCell::new(world)
@@ -122,12 +119,18 @@ impl Globe {
             }
             return;
         }
+        for (ring, world) in self.rings.iter().enumerate() {
+            world.borrow_mut().now_us = self.now_us();
+            if world.borrow_mut().run_tasks() {
+                return self.collect_violation(ring);
+            }
+        }
         let events = self.rings.iter().enumerate();
         let next = events.filter_map(|(ring, world)| Some((world.borrow().queue.next_us()?, ring))).min();
         if !self.executor.advance(next.map_or(u64::MAX, |(at_us, _)| at_us))
             && let Some((_, ring)) = next
         {
-            self.rings[ring].borrow_mut().step();
+            self.rings[ring].borrow_mut().handle_next_event();
             self.collect_violation(ring);
         }
     }
@@ -153,14 +156,14 @@ impl Globe {
             Notice::ClockJumped(offset_ms) => self.oracle().clock_jumped(offset_ms),
             Notice::Work(work) => self.pass_work(place, work),
             Notice::NewerTerm(peer) => drop(self.run_on(place, async move |it| it.learn_from(peer).await)),
-            Notice::Ask(call, ask) => drop(self.run_on(place, async move |it| {
-                let answer = it.answer_audit(ask).await.map_or_else(Answer::Failed, Answer::Reply);
-                it.host().world().hear_reap(call, answer);
-            })),
-            Notice::Drain(ticket) => drop(self.run_on(place, async move |it| {
+            Notice::Ask(ask, reply) => drop(self.run_on(place, async move |it| reply.set(it.answer_audit(ask).await))),
+            Notice::Drain(drained) => drop(self.run_on(place, async move |it| {
                 it.drain().await;
-                it.host().world().job_ended(node, ticket, Ok(JobResult::Drained));
+                drained.set(());
             })),
+            Notice::Sync(keys) => {
+                drop(self.run_on(place, async |it| keys.into_iter().for_each(|key| it.stream(key, None))))
+            }
             Notice::Minted(key, record) => self.oracle().minted(key, &record),
             Notice::Removed { key, before, after } => self.oracle().removed(ring, key, &before, after.as_ref()),
             Notice::Committed(key, record) => {
@@ -212,7 +215,7 @@ impl Globe {
     fn ring(&self, ring: usize) -> RefMut<'_, World> {
         let mut world = self.rings[ring].borrow_mut();
         world.now_us = self.now_us();
-        world
+        RefMut::map(world, |world| &mut **world)
     }
 
     /// The members of a ring, running or not.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dynamo::{
     coordinator::Input,
     ident::NodeId,
-    layout::{Layout, MemberState, NodeIndex, View},
+    layout::{Layout, Member, MemberState, NodeIndex, View},
     maintenance,
     replica::{Adoption, PartitionRow},
     ring::{LayoutMismatch, Ring},
@@ -48,7 +48,7 @@ impl World {
         newest.member(index).map(|member| number(member.id)).filter(|node| *node < self.plan.nodes)
     }
 
-    pub(super) fn newest(&self) -> &Arc<Layout> {
+    pub fn newest(&self) -> &Arc<Layout> {
         self.decided.last_key_value().map_or(self.nodes[0].ring.newest(), |(_, layout)| layout)
     }
 
@@ -68,8 +68,8 @@ impl World {
         }
         self.trace.line(self.now_us, || format!("n{node} learns layout {}", layout.epoch));
         self.figures.sometimes.layouts_learned += 1;
-        self.follow_departures(node, ring.newest());
         self.nodes[node].ring = Arc::new(ring);
+        self.control(node).adopt(&self.nodes[node].ring);
         self.follow(node);
     }
 
@@ -216,9 +216,22 @@ impl World {
         if self.is_stormy && (lags || is_removed && self.plan.reaping.hides_removals) {
             return;
         }
-        self.fetched(node, layout);
         self.learn(node, layout);
         self.hear_gossip(node, from, newest);
+    }
+
+    /// Whether the ring is stable: every member has the newest layout and reports that no partition moves.
+    pub fn is_stable(&self) -> bool {
+        let newest = self.newest();
+        let is_done = |member: &Member| {
+            let node = &self.nodes[number(member.id)];
+            let is_there = node.process.as_ref().is_some_and(|process| process.scheduler.unstable_partitions() == 0);
+            // A lost node that owns nothing any more does not count, nor does a force-removed one.
+            let is_done_with =
+                (node.is_out && member.state != MemberState::Active) || member.state == MemberState::Lost;
+            member.state == MemberState::Gone || is_done_with || (is_there && node.ring.epoch() == newest.epoch)
+        };
+        newest.members.iter().all(is_done)
     }
 
     /// Whether any layout has listed a node.

@@ -5,16 +5,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dynamo::{
+    departures::Departure,
     hint::HintOperation,
     layout::{Level, View},
     maintenance::MaintenanceScheduler,
     operation::{Action, Address, Basis, Consistency, Operation},
+    record,
     replica::{MintBasis, Write, WriteOperation},
     version::Content,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{World, network::flipped, ring::identity, store::Origin};
+use super::{Outcome, Simulation, World, network::flipped, ring::identity, store::Origin};
 use crate::plan::Plan;
 
 /// How long a group of writes takes at most.
@@ -23,7 +25,7 @@ const WRITE_MS: u64 = 20;
 /// Long enough for the syncs with which new processes catch up.
 const START_MS: u64 = 2_000;
 
-impl World {
+impl Simulation {
     /// The cluster of a plan, led by hand once its nodes have caught up.
     pub fn scripted(plan: Plan) -> Self {
         let mut world = Self::new(plan, false);
@@ -40,6 +42,14 @@ impl World {
 
     /// Writes new values of about this length under these keys, which exactly these nodes get.
     pub fn put_at(&mut self, nodes: &[usize], keys: impl IntoIterator<Item = usize>, bytes: usize) {
+        self.write_at(nodes, keys, Some(bytes));
+    }
+
+    pub fn delete_at(&mut self, nodes: &[usize], key: usize) {
+        self.write_at(nodes, [key], None);
+    }
+
+    fn write_at(&mut self, nodes: &[usize], keys: impl IntoIterator<Item = usize>, bytes: Option<usize>) {
         let (first, others) = nodes.split_first().expect("a write has a coordinator");
         let keys: Vec<usize> = keys.into_iter().collect();
         keys.iter().for_each(|key| self.mint(*first, *key, bytes));
@@ -54,21 +64,28 @@ impl World {
         self.pass(WRITE_MS);
     }
 
-    fn mint(&mut self, node: usize, key: usize, bytes: usize) {
+    fn mint(&mut self, node: usize, key: usize, bytes: Option<usize>) {
         let (address, view) = self.address_and_view(node, key);
         let op_id = self.op_id(0);
         let mut value = format!("{key}-{}", op_id.sequence).into_bytes();
-        value.resize(value.len().max(bytes), b'.');
+        value.resize(value.len().max(bytes.unwrap_or(0)), b'.');
         let value = Bytes::from(value);
         let (hash, wall_ms) = (xxh3_128(&value), self.nodes[node].wall_ms(self.now_us));
-        let action =
+        let put =
             Action::Put { value: value.clone(), hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms: 0 };
+        let (action, content, basis) = match bytes {
+            Some(_) => (put, Content::Value { bytes: value, hash }, MintBasis::Local),
+            None => {
+                let object = record::decode_of(&address, &self.record(node, &address)).expect("it is intact");
+                let seen = MintBasis::Context(object.seen());
+                (Action::Delete { basis: Basis::Local, op_id, seen_clock: 0 }, Content::Tombstone, seen)
+            }
+        };
         let consistency = Consistency { level: Some(Level::One), ..Consistency::default() };
         self.oracle.asked(&Operation { address: address.clone(), consistency, action });
-        let content = Content::Value { bytes: value, hash };
         let write = Write {
             content,
-            basis: MintBasis::Local,
+            basis,
             op_id,
             seen_clock: 0,
             wall_ms,
@@ -86,6 +103,10 @@ impl World {
         let (target, store_key, record) = (identity(target), address.store_key, self.record(from, &address));
         self.submit_hint(node, Origin::Here(None), HintOperation::Keep { view, target, store_key, record });
         self.pass(WRITE_MS);
+    }
+
+    pub fn pause_for(&mut self, node: usize, duration_ms: u64) {
+        self.nodes[node].paused_until_us = self.now_us + duration_ms * 1_000;
     }
 
     /// Fills a node's disk, or frees space.
@@ -106,9 +127,11 @@ impl World {
         let member = newest.member(index).expect("an index leads to its member").clone();
         let changes = self.replacement(&newest, &member);
         let office = (0..self.plan.nodes).find(|other| *other != node && self.is_member(*other));
-        assert!(self.propose(office.expect("another member is left"), &changes), "the change can't be planned");
+        assert_eq!(self.change_ring(office.expect("another member is left"), &changes), Outcome::Committed);
     }
+}
 
+impl World {
     pub fn maintenance(&self, node: usize) -> &MaintenanceScheduler {
         &self.nodes[node].process.as_ref().expect("the node runs").scheduler
     }
@@ -116,6 +139,11 @@ impl World {
     /// The number of keys of which the owners have different records.
     pub fn differences(&self) -> usize {
         (0..self.plan.keys).filter(|key| !self.is_key_level(*key)).count()
+    }
+
+    /// What a node has stored about the departure of another.
+    pub fn departure(&self, at: usize, of: usize) -> Option<Departure> {
+        self.nodes[at].tables.departures().of(identity(of))
     }
 
     pub fn records(&self, node: usize) -> usize {

@@ -10,9 +10,10 @@ use dynamo::{
 };
 
 use super::{
-    World, extended,
+    World,
+    executor::Promise,
+    extended,
     queue::{Body, Party},
-    regions::Promise,
 };
 use crate::{invariant::Invariant, oracle::Request, plan::Fault, trace::Short};
 

@@ -13,10 +13,11 @@ use dynamo::{
 use super::{
     World,
     disk::Changes,
+    executor::Promise,
     moving::Waiting,
     node::Process,
     queue::{Caller, Event, Party},
-    regions::{Notice, Promise},
+    regions::Notice,
 };
 use crate::{invariant::Invariant, oracle::Minter, plan::Fault};
 
@@ -28,9 +29,7 @@ pub(super) enum Origin {
     Waiting(Box<Waiting>),
     /// This node's maintenance.
     Maintenance(CallId),
-    /// This node's reaper.
-    Reaper { removal: u64, at: usize },
-    /// This node's replicator.
+    /// This node's reaper or replicator.
     Task(Promise<ReplicaReply>),
     /// A peer.
     Peer { node: Party, incarnation: u64, call: Option<Caller>, doubled: bool },
@@ -342,7 +341,6 @@ impl World {
             Origin::Here(None) | Origin::Peer { call: None, .. } => {}
             Origin::Task(promise) => promise.set(outcome),
             Origin::Waiting(waiting) => self.caught_up(node, *waiting, outcome),
-            Origin::Reaper { removal, at } => self.reaper_wrote(node, (removal, at), &outcome),
             Origin::Maintenance(call) => self.maintenance_wrote(node, call, outcome),
             Origin::Peer { node: to, incarnation, call: Some(call), doubled } => {
                 // The refusal of one copy says nothing about the other.

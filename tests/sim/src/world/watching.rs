@@ -218,6 +218,8 @@ impl World {
         if Exemption::WatchOverwrittenImport.excuses(is_overwritten) {
             return;
         }
+        let mut later = self.watches.acknowledged.range((store_key, newest.clock + 1)..=(store_key, u64::MAX));
+        self.figures.sometimes.region_older_imports += u64::from(later.next().is_some());
         if newest.content == Content::Tombstone {
             self.watches.imported_deletes.insert(version);
         }

@@ -2,6 +2,7 @@
 
 mod exemptions;
 mod maintenance;
+mod membership;
 mod refinement;
 mod runs;
 

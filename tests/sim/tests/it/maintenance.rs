@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use dynamo::maintenance::{Input, TaskState, TransferState};
 use sim::{
     plan::{Limits, Plan},
-    world::World,
+    world::Simulation,
 };
 
 const SYNC: Input = Input::Run { exchange: true, hints: false };
 
 /// Three nodes that all have the same record of each key.
-fn in_sync(keys: usize) -> World {
-    let mut world = World::scripted(Plan::quiet((3, 3), 4, keys));
+fn in_sync(keys: usize) -> Simulation {
+    let mut world = Simulation::scripted(Plan::quiet((3, 3), 4, keys));
     world.put_at(&[0, 1, 2], 0..keys, 0);
     assert_eq!(world.differences(), 0);
     world
@@ -79,7 +79,7 @@ fn a_throttled_node_needs_longer_for_its_syncs_and_still_ends() {
 
 #[test]
 fn a_full_node_is_offered_its_hints_now_and_then_until_it_has_space() {
-    let mut world = World::scripted(Plan::quiet((5, 5), 2, 1));
+    let mut world = Simulation::scripted(Plan::quiet((5, 5), 2, 1));
     let owners = world.owners(0);
     let fallback = (0..5).find(|node| !owners.contains(node)).expect("two nodes are no owners");
     world.put_at(&owners[1..], [0], 0);
@@ -97,17 +97,17 @@ fn a_full_node_is_offered_its_hints_now_and_then_until_it_has_space() {
 const PAGE: u64 = 12;
 
 /// Three nodes with all of these keys. A fourth one replaces the first, and gets some ten records at once.
-fn moving(keys: usize) -> World {
+fn moving(keys: usize) -> Simulation {
     let plan = Plan::quiet((4, 3), 1, keys);
     let limits = Limits { page_bytes_max: 1_500, ..plan.limits };
-    let mut world = World::scripted(Plan { limits, ..plan });
+    let mut world = Simulation::scripted(Plan { limits, ..plan });
     world.put_at(&[0, 1, 2], 0..keys, 0);
     world.replace(0);
     world
 }
 
 /// Lets time pass until the new node has got so many records.
-fn copy(world: &mut World, records: u64) {
+fn copy(world: &mut Simulation, records: u64) {
     let is_there = (0..10_000).any(|_| {
         world.pass(1);
         world.figures().copied >= records
@@ -140,7 +140,7 @@ fn a_copy_continues_where_the_process_before_stopped() {
 #[test]
 fn five_mebibytes_move_in_good_time_although_clients_wait() {
     const KEYS: usize = 5 << 10;
-    let mut world = World::scripted(Plan::quiet((4, 3), 4, KEYS));
+    let mut world = Simulation::scripted(Plan::quiet((4, 3), 4, KEYS));
     world.put_at(&[0, 1, 2], 0..KEYS, 1 << 10);
     world.replace(0);
     (0..3).for_each(|node| world.step_maintenance(node, Input::Share { permille: 0 }));
@@ -188,6 +188,7 @@ fn a_node_without_space_for_the_last_writes_says_so_and_blames_no_other() {
     });
     assert!(is_copied);
     world.set_full(3, true);
+    world.pause_for(3, 50);
     world.put_at(&[1, 2], 0..100, 0);
     world.pass(60_000);
     assert!(world.maintenance(3).transfer_totals().waits_for_space);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use control::{ClusterState, ring::commit::announce, upgrade::spread_settings};
 use dynamo::{
     autopilot::{self, Mark, Policy},
     departures::Departure,
@@ -11,6 +12,7 @@ use dynamo::{
     staging::Change,
 };
 
+use super::INSTRUCTIONS;
 use crate::{
     oracle::autopilot::{Instruction, active, is_active},
     plan::Fault,
@@ -74,7 +76,12 @@ impl World {
             }
             Fault::Stage => {
                 let changes = if self.random.chance(200) { vec![Change::Lost(node)] } else { self.any_change(office) };
-                self.stage_for_operator(office, &changes);
+                self.spawn(office, async |host| {
+                    host.log(|| format!("an operator stages {changes:?}"));
+                    host.stage_changes(changes).expect("simulated changes are well-formed");
+                    host.world().schedule_cleanup();
+                    announce(&host).await;
+                });
             }
             _ => return false,
         }
@@ -88,7 +95,7 @@ impl World {
 
     /// The machine of a node that lost its directory may start again, as a new node at the same address.
     pub(in crate::world) fn return_empty(&mut self, node: usize) {
-        if !self.piloting.tables.is_empty() && self.random.chance(RETURNING) {
+        if self.piloting.is_on && self.random.chance(RETURNING) {
             let former = active(self.newest()).find(|member| member.id == identity(node)).cloned();
             former.iter().for_each(|former| self.start_newcomer(Some(former)));
         }
@@ -98,7 +105,11 @@ impl World {
         let Some(node) = (0..self.plan.nodes).find(|node| self.nodes[*node].is_waiting) else { return };
         let layout = Arc::clone(self.newest());
         let mut member = self.start_spare(node, &layout, replaces.map(|old| old.zone.clone()));
-        if let Some(old) = replaces.filter(|old| self.nodes[number(old.id)].is_out) {
+        let is_free = |old: &&Member| {
+            let mut heirs = self.piloting.facts.newcomers.values().filter(|(new, _)| new.addresses == old.addresses);
+            self.nodes[number(old.id)].is_out && heirs.all(|(new, _)| self.nodes[number(new.id)].is_out)
+        };
+        if let Some(old) = replaces.filter(is_free) {
             member.addresses.clone_from(&old.addresses);
         }
         self.trace.line(self.now_us, || format!("n{node} asks to join, replacing {:?}", replaces.map(|old| &old.name)));
@@ -109,8 +120,8 @@ impl World {
         self.piloting.facts.newcomers.contains_key(&identity(node))
     }
 
-    /// A request that an operator has cleared is staged again, as after a restart of the node.
-    pub(super) fn stage_own_changes(&mut self, node: usize) {
+    /// What a node requests for itself.
+    pub(super) fn own_changes(&self, node: usize) -> Vec<Change> {
         let (id, layout, facts) = (identity(node), self.nodes[node].ring.newest(), &self.piloting.facts);
         let mut changes = Vec::new();
         if let Some(member) = active(layout).find(|member| member.id == id) {
@@ -120,18 +131,12 @@ impl World {
             changes.push(Change::Join(member.clone()));
             changes.extend(replaces.filter(|old| is_active(layout, *old)).map(|old| Change::Replace { old, new: id }));
         }
-        if changes.iter().any(|change| !self.piloting.tables[node].staged.pending(layout).contains(change)) {
-            self.stage(node, &changes);
-        }
+        changes
     }
 
     /// Operators clear the staged changes a little later, whether or not they have committed them.
-    pub(in crate::world) fn stage_for_operator(&mut self, office: usize, changes: &[Change]) {
-        if !self.piloting.tables.is_empty() {
-            self.trace.line(self.now_us, || format!("an operator stages {changes:?} at n{office}"));
-            self.stage(office, changes);
-            self.piloting.clear_at_us.get_or_insert(self.now_us + self.random.around(3_000_000));
-        }
+    pub(in crate::world) fn schedule_cleanup(&mut self) {
+        self.piloting.clear_at_us.get_or_insert(self.now_us + self.random.around(3_000_000));
     }
 
     /// Each instruction follows all earlier ones, so that the oracle knows their order without reading clocks.
@@ -143,13 +148,14 @@ impl World {
         };
         self.trace.line(self.now_us, || format!("an operator tells n{office}: {instruction:?}"));
         let mut settings = Settings::default();
-        self.piloting.tables.iter().for_each(|tables| settings.join(&tables.settings));
+        self.nodes.iter().for_each(|node| settings.join(&node.tables.settings()));
         let wall_ms = self.nodes[office].wall_ms(self.now_us);
         entry.expect("the node is active").write(&mut settings, wall_ms, identity(office));
         self.piloting.facts.instructions.push(instruction);
-        let tables = &mut self.piloting.tables[office];
-        (tables.settings, tables.instructions) = (settings, self.piloting.facts.instructions.len());
-        self.exchange_with_all(office, true);
+        let count = self.piloting.facts.instructions.len();
+        settings.set_versioned(INSTRUCTIONS, vec![0; count], count as u64);
+        self.edit_settings(office, |stored| *stored = settings);
+        self.spawn(office, async |host| spread_settings(&host).await);
     }
 
     /// Does what has become due after earlier commands and changes.
@@ -159,36 +165,24 @@ impl World {
             self.instruct(office, Instruction::Pause(false));
         }
         if self.piloting.clear_at_us.take_if(|at_us| *at_us <= self.now_us).is_some() {
-            self.exchange_with_all(office, false);
-            let staged = &mut self.piloting.tables[office].staged;
-            staged.clear(staged.next_stamp(self.nodes[office].wall_ms(self.now_us), identity(office)));
+            self.clear_staged(office);
         }
         // An operator may take a leaving node back, which needs that node.
         if !self.plan.faults.change_ring() && self.is_stable() {
             let layout = Arc::clone(self.newest());
             let leaving = layout.members.iter().filter(|member| member.state == MemberState::Leaving);
-            leaving.for_each(|member| self.retire(number(member.id)));
+            leaving.for_each(|member| self.retire(office, number(member.id)));
         }
     }
 
-    /// Switches off a leaving node that has handed over everything, or locks out a replaced one that has no disk.
-    fn retire(&mut self, node: usize) {
-        let is_idle = self.nodes[node]
-            .process
-            .as_ref()
-            .is_some_and(|process| process.keeping.is_none() && process.committing.is_none());
-        let has_left = is_idle && self.rebalance_report(node).leftovers == 0;
-        if has_left {
+    /// Switches off a leaving node that says it may be stopped, or locks out a replaced one that has no disk.
+    fn retire(&mut self, office: usize, node: usize) {
+        let (id, state) = (identity(node), &self.nodes[node]);
+        if state.process.as_ref().is_some_and(|process| process.control.state().is_departure_confirmed()) {
             self.trace.line(self.now_us, || format!("n{node} has left and is switched off"));
-            self.stop(node);
-            self.nodes[node].is_out = true;
-        }
-        for departures in self.piloting.tables.iter_mut().map(|tables| &mut tables.departures) {
-            if has_left {
-                departures.note(identity(node), Departure::Left);
-            } else if self.nodes[node].is_out && departures.of(identity(node)) == Some(Departure::Replaced) {
-                departures.note(identity(node), Departure::Rejected);
-            }
+            self.switch_off(node);
+        } else if state.is_out && self.nodes[office].tables.departures().of(id) == Some(Departure::Replaced) {
+            self.spawn(office, async move |host| host.lock_out(id));
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use control::ClusterState;
 use dynamo::{
     autopilot::Policy,
     departures::Departure,
@@ -16,8 +17,7 @@ use crate::{
     oracle::autopilot::{Instruction, active, is_active, is_large_enough},
     plan::Fault,
     world::{
-        World,
-        deciding::PROPOSAL_TIMEOUT_MS,
+        Simulation, World,
         ending::{REBUILD_MS, SETTLE_MS},
         ring::number,
     },
@@ -26,7 +26,10 @@ use crate::{
 /// Longer than a process stays paused, so that all nodes hear the operators' last commands.
 const RESUME_MS: u64 = 6_000;
 
-impl World {
+/// Longer than a proposal may take.
+const PROPOSAL_TIMEOUT_MS: u64 = 6_000;
+
+impl Simulation {
     /// Waits for the autopilot to finish, then turns it off, so that the remaining checks see a ring at rest.
     pub(in crate::world) fn finish_autopilot(&mut self) {
         let Some(policy) = self.plan.autopilot else { return };
@@ -47,7 +50,7 @@ impl World {
                 break;
             }
             if self.now_us > began_us + SETTLE_MS * 1_000 {
-                let waits: Vec<&str> = self.piloting.tables.iter().map(|tables| tables.waits_for).collect();
+                let waits = self.autopilot_waits();
                 self.oracle.broken(Invariant::I19, || format!("{owed}; nodes last waited for {waits:?}"));
             }
             self.accept_losses(began_us + REBUILD_MS * 1_000);
@@ -55,6 +58,14 @@ impl World {
         }
         self.piloting = Piloting::default();
         self.run_for(PROPOSAL_TIMEOUT_MS);
+    }
+}
+
+impl World {
+    /// Why the nodes that lead are waiting.
+    pub fn autopilot_waits(&self) -> Vec<String> {
+        let processes = self.nodes.iter().filter_map(|node| node.process.as_ref());
+        processes.filter_map(|process| process.control.state().autopilot_activity()?.reason).collect()
     }
 
     /// Whether overlapping changes have used up the configurations of a dead node's partition. The planner then refuses
@@ -69,13 +80,12 @@ impl World {
         };
         let is_stuck =
             |partition| newest.owners(partition).any(is_dead) && configurations(partition) >= CONFIGURATIONS_MAX;
-        self.piloting.tables.iter().any(|tables| tables.waits_for == "no_plan")
-            && (0..newest.partitions()).any(is_stuck)
+        self.autopilot_waits().iter().any(|reason| reason == "no_plan") && (0..newest.partitions()).any(is_stuck)
     }
 
     /// A change that the autopilot has yet to commit.
     fn owed(&self, policy: &Policy) -> Option<String> {
-        let (layout, Piloting { facts, tables, .. }) = (self.newest(), &self.piloting);
+        let (layout, facts) = (self.newest(), &self.piloting.facts);
         let is_out = |id: NodeId| self.nodes[number(id)].is_out;
         let has_moved =
             |member: &&Member| facts.addresses.get(&member.id).is_some_and(|now| !member.addresses.contains(now));
@@ -92,7 +102,8 @@ impl World {
         let is_alone = active(layout).filter(|member| is_out(member.id)).count() == 1;
         // A dead node without a replacement may hold up a rebalance, and with it every other change.
         if let Some(dead) = dead.find(|dead| waiting().all(|(_, old)| *old != Some(dead.id))) {
-            let reserved = tables.iter().filter_map(|tables| tables.settings.get("autopilot.removal.0"));
+            let tables: Vec<_> = self.nodes.iter().map(|node| node.tables.settings()).collect();
+            let reserved = tables.iter().filter_map(|settings| settings.get("autopilot.removal.0"));
             let has_budget = reserved.into_iter().all(|value| value.starts_with(format!("{} ", dead.id.0).as_bytes()));
             let is_due = policy.remove_dead_after_ms.is_some() && has_budget && !orders.maintenance.contains(&dead.id);
             return (is_due && is_alone && can_spare(&|id| id == dead.id))
@@ -105,9 +116,10 @@ impl World {
         if let Some(node) = orders.leaves.first().filter(|_| can_spare(&|id| orders.leaves.contains(&id))) {
             return Some(format!("n{} has not left", number(*node)));
         }
-        let departures = &tables[self.last_office()?].departures;
+        let departures = self.control(self.last_office()?).departures();
         let mut leaving = layout.members.iter().filter(|member| member.state == MemberState::Leaving);
-        let departed = leaving.find(|member| departures.of(member.id) >= Some(Departure::Left));
+        // A node that has left stays listed while it runs.
+        let departed = leaving.find(|member| is_out(member.id) && departures.of(member.id) >= Some(Departure::Left));
         departed.map(|member| format!("{} is not forgotten", member.name))
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     invariant::Invariant,
     oracle::{KeyNumber, numbers::Intent, regions::ring_of},
     plan::KeyKind,
-    world::reaper,
+    world::reaping,
 };
 
 const PASS_CHECK_MS: u64 = 400;
@@ -93,6 +93,7 @@ impl Globe {
         }
         self.executor.sleep(quiet_us.saturating_sub(self.now_us())).await;
         self.eventually(async || {
+            self.clear_staged();
             self.accept_losses();
             self.check_settled().and_then(|()| self.check_equal())
         })
@@ -114,6 +115,16 @@ impl Globe {
             listed.into_iter().for_each(|ring| self.ring(ring).approach_fences());
             self.eventually(async || self.reap()).await;
             self.overlap_barriers().await;
+        }
+    }
+
+    /// Changes that an operator has left staged would block those of buckets.
+    fn clear_staged(&self) {
+        for Place { ring, node } in (0..self.rings.len()).flat_map(|ring| self.members(ring)) {
+            let mut world = self.ring(ring);
+            if !world.nodes[node].tables.staged().pending(world.newest()).is_empty() {
+                world.clear_staged(node);
+            }
         }
     }
 
@@ -153,7 +164,11 @@ impl Globe {
                 return Err((Invariant::I26, format!("{place} does not get the newest list")));
             } else if let Some(key) = world.nodes[place.node].unreadable.first() {
                 return Err((Invariant::I9, format!("{place} does not rebuild key {key}")));
-            } else if !world.is_stable() || world.strays().is_some() || world.hints(place.node) > 0 {
+            } else if world.has_operators()
+                || !world.is_stable()
+                || world.strays().is_some()
+                || world.hints(place.node) > 0
+            {
                 return Err((Invariant::I9, format!("{place} has hints, or its ring is not stable")));
             }
         }
@@ -202,7 +217,7 @@ impl Globe {
     fn reap(&self) -> Verdict {
         for key in (0..self.plan.keys).filter(|key| self.regions.kind(*key) == KeyKind::Plain) {
             let address = self.regions.address(key);
-            let is_deleted = |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| reaper::is_deleted(&it));
+            let is_deleted = |it: &Bytes| record::decode_of(&address, it).is_ok_and(|it| reaping::is_deleted(&it));
             if let Some((place, _)) = self.copies(key).iter().find(|(_, record)| record.iter().any(is_deleted)) {
                 let office = self.any_member(self.oracle().primary());
                 self.ring(office.ring).request_audit_at(office.node, Scope::All, false);

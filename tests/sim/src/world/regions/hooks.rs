@@ -7,10 +7,11 @@ use bytes::Bytes;
 use control::regions::Membership;
 use dynamo::{
     coordinator::RegionWork,
+    ident::StoreKey,
     layout::NodeIndex,
     operation::{ErrorCode, Failure},
     peer::MoveAnswer,
-    reap::{RegionAsk, Ticket},
+    reap::{RegionAsk, Reply},
     region_role::RegionRole,
     settings::Settings,
 };
@@ -19,8 +20,8 @@ use crate::{
     oracle::KeyNumber,
     world::{
         World,
+        executor::Promise,
         queue::{Body, Message},
-        reap_calls::ReapCall,
     },
 };
 
@@ -52,8 +53,9 @@ pub(in crate::world) enum Notice {
     ClockJumped(i64),
     Work(RegionWork),
     NewerTerm(NodeIndex),
-    Ask(ReapCall, RegionAsk),
-    Drain(Ticket),
+    Ask(RegionAsk, Promise<Result<Reply, Failure>>),
+    Drain(Promise<()>),
+    Sync(Vec<StoreKey>),
     Minted(KeyNumber, Bytes),
     Committed(KeyNumber, Bytes),
     /// A record was reaped or stripped.
@@ -87,9 +89,7 @@ impl World {
 
     pub(in crate::world) fn apply_role(&mut self, node: usize) {
         let role = self.role(node);
-        let process = self.running(node);
-        process.coordinator.set_region_role(role);
-        process.reaper.participant.set_region_role(role);
+        self.running(node).coordinator.set_region_role(role);
     }
 
     /// Takes the term that comes with a replica's answer.

@@ -5,7 +5,10 @@ use std::{
     collections::BTreeMap,
     pin::Pin,
     rc::Rc,
-    sync::Arc,
+    sync::{
+        Arc,
+        mpsc::{self, TryRecvError},
+    },
 };
 
 use bytes::Bytes;
@@ -17,14 +20,14 @@ use dynamo::{
     layout::{BucketProperties, NodeIndex, View},
     operation::{ErrorCode, Failure, Operation, Reply},
     peer::{TreeAnswer, TreeRequest},
-    reap::{self, Audit, AuditPlan, Notes, Scope},
+    reap::{self, Notes},
     replica::{MoveOperation, ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     ring::Ring,
     settings::Settings,
-    staging::Change,
     tick::Tick,
     upgrade::{ClusterVersion, NodeVersions},
 };
+use schema::convert::SetBucket;
 
 use super::{Globe, Place, Promise, hooks::Stored, links::unavailable};
 use crate::{
@@ -32,9 +35,7 @@ use crate::{
     oracle::regions::ring_of,
     world::{
         World,
-        deciding::PROPOSAL_TIMEOUT_MS,
         queue::Connection,
-        reap_calls::{Lane, Work},
         ring::{identity, number},
         serving::Asker,
         store::Origin,
@@ -184,7 +185,7 @@ impl Host for SimHost {
     }
 
     fn departures(&self) -> Departures {
-        Departures::default()
+        self.world().nodes[self.place.node].tables.departures()
     }
 
     fn fetch_layout(&self, epoch: u64) {
@@ -282,7 +283,11 @@ impl Host for SimHost {
 
     fn sender(&self) -> Sender {
         let epoch = self.ring().epoch();
-        Sender { id: identity(self.place.node), epoch, mark: self.world().reaper(self.place.node).participant.mark() }
+        Sender {
+            id: identity(self.place.node),
+            epoch,
+            mark: self.world().control(self.place.node).reaping.participant().mark(),
+        }
     }
 
     async fn write(&self, Sender { id, epoch, mark }: Sender, operations: Vec<WriteOperation>) -> Vec<ReplicaReply> {
@@ -312,13 +317,18 @@ impl Host for SimHost {
     }
 
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {
-        self.until(|world, node| !world.reaper(node).tasks.contains_key(&Lane::Audit)).await;
-        let (settle_ms, notes) = (self.globe.plan.reaping.settle_ms, Promise::new());
-        let plan = AuditPlan { scope: Scope::All, grace_ms: 0, is_dry_run: false, salt, settle_ms };
-        let role = self.world().role(self.place.node);
-        let audit = Audit::new(self.ring().newest(), self.departures(), plan).in_region(role).barrier();
-        self.world().start_task(self.place.node, Work::Barrier(Box::new(audit), bits, notes.clone()));
-        notes.await
+        let (answer, answered) = mpsc::channel();
+        self.world()
+            .control(self.place.node)
+            .reaping
+            .request_barrier(salt, bits, move |notes| drop(answer.send(notes)));
+        loop {
+            match answered.try_recv() {
+                Ok(notes) => return notes,
+                Err(TryRecvError::Empty) => self.sleep(POLL_MS).await,
+                Err(TryRecvError::Disconnected) => return Err(unavailable("another barrier was requested")),
+            }
+        }
     }
 
     fn tables(&self) -> Vec<Bytes> {
@@ -331,17 +341,8 @@ impl Host for SimHost {
     }
 
     async fn set_bucket(&self, name: &str, before: BucketProperties, after: BucketProperties) -> Result<bool, Failure> {
-        let ring = self.ring();
-        match ring.newest().bucket(name) {
-            current if current == after => return Ok(false),
-            current if current != before => return Err(Failure::new(ErrorCode::Conflict, "the bucket has changed")),
-            _ => {}
-        }
-        let change = Change::Bucket { name: name.to_owned(), properties: after.clone() };
-        if self.world().propose(self.place.node, &[change]) {
-            let decided = self.until(|world, node| world.nodes[node].ring.epoch() > ring.epoch());
-            self.globe.executor.timeout(PROPOSAL_TIMEOUT_MS * 1_000, decided).await;
-        }
-        (self.ring().newest().bucket(name) == after).then_some(true).ok_or_else(|| unavailable("undecided"))
+        let change = SetBucket { bucket: name.to_owned(), properties: after, before };
+        let task = self.world().set_bucket(self.place.node, change);
+        task.await.ok_or_else(|| unavailable("the process has ended"))?
     }
 }

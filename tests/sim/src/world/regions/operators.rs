@@ -9,6 +9,7 @@ use super::{Globe, Place, Promise};
 use crate::{
     oracle::regions::{name_of, ring_of},
     plan::Fault,
+    world::operators::Intent,
     world::ring::identity,
 };
 
@@ -77,13 +78,14 @@ impl Globe {
     /// A ring refuses to join if it has records from a cancelled join, or got a user before its first list. An empty
     /// ring must accept.
     fn refused_join(&self) -> Option<usize> {
-        let oracle = self.oracle();
+        let mut oracle = self.oracle();
         let (ring, id) = (oracle.change()?.0, oracle.list()?.change?.region);
         let world = self.ring(ring);
         let has_old_id = |node: usize| world.region.stored[node].membership.iter().any(|known| known.me != id);
         let has_old_records = (0..world.nodes.len()).any(|node| has_old_id(node) && world.records(node) > 0);
         let stored = || world.region.stored.iter();
         let has_own_users = stored().all(|it| it.membership.is_none()) && stored().any(|it| it.users != 0);
+        oracle.seen.region_own_users += u64::from(has_own_users);
         (has_old_records || has_own_users).then_some(ring)
     }
 
@@ -129,7 +131,7 @@ impl Globe {
         let layout = Arc::clone(world.newest());
         if let Some(member) = layout.members.iter().find(|member| member.id == identity(node) && self.is_stormy.get()) {
             let changes = world.replacement(&layout, member);
-            world.propose(node, &changes);
+            world.operate(node, changes, Intent::Commit);
         }
     }
 

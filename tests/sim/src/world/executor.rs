@@ -2,51 +2,52 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
+    fmt,
     future::poll_fn,
     pin::{Pin, pin},
     rc::Rc,
-    sync::{
-        Arc,
-        mpsc::{self, Receiver, Sender},
-    },
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Wake, Waker},
 };
 
-use super::Place;
-
-pub(super) struct Executor {
+/// `P` identifies the process that owns a task.
+pub(super) struct Executor<P> {
     now_us: Cell<u64>,
     /// The last number of a task or a timer.
     serial: Cell<u64>,
-    tasks: RefCell<BTreeMap<u64, Task>>,
-    woken: (Sender<u64>, Receiver<u64>),
+    tasks: RefCell<BTreeMap<u64, Task<P>>>,
+    woken: Woken,
     /// By time and number.
     timers: RefCell<BTreeMap<(u64, u64), Waker>>,
 }
 
 /// A value that one task awaits. The first that is set counts.
 #[derive(Debug)]
-pub(in crate::world) struct Promise<T>(Rc<RefCell<(Option<T>, Option<Waker>)>>);
+pub(super) struct Promise<T>(Rc<RefCell<(Option<T>, Option<Waker>)>>);
 
-struct Task {
-    owner: Option<Place>,
+struct Task<P> {
+    owner: Option<P>,
     future: Pin<Box<dyn Future<Output = ()>>>,
     waker: Waker,
 }
 
-struct TaskWaker(u64, Sender<u64>);
+struct TaskWaker(u64, Woken);
+
+/// The numbers of the tasks to poll.
+#[derive(Clone, Default)]
+struct Woken(Arc<Mutex<VecDeque<u64>>>);
 
 struct OnDrop<F: FnMut()>(F);
 
-impl Executor {
+impl<P: Copy> Executor<P> {
     pub(super) fn now_us(&self) -> u64 {
         self.now_us.get()
     }
 
-    pub(super) fn spawn(&self, owner: Option<Place>, future: Pin<Box<dyn Future<Output = ()>>>) {
+    pub(super) fn spawn(&self, owner: Option<P>, future: Pin<Box<dyn Future<Output = ()>>>) {
         let number = self.next_serial();
-        let waker = Waker::from(Arc::new(TaskWaker(number, self.woken.0.clone())));
+        let waker = Waker::from(Arc::new(TaskWaker(number, self.woken.clone())));
         waker.wake_by_ref();
         self.tasks.borrow_mut().insert(number, Task { owner, future, waker });
     }
@@ -54,7 +55,7 @@ impl Executor {
     /// The result is `None` if the task is cancelled.
     pub(super) fn spawn_joinable<F: Future + 'static>(
         &self,
-        owner: Option<Place>,
+        owner: Option<P>,
         future: F,
     ) -> Promise<Option<F::Output>> {
         let result = Promise::new();
@@ -68,14 +69,18 @@ impl Executor {
         result
     }
 
-    pub(super) fn cancel(&self, is_ended: impl Fn(Option<Place>) -> bool) {
+    pub(super) fn cancel(&self, is_ended: impl Fn(Option<P>) -> bool) {
         self.tasks.borrow_mut().retain(|_, task| !is_ended(task.owner));
     }
 
+    pub(super) fn has_woken(&self) -> bool {
+        !self.woken.queue().is_empty()
+    }
+
     /// Polls the next task that was woken, or postpones it while its process is paused. Returns its number.
-    pub(super) fn poll_next(&self, paused_until_us: impl Fn(Place) -> u64) -> Option<u64> {
+    pub(super) fn poll_next(&self, paused_until_us: impl Fn(P) -> u64) -> Option<u64> {
         let take = |number| self.tasks.borrow_mut().remove_entry(&number);
-        let (number, mut task) = self.woken.1.try_iter().find_map(take)?;
+        let (number, mut task) = std::iter::from_fn(|| self.woken.queue().pop_front()).find_map(take)?;
         let resumes_us = task.owner.map_or(0, paused_until_us);
         if resumes_us > self.now_us() {
             self.timers.borrow_mut().insert((resumes_us, number), task.waker.clone());
@@ -121,10 +126,22 @@ impl Executor {
     }
 }
 
-impl Default for Executor {
+impl<P> Default for Executor<P> {
     fn default() -> Self {
         let (now_us, serial, tasks, timers) = Default::default();
-        Self { now_us, serial, tasks, woken: mpsc::channel(), timers }
+        Self { now_us, serial, tasks, woken: Woken::default(), timers }
+    }
+}
+
+impl<P> fmt::Debug for Executor<P> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} tasks", self.tasks.borrow().len())
+    }
+}
+
+impl Woken {
+    fn queue(&self) -> MutexGuard<'_, VecDeque<u64>> {
+        self.0.lock().expect("nothing panics under this lock")
     }
 }
 
@@ -137,7 +154,7 @@ impl<T> Promise<T> {
         Self(Rc::new(RefCell::new((Some(value), None))))
     }
 
-    pub(in crate::world) fn set(&self, value: T) {
+    pub(super) fn set(&self, value: T) {
         let (slot, waker) = &mut *self.0.borrow_mut();
         slot.get_or_insert(value);
         waker.take().into_iter().for_each(Waker::wake);
@@ -145,6 +162,10 @@ impl<T> Promise<T> {
 
     pub(super) fn is_set(&self) -> bool {
         self.0.borrow().0.is_some()
+    }
+
+    pub(super) fn take(self) -> Option<T> {
+        self.0.take().0
     }
 
     pub(super) async fn all(promises: impl IntoIterator<Item = Self>) -> Vec<T> {
@@ -174,8 +195,7 @@ impl<T> Future for Promise<T> {
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        // This fails only after the run has ended.
-        let _ = self.1.send(self.0);
+        self.1.queue().push_back(self.0);
     }
 }
 

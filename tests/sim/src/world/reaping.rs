@@ -1,0 +1,265 @@
+//! What surrounds the real reaper: operators' settings and requests, the admission of peers' writes, and the checks of
+//! audits and lock-outs.
+
+use std::{collections::BTreeMap, rc::Rc};
+
+use control::{ClusterState, reaper};
+use dynamo::{
+    departures::{Departure, Departures},
+    hint::{HintKey, HintOperation},
+    hlc,
+    ident::NodeId,
+    reap::{self, AuditPlan, Blocked, Notes, Request, Scope, Step, Tally},
+    record,
+    tick::Tick,
+    version::Object,
+};
+
+use super::{
+    BUCKET_LWW, FaultEnd, Simulation, World,
+    queue::{Connection, Event},
+    regions::Notice,
+    ring::{identity, number},
+};
+use crate::{invariant::Invariant, oracle::KeyNumber, plan::Fault};
+
+/// How long the last audits of a run may take.
+const LAST_AUDITS_MS: u64 = 60_000;
+
+/// What the simulator tracks of the audits of one process.
+#[derive(Debug, Default)]
+pub(super) struct Audits {
+    /// During an audit, the keys of the hint operations that were submitted.
+    pub(super) noted: Option<Notes>,
+    /// Whether an operator's audit has yet to start.
+    is_requested: bool,
+    /// The grace period of the audit that it leads, and its departures at the start.
+    current: Option<(u64, Departures)>,
+    /// Since when each node has missed all of its audits.
+    missed_since: BTreeMap<NodeId, Tick>,
+}
+
+impl World {
+    /// Sets `reap.after` on all nodes at once; `None` for `off`.
+    pub fn set_reap_after(&mut self, after_ms: Option<u64>) {
+        let after = after_ms.map_or("off".to_owned(), |ms| ms.to_string());
+        let lock_out_after = self.plan.reaping.lock_out_after_ms.to_string();
+        for node in 0..self.plan.nodes {
+            self.edit_settings(node, |settings| {
+                settings.set_versioned(reap::SETTING_AFTER, after.clone().into(), self.now_us);
+                settings.set_versioned(reap::SETTING_LOCK_OUT_AFTER, lock_out_after.clone().into(), self.now_us);
+            });
+        }
+    }
+
+    /// An operator requests an audit from the leader that some node names.
+    pub(super) fn request_audit(&mut self) {
+        let is_on = self.is_stormy && self.plan.reaps();
+        let Some(every_ms) = self.plan.reaping.operator_every_ms.filter(|_| is_on) else { return };
+        let at_us = self.now_us + self.random.around(every_ms * 1_000);
+        self.queue.push(at_us, Event::RequestAudit);
+        let scope = match self.random.below(10) {
+            0 => Scope::Bucket(BUCKET_LWW.to_owned()),
+            1 => Scope::Key(self.oracle.address(self.random.index(self.plan.keys)).store_key),
+            _ => Scope::All,
+        };
+        let (asked, is_dry_run) = (self.random.index(self.plan.nodes), self.random.chance(50));
+        self.request_audit_at(asked, scope, is_dry_run);
+    }
+
+    pub fn request_audit_at(&mut self, asked: usize, scope: Scope, is_dry_run: bool) {
+        let Some(leader) = self.leader_at(asked) else { return };
+        self.spawn(leader, async move |host| {
+            // A long queue of requests would starve scheduled audits.
+            if !host.world().running(leader).audits.is_requested {
+                let is_queued = reaper::request_run(&host, scope, is_dry_run).await.is_ok();
+                host.world().running(leader).audits.is_requested = is_queued;
+            }
+        });
+    }
+
+    fn leader_at(&self, viewer: usize) -> Option<usize> {
+        self.number_at(viewer, reap::leader(self.nodes[viewer].ring.newest())?)
+    }
+
+    pub(super) fn audit_started(&mut self, node: usize, plan: &AuditPlan) {
+        self.trace.line(self.now_us, || format!("n{node} leads {plan:?}"));
+        let process = self.running(node);
+        process.audits.is_requested &= plan.grace_ms > 0;
+        process.audits.current = Some((plan.grace_ms, process.control.departures()));
+    }
+
+    pub(super) fn audit_requested(&mut self, node: usize, request: &Request) {
+        if let Request::Start { step: Step::Sweep { horizon, .. }, .. } = request
+            && let Some((grace_ms, _)) = self.running(node).audits.current
+        {
+            let lowest_ms = self.graces_ms.entry(horizon.expired).or_insert(grace_ms);
+            *lowest_ms = grace_ms.min(*lowest_ms);
+        }
+    }
+
+    /// A node that has joined an audit must reject the nodes that the audit omits, even after a restart.
+    pub(super) fn audit_joined(&mut self, leader: usize, id: NodeId) {
+        let audits = &mut self.running(leader).audits;
+        let Some((_, departures)) = audits.current.clone() else { return };
+        audits.missed_since.remove(&id);
+        for (omitted, _) in departures.iter().filter(|(_, departure)| *departure == Departure::Rejected) {
+            let (node, rejected) = (number(id), number(omitted));
+            let is_stored = self.nodes[node].tables.departures().of(omitted) == Some(Departure::Rejected);
+            if !is_stored && self.position(node, rejected).is_some() {
+                self.oracle.broken(Invariant::I30, || format!("n{node} joins an audit, and still trusts n{rejected}"));
+            }
+        }
+    }
+
+    pub(super) fn audit_ended(&mut self, node: usize, result: &Result<Tally, Blocked>) {
+        self.trace.line(self.now_us, || format!("n{node}'s audit ends: {result:?}"));
+        let (tally, seen) = (result.clone().unwrap_or_default(), &mut self.figures.sometimes);
+        seen.audits += u64::from(result.is_ok());
+        seen.audits_blocked += u64::from(result.is_err());
+        seen.audits_at_limit += u64::from(tally.has_more);
+        seen.kept_for_notes += tally.noted;
+        let (now, layout) = (self.nodes[node].tick(self.now_us), self.control(node).layout());
+        let audits = &mut self.running(node).audits;
+        audits.current = None;
+        let missing = result.as_ref().err().into_iter().flat_map(|blocked| &blocked.nodes);
+        for member in missing.filter_map(|index| layout.member(*index)) {
+            audits.missed_since.entry(member.id).or_insert(now);
+        }
+    }
+
+    pub(super) fn judge_lock_out(&mut self, leader: usize, id: NodeId) {
+        let (node, now) = (number(id), self.nodes[leader].tick(self.now_us));
+        let missed_ms = self.running(leader).audits.missed_since.get(&id).map_or(0, |since| now.since(*since));
+        let what = || format!("n{leader} locks out n{node}, which has missed audits for {missed_ms} ms");
+        self.trace.line(self.now_us, what);
+        self.figures.sometimes.locked_out += u64::from(self.locked_out.insert(node));
+        if missed_ms < self.plan.reaping.lock_out_after_ms {
+            self.oracle.broken(Invariant::I30, what);
+        }
+    }
+
+    /// The reaper submits the stripped copy of a hint that it has just read.
+    pub(super) fn judge_stripped_hint(&mut self, node: usize, operation: &HintOperation) {
+        let HintOperation::Keep { view, target, store_key, record } = operation else { panic!("{operation:?}") };
+        let name = HintKey::new(*target, view, *store_key).expect("the hint is in its partition");
+        let (key, before) = (self.oracle.number(store_key), self.nodes[node].hint_store.hints[&name].clone());
+        self.trace.line(self.now_us, || format!("n{node} strips a hint of key {key}"));
+        self.figures.sometimes.stripped_hints += 1;
+        match self.is_region() {
+            true => self.notify(node, Notice::Removed { key, before, after: Some(record.clone()) }),
+            false => self.oracle.stripped(key, &before, record),
+        }
+    }
+
+    /// The worst moment for a restart: the node forgets its notes, and the leader may not notice before the fence.
+    pub(super) fn drained(&mut self, node: usize) {
+        let may_crash = self.is_stormy && self.plan.faults.rate(Fault::Crash) > 0;
+        if may_crash && self.random.chance(self.plan.reaping.restarts) {
+            let at_us = self.now_us + self.random.around(400_000);
+            self.queue.push(at_us, Event::Mend(FaultEnd::Restart(node)));
+        }
+    }
+
+    /// A node's wall time, for a decision about expiry.
+    pub(super) fn read_clock(&mut self, node: usize) -> u64 {
+        let wall_ms = self.nodes[node].wall_ms(self.now_us);
+        let departures = self.control(node).departures();
+        let is_alone = reap::participants(self.nodes[node].ring.newest(), &departures).nth(1).is_none();
+        self.oracle.clocks(self.nodes.iter().map(|node| node.wall_ms(self.now_us)), is_alone.then_some(wall_ms));
+        wall_ms
+    }
+
+    /// Whether a node accepts the writes of a peer's call.
+    pub(super) fn admits(&mut self, node: usize, sender: usize, connection: &Connection) -> bool {
+        let (layout, id) = (self.nodes[node].ring.newest(), identity(sender));
+        let state = layout.index_of(id).and_then(|index| layout.member(index)).map(|member| member.state);
+        let is_member =
+            reap::admits_sender(state, || self.control(node).departure_of(id), (connection.epoch, layout.epoch));
+        let is_recent = self.control(node).reaping.participant().admits(id, connection.mark, connection.epoch);
+        self.figures.sometimes.refused_senders += u64::from(!is_member);
+        self.figures.sometimes.refused_writes += u64::from(is_member && !is_recent);
+        is_member && is_recent
+    }
+
+    /// Whether the other nodes accept what a node has.
+    pub(super) fn is_trusted(&self, node: usize) -> bool {
+        self.is_member(node) && !self.oracle.is_force_removed(node) && !self.locked_out.contains(&node)
+    }
+
+    /// Checks all copies of a key that members would hand over or sync, after a replica has removed its record.
+    pub(super) fn check_copies(&mut self, key: KeyNumber) {
+        let (store_key, bits) = (self.oracle.address(key).store_key, self.newest().partition_bits);
+        for node in self.audited() {
+            let state = &self.nodes[node];
+            let is_kept = state.disk.row_of(&store_key, bits).is_some_and(|row| !row.is_moved);
+            let hints = state.hint_store.hints.iter().filter(|(name, _)| name.store_key == store_key);
+            let record = state.disk.records.get(&store_key).filter(|_| is_kept);
+            hints.map(|(_, hint)| hint).chain(record).for_each(|copy| self.oracle.check_buried(node, key, copy));
+        }
+    }
+
+    /// A tombstone is not due while its fence is far ahead. Instead of waiting, this sets the clocks to the first moment
+    /// at which all are due.
+    pub(super) fn approach_fences(&mut self) {
+        let records = self.nodes.iter().flat_map(|node| &node.disk.records);
+        let objects = records.filter_map(|(key, bytes)| Some(record::decode(key, bytes).ok()?.object));
+        let fence = objects.filter(is_deleted).map(|object| object.fence()).max().unwrap_or(0);
+        let due_ms = hlc::wall_ms_of(fence.saturating_sub(reap::FENCE_AHEAD_MAX)) + 1;
+        for node in 0..self.plan.nodes {
+            let behind_ms = due_ms.saturating_sub(self.nodes[node].wall_ms(self.now_us));
+            if behind_ms > 0 {
+                self.nodes[node].wall_offset_ms += behind_ms as i64;
+                self.notify(node, Notice::ClockJumped(self.nodes[node].wall_offset_ms));
+            }
+        }
+    }
+
+    pub(super) fn is_reaping(&self) -> bool {
+        Rc::strong_count(&self.reaper_tasks) > 1
+    }
+
+    /// The nodes whose data counts, including those that have reported that they have none.
+    fn audited(&self) -> Vec<usize> {
+        (0..self.plan.nodes).filter(|node| self.is_trusted(*node)).collect()
+    }
+}
+
+impl Simulation {
+    /// At the end of a run, an operator's audit must remove every tombstone, unless a member is away or has hints.
+    pub(super) fn reap_at_last(&mut self) {
+        let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
+        let members = self.audited();
+        if !self.plan.reaps() || !members.iter().copied().all(is_ready) || !self.is_stable() || !self.is_level() {
+            return;
+        }
+        let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
+        // A lock-out spreads only with audits and plans, so a new leader may not know of it.
+        let departures = self.nodes[leader].tables.departures();
+        if reap::participants(self.newest(), &departures).any(|(_, id)| !members.contains(&number(id))) {
+            return;
+        }
+        self.approach_fences();
+        self.request_audit_at(leader, Scope::All, false);
+        self.run_tasks();
+        let until_us = self.now_us + LAST_AUDITS_MS * 1_000;
+        while self.is_reaping() && self.now_us < until_us && self.oracle.violation().is_none() {
+            self.run_for(100);
+        }
+        for key in 0..self.plan.keys {
+            let address = self.oracle.address(key);
+            let is_due = |owner: &usize| {
+                let record = self.nodes[*owner].disk.records.get(&address.store_key);
+                let object = record.and_then(|record| record::decode_of(address, record).ok());
+                object.is_some_and(|object| object.is_settled() && is_deleted(&object))
+            };
+            if self.oracle.owners(key).iter().all(is_due) && !self.has_lost_owners() {
+                self.oracle.broken(Invariant::I9, || format!("the last audit has left the tombstone of key {key}"));
+            }
+        }
+    }
+}
+
+pub(super) fn is_deleted(object: &Object) -> bool {
+    object.versions.iter().all(|version| version.content.bytes().is_none() && !version.is_stripped())
+}

@@ -1,0 +1,173 @@
+//! Scripted ring changes, departures and lock-outs, through the real control plane.
+
+use dynamo::{
+    autopilot::Policy, departures::Departure, ident::NodeId, layout::MemberState, reap::Scope, staging::Change,
+};
+use sim::{
+    plan::{Plan, Reaping},
+    world::{Outcome, Simulation},
+};
+
+const REAP_AFTER_MS: u64 = 3_000;
+const LOCK_OUT_AFTER_MS: u64 = 20_000;
+
+fn id(node: usize) -> NodeId {
+    NodeId(node as u128 + 1)
+}
+
+fn state(world: &Simulation, node: usize) -> MemberState {
+    world.newest().members.iter().find(|member| member.id == id(node)).map_or(MemberState::Gone, |member| member.state)
+}
+
+/// Node 2 is down with a value that the other two have deleted.
+fn missed_delete() -> Simulation {
+    let reaping = Reaping { after_ms: Some(REAP_AFTER_MS), lock_out_after_ms: LOCK_OUT_AFTER_MS, ..Reaping::OFF };
+    let mut world = Simulation::scripted(Plan { reaping, ..Plan::quiet((4, 3), 1, 1) });
+    world.put_at(&[0, 1, 2], [0], 0);
+    world.stop(2);
+    world.delete_at(&[0, 1], 0);
+    world
+}
+
+fn assert_stays_reaped(world: &mut Simulation) {
+    assert_eq!([0, 1, 2, 3].map(|node| world.records(node)), [0, 0, 1, 0]);
+    world.start(2);
+    world.pass(20_000);
+    assert_eq!([0, 1, 3].map(|node| world.records(node)), [0; 3]);
+}
+
+#[test]
+fn a_replaced_node_blocks_reaping_until_it_is_locked_out() {
+    let mut world = missed_delete();
+    world.replace(2);
+    world.pass(LOCK_OUT_AFTER_MS);
+    assert_eq!((world.departure(1, 2), world.records(0)), (Some(Departure::Replaced), 1));
+    world.pass(15_000);
+    assert_eq!([0, 1, 3].map(|node| world.departure(node, 2)), [Some(Departure::Rejected); 3]);
+    // Fences do not survive a restart, so only the lock-out is left.
+    for node in [0, 1, 3] {
+        world.stop(node);
+        world.start(node);
+    }
+    assert_stays_reaped(&mut world);
+    assert!(world.figures().sometimes.refused_senders > 0);
+}
+
+#[test]
+fn answering_an_operators_audit_restarts_the_time_until_a_lock_out() {
+    let mut world = missed_delete();
+    world.replace(2);
+    world.pass(15_000);
+    world.set_reap_after(None);
+    world.pass(LOCK_OUT_AFTER_MS);
+    // With a full disk, it can't finish its handoff.
+    world.set_full(2, true);
+    world.start(2);
+    world.pass(3_000);
+    let audits = world.figures().sometimes.audits;
+    world.request_audit_at(0, Scope::All, true);
+    world.pass(1_000);
+    assert_eq!(world.figures().sometimes.audits, audits + 1);
+    world.stop(2);
+    world.set_reap_after(Some(REAP_AFTER_MS));
+    world.pass(LOCK_OUT_AFTER_MS);
+    assert_eq!(world.departure(0, 2), Some(Departure::Replaced));
+    world.pass(15_000);
+    assert_eq!(world.departure(0, 2), Some(Departure::Rejected));
+}
+
+#[test]
+fn audits_do_not_wait_for_a_node_that_has_left() {
+    let mut world = missed_delete();
+    world.replace(2);
+    world.start(2);
+    world.pass(15_000);
+    assert_eq!((world.departure(0, 2), state(&world, 2)), (Some(Departure::Left), MemberState::Leaving));
+    world.stop(2);
+    world.put_at(&[0, 1, 3], [0], 0);
+    world.delete_at(&[0, 1, 3], 0);
+    world.pass(2 * REAP_AFTER_MS);
+    assert_eq!(world.records(0), 0);
+}
+
+#[test]
+fn a_force_removed_node_does_not_bring_back_a_reaped_key() {
+    let mut world = missed_delete();
+    assert_eq!(world.change_ring(0, &[Change::Lost(id(2))]), Outcome::Committed);
+    world.pass(15_000);
+    assert_stays_reaped(&mut world);
+}
+
+#[test]
+fn a_partition_that_has_lost_all_owners_gets_new_ones_only_if_the_loss_is_accepted() {
+    for (accepts_loss, outcome) in [(false, Outcome::Refused), (true, Outcome::Committed)] {
+        let mut world = Simulation::scripted(Plan { replicas: 1, accepts_loss, ..Plan::quiet((4, 3), 2, 1) });
+        let owner = world.owners(0)[0];
+        world.switch_off(owner);
+        assert_eq!(world.change_ring((owner + 1) % 3, &[Change::Lost(id(owner))]), outcome);
+        world.pass(20_000);
+        assert_eq!(world.is_stable() && world.owners(0) != [owner], accepts_loss);
+    }
+}
+
+/// Every quorum write is at the other owner too.
+#[test]
+fn force_removing_one_of_two_owners_is_no_loss() {
+    let mut world = Simulation::scripted(Plan { replicas: 2, ..Plan::quiet((4, 3), 2, 1) });
+    let owners = world.owners(0);
+    world.put_at(&owners, [0], 0);
+    world.switch_off(owners[0]);
+    assert_eq!(world.change_ring(owners[1], &[Change::Lost(id(owners[0]))]), Outcome::Committed);
+    world.pass(20_000);
+    assert!(world.is_stable() && world.owners(0).iter().all(|owner| world.records(*owner) == 1));
+}
+
+/// Configurations must be retired while an owner is down, or they accumulate until even its replacement is refused.
+#[test]
+fn a_lost_node_never_keeps_the_ring_from_changing() {
+    let mut world = Simulation::scripted(Plan::quiet((9, 3), 1, 4));
+    world.put_at(&[0, 1, 2], 0..4, 0);
+    world.switch_off(2);
+    for node in [1, 3, 4, 5, 6, 2] {
+        world.replace(node);
+        world.pass(20_000);
+    }
+    assert!(world.is_stable());
+    assert_eq!([0, 7, 8].map(|node| world.records(node)), [4; 3]);
+}
+
+#[test]
+fn a_ring_whose_acceptor_is_destroyed_stays_as_it_is() {
+    let mut world = Simulation::scripted(Plan::quiet((3, 2), 1, 1));
+    let [acceptor] = world.newest().electors[..] else { panic!("two nodes have one acceptor") };
+    let acceptor = usize::from(acceptor.0);
+    world.switch_off(acceptor);
+    assert_eq!(world.change_ring(1 - acceptor, &[Change::Lost(id(acceptor))]), Outcome::Interrupted);
+    assert_eq!((world.figures().sometimes.undecided, world.newest().epoch), (1, 1));
+}
+
+#[test]
+fn the_autopilot_leaves_a_force_removal_after_overlapping_changes_to_an_operator() {
+    let autopilot = Some(Policy { min_nodes: 3, join_delay_ms: 0, remove_dead_after_ms: Some(20_000) });
+    let mut world = Simulation::scripted(Plan { autopilot, ..Plan::quiet((6, 5), 3, 1) });
+    // A change of N waits for all owners, so each one adds a configuration.
+    world.switch_off(4);
+    let mut outcomes = [4, 3].into_iter().cycle().take(8).map(|n| world.change_ring(0, &[Change::Replicas(n)]));
+    assert_eq!(outcomes.find(|outcome| *outcome != Outcome::Committed), Some(Outcome::Refused));
+    // The last configuration is reserved for replacements.
+    world.replace(1);
+    world.pass(40_000);
+    assert_eq!((world.autopilot_waits(), state(&world, 4)), (vec!["no_plan".to_owned()], MemberState::Active));
+    assert_eq!(world.change_ring(0, &[Change::Lost(id(4))]), Outcome::Committed);
+}
+
+#[test]
+fn the_autopilot_removes_a_dead_node_after_the_delay() {
+    let autopilot = Some(Policy { min_nodes: 3, join_delay_ms: 0, remove_dead_after_ms: Some(5_000) });
+    let mut world = Simulation::scripted(Plan { autopilot, ..Plan::quiet((5, 4), 2, 1) });
+    world.stop(3);
+    world.pass(5_000);
+    assert_eq!(state(&world, 3), MemberState::Active);
+    world.pass(5_000);
+    assert_eq!((state(&world, 3), world.departure(0, 3)), (MemberState::Leaving, Some(Departure::Replaced)));
+}
