@@ -116,6 +116,7 @@ const MAY_DEPEND: &[(&str, &[&str])] = &[
             "serde",
             "serde_json",
             "socket2",
+            "strsim",
             "tempfile",
             "thiserror",
             "tokio",
