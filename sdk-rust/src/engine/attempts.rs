@@ -32,7 +32,7 @@ impl Engine {
     ) {
         let latency = Duration::from_micros(self.health_of(link).map_or(0, |health| health.latency_micros as u64));
         let (margin, wall_ms) = (Duration::from_millis(MARGIN_MS), self.wall_ms(now, link));
-        let margin = (margin + transfer + 2 * latency.max(self.links[link.0].paced)).min(budget.max(margin));
+        let delay = transfer + 2 * latency.max(self.links[link.0].paced);
         self.bypassed.retain(|_, until| until.is_none_or(|until| now < until));
         for &ticket in tickets {
             let catches_up = !self.bypassed.is_empty()
@@ -45,7 +45,8 @@ impl Engine {
                 Some(wall_ms) => {
                     let left_ms = entry.submission.deadline.saturating_duration_since(now).as_millis() as u64;
                     let reduction_ms = margin_reduction_ms(&entry.submission.operation, &self.layout, left_ms);
-                    let attempt = entry.attempts.next(wall_ms, margin.as_millis() as u64 - reduction_ms);
+                    let margin = (margin - Duration::from_millis(reduction_ms) + delay).min(budget.max(margin));
+                    let attempt = entry.attempts.next(wall_ms, margin.as_millis() as u64);
                     Attempt { catches_up, has_alternative, ..attempt }
                 }
                 None => Attempt::default(),

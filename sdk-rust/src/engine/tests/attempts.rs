@@ -86,6 +86,15 @@ fn a_retried_touch_waits_until_its_first_attempt_is_too_late() {
     assert_retry_waits(bench, 500);
 }
 
+#[test]
+fn a_shortened_margin_still_covers_the_round_trip() {
+    let mut bench = bench(1);
+    make_lww(&mut bench);
+    bench.engine.health[0].latency_micros = 130_000.0;
+    bench.put("k", 300);
+    assert_eq!(last_attempt(&bench).limit, hlc::clock_of(NODE_MS + 100 + 2 * 130));
+}
+
 fn assert_retry_waits(mut bench: Bench, wait_ms: u64) {
     let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "lost") };
     bench.answer(0, &Reply { outcome: Outcome::Failed(failure), ..stored() });
