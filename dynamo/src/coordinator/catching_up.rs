@@ -251,9 +251,10 @@ impl CatchingUp {
             }
             refused => Some(reason(&refused)),
         };
+        let is_put = self.write.content.bytes().is_some();
         match code {
-            // A full node would mint over a record that it knows to be stale. Another owner can take the write.
-            Some(code) if code == ErrorCode::StorageFull || !may_do_without(state) => {
+            // A full node would mint over a record that it knows to be stale. Another owner can take the put.
+            Some(code) if code == ErrorCode::StorageFull && is_put || !may_do_without(state) => {
                 self.read.failure_reason.add(code);
                 self.fail(self.read.failure(state).lost(), state, shared)
             }
