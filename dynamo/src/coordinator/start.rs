@@ -71,7 +71,8 @@ pub(super) fn begin(
     let Request { id, operation: Command { mut operation, attempt }, hops, is_unrouted, deadline, now_wall_ms } =
         request;
     // The witness would learn of the write only through a later one, so watches could miss it.
-    if attempt.witness.is_some_and(|witness| shared.is_unreachable(witness)) {
+    let lacks_witness = attempt.witness.is_some_and(|witness| shared.is_unreachable(witness));
+    if lacks_witness && operation.consistency.w == WriteQuorum::Count(1) {
         operation.consistency.w = WriteQuorum::Count(witnessing::COPIES);
     }
     let (layout, bucket) = (shared.layout(), bucket_properties(&operation.address, shared));
