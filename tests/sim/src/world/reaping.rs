@@ -192,6 +192,10 @@ impl World {
         let (store_key, bits) = (self.oracle.address(key).store_key, self.newest().partition_bits);
         for node in self.audited() {
             let state = &self.nodes[node];
+            // Peers reject the old copy of a directory, and audits don't wait for a node that had left before.
+            if state.is_out && state.tables.departures().of(identity(node)) == Some(Departure::Left) {
+                continue;
+            }
             let is_kept = state.disk.row_of(&store_key, bits).is_some_and(|row| !row.is_moved);
             let hints = state.hint_store.hints.iter().filter(|(name, _)| name.store_key == store_key);
             let record = state.disk.records.get(&store_key).filter(|_| is_kept);

@@ -182,7 +182,7 @@ impl World {
             self.trace.line(self.now_us, || format!("n{node} has left and is switched off"));
             self.switch_off(node);
         } else if state.is_out && self.nodes[office].tables.departures().of(id) == Some(Departure::Replaced) {
-            self.spawn(office, async move |host| host.lock_out(id));
+            self.spawn(office, async move |host| host.lock_out(id).map(|()| host.world().locked_out.insert(node)));
         }
     }
 }
