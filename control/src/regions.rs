@@ -48,6 +48,7 @@ use dynamo::{
     layout::{NodeIndex, View},
     operation::{ErrorCode, Failure},
 };
+use reports::autopilot::refused as invalid;
 
 use self::{
     queue::Queue,
@@ -226,10 +227,6 @@ impl<H: Host> Replicator<H> {
 
 fn unavailable(message: impl Into<String>) -> Failure {
     Failure::with_message(ErrorCode::Unavailable, message.into())
-}
-
-fn invalid(problem: impl std::fmt::Display) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{problem}; nothing was changed"))
 }
 
 fn unexpected() -> Failure {

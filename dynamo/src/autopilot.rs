@@ -35,7 +35,7 @@ use crate::{
     rebalance_progress::RebalanceProgress,
     ring::Ring,
     settings::Settings,
-    staging::{Change, StagedChanges, Subject},
+    staging::{Change, StagedChanges, Subject, active},
     tick::Tick,
 };
 use requests::Requests;
@@ -424,10 +424,6 @@ impl Timers {
 /// How many nodes may be down at once and still count as dead, and how many may be removed in a day.
 fn dead_max(layout: &Layout) -> usize {
     (active(layout).count() * DEAD_PERCENT_MAX / 100).max(1)
-}
-
-fn active(layout: &Layout) -> impl Iterator<Item = &Member> {
-    layout.members.iter().filter(|member| member.state == MemberState::Active)
 }
 
 fn acceptors(layout: &Layout) -> impl Iterator<Item = &Member> {

@@ -281,7 +281,7 @@ impl StagedChanges {
 /// was force-removed; and that a node has left and is gone.
 pub fn changes_to_revert(before: &Layout, after: &Layout) -> Vec<Change> {
     let mut changes = Vec::new();
-    for member in before.members.iter().filter(|member| member.state == MemberState::Active) {
+    for member in active(before) {
         if let Some(now) = after.members.iter().find(|now| now.id == member.id) {
             stay(member, now, &mut changes);
         }
@@ -316,7 +316,7 @@ fn stay(member: &Member, now: &Member, changes: &mut Vec<Change>) {
     }
 }
 
-fn active(layout: &Layout) -> impl Iterator<Item = &Member> {
+pub(crate) fn active(layout: &Layout) -> impl Iterator<Item = &Member> {
     layout.members.iter().filter(|member| member.state == MemberState::Active)
 }
 

@@ -72,7 +72,7 @@ pub use records::{
     ExportPage, ExportRequest, ExportedRecord, RECORDS_MAX, RecordId, decode_import, decode_imported, encode_import,
     encode_imported,
 };
-pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply};
+pub use reply::{decode_replies, decode_reply, encode_replies, encode_reply, found_bytes, refusal};
 pub use ring::{PartialLayout, decode_delta, encode_delta, encode_ring, read_delta, write_delta};
 pub use status::{
     COUNTER_CLUSTER, Counter, PeerCount, PeerStatus, SCAN_LIMIT_MAX, Scan, ScanKey, ScanPage, Status, Warning,
@@ -108,6 +108,10 @@ fn invalid(field: &'static str, problem: impl Display) -> Failure {
     Failure::with_message(ErrorCode::InvalidRequest, format!("{field}: {problem}; nothing was done"))
 }
 
+fn check_limit(field: &'static str, limit: usize, got: usize, unit: &'static str) -> Result<(), Failure> {
+    if got > limit { Err(too_large(field, limit, got, unit)) } else { Ok(()) }
+}
+
 fn too_large(field: &'static str, limit: usize, got: usize, unit: &'static str) -> Failure {
     Failure::with_message(
         ErrorCode::TooLarge,
@@ -137,22 +141,18 @@ fn lenient_text(text: capnp::Result<capnp::text::Reader<'_>>) -> String {
 /// Text that identifies something: it must be UTF-8 and short.
 fn strict_text(field: &'static str, text: capnp::Result<capnp::text::Reader<'_>>) -> Result<String, Failure> {
     let text = text.map_err(|error| malformed(field, error))?;
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(too_large(field, TEXT_BYTES_MAX, text.len(), "bytes"));
-    }
+    check_limit(field, TEXT_BYTES_MAX, text.len(), "bytes")?;
     text.to_string().map_err(|error| malformed(field, error))
 }
 
 /// Data of limited length, copied.
 fn bounded_data(field: &'static str, data: capnp::Result<&[u8]>, bytes_max: usize) -> Result<Bytes, Failure> {
     let data = data.map_err(|error| malformed(field, error))?;
-    if data.len() > bytes_max {
-        return Err(too_large(field, bytes_max, data.len(), "bytes"));
-    }
+    check_limit(field, bytes_max, data.len(), "bytes")?;
     Ok(Bytes::copy_from_slice(data))
 }
 
 /// The length of a list to write. Cap'n Proto counts in 32 bits, and all lists here are much shorter.
-fn list_length(length: usize) -> u32 {
+pub fn list_length(length: usize) -> u32 {
     u32::try_from(length).unwrap_or(u32::MAX)
 }

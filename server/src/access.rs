@@ -19,11 +19,12 @@ use control::{
     tables::{ClusterTable, Table},
 };
 use dynamo::{
-    access::{ANONYMOUS, AccessError, AccessTable, Limits, Role},
+    access::{ANONYMOUS, AccessTable, Limits, Role},
     ident::{NodeId, is_bucket_name},
     operation::{ErrorCode, Failure},
     ring::topology,
 };
+use reports::autopilot::refused;
 use schema::convert::{TokenEntry, TokenOnly, UserEntry, Users, UsersRequest};
 use tokio::sync::Notify;
 use xxhash_rust::xxh3::xxh3_128;
@@ -314,10 +315,6 @@ pub fn hide_from(caller: &Caller, table: &mut Users) {
         user.rights.retain(|right| caller.may(Role::Owner, &right.buckets));
         (user.tokens, user.limits) = (Vec::new(), Limits::default());
     }
-}
-
-fn refused(error: AccessError) -> Failure {
-    Failure::with_message(ErrorCode::InvalidRequest, format!("{error}; nothing was changed"))
 }
 
 /// The name of a caller for people.

@@ -72,7 +72,6 @@ pub fn start(node: Arc<NodeParts>) -> (tokio::task::JoinSet<()>, FindConnection)
     let driver = Driver::new(node);
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn_local(Rc::clone(&driver).complete_writes());
-    tasks.spawn_local(Rc::clone(&driver).complete_hints());
     tasks.spawn_local(Rc::clone(&driver).listen());
     tasks.spawn_local(Rc::clone(&driver).reconnect_to_alive_peers());
     tasks.spawn_local(Rc::clone(&driver).watch_deadlines());

@@ -11,7 +11,7 @@ use std::{rc::Rc, time::Instant};
 
 use capnp::capability::Client;
 use dynamo::operation::{ErrorCode, Failure};
-use schema::convert::ReplyHeader;
+use schema::convert::{ReplyHeader, list_length};
 use tokio::sync::oneshot;
 use wire::{Budget, ConnectionHandle, Limits, Socket};
 
@@ -61,11 +61,6 @@ async fn results<R>(begun: Result<Results<R>, Failure>) -> Result<Result<Vec<R>,
             capnp::Error::disconnected("the node stopped before the operations completed".to_owned())
         }),
     }
-}
-
-/// The length of a list in a message; all lists are bounded far below 2^32.
-fn list_length(length: usize) -> u32 {
-    u32::try_from(length).unwrap_or(u32::MAX)
 }
 
 /// The failure of a malformed request.

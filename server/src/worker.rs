@@ -25,6 +25,7 @@ mod writes_in_flight;
 
 use std::{io, net::SocketAddr, rc::Rc, sync::Arc, thread, time::Duration};
 
+use schema::convert::refusal;
 use tokio::{net::TcpListener, runtime, task::JoinHandle};
 
 use crate::{
@@ -38,7 +39,7 @@ pub(crate) use self::{
 };
 pub use self::{
     admission::{AdmissionLimit, ConnectionQuota},
-    driver::{Driver, refusal},
+    driver::Driver,
     intake::Intake,
     node_parts::NodeParts,
     operation_metrics::OperationMetrics,

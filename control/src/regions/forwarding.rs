@@ -5,9 +5,10 @@ use std::rc::Rc;
 use dynamo::{
     bug::{self, Bug},
     coordinator::LocalWrite,
-    operation::{self, ErrorCode, Failure, Operation, Outcome, Receipt, SUM_BYTES_MAX},
+    operation::{self, ErrorCode, Failure, Operation, Outcome, SUM_BYTES_MAX},
     tick::Tick,
 };
+use schema::convert::refusal;
 
 use super::{
     Answer, Host, Link, Phase, Query, Replicator, Reply, Request,
@@ -187,8 +188,4 @@ impl<H: Host> Replicator<H> {
 
 fn handover() -> Failure {
     unavailable("a region is being promoted; nothing was done. See `quorate region status`")
-}
-
-fn refusal(failure: Failure) -> operation::Reply {
-    operation::Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
 }

@@ -23,7 +23,7 @@ use dynamo::{
 use super::{
     ReplyHeader,
     batch_buffer::{BatchBuffer, Span},
-    decode_optional_failure, decode_u128, encode_failure, invalid, lenient_text, list_length, malformed,
+    check_limit, decode_optional_failure, decode_u128, encode_failure, invalid, lenient_text, list_length, malformed,
     operation::{halves, whole},
     strict_text, too_large,
 };
@@ -250,9 +250,7 @@ impl Inspection {
         let held = wire.get_held().map_err(|error| malformed("held", error))?;
         let held = DraftInspectedRecord::read(&mut gather, "held.record", held)?;
         let list = wire.get_hints().map_err(|error| malformed("hints", error))?;
-        if list.len() > HINTS_MAX {
-            return Err(too_large("hints", HINTS_MAX as usize, list.len() as usize, "entries"));
-        }
+        check_limit("hints", HINTS_MAX as usize, list.len() as usize, "entries")?;
         let mut hints = Vec::with_capacity(list.len() as usize);
         for hint in list.iter() {
             let target = NodeId(decode_u128("hints.target", hint.get_target())?);
@@ -371,9 +369,7 @@ fn lenient_texts(
     list: capnp::Result<capnp::text_list::Reader<'_>>,
 ) -> Result<Vec<String>, Failure> {
     let list = list.map_err(|error| malformed(field, error))?;
-    if list.len() as usize > plan::SENTENCES_MAX {
-        return Err(too_large(field, plan::SENTENCES_MAX, list.len() as usize, "sentences"));
-    }
+    check_limit(field, plan::SENTENCES_MAX, list.len() as usize, "sentences")?;
     Ok(list.iter().map(lenient_text).collect())
 }
 

@@ -71,32 +71,18 @@ pub struct ChangesPage {
 
 impl From<ChangesPage> for Page {
     fn from(page: ChangesPage) -> Self {
-        let ChangesPage {
-            header,
-            log,
-            from,
-            next,
-            last,
-            now_ms,
-            writes_begun,
-            writes_ended,
-            is_fenced,
-            departed,
-            changes,
-            ..
-        } = page;
         Self {
-            epoch: header.epoch,
-            log,
-            from,
-            next,
-            last,
-            now_ms,
-            writes_begun,
-            writes_ended,
-            is_fenced,
-            departed,
-            changes,
+            epoch: page.header.epoch,
+            log: page.log,
+            from: page.from,
+            next: page.next,
+            last: page.last,
+            now_ms: page.now_ms,
+            writes_begun: page.writes_begun,
+            writes_ended: page.writes_ended,
+            is_fenced: page.is_fenced,
+            departed: page.departed,
+            changes: page.changes,
         }
     }
 }

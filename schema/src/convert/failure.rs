@@ -53,47 +53,27 @@ pub fn decode_optional_failure(has: bool, error: capnp::Result<wire::error::Read
     Err(error.map_or_else(|problem| malformed("error", problem), decode_failure))
 }
 
-/// Converts the schema's error code.
-pub fn error_code(code: wire::ErrorCode) -> ErrorCode {
-    match code {
-        wire::ErrorCode::Internal => ErrorCode::Internal,
-        wire::ErrorCode::InvalidRequest => ErrorCode::InvalidRequest,
-        wire::ErrorCode::TooLarge => ErrorCode::TooLarge,
-        wire::ErrorCode::TooManySiblings => ErrorCode::TooManySiblings,
-        wire::ErrorCode::Unavailable => ErrorCode::Unavailable,
-        wire::ErrorCode::QuorumTimeout => ErrorCode::QuorumTimeout,
-        wire::ErrorCode::Overloaded => ErrorCode::Overloaded,
-        wire::ErrorCode::Unsupported => ErrorCode::Unsupported,
-        wire::ErrorCode::Unauthenticated => ErrorCode::Unauthenticated,
-        wire::ErrorCode::Forbidden => ErrorCode::Forbidden,
-        wire::ErrorCode::Corrupt => ErrorCode::Corrupt,
-        wire::ErrorCode::StaleView => ErrorCode::StaleView,
-        wire::ErrorCode::StorageFull => ErrorCode::StorageFull,
-        wire::ErrorCode::ShuttingDown => ErrorCode::ShuttingDown,
-        wire::ErrorCode::WrongCluster => ErrorCode::WrongCluster,
-        wire::ErrorCode::Conflict => ErrorCode::Conflict,
-    }
+/// Defines both conversions from one list. Their matches are exhaustive, so a missing code does not compile.
+macro_rules! error_codes {
+    ($($name:ident),*) => {
+        /// Converts the schema's error code.
+        pub fn error_code(code: wire::ErrorCode) -> ErrorCode {
+            match code {
+                $(wire::ErrorCode::$name => ErrorCode::$name,)*
+            }
+        }
+
+        fn wire_code(code: ErrorCode) -> wire::ErrorCode {
+            match code {
+                $(ErrorCode::$name => wire::ErrorCode::$name,)*
+            }
+        }
+    };
 }
 
-fn wire_code(code: ErrorCode) -> wire::ErrorCode {
-    match code {
-        ErrorCode::Internal => wire::ErrorCode::Internal,
-        ErrorCode::InvalidRequest => wire::ErrorCode::InvalidRequest,
-        ErrorCode::TooLarge => wire::ErrorCode::TooLarge,
-        ErrorCode::TooManySiblings => wire::ErrorCode::TooManySiblings,
-        ErrorCode::Unavailable => wire::ErrorCode::Unavailable,
-        ErrorCode::QuorumTimeout => wire::ErrorCode::QuorumTimeout,
-        ErrorCode::Overloaded => wire::ErrorCode::Overloaded,
-        ErrorCode::Unsupported => wire::ErrorCode::Unsupported,
-        ErrorCode::Unauthenticated => wire::ErrorCode::Unauthenticated,
-        ErrorCode::Forbidden => wire::ErrorCode::Forbidden,
-        ErrorCode::Corrupt => wire::ErrorCode::Corrupt,
-        ErrorCode::StaleView => wire::ErrorCode::StaleView,
-        ErrorCode::StorageFull => wire::ErrorCode::StorageFull,
-        ErrorCode::ShuttingDown => wire::ErrorCode::ShuttingDown,
-        ErrorCode::WrongCluster => wire::ErrorCode::WrongCluster,
-        ErrorCode::Conflict => wire::ErrorCode::Conflict,
-    }
+error_codes! {
+    Internal, InvalidRequest, TooLarge, TooManySiblings, Unavailable, QuorumTimeout, Overloaded, Unsupported,
+    Unauthenticated, Forbidden, Corrupt, StaleView, StorageFull, ShuttingDown, WrongCluster, Conflict
 }
 
 pub(super) fn encode_consistency(mut wire: wire::consistency::Builder<'_>, consistency: &Consistency) {

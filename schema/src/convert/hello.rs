@@ -4,8 +4,8 @@ use bytes::Bytes;
 use dynamo::{ident::NodeId, operation::Failure, upgrade::NodeVersions};
 
 use super::{
-    ReplyHeader, bounded_data, decode_optional_failure, decode_u128, encode_failure, invalid, lenient_text,
-    list_length, malformed, too_large,
+    ReplyHeader, bounded_data, check_limit, decode_optional_failure, decode_u128, encode_failure, invalid,
+    lenient_text, list_length, malformed,
     upgrade::{decode_versions, encode_versions},
 };
 use crate::node_capnp as wire;
@@ -241,8 +241,6 @@ pub fn encode_positions(mut list: capnp::primitive_list::Builder<'_, u64>, posit
 /// Reads positions.
 pub fn decode_positions(list: capnp::Result<capnp::primitive_list::Reader<'_, u64>>) -> Result<Vec<u64>, Failure> {
     let list = list.map_err(|error| malformed("positions", error))?;
-    if list.len() > POSITIONS_MAX {
-        return Err(too_large("positions", POSITIONS_MAX as usize, list.len() as usize, "entries"));
-    }
+    check_limit("positions", POSITIONS_MAX as usize, list.len() as usize, "entries")?;
     Ok(list.iter().collect())
 }

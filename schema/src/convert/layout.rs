@@ -9,8 +9,8 @@ use dynamo::{
 };
 
 use super::{
-    BATCH_BYTES_MAX, ReplyHeader, RequestHeader, bounded_data, decode_fixed, decode_optional_failure, encode_failure,
-    invalid, list_length, malformed, too_large,
+    BATCH_BYTES_MAX, ReplyHeader, RequestHeader, bounded_data, check_limit, decode_fixed, decode_optional_failure,
+    encode_failure, invalid, list_length, malformed,
 };
 use crate::peer_capnp as wire;
 
@@ -175,9 +175,7 @@ fn encode_rebalance_report(report: &RebalanceReport, mut wire: wire::staged_chan
 /// Runs must not overlap and must be in order, or looking up a partition in them could miss it.
 fn decode_rebalance_report(wire: wire::staged_changes_reply::Reader<'_>) -> Result<RebalanceReport, Failure> {
     let runs = wire.get_moving().map_err(|error| malformed("moving", error))?;
-    if runs.len() as usize > RUNS_MAX {
-        return Err(too_large("moving", RUNS_MAX, runs.len() as usize, "runs"));
-    }
+    check_limit("moving", RUNS_MAX, runs.len() as usize, "runs")?;
     let unsettled: Vec<Run> = runs.iter().map(|run| Run { first: run.get_first(), count: run.get_count() }).collect();
     let end = |run: &Run| run.first.checked_add(run.count).filter(|_| run.count > 0);
     let is_apart = |pair: &[Run]| end(&pair[0]).is_some_and(|end| end < pair[1].first);

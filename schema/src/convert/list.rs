@@ -7,7 +7,8 @@ use dynamo::{
 };
 
 use super::{
-    bounded_data, decode_optional_failure, encode_failure, invalid, list_length, malformed, strict_text, too_large,
+    bounded_data, check_limit, decode_optional_failure, encode_failure, invalid, list_length, malformed, strict_text,
+    too_large,
 };
 use crate::kv_capnp as wire;
 
@@ -58,9 +59,7 @@ pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<
 pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList, Failure> {
     decode_optional_failure(wire.has_error(), wire.get_error())?;
     let items = wire.get_items().map_err(|error| malformed("items", error))?;
-    if items.len() as usize > PAGE_ITEMS_MAX {
-        return Err(too_large("items", PAGE_ITEMS_MAX, items.len() as usize, "items"));
-    }
+    check_limit("items", PAGE_ITEMS_MAX, items.len() as usize, "items")?;
     if wire.get_is_cut() && items.is_empty() {
         return Err(invalid("items", "a list that was cut must have an item"));
     }

@@ -10,9 +10,8 @@ use dynamo::{
 };
 
 use super::{
-    decode_failure, decode_fixed, encode_failure, invalid, list_length, malformed,
+    check_limit, decode_failure, decode_fixed, encode_failure, invalid, list_length, malformed,
     peer::{decode_view, encode_view, malformed_reply},
-    too_large,
 };
 use crate::peer_capnp as wire;
 
@@ -28,10 +27,7 @@ pub const MOVE_BYTES_MAX: u32 = super::BATCH_BYTES_MAX as u32;
 pub fn decode_move_questions(
     questions: capnp::struct_list::Reader<'_, wire::move_question::Owned>,
 ) -> Result<Vec<Result<MoveRequest, Failure>>, Failure> {
-    let count = questions.len() as usize;
-    if count > MOVE_QUESTIONS_MAX {
-        return Err(too_large("questions", MOVE_QUESTIONS_MAX, count, "questions"));
-    }
+    check_limit("questions", MOVE_QUESTIONS_MAX, questions.len() as usize, "questions")?;
     Ok(questions.iter().map(question).collect())
 }
 

@@ -12,6 +12,7 @@ use dynamo::{
 use super::{
     BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, CONTEXT_BYTES_MAX,
     batch_buffer::{BatchBuffer, SharedBuffer, Span},
+    check_limit,
     failure::{decode_consistency, encode_consistency},
     invalid, malformed, too_large,
 };
@@ -30,9 +31,7 @@ pub fn decode_operations(
     value_bytes_max: usize,
 ) -> Result<Vec<Result<Command, Failure>>, Failure> {
     let count = operations.len() as usize;
-    if count > BATCH_OPERATIONS_MAX {
-        return Err(too_large("operations", BATCH_OPERATIONS_MAX, count, "operations"));
-    }
+    check_limit("operations", BATCH_OPERATIONS_MAX, count, "operations")?;
     let mut reading = Reading::new(count, value_bytes_max);
     let mut drafts = Vec::with_capacity(count);
     for operation in operations.iter() {
@@ -236,14 +235,13 @@ struct Draft {
     attempt: Attempt,
 }
 
+/// `Ready` is an action that refers to no bytes of the batch.
 enum DraftAction {
-    Get { without_values: bool },
+    Ready(Action),
     Put { value: Span, hash: Option<u128>, basis: Basis<Span>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     PutIfAbsent { value: Span, hash: Option<u128>, waiter: Option<Waiter>, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     Delete { basis: Basis<Span>, op_id: OpId, seen_clock: u64 },
-    Increment { increment: Increment, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
     Update { changes: Span, is_retry: bool, op_id: OpId, seen_clock: u64, ttl_ms: u64 },
-    Touch { ttl_ms: u64 },
 }
 
 impl Draft {
@@ -253,7 +251,7 @@ impl Draft {
             Some(span) => bytes.slice(span),
         };
         let action = match self.action {
-            DraftAction::Get { without_values } => Action::Get { without_values },
+            DraftAction::Ready(action) => action,
             DraftAction::Put { value, hash, basis, op_id, seen_clock, ttl_ms } => {
                 let (value, basis) = (bytes.slice(value), basis.map_context(|span| bytes.slice(span)));
                 Action::Put { value, hash, basis, op_id, seen_clock, ttl_ms }
@@ -264,13 +262,9 @@ impl Draft {
             DraftAction::PutIfAbsent { value, hash, waiter, op_id, seen_clock, ttl_ms } => {
                 Action::PutIfAbsent { value: bytes.slice(value), hash, waiter, op_id, seen_clock, ttl_ms }
             }
-            DraftAction::Increment { increment, op_id, seen_clock, ttl_ms } => {
-                Action::Increment { increment, op_id, seen_clock, ttl_ms }
-            }
             DraftAction::Update { changes, is_retry, op_id, seen_clock, ttl_ms } => {
                 Action::Update { changes: bytes.slice(changes), is_retry, op_id, seen_clock, ttl_ms }
             }
-            DraftAction::Touch { ttl_ms } => Action::touch(ttl_ms),
         };
         let address = Address::new(bucket, bytes.slice(self.key));
         Command { operation: Operation { address, consistency: self.consistency, action }, attempt: self.attempt }
@@ -317,7 +311,7 @@ impl Reading {
             key: self.key(get.get_key())?,
             attempt: Attempt::default(),
             consistency: decode_consistency(get.get_consistency())?,
-            action: DraftAction::Get { without_values: get.get_without_values() },
+            action: DraftAction::Ready(Action::Get { without_values: get.get_without_values() }),
         })
     }
 
@@ -364,12 +358,12 @@ impl Reading {
             key: self.key(wire.get_key())?,
             attempt: Attempt::default(),
             consistency: decode_consistency(wire.get_consistency())?,
-            action: DraftAction::Increment {
+            action: DraftAction::Ready(Action::Increment {
                 increment,
                 op_id: OpId { client: wire.get_op_client(), sequence: wire.get_op_sequence() },
                 seen_clock: wire.get_seen_clock(),
                 ttl_ms: wire.get_ttl_ms(),
-            },
+            }),
         })
     }
 
@@ -395,7 +389,7 @@ impl Reading {
             key: self.key(wire.get_key())?,
             attempt: decode_attempt(wire.get_attempt())?,
             consistency: if wire.get_is_each_quorum() { Consistency::EACH_QUORUM } else { Consistency::default() },
-            action: DraftAction::Touch { ttl_ms: wire.get_ttl_ms() },
+            action: DraftAction::Ready(Action::touch(wire.get_ttl_ms())),
         })
     }
 
@@ -455,9 +449,7 @@ impl Reading {
 
     fn bytes(&mut self, field: &'static str, data: capnp::Result<&[u8]>, limit: usize) -> Result<Span, Refusal> {
         let data = data.map_err(|error| malformed(field, error))?;
-        if data.len() > limit {
-            return Err(too_large(field, limit, data.len(), "bytes").into());
-        }
+        check_limit(field, limit, data.len(), "bytes")?;
         self.add(data)
     }
 

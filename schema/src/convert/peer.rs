@@ -10,7 +10,7 @@ use dynamo::{
 use super::{
     BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX,
     batch_buffer::{BatchBuffer, Span},
-    decode_failure, decode_fixed, decode_u128, encode_failure, invalid, malformed,
+    check_limit, decode_failure, decode_fixed, decode_u128, encode_failure, invalid, malformed,
     operation::{halves, whole},
     too_large,
 };
@@ -26,9 +26,7 @@ pub fn decode_peer_operations(
     record_bytes_max: usize,
 ) -> Result<Vec<Result<ReplicaRequest, Failure>>, Failure> {
     let count = operations.len() as usize;
-    if count > BATCH_OPERATIONS_MAX {
-        return Err(too_large("operations", BATCH_OPERATIONS_MAX, count, "operations"));
-    }
+    check_limit("operations", BATCH_OPERATIONS_MAX, count, "operations")?;
     let bytes_max = if count <= 1 { record_bytes_max } else { BATCH_BYTES_MAX };
     let mut gather = BatchBuffer::new(bytes_max, 0);
     let mut drafts = Vec::with_capacity(count);
@@ -211,9 +209,7 @@ fn gather_record(
     if record.is_empty() {
         return Err(invalid(field, "the record is empty"));
     }
-    if record.len() > record_bytes_max {
-        return Err(too_large(field, record_bytes_max, record.len(), "bytes"));
-    }
+    check_limit(field, record_bytes_max, record.len(), "bytes")?;
     gather.add(record).map_err(|got| too_large("operations", BATCH_BYTES_MAX, got, "bytes"))
 }
 

@@ -95,7 +95,7 @@ pub fn decode_replies(
 
 pub fn decode_reply(result: wire::result::Reader<'_>) -> Reply {
     let mut replies = decode_all(std::iter::once(result), 1);
-    replies.pop().unwrap_or_else(|| failed(malformed_reply("no result".to_owned())))
+    replies.pop().unwrap_or_else(|| refusal(malformed_reply("no result".to_owned())))
 }
 
 fn decode_all<'a>(results: impl Iterator<Item = wire::result::Reader<'a>>, count: usize) -> Vec<Reply> {
@@ -214,7 +214,8 @@ fn receipt(result: wire::result::Reader<'_>) -> Receipt {
     }
 }
 
-fn found_bytes(reply: &Reply) -> usize {
+/// The bytes of the values in a reply.
+pub fn found_bytes(reply: &Reply) -> usize {
     match &reply.outcome {
         Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.value.len()).sum(),
         Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => 0,
@@ -250,6 +251,7 @@ fn malformed_reply(problem: String) -> Failure {
     }
 }
 
-fn failed(failure: Failure) -> Reply {
+/// The reply to an operation that was refused.
+pub fn refusal(failure: Failure) -> Reply {
     Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
 }

@@ -21,9 +21,9 @@ use dynamo::{
 pub use delta::{decode_delta, encode_delta, read_delta, write_delta};
 
 use super::{
-    decode_fixed, decode_u128,
+    check_limit, decode_fixed, decode_u128,
     failure::{decode_consistency, encode_consistency},
-    invalid, list_length, malformed, strict_text, too_large,
+    invalid, list_length, malformed, strict_text,
 };
 use crate::kv_capnp as wire;
 
@@ -117,9 +117,7 @@ impl PartialLayout {
             return Err(invalid("ring.hash", "the layout changed while its pages were being fetched; fetch it again"));
         }
         let pages = ring.get_pages().map_err(|error| malformed("ring.pages", error))?;
-        if pages.len() as usize > self.present.len() {
-            return Err(too_large("ring.pages", self.present.len(), pages.len() as usize, "pages"));
-        }
+        check_limit("ring.pages", self.present.len(), pages.len() as usize, "pages")?;
         let page_slots = page_slots(self.layout.replicas);
         for page in pages.iter() {
             let index = page.get_index() as usize;
@@ -141,9 +139,7 @@ impl PartialLayout {
                 *slot = node;
             }
             let spans = page.get_spans().map_err(|error| malformed("ring.pages.spans", error))?;
-            if spans.len() > PAGE_PARTITIONS {
-                return Err(too_large("ring.pages.spans", PAGE_PARTITIONS as usize, spans.len() as usize, "runs"));
-            }
+            check_limit("ring.pages.spans", PAGE_PARTITIONS as usize, spans.len() as usize, "runs")?;
             self.spans[index] = spans.iter().map(decode_span).collect();
             self.present[index] = true;
         }
@@ -208,9 +204,7 @@ pub(super) fn encode_member(mut node: wire::member::Builder<'_>, member: &Member
 
 pub(super) fn decode_member(node: wire::member::Reader<'_>) -> Result<Member, Failure> {
     let addresses = node.get_addresses().map_err(|error| malformed("ring.nodes.addresses", error))?;
-    if addresses.len() as usize > ADDRESSES_MAX {
-        return Err(too_large("ring.nodes.addresses", ADDRESSES_MAX, addresses.len() as usize, "addresses"));
-    }
+    check_limit("ring.nodes.addresses", ADDRESSES_MAX, addresses.len() as usize, "addresses")?;
     let state = match (node.get_leaving(), node.get_lost(), node.get_gone()) {
         (_, _, true) => MemberState::Gone,
         (_, true, false) => MemberState::Lost,
@@ -269,9 +263,7 @@ pub(super) fn decode_bucket(
 /// Everything but the slots, which are left empty.
 fn decode_head(ring: wire::ring::Reader<'_>) -> Result<Layout, Failure> {
     let (partition_bits, replicas) = (ring.get_partition_bits(), ring.get_replicas());
-    if partition_bits > PARTITION_BITS_MAX {
-        return Err(too_large("ring.partitionBits", PARTITION_BITS_MAX.into(), partition_bits.into(), "bits"));
-    }
+    check_limit("ring.partitionBits", PARTITION_BITS_MAX.into(), partition_bits.into(), "bits")?;
     if !(1..=REPLICAS_MAX).contains(&replicas) {
         return Err(invalid("ring.replicas", format_args!("{replicas} instead of 1 to {REPLICAS_MAX}")));
     }
@@ -285,9 +277,7 @@ fn decode_head(ring: wire::ring::Reader<'_>) -> Result<Layout, Failure> {
         return Err(invalid("ring.electors", "an acceptor is not a node of the ring"));
     }
     let buckets = ring.get_buckets().map_err(|error| malformed("ring.buckets", error))?;
-    if buckets.len() as usize > BUCKETS_MAX {
-        return Err(too_large("ring.buckets", BUCKETS_MAX, buckets.len() as usize, "buckets"));
-    }
+    check_limit("ring.buckets", BUCKETS_MAX, buckets.len() as usize, "buckets")?;
     Ok(Layout {
         cluster: decode_u128("ring.cluster", ring.get_cluster())?,
         generation: ring.get_generation(),

@@ -8,8 +8,8 @@ use dynamo::{
 };
 
 use super::{
-    ReplyHeader, bounded_data, decode_optional_failure, encode_failure, invalid, lenient_text, list_length, malformed,
-    strict_text, too_large,
+    ReplyHeader, bounded_data, check_limit, decode_optional_failure, encode_failure, invalid, lenient_text,
+    list_length, malformed, strict_text, too_large,
 };
 use crate::kv_capnp as wire;
 
@@ -242,9 +242,7 @@ pub fn encode_scan_page(mut wire: wire::scan_reply::Builder<'_>, page: &Result<S
 pub fn decode_scan_page(wire: wire::scan_reply::Reader<'_>) -> Result<ScanPage, Failure> {
     decode_optional_failure(wire.has_error(), wire.get_error())?;
     let keys = wire.get_keys().map_err(|error| malformed("keys", error))?;
-    if keys.len() > SCAN_LIMIT_MAX {
-        return Err(too_large("keys", SCAN_LIMIT_MAX as usize, keys.len() as usize, "keys"));
-    }
+    check_limit("keys", SCAN_LIMIT_MAX as usize, keys.len() as usize, "keys")?;
     let key = |key: wire::scan_key::Reader<'_>| {
         let bucket = strict_text("keys.bucket", key.get_bucket())?;
         Ok(ScanKey {

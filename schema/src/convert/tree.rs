@@ -10,10 +10,9 @@ use dynamo::{
 };
 
 use super::{
-    decode_failure, decode_fixed, encode_failure, invalid, list_length,
+    check_limit, decode_failure, decode_fixed, encode_failure, invalid, list_length,
     operation::{halves, whole},
     peer::{decode_view, encode_view, malformed_reply},
-    too_large,
 };
 use crate::peer_capnp as wire;
 
@@ -34,10 +33,7 @@ const PATH_BITS_MAX: u8 = 64;
 pub fn decode_tree_questions(
     questions: capnp::struct_list::Reader<'_, wire::tree_question::Owned>,
 ) -> Result<Vec<Result<TreeRequest, Failure>>, Failure> {
-    let count = questions.len() as usize;
-    if count > TREE_QUESTIONS_MAX {
-        return Err(too_large("questions", TREE_QUESTIONS_MAX, count, "questions"));
-    }
+    check_limit("questions", TREE_QUESTIONS_MAX, questions.len() as usize, "questions")?;
     Ok(questions.iter().map(question).collect())
 }
 

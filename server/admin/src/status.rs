@@ -202,6 +202,8 @@ fn node_as_json(node: &NodeStatus) -> Value {
             "resident_bytes": answer.resident_bytes,
             "connections": answer.connections,
             "warnings": answer.warnings,
+            "unreachable_warnings": node.warnings.iter().filter(|it| it.code == WarningCode::PeerUnreachable)
+                .map(|it| json!({"node": it.node, "text": it.text})).collect::<Vec<_>>(),
             "unreadable": node.repair.as_ref().map(|repair| repair.unreadable),
             "throttle": node.repair.as_ref().map(|repair| repair.throttle),
             "peers": answer.peers.iter().map(|peer| json!({

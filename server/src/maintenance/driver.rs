@@ -48,7 +48,6 @@ pub(crate) struct Driver {
     /// Notified when an operator requests a scrub.
     pub(super) scrub_wanted: Notify,
     writes: Arc<CompletionQueue>,
-    hint_writes: Arc<CompletionQueue>,
     state: RefCell<State>,
     /// Notified when the scheduler's next deadline is earlier than the one that the timer task waits for.
     earlier: Notify,
@@ -87,7 +86,6 @@ impl Driver {
             share: Cell::new(1_000),
             scrub_wanted: Notify::new(),
             writes: CompletionQueue::new(),
-            hint_writes: CompletionQueue::new(),
             state: RefCell::new(State { scheduler, links, local: Local::new(shards), armed: None }),
             earlier: Notify::new(),
             node,
@@ -164,22 +162,12 @@ impl Driver {
         self.node.maintenance.show(|seen| count(&mut seen.traffic));
     }
 
-    /// Receives the results of local writes, for ever.
+    /// Receives the results of local writes and of changes to hints, for ever.
     pub(super) async fn complete_writes(self: Rc<Self>) {
         let mut completions = Vec::new();
         loop {
             self.writes.arrived().await;
             self.writes.drain(&mut completions);
-            self.answered(completions.drain(..).filter_map(answer));
-        }
-    }
-
-    /// Receives the results of changes to hints, for ever.
-    pub(super) async fn complete_hints(self: Rc<Self>) {
-        let mut completions = Vec::new();
-        loop {
-            self.hint_writes.arrived().await;
-            self.hint_writes.drain(&mut completions);
             self.answered(completions.drain(..).filter_map(answer));
         }
     }
@@ -269,12 +257,7 @@ impl Driver {
                 for Effect { call, ask } in mem::take(&mut effects) {
                     self.carry_out(state, call, ask, &mut answers);
                 }
-                state.local.carry_out(
-                    (&self.node.store, &self.node.maintenance),
-                    &self.writes,
-                    &self.hint_writes,
-                    &mut answers,
-                );
+                state.local.carry_out((&self.node.store, &self.node.maintenance), &self.writes, &mut answers);
                 for (call, answer) in answers.drain(..) {
                     state.scheduler.step(now, Input::Answer { call, answer }, &mut effects);
                 }

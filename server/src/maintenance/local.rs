@@ -52,7 +52,6 @@ impl Local {
         &mut self,
         (store, handle): (&Store, &MaintenanceHandle),
         writes: &Arc<CompletionQueue>,
-        hints: &Arc<CompletionQueue>,
         answers: &mut Vec<Answered>,
     ) {
         // The bytes of a batch of reads are limited, so each round is a batch of its own.
@@ -71,7 +70,7 @@ impl Local {
             }
         }
         if !self.hints.is_empty()
-            && let Err(rejected) = store.hints().submit(hints, mem::take(&mut self.hints))
+            && let Err(rejected) = store.hints().submit(writes, mem::take(&mut self.hints))
         {
             let tokens = rejected.submissions.into_iter().filter_map(|submission| submission.token);
             answers.extend(tokens.map(|token| refused(token, rejected.failure.clone())));

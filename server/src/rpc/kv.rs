@@ -18,13 +18,14 @@ use schema::{
         ChangesPage, ChangesRequest, ReplyHeader, RequestHeader, Scan, ScanPage, StoredChange, TraceContext,
         decode_delete, decode_get, decode_list_query, decode_operations, decode_put, decode_scan, encode_changes_page,
         encode_delta, encode_failure, encode_owner_list, encode_replies, encode_reply, encode_ring, encode_scan_page,
+        refusal,
     },
     kv_capnp::{kv, status_reply},
 };
 use wire::ConnectionHandle;
 
 use super::{Arrival, changes, list_length, listing, rules};
-use crate::worker::{AdmissionLimit, Begun, Intake, NodeParts, Terms, refusal};
+use crate::worker::{AdmissionLimit, Begun, Intake, NodeParts, Terms};
 
 /// Cap'n Proto counts sizes in words.
 const BYTES_PER_WORD: u64 = 8;

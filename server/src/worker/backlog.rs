@@ -7,6 +7,7 @@ use std::sync::{
 };
 
 use dynamo::operation::{ErrorCode, Failure, Outcome, Reply};
+use schema::convert::found_bytes;
 use wire::ConnectionHandle;
 
 /// Smaller replies are not counted: they fit into what a connection may have waiting anyway.
@@ -78,19 +79,11 @@ impl Drop for Claim {
 }
 
 fn reply_bytes(reply: &Reply) -> usize {
-    RESULT_BYTES + value_bytes(reply)
-}
-
-/// The bytes of the values in a reply.
-pub(crate) fn value_bytes(reply: &Reply) -> usize {
-    match &reply.outcome {
-        Outcome::Found { siblings, .. } => siblings.iter().map(|sibling| sibling.value.len()).sum(),
-        Outcome::NotFound { .. } | Outcome::Stored { .. } | Outcome::Failed(_) => 0,
-    }
+    RESULT_BYTES + found_bytes(reply)
 }
 
 fn may_be_left_out(reply: &Reply) -> bool {
-    value_bytes(reply) > dynamo::operation::SUM_BYTES_MAX
+    found_bytes(reply) > dynamo::operation::SUM_BYTES_MAX
 }
 
 fn leave_out(reply: &mut Reply) {

@@ -34,12 +34,12 @@ use dynamo::{
     coordinator::{CallId, Coordinator, CoordinatorConfig, Effect, Input, RegionWork, RequestId},
     ident::StoreKey,
     layout::{NodeIndex, View},
-    operation::{ErrorCode, Failure, Outcome, Receipt, Reply},
+    operation::{ErrorCode, Failure, Outcome, Reply},
     replica::{Refusal, ReplicaAction, ReplicaReply, ReplicaRequest},
     tick::Tick,
     upgrade::ClusterVersion,
 };
-use schema::convert::TraceContext;
+use schema::convert::{TraceContext, refusal};
 use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
 use tokio::sync::Notify;
 
@@ -634,9 +634,4 @@ fn report_refused<O>(now: Tick, state: &mut State, refused: Rejected<O>, followi
         let (call, outcome) = (CallId(token), ReplicaReply::Failed(refused.failure.clone()));
         state.coordinator.step(now, Input::LocalWrite { call, outcome }, following);
     }
-}
-
-/// The reply to an operation that was refused.
-pub fn refusal(failure: Failure) -> Reply {
-    Reply { outcome: Outcome::Failed(failure), receipt: Receipt::default() }
 }

@@ -7,9 +7,9 @@ use dynamo::{
     command::Command,
     operation::{Failure, Reply},
 };
-use schema::convert::operation_bytes;
+use schema::convert::{found_bytes, operation_bytes};
 
-use super::{ConnectionQuota, Driver, Results, Terms, backlog::value_bytes};
+use super::{ConnectionQuota, Driver, Results, Terms};
 use crate::access::Caller;
 
 /// For the operations of one connection.
@@ -52,7 +52,7 @@ impl Intake {
     /// Counts what the caller has read. `buckets` are those of [`Begun`].
     pub(crate) fn note_read(&self, buckets: &[Bytes], replies: &[Reply]) {
         if let Some(caller) = &self.caller {
-            caller.note_read(buckets, replies.iter().map(|reply| value_bytes(reply) as u64));
+            caller.note_read(buckets, replies.iter().map(|reply| found_bytes(reply) as u64));
         }
     }
 }

@@ -84,19 +84,8 @@ pub struct NodeParts {
 impl NodeParts {
     /// Adds what the workers share among themselves to the parts that maintenance has as well.
     pub fn new(parts: &maintenance::NodeParts, gossip: Arc<MembershipView>) -> Self {
-        let maintenance::NodeParts {
-            config,
-            store,
-            clock,
-            lifecycle,
-            membership,
-            connector,
-            access,
-            maintenance,
-            reaping,
-            client_latencies,
-        } = parts;
-        let workers = client_latencies.len();
+        let config = &parts.config;
+        let workers = parts.client_latencies.len();
         Self {
             counters: (0..workers).map(|_| Arc::default()).collect(),
             operation_metrics: (0..workers).map(|_| OperationMetrics::default()).collect(),
@@ -121,17 +110,17 @@ impl NodeParts {
             connections: AtomicUsize::new(0),
             worker_tasks: WorkerTasks::new(workers),
             config: Arc::clone(config),
-            store: Arc::clone(store),
-            clock: *clock,
-            lifecycle: Arc::clone(lifecycle),
-            membership: Arc::clone(membership),
+            store: Arc::clone(&parts.store),
+            clock: parts.clock,
+            lifecycle: Arc::clone(&parts.lifecycle),
+            membership: Arc::clone(&parts.membership),
             gossip,
-            connector: Arc::clone(connector),
-            access: Arc::clone(access),
-            maintenance: Arc::clone(maintenance),
-            reaping: Arc::clone(reaping),
+            connector: Arc::clone(&parts.connector),
+            access: Arc::clone(&parts.access),
+            maintenance: Arc::clone(&parts.maintenance),
+            reaping: Arc::clone(&parts.reaping),
             regions: RegionHandle::new(),
-            client_latencies: Arc::clone(client_latencies),
+            client_latencies: Arc::clone(&parts.client_latencies),
         }
     }
 

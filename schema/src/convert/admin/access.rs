@@ -7,8 +7,8 @@ use dynamo::{
 
 use super::{
     super::{
-        ReplyHeader, decode_fixed, decode_optional_failure, encode_failure, invalid, lenient_text, list_length,
-        malformed, strict_text, too_large,
+        ReplyHeader, check_limit, decode_fixed, decode_optional_failure, encode_failure, invalid, lenient_text,
+        list_length, malformed, strict_text, too_large,
     },
     set_texts,
 };
@@ -173,9 +173,7 @@ fn decode_change(wire: wire::user_change::Reader<'_>) -> Result<UserChange, Fail
         None
     };
     let names = wire.get_remove_tokens().map_err(|error| malformed("removeTokens", error))?;
-    if names.len() as usize > PER_USER_MAX {
-        return Err(too_large("removeTokens", PER_USER_MAX, names.len() as usize, "tokens"));
-    }
+    check_limit("removeTokens", PER_USER_MAX, names.len() as usize, "tokens")?;
     Ok(UserChange {
         name: strict_text("name", wire.get_name())?,
         is_removal: wire.get_remove(),

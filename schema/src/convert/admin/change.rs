@@ -9,9 +9,9 @@ use dynamo::{
 };
 
 use super::super::{
-    decode_u128, invalid, list_length, malformed,
+    check_limit, decode_u128, invalid, list_length, malformed,
     ring::{decode_bucket, decode_member, encode_bucket, encode_member},
-    strict_text, too_large,
+    strict_text,
 };
 use crate::admin_capnp as wire;
 
@@ -24,9 +24,7 @@ pub fn encode_changes(mut list: struct_list::Builder<'_, wire::ring_change::Owne
 
 /// Reads changes. If one is unknown, all are refused: applying only a part could do harm.
 pub fn decode_changes(list: struct_list::Reader<'_, wire::ring_change::Owned>) -> Result<Vec<Change>, Failure> {
-    if list.len() as usize > STAGED_CHANGES_MAX {
-        return Err(too_large("changes", STAGED_CHANGES_MAX, list.len() as usize, "changes"));
-    }
+    check_limit("changes", STAGED_CHANGES_MAX, list.len() as usize, "changes")?;
     list.iter().map(decode_change).collect()
 }
 
@@ -117,9 +115,7 @@ fn decode_change(wire: wire::ring_change::Reader<'_>) -> Result<Change, Failure>
         Which::Zone(zone) => Change::Zone { node: node()?, zone: strict_text("changes.zone", zone)? },
         Which::Addresses(addresses) => {
             let list = addresses.map_err(|error| malformed("changes.addresses", error))?;
-            if list.len() as usize > ADDRESSES_MAX {
-                return Err(too_large("changes.addresses", ADDRESSES_MAX, list.len() as usize, "addresses"));
-            }
+            check_limit("changes.addresses", ADDRESSES_MAX, list.len() as usize, "addresses")?;
             let addresses = list.iter().map(|address| strict_text("changes.addresses", address));
             Change::Addresses { node: node()?, addresses: addresses.collect::<Result<_, _>>()? }
         }

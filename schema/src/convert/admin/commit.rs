@@ -4,8 +4,8 @@ use dynamo::operation::Failure;
 
 use super::{
     super::{
-        ReplyHeader, decode_fixed, decode_optional_failure, encode_failure, lenient_text, list_length, malformed,
-        too_large,
+        ReplyHeader, check_limit, decode_fixed, decode_optional_failure, encode_failure, lenient_text, list_length,
+        malformed,
     },
     lenient_texts, set_texts,
 };
@@ -129,9 +129,7 @@ pub fn encode_history(
 pub fn decode_history(wire: wire::history_reply::Reader<'_>) -> Result<Vec<HistoryEntry>, Failure> {
     decode_optional_failure(wire.has_error(), wire.get_error())?;
     let entries = wire.get_entries().map_err(|error| malformed("entries", error))?;
-    if entries.len() > HISTORY_MAX {
-        return Err(too_large("entries", HISTORY_MAX as usize, entries.len() as usize, "layouts"));
-    }
+    check_limit("entries", HISTORY_MAX as usize, entries.len() as usize, "layouts")?;
     let entry = |entry: wire::history_entry::Reader<'_>| {
         Ok(HistoryEntry {
             epoch: entry.get_epoch(),

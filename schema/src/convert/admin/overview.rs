@@ -4,8 +4,8 @@ use bytes::Bytes;
 use dynamo::{departures::Departure, ident::NodeId, operation::Failure, planner::QuorumCoverage};
 
 use super::super::{
-    ReplyHeader, bounded_data, decode_optional_failure, decode_u128, encode_failure, lenient_text, list_length,
-    malformed, too_large,
+    ReplyHeader, bounded_data, check_limit, decode_optional_failure, decode_u128, encode_failure, lenient_text,
+    list_length, malformed,
 };
 use crate::admin_capnp as wire;
 
@@ -123,9 +123,7 @@ pub fn encode_absent(wire: wire::overview_request::Builder<'_>, absent: &[Vec<No
 
 pub fn decode_absent(wire: wire::overview_request::Reader<'_>) -> Result<Vec<Vec<NodeId>>, Failure> {
     let sets = wire.get_absent().map_err(|error| malformed("absent", error))?;
-    if sets.len() as usize > ABSENT_SETS_MAX {
-        return Err(too_large("absent", ABSENT_SETS_MAX, sets.len() as usize, "sets"));
-    }
+    check_limit("absent", ABSENT_SETS_MAX, sets.len() as usize, "sets")?;
     let nodes = |bytes: Bytes| {
         let ids = bytes.as_chunks().0.iter();
         ids.map(|id: &[u8; 16]| NodeId(u128::from_be_bytes(*id))).collect()

@@ -4,8 +4,8 @@ use dynamo::{operation::Failure, staging::Change};
 
 use super::{
     super::{
-        ReplyHeader, decode_fixed, decode_optional_failure, encode_failure, lenient_text, list_length, malformed,
-        too_large,
+        ReplyHeader, check_limit, decode_fixed, decode_optional_failure, encode_failure, lenient_text, list_length,
+        malformed,
     },
     change::{decode_changes, encode_changes},
     lenient_texts, set_texts,
@@ -173,9 +173,7 @@ impl PlanReport {
 
     fn decode(wire: wire::plan::Reader<'_>) -> Result<Self, Failure> {
         let nodes = wire.get_nodes().map_err(|error| malformed("plan.nodes", error))?;
-        if nodes.len() > PLAN_NODES_MAX {
-            return Err(too_large("plan.nodes", PLAN_NODES_MAX as usize, nodes.len() as usize, "nodes"));
-        }
+        check_limit("plan.nodes", PLAN_NODES_MAX as usize, nodes.len() as usize, "nodes")?;
         Ok(Self {
             epoch: wire.get_epoch(),
             hash: decode_fixed("plan.hash", wire.get_hash())?,

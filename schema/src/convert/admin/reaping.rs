@@ -6,9 +6,8 @@ use super::{Reap, address};
 use crate::{
     admin_capnp as wire,
     convert::{
-        ReplyHeader, decode_optional_failure, encode_failure, list_length, malformed,
+        ReplyHeader, check_limit, decode_optional_failure, encode_failure, list_length, malformed,
         operation::{halves, whole},
-        too_large,
     },
 };
 
@@ -52,9 +51,7 @@ impl ReapManyRequest {
 
     pub fn decode(wire: wire::reap_many_request::Reader<'_>) -> Result<Self, Failure> {
         let list = wire.get_keys().map_err(|error| malformed("keys", error))?;
-        if list.len() as usize > REAP_KEYS_MAX {
-            return Err(too_large("keys", REAP_KEYS_MAX, list.len() as usize, "keys"));
-        }
+        check_limit("keys", REAP_KEYS_MAX, list.len() as usize, "keys")?;
         let key = |key: wire::reap_key::Reader<'_>| {
             let address = address(wire.get_bucket(), key.get_key())?;
             Ok(Reap { address, digest: whole(key.get_digest_high(), key.get_digest_low()) })

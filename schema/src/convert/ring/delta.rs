@@ -18,7 +18,7 @@ use dynamo::{
 };
 
 use super::{
-    super::{decode_fixed, invalid, list_length, malformed, too_large},
+    super::{check_limit, decode_fixed, invalid, list_length, malformed},
     decode_bucket, decode_member, encode_bucket, encode_member,
 };
 use crate::kv_capnp as wire;
@@ -152,5 +152,5 @@ fn decode_spans(wire: wire::ring_delta::Reader<'_>) -> Result<Spans, Failure> {
 }
 
 fn bounded(field: &'static str, length: u32, most: usize, unit: &'static str) -> Result<(), Failure> {
-    if length as usize > most { Err(too_large(field, most, length as usize, unit)) } else { Ok(()) }
+    check_limit(field, most, length as usize, unit)
 }

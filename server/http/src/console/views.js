@@ -185,11 +185,12 @@ function hintsOf({ peers }, names) {
 /** What the nodes warn of, each thing once, with the names of all that say it. */
 function warningsOf(nodes) {
   const silent = nodes.filter((node) => node.error);
-  const isKnown = (text) => silent.some(({ name }) => text.startsWith(`node ${name} `) && text.endsWith('as seen from here'));
+  const unreachable = nodes.flatMap((node) => node.unreachable_warnings ?? []);
+  const known = new Set(unreachable.filter(({ node }) => silent.some(({ name }) => name === node)).map(({ text }) => text));
   const texts = new Map();
   for (const { name, warnings = [], unreadable = 0 } of nodes) {
     const own = unreadable > 0 ? [`${several(unreadable, 'unreadable record')}, not served until rebuilt from other owners`] : [];
-    for (const text of [...own, ...warnings.filter((warning) => !isKnown(warning))]) {
+    for (const text of [...own, ...warnings.filter((warning) => !known.has(warning))]) {
       texts.set(text, [...(texts.get(text) ?? []), name]);
     }
   }

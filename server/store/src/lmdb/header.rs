@@ -10,6 +10,7 @@
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path};
 
+use super::page::{half, long};
 use crate::error::OpenError;
 
 /// What a valid header says.
@@ -131,18 +132,8 @@ fn check_trees(page: &MetaPage, last_page: u64) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn half(page: &MetaPage, at: usize) -> u16 {
-    u16::from_ne_bytes([page[at], page[at + 1]])
-}
-
 fn word(page: &MetaPage, at: usize) -> u32 {
     u32::from_ne_bytes([page[at], page[at + 1], page[at + 2], page[at + 3]])
-}
-
-fn long(page: &MetaPage, at: usize) -> u64 {
-    let mut long = [0; 8];
-    long.copy_from_slice(&page[at..at + 8]);
-    u64::from_ne_bytes(long)
 }
 
 #[cfg(test)]
