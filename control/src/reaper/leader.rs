@@ -113,6 +113,8 @@ impl Leader<'_> {
     async fn run_scheduled(&mut self, host: &impl Host, policy: Policy) {
         let result = self.audit(host, Scope::All, policy.after_ms, false).await;
         self.has_more = result.as_ref().is_ok_and(|tally| tally.has_more && tally.removed > 0);
+        let candidate = result.err().and_then(|blocked| blocked.may_lock_out);
+        self.silent = self.silent.or(candidate.map(|id| (id, host.uptime())));
         let (Some((id, since)), Some(after_ms)) = (self.silent, policy.lock_out_after_ms) else { return };
         if host.elapsed(since) >= Duration::from_millis(after_ms) || bug::is_on(Bug::EarlyLockOut) {
             // The next audit tells the other nodes, and proceeds only when all have stored it.
@@ -161,8 +163,7 @@ impl Leader<'_> {
         let result = tasks::run(host, &layout, &mut audit, || true).await.unwrap_or_else(abandoned);
         host.observe(Event::AuditEnded(&result));
         let candidate = result.as_ref().err().and_then(|blocked| blocked.may_lock_out);
-        let before = self.silent.filter(|(id, _)| Some(*id) == candidate);
-        self.silent = before.or(candidate.map(|id| (id, host.uptime())));
+        self.silent = self.silent.filter(|(id, _)| Some(*id) == candidate);
         let blocked_by = result.as_ref().err().map(|blocked| names(&layout, &blocked.nodes)).unwrap_or_default();
         match &result {
             Ok(tally) => tracing::debug!(target: LOG, ?tally, "a reaping audit has completed"),
