@@ -29,9 +29,10 @@ pub async fn run(host: &impl Host) {
     loop {
         host.wait_for_layout(|layout| is_leaving(me, layout)).await;
         while is_unconfirmed(&**host) {
+            let layout = host.layout();
             // Hints that were in flight when this node began to refuse them have arrived by the next check.
             if host.has_handed_over() && state.refuses_hints.swap(true, Ordering::Relaxed) {
-                let reported = report_departure(host).await;
+                let reported = report_departure(host, departure_under(me, &layout)).await;
                 host.disconnect();
                 let Err(failure) = reported else {
                     state.is_departure_confirmed.store(true, Ordering::Relaxed);
@@ -55,10 +56,21 @@ fn is_leaving(node: NodeId, layout: &Layout) -> bool {
     member.is_some_and(|member| member.state == MemberState::Leaving)
 }
 
+/// A departure that counts only under this layout. The next one may make the node active again, and audits must then
+/// include it.
+fn departure_under(node: NodeId, layout: &Layout) -> Departures {
+    let mut departures = Departures::default();
+    departures.follow(layout);
+    if is_leaving(node, layout) {
+        departures.note(node, Departure::Left);
+    }
+    departures
+}
+
 /// Records that this node has left, and reports it to the other nodes. One that remembers it is enough, because they exchange their
 /// records.
-async fn report_departure(host: &impl Host) -> Result<(), Failure> {
-    host.offload(move |host| host.note_departure(host.id(), Departure::Left)).await?;
+async fn report_departure(host: &impl Host, departure: Departures) -> Result<(), Failure> {
+    host.offload(move |host| host.join_departures(&departure)).await?;
     let survey = collect_reports(host).await?;
     let mut others = survey.answers.iter().filter(|(id, _)| *id != host.id()).map(|(_, answer)| &answer.departures);
     // Nodes of earlier versions remember no departures; if all others are such nodes, their answer is enough.
@@ -68,4 +80,24 @@ async fn report_departure(host: &impl Host) -> Result<(), Failure> {
     (is_confirmed || is_answered && !can_remember)
         .then_some(())
         .ok_or_else(|| Failure::new(ErrorCode::Unavailable, "no member confirmed the departure; retrying"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Departure, Departures, Layout, MemberState, departure_under};
+
+    #[test]
+    fn a_departure_does_not_count_once_an_abort_has_made_the_node_active() {
+        let [mut leaving, aborted] = [4, 5].map(|epoch| Layout { epoch, ..Layout::round_robin(3, 0, 1) });
+        leaving.members[0].state = MemberState::Leaving;
+        let node = leaving.members[0].id;
+        let recorded = |checked: &Layout, current: &Layout| {
+            let mut known = Departures::default();
+            known.follow(current);
+            known.join(&departure_under(node, checked));
+            known.of(node)
+        };
+        assert_eq!(recorded(&leaving, &leaving), Some(Departure::Left));
+        assert_eq!((recorded(&leaving, &aborted), recorded(&aborted, &aborted)), (None, None));
+    }
 }
