@@ -21,7 +21,10 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 11] = [
+const RARE_BRANCHES: [&str; 14] = [
+    "lock_outs_lost",
+    "retired_unaware",
+    "views_skipped",
     "region_own_users",
     "region_older_imports",
     "stripped_hints",

@@ -116,6 +116,10 @@ sometimes! {
     forsaken,
     /// Writes whose only copies were on force-removed nodes.
     abandoned,
+    /// Configurations retired by a node that did not know that a new owner was force-removed.
+    retired_unaware,
+    /// Transactions that both added a configuration to a row and retired one.
+    views_skipped,
     /// How often a node was in sync with the owners of a key while one of them could not read its record.
     synced_beside_damage,
     /// Acknowledgements by nodes that are owners under one possible view and fallbacks under another.
@@ -160,6 +164,8 @@ sometimes! {
     stripped_hints,
     /// Replaced nodes that a reaper locked out.
     locked_out,
+    /// Runs without a last audit, because no remaining member had a node's lock-out.
+    lock_outs_lost,
     /// Commits that were refused because the staged changes no longer gave the reviewed plan.
     plans_changed,
     /// Writes of peers that a fence refused.

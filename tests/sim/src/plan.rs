@@ -20,7 +20,7 @@ mod strong;
 pub use extended::Extended;
 pub use faults::{Fault, Faults};
 pub use reaping::Reaping;
-pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape};
+pub use regions::{KeyKind, RINGS_MAX, Regions, RingShape, Script};
 pub use retries::Workload;
 pub use strong::Strong;
 

@@ -3,7 +3,7 @@
 use control::regions::Config;
 use dynamo::bug::Bug;
 
-use crate::plan::{Fault, Faults, KeyKind, Plan, Reaping, Regions, RingShape};
+use crate::plan::{Fault, Faults, KeyKind, Plan, Reaping, Regions, RingShape, Script};
 
 const RING: RingShape = RingShape { founders: 3, replicas: 3, partition_bits: 1, skew_ms: 0, is_healthy: false };
 
@@ -59,8 +59,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         touches: 0,
         deletes: 0,
         value_bytes: 64,
-        is_scripted: false,
-        has_old_copies: false,
+        script: None,
     };
     stage(&mut plan, &mut regions);
     Some(Plan { regions: Some(regions), ..plan })
@@ -110,12 +109,12 @@ fn flapping_with_skew(plan: &mut Plan, regions: &mut Regions) {
 
 fn scripted(plan: &mut Plan, regions: &mut Regions) {
     flapping(plan, regions);
-    regions.is_scripted = true;
+    regions.script = Some(Script::VoteAfterPromotions);
 }
 
 /// With long ticks, often only the audit starts a generation after the copy.
 fn old_copies(plan: &mut Plan, regions: &mut Regions) {
-    (plan.keys, regions.has_old_copies, regions.config.tick_ms) = (1, true, 20_000);
+    (plan.keys, regions.script, regions.config.tick_ms) = (1, Some(Script::OldCopies), 20_000);
     (regions.rings, regions.linked) = (vec![RING, RING, SINGLE_NODE], 3);
 }
 

@@ -167,6 +167,7 @@ impl Oracle {
         let ownership = &self.keys[key].ownership;
         let carrier = ownership.carrier((ownership.retired, u64::MAX));
         if carrier.is_some_and(|one| one.left(&known).count() > one.left(&all).count()) {
+            self.seen.retired_unaware += 1;
             self.forsake(key);
         }
     }

@@ -319,6 +319,7 @@ impl Oracle {
             return;
         }
         if before != Some(view) {
+            self.seen.views_skipped += u64::from(before.is_some_and(|(lo, hi)| lo < view.0 && hi < view.1));
             known.views.push((now_us, view));
             known.fenced.entry(view.1).or_insert(held);
         }

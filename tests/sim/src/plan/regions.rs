@@ -38,10 +38,17 @@ pub struct Regions {
     pub deletes: u32,
     /// Plain values are padded to this length.
     pub value_bytes: usize,
-    /// Whether a fixed schedule of writes and promotions replaces the clients.
-    pub is_scripted: bool,
-    /// Whether the run only restores one region from old copies of its disks.
-    pub has_old_copies: bool,
+    pub script: Option<Script>,
+}
+
+/// A fixed schedule that replaces the clients.
+#[derive(Clone, Copy, Debug)]
+pub enum Script {
+    VoteAfterPromotions,
+    OldCopies,
+    LosePrimaryDuringRemoval,
+    MissTouch,
+    CallDepartedGateway,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -102,8 +109,7 @@ impl Regions {
             deletes: *random.pick(&[50, 300]),
             // Shorter values are not stripped.
             value_bytes: 64,
-            is_scripted: false,
-            has_old_copies: false,
+            script: None,
         }
     }
 }

@@ -167,7 +167,7 @@ impl World {
     }
 
     /// Cuts a node off from all others for so long; clients may still reach it.
-    pub(super) fn cut_off(&mut self, node: usize, for_us: u64) {
+    pub fn cut_off(&mut self, node: usize, for_us: u64) {
         for other in (0..self.plan.nodes).filter(|other| *other != node) {
             self.cut_until(node, other, true, self.now_us + for_us);
         }
@@ -332,6 +332,7 @@ impl World {
             return self.later(50, 1_000, Event::Start(node));
         }
         self.nodes[node].is_out = true;
+        self.nodes[node].has_lost_directory = true;
     }
 
     /// Whether a majority of every configuration that may be active is running without a node: a greater loss is an

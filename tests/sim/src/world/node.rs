@@ -61,6 +61,8 @@ pub(super) struct Node {
     pub(super) slow_ms: u64,
     /// Its directory was emptied or rolled back: its peers reject it, so it stays away for ever.
     pub(super) is_out: bool,
+    /// Its directory was wiped, or replaced with an old copy.
+    pub(super) has_lost_directory: bool,
     /// It has not been added to the ring yet.
     pub(super) is_waiting: bool,
     pub(super) ring: Arc<Ring>,
@@ -139,6 +141,7 @@ impl Node {
             is_full: false,
             slow_ms: 0,
             is_out: false,
+            has_lost_directory: false,
             is_waiting: at >= plan.founders,
             ring: Arc::new(Ring::new(Arc::clone(layout))),
             views: BTreeMap::new(),

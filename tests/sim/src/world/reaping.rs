@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, rc::Rc};
 
-use control::{ClusterState, reaper};
+use control::{ClusterState, reaper, ring::commit};
 use dynamo::{
     departures::{Departure, Departures},
     hint::{HintKey, HintOperation},
@@ -35,7 +35,7 @@ pub(super) struct Audits {
     is_requested: bool,
     /// The grace period of the audit that it leads, and its departures at the start.
     current: Option<(u64, Departures)>,
-    /// Since when each node has missed all of its audits.
+    /// Since when each node has missed all of its audits, starting with a scheduled one.
     missed_since: BTreeMap<NodeId, Tick>,
 }
 
@@ -121,7 +121,9 @@ impl World {
         seen.kept_for_notes += tally.noted;
         let (now, layout) = (self.nodes[node].tick(self.now_us), self.control(node).layout());
         let audits = &mut self.running(node).audits;
-        audits.current = None;
+        if audits.current.take().is_none_or(|(grace_ms, _)| grace_ms == 0) {
+            return;
+        }
         let missing = result.as_ref().err().into_iter().flat_map(|blocked| &blocked.nodes);
         for member in missing.filter_map(|index| layout.member(*index)) {
             audits.missed_since.entry(member.id).or_insert(now);
@@ -193,7 +195,7 @@ impl World {
         for node in self.audited() {
             let state = &self.nodes[node];
             // Peers reject the old copy of a directory, and audits don't wait for a node that had left before.
-            if state.is_out && state.tables.departures().of(identity(node)) == Some(Departure::Left) {
+            if state.has_lost_directory && state.tables.departures().of(identity(node)) == Some(Departure::Left) {
                 continue;
             }
             let is_kept = state.disk.row_of(&store_key, bits).is_some_and(|row| !row.is_moved);
@@ -223,6 +225,13 @@ impl World {
         Rc::strong_count(&self.reaper_tasks) > 1
     }
 
+    /// The locked-out nodes that this node's audits would still wait for.
+    fn awaited_in_vain(&self, node: usize) -> Vec<NodeId> {
+        let departures = self.nodes[node].tables.departures();
+        let awaited = reap::participants(self.newest(), &departures).map(|(_, id)| id);
+        awaited.filter(|id| !self.is_trusted(number(*id))).collect()
+    }
+
     /// The nodes whose data counts, including those that have reported that they have none.
     fn audited(&self) -> Vec<usize> {
         (0..self.plan.nodes).filter(|node| self.is_trusted(*node)).collect()
@@ -231,17 +240,23 @@ impl World {
 
 impl Simulation {
     /// At the end of a run, an operator's audit must remove every tombstone, unless a member is away or has hints.
-    pub(super) fn reap_at_last(&mut self) {
+    pub fn reap_at_last(&mut self) {
         let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
         let members = self.audited();
         if !self.plan.reaps() || !members.iter().copied().all(is_ready) || !self.is_stable() || !self.is_level() {
             return;
         }
         let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
-        // A lock-out spreads only with audits and plans, so a new leader may not know of it.
-        let departures = self.nodes[leader].tables.departures();
-        if reap::participants(self.newest(), &departures).any(|(_, id)| !members.contains(&number(id))) {
+        let awaited = self.awaited_in_vain(leader);
+        // If no member has a node's lock-out, it is a member that is away.
+        if awaited.iter().any(|id| members.iter().all(|member| self.awaited_in_vain(*member).contains(id))) {
+            self.figures.sometimes.lock_outs_lost += 1;
             return;
+        }
+        if !awaited.is_empty() {
+            // A new leader learns of a lock-out when an operator's command collects the members' reports.
+            let survey = self.spawn(leader, async |host| commit::announce(&host).await);
+            self.wait_for(survey);
         }
         self.approach_fences();
         self.request_audit_at(leader, Scope::All, false);

@@ -19,7 +19,7 @@ use crate::{
     figures::{Figures, Sometimes},
     invariant::Invariant,
     oracle::regions::RegionOracle,
-    plan::{Plan, Regions},
+    plan::{Plan, Regions, Script},
     random::Random,
     runs::Run,
     trace::Trace,
@@ -88,12 +88,13 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
     let end = globe.spawn(async |globe| {
         globe.start_operators();
         globe.spawn(Globe::watch_passes);
-        if globe.regions.has_old_copies {
-            return globe.start_from_old_copies().await;
-        }
-        match globe.regions.is_scripted {
-            true => globe.vote_after_promotions().await,
-            false => globe.run_clients().await,
+        match globe.regions.script {
+            Some(Script::OldCopies) => return globe.start_from_old_copies().await,
+            Some(Script::VoteAfterPromotions) => globe.vote_after_promotions().await,
+            Some(Script::LosePrimaryDuringRemoval) => globe.lose_primary_during_removal().await,
+            Some(Script::MissTouch) => globe.miss_touch().await,
+            Some(Script::CallDepartedGateway) => globe.call_departed_gateway().await,
+            None => globe.run_clients().await,
         }
         globe.converge().await;
     });

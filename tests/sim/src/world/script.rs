@@ -4,23 +4,28 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use control::ClusterState;
 use dynamo::{
     departures::Departure,
     hint::HintOperation,
     layout::{Level, View},
     maintenance::MaintenanceScheduler,
-    operation::{Action, Address, Basis, Consistency, Operation},
+    operation::{Action, Address, Basis, Consistency, Operation, Reply},
     record,
     replica::{MintBasis, Write, WriteOperation},
     version::Content,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{Outcome, Simulation, World, network::flipped, ring::identity, store::Origin};
+use super::{
+    Outcome, Simulation, World, executor::Promise, network::flipped, ring::identity, serving::Asker, store::Origin,
+};
 use crate::plan::Plan;
 
 /// How long a group of writes takes at most.
 const WRITE_MS: u64 = 20;
+
+const REQUEST_MS: u64 = 2_000;
 
 /// Long enough for the syncs with which new processes catch up.
 const START_MS: u64 = 2_000;
@@ -43,6 +48,31 @@ impl Simulation {
     /// Writes new values of about this length under these keys, which exactly these nodes get.
     pub fn put_at(&mut self, nodes: &[usize], keys: impl IntoIterator<Item = usize>, bytes: usize) {
         self.write_at(nodes, keys, Some(bytes));
+    }
+
+    /// Sends a put at `available` to a coordinator, and calls `meanwhile` once that has had time to store it.
+    pub fn put_through(&mut self, node: usize, key: usize, ttl_ms: u64, meanwhile: impl FnOnce(&mut Self)) -> Reply {
+        let op_id = self.op_id(0);
+        // Short values are not stripped.
+        let value = format!("{key}-{:.<64}", op_id.sequence).into();
+        let action = Action::Put { value, hash: None, basis: Basis::Local, op_id, seen_clock: 0, ttl_ms };
+        let consistency = Consistency { level: Some(Level::Available), ..Consistency::default() };
+        let operation = Operation { address: self.oracle.address(key).clone(), consistency, action };
+        self.oracle.asked(&operation);
+        let reply = Promise::new();
+        self.request(node, Asker::Task(reply.clone()), operation.into(), 0, REQUEST_MS);
+        self.pass(WRITE_MS);
+        meanwhile(self);
+        self.pass(REQUEST_MS);
+        reply.take().expect("a request ends by its deadline")
+    }
+
+    /// Gives a node the layouts that it has missed, even if it is cut off.
+    pub fn deliver_layouts(&mut self, node: usize) {
+        for layout in self.decided.clone().values() {
+            self.learn(node, layout);
+        }
+        self.pass(WRITE_MS);
     }
 
     pub fn delete_at(&mut self, nodes: &[usize], key: usize) {
@@ -105,6 +135,13 @@ impl Simulation {
         self.pass(WRITE_MS);
     }
 
+    /// Stores a lock-out at one node only, as a former leader has it.
+    pub fn lock_out(&mut self, at: usize, node: usize) {
+        let stored = self.spawn(at, async move |host| host.lock_out(identity(node)).is_ok());
+        assert_eq!(self.wait_for(stored), Some(true));
+        self.locked_out.insert(node);
+    }
+
     pub fn pause_for(&mut self, node: usize, duration_ms: u64) {
         self.nodes[node].paused_until_us = self.now_us + duration_ms * 1_000;
     }
@@ -144,6 +181,15 @@ impl World {
     /// What a node has stored about the departure of another.
     pub fn departure(&self, at: usize, of: usize) -> Option<Departure> {
         self.nodes[at].tables.departures().of(identity(of))
+    }
+
+    pub fn epoch(&self, node: usize) -> u64 {
+        self.nodes[node].ring.epoch()
+    }
+
+    /// The number of requests that a node has yet to answer.
+    pub fn requests(&self, node: usize) -> usize {
+        self.nodes[node].process.as_ref().map_or(0, |process| process.requests.len())
     }
 
     pub fn records(&self, node: usize) -> usize {

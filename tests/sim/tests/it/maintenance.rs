@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use dynamo::maintenance::{Input, TaskState, TransferState};
 use sim::{
-    plan::{Limits, Plan},
+    plan::{Limits, Plan, Reaping},
     world::Simulation,
 };
 
@@ -91,6 +91,21 @@ fn a_full_node_is_offered_its_hints_now_and_then_until_it_has_space() {
     world.set_full(owners[0], false);
     world.pass(10_000);
     assert_eq!((world.hints(fallback), world.differences()), (0, 0));
+}
+
+#[test]
+fn an_expired_value_is_stripped_from_a_hint_while_its_owner_is_down() {
+    let reaping = Reaping { after_ms: Some(3_000), ..Reaping::OFF };
+    let mut world = Simulation::scripted(Plan { reaping, ..Plan::quiet((4, 4), 2, 1) });
+    let owners = world.owners(0);
+    let fallback = (0..4).find(|node| !owners.contains(node)).expect("one node is no owner");
+    world.stop(owners[0]);
+    world.put_through(owners[1], 0, 20_000, |_| ());
+    world.keep_hint(fallback, 0, (owners[1], owners[0]));
+    world.pass(15_000);
+    assert_eq!((world.hints(fallback), world.figures().sometimes.stripped_hints), (1, 0));
+    world.pass(30_000);
+    assert_eq!((world.hints(fallback), world.figures().sometimes.stripped_hints), (1, 1));
 }
 
 /// Most records of a new node's pages in [`moving`].

@@ -1,7 +1,8 @@
 //! Scripted ring changes, departures and lock-outs, through the real control plane.
 
 use dynamo::{
-    autopilot::Policy, departures::Departure, ident::NodeId, layout::MemberState, reap::Scope, staging::Change,
+    autopilot::Policy, departures::Departure, ident::NodeId, layout::MemberState, operation, reap::Scope,
+    staging::Change,
 };
 use sim::{
     plan::{Plan, Reaping},
@@ -77,6 +78,38 @@ fn answering_an_operators_audit_restarts_the_time_until_a_lock_out() {
 }
 
 #[test]
+fn missing_an_operators_audit_does_not_start_the_time_until_a_lock_out() {
+    let mut world = missed_delete();
+    world.set_reap_after(None);
+    world.pass(10_000);
+    world.replace(2);
+    world.pass(15_000);
+    let blocked = world.figures().sometimes.audits_blocked;
+    world.request_audit_at(0, Scope::All, true);
+    world.pass(2 * LOCK_OUT_AFTER_MS);
+    assert_eq!(world.figures().sometimes.audits_blocked, blocked + 1);
+    world.set_reap_after(Some(REAP_AFTER_MS));
+    world.pass(LOCK_OUT_AFTER_MS);
+    assert_eq!(world.departure(0, 2), Some(Departure::Replaced));
+    world.pass(15_000);
+    assert_eq!(world.departure(0, 2), Some(Departure::Rejected));
+}
+
+#[test]
+fn a_leader_that_has_missed_a_lock_out_reaps_after_a_survey() {
+    let mut world = missed_delete();
+    world.switch_off(2);
+    world.set_reap_after(None);
+    world.replace(2);
+    world.pass(15_000);
+    world.lock_out(1, 2);
+    assert_eq!((world.departure(0, 2), world.records(0)), (Some(Departure::Replaced), 1));
+    world.reap_at_last();
+    world.pass(1);
+    assert_eq!((world.departure(0, 2), world.records(0)), (Some(Departure::Rejected), 0));
+}
+
+#[test]
 fn audits_do_not_wait_for_a_node_that_has_left() {
     let mut world = missed_delete();
     world.replace(2);
@@ -96,6 +129,59 @@ fn a_force_removed_node_does_not_bring_back_a_reaped_key() {
     assert_eq!(world.change_ring(0, &[Change::Lost(id(2))]), Outcome::Committed);
     world.pass(15_000);
     assert_stays_reaped(&mut world);
+}
+
+/// An owner of the only key is cut off and force-removed, and does not know it.
+fn unaware_owner() -> (Simulation, usize) {
+    let mut world = Simulation::scripted(Plan::quiet((6, 5), 2, 1));
+    let owners = world.owners(0);
+    world.cut_off(owners[0], 600_000_000);
+    assert_eq!(world.change_ring(owners[1], &[Change::Lost(id(owners[0]))]), Outcome::Committed);
+    assert_eq!(world.epoch(owners[0]), 1);
+    (world, owners[0])
+}
+
+#[test]
+fn a_force_removed_owner_is_no_fallback() {
+    let (mut world, removed) = unaware_owner();
+    world.deliver_layouts(removed);
+    assert_eq!(world.epoch(removed), 2);
+    let reply = world.put_through(removed, 0, 0, |_| ());
+    assert!(matches!(reply.outcome, operation::Outcome::Failed(_)), "{reply:?}");
+    assert_eq!((world.records(removed), world.hints(removed)), (0, 0));
+}
+
+#[test]
+fn a_write_stays_in_doubt_if_its_coordinator_learns_of_its_force_removal_after_storing_it() {
+    let (mut world, removed) = unaware_owner();
+    let reply = world.put_through(removed, 0, 0, |world| {
+        assert_eq!((world.records(removed), world.requests(removed)), (1, 1));
+        world.deliver_layouts(removed);
+    });
+    assert!(matches!(&reply.outcome, operation::Outcome::Failed(failure) if failure.maybe_applied), "{reply:?}");
+    assert_eq!((world.epoch(removed), world.hints(removed)), (2, 0));
+}
+
+#[test]
+fn a_force_removed_node_whose_index_is_reused_delivers_no_hints_and_stores_no_writes() {
+    let mut world = Simulation::scripted(Plan::quiet((6, 5), 2, 1));
+    let owners = world.owners(0);
+    let others: Vec<usize> = (0..5).filter(|node| !owners.contains(node)).collect();
+    let (removed, index) = (others[0], world.newest().index_of(id(others[0])));
+    world.put_at(&owners, [0], 0);
+    world.cut_off(removed, 90_000_000);
+    world.keep_hint(removed, 0, (owners[1], owners[0]));
+    for change in [Change::Lost(id(removed)), Change::Reweight { node: id(owners[0]), weight: 2 }] {
+        assert_eq!(world.change_ring(owners[0], &[change]), Outcome::Committed);
+        world.pass(20_000);
+    }
+    world.replace(others[1]);
+    world.deliver_layouts(removed);
+    assert_eq!((world.newest().index_of(id(5)), world.epoch(removed)), (index, world.newest().epoch));
+    world.pass(70_000);
+    assert!(world.is_stable());
+    world.put_through(removed, 0, 0, |_| ());
+    assert_eq!((world.figures().sometimes.hints_delivered, world.hints(removed), world.records(removed)), (0, 1, 0));
 }
 
 #[test]

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use sim::{
     campaign,
+    exemption::Exemption,
     options::Options,
-    plan::{Fault, Faults, Plan},
+    plan::{Fault, Faults, KeyKind, Plan, Reaping, RingShape, Script},
     report,
     runs::{self, Run},
 };
@@ -308,17 +309,59 @@ fn other_regions_restore_a_record_that_its_only_owner_has_given_up() {
     assert_happens(moving, |run| run.figures.sometimes.losses_accepted > 0);
 }
 
+/// Regions of these sizes, with one plain key and no random faults.
+fn scripted(seed: u64, script: Script, sizes: &[usize]) -> Plan {
+    let mut plan = Plan { keys: 1, reaping: Reaping::OFF, ..regions_with(seed, &[]) };
+    let regions = plan.regions.as_mut().expect("the plan has regions");
+    let shape = |&founders: &usize| RingShape {
+        founders,
+        replicas: founders.min(3) as u8,
+        partition_bits: 1,
+        skew_ms: 0,
+        is_healthy: false,
+    };
+    (regions.rings, regions.linked) = (sizes.iter().map(shape).collect(), sizes.len());
+    (regions.script, regions.kinds, regions.latency_ms) = (Some(script), &[KeyKind::Plain], 2);
+    plan
+}
+
 /// Owners refuse its removals, so tombstones would stay for as long as it runs.
 #[test]
 fn a_node_that_has_left_is_no_gateway() {
-    let leaving = |seed| {
-        let mut plan = Plan { operations: 100, ..regions_with(seed, &[(Fault::Leave, 1_000)]) };
-        for ring in plan.regions.iter_mut().flat_map(|regions| &mut regions.rings) {
-            (ring.founders, ring.is_healthy) = (4, false);
-        }
-        plan.reaping.operator_every_ms = Some(1_000);
-        sound(plan).figures.sometimes
-    };
-    let reaped = (0..100).map(leaving).filter(|seen| seen.layouts_decided > 2 && seen.region_reaped > 0);
-    assert_eq!(reaped.take(5).count(), 5);
+    let mut plan = scripted(0, Script::CallDepartedGateway, &[1, 4]);
+    plan.reaping.after_ms = Some(3_600_000);
+    assert!(sound(plan).figures.sometimes.region_reaped > 0);
+}
+
+#[test]
+fn a_primary_can_be_lost_while_a_running_secondary_is_being_removed() {
+    let seen = sound(scripted(0, Script::LosePrimaryDuringRemoval, &[1, 1, 1])).figures.sometimes;
+    assert_eq!((seen.region_takeovers, seen.region_losses), (1, 2));
+}
+
+#[test]
+fn an_owner_that_missed_a_touch_may_strip_its_copy() {
+    let reaping = Reaping { after_ms: Some(3_000), ..Reaping::OFF };
+    let run = sound(Plan { reaping, ..scripted(0, Script::MissTouch, &[3, 1]) });
+    assert!(run.figures.exemptions.contains_key(&Exemption::StaleCopyStripped));
+}
+
+fn lagging(seed: u64) -> Plan {
+    let mut plan = Plan { accepts_loss: true, faults: Faults::NONE, ..Plan::changing(seed) };
+    plan.reaping = Reaping { hides_removals: true, lagging: Some(1), ..Reaping::OFF };
+    plan.faults.set(Fault::Reweight, 1_000);
+    plan.faults.set(Fault::ForceRemove, 3_000);
+    plan
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_may_retire_a_configuration_before_it_learns_of_a_force_removal() {
+    assert_happens(lagging, |run| run.figures.sometimes.retired_unaware > 0);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_partition_may_pass_through_several_views_in_one_transaction() {
+    assert_happens(lagging, |run| run.figures.sometimes.views_skipped > 0);
 }

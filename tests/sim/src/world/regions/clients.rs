@@ -75,7 +75,7 @@ impl Globe {
         self.run_command(self.any_member(ring), key, operation.into()).await
     }
 
-    async fn run_command(&self, place: Place, key: KeyNumber, command: Command) -> Outcome {
+    pub(super) async fn run_command(&self, place: Place, key: KeyNumber, command: Command) -> Outcome {
         let (consistency, began_us, budget_ms) = (command.consistency, self.now_us(), self.plan.timeout_ms);
         if self.replicator(place).is_none() {
             return Outcome::Failed(unavailable("the connection was refused"));

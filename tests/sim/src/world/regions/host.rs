@@ -53,7 +53,7 @@ const GOSSIP_MS_MAX: u64 = 4_000;
 pub(super) struct SimHost {
     pub(super) globe: Rc<Globe>,
     place: Place,
-    gateways: RefCell<BTreeMap<RegionId, Place>>,
+    pub(super) gateways: RefCell<BTreeMap<RegionId, Place>>,
     /// When this process first knew of each region.
     pub(super) linked: RefCell<BTreeMap<RegionId, Tick>>,
 }

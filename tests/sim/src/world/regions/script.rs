@@ -1,14 +1,24 @@
-//! A schedule that random faults hardly ever produce, for two single-node regions and one strong key.
+//! Schedules that random faults hardly ever produce.
 
 use std::rc::Rc;
 
-use control::regions::Command;
-use dynamo::{hlc, ident::OpId, operation::Consistency};
+use control::regions::{Command, Host};
+use dynamo::{
+    departures::Departure,
+    hlc,
+    ident::OpId,
+    layout::Level,
+    operation::{Action, Basis, Consistency, Operation, Outcome},
+    staging::Change,
+};
 
-use super::{Globe, Place, clients::strong_action};
+use super::{
+    Globe, Place,
+    clients::{GET, put, strong_action},
+};
 use crate::{
     oracle::{numbers::Intent, regions::name_of},
-    world::WALL_MS,
+    world::{WALL_MS, operators, ring::identity},
 };
 
 /// Longer than a join or a promotion.
@@ -17,8 +27,11 @@ const CHANGE_MS: u64 = 2_000;
 /// After this time a writer has begun a commit, and has not finished it.
 const MID_COMMIT_US: u64 = 250;
 
+const TTL_MS: u64 = 3_000;
+
 impl Globe {
     /// Each region in turn accepts a write only after the other was promoted. Then the first one is read.
+    /// Needs two single-node regions and a strong key.
     pub(super) async fn vote_after_promotions(self: &Rc<Self>) {
         let put = |epoch| Intent::Put { epoch, if_absent: false, expires: false };
         self.sleep(1).await;
@@ -35,6 +48,74 @@ impl Globe {
         }
         self.sleep(CHANGE_MS).await;
         self.run_strong(0, Intent::Read).await;
+    }
+
+    /// Operators give up the third region, which keeps running, and the primary dies before it has removed it.
+    pub(super) async fn lose_primary_during_removal(&self) {
+        self.link_and_put(0).await;
+        let office = |ring| Place { ring, node: 0 };
+        self.oracle().rings[2].is_doomed = true;
+        self.oracle().rings[0].is_doomed = true;
+        self.destroy(0);
+        assert!(self.oracle().listed() == [0, 1, 2] && self.replicator(office(2)).is_some());
+        self.send(office(1), Command::ForceRemove { names: vec![name_of(0), name_of(2)] }).await;
+        self.sleep(5 * CHANGE_MS).await;
+        assert_eq!(self.oracle().listed(), [1]);
+        self.assert_found(1).await;
+    }
+
+    /// One of three owners and a single-node region miss a touch: their disks are full until their copies have expired.
+    pub(super) async fn miss_touch(&self) {
+        self.link_and_put(TTL_MS).await;
+        self.sleep(100).await;
+        self.ring(0).nodes[2].is_full = true;
+        self.ring(1).nodes[0].is_full = true;
+        let touch = Action::Touch { op_id: OpId { client: 1, sequence: 2 }, seen_clock: 0, ttl_ms: 1_000 * TTL_MS };
+        let quorum = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
+        let operation = Operation { address: self.regions.address(0), consistency: quorum, action: touch };
+        let outcome = self.run_command(Place { ring: 0, node: 0 }, 0, operation.into()).await;
+        let Outcome::Found { siblings, .. } = outcome else { panic!("{outcome:?}") };
+        self.oracle().touched(0, 0, &siblings);
+        self.sleep(5 * TTL_MS).await;
+        self.ring(0).nodes[2].is_full = false;
+        self.ring(1).nodes[0].is_full = false;
+        self.sleep(4 * TTL_MS).await;
+        self.assert_found(0).await;
+    }
+
+    /// The last of four nodes of the second region leaves and keeps running, while the primary has it as its gateway.
+    pub(super) async fn call_departed_gateway(&self) {
+        self.link_and_put(0).await;
+        let departed = Place { ring: 1, node: 3 };
+        self.ring(1).operate(0, vec![Change::Leave(identity(departed.node))], operators::Intent::Commit);
+        self.sleep(10 * CHANGE_MS).await;
+        assert_eq!(self.ring(1).departure(departed.node, departed.node), Some(Departure::Left));
+        assert!(self.replicator(departed).is_some());
+        let caller = self.replicator(Place { ring: 0, node: 0 }).expect("the primary runs");
+        let region = caller.host().membership().and_then(|known| known.others().next().map(|it| it.id));
+        let (region, gateways) = (region.expect("the regions are linked"), &caller.host().gateways);
+        gateways.borrow_mut().insert(region, departed);
+        // Without writes, which its peers would refuse, only the node's own refusal makes the caller move on.
+        self.sleep(5 * CHANGE_MS).await;
+        assert_ne!(gateways.borrow().get(&region), Some(&departed));
+        let delete = Action::Delete { basis: Basis::Local, op_id: OpId { client: 1, sequence: 2 }, seen_clock: 0 };
+        self.attempt(0, 0, Consistency::EACH_QUORUM, delete).await;
+    }
+
+    /// Waits until all regions have joined, and writes the first key to all of them.
+    async fn link_and_put(&self, ttl_ms: u64) {
+        self.sleep(4 * CHANGE_MS).await;
+        assert!((0..self.rings.len()).all(|ring| self.oracle().is_open(ring)));
+        let value = vec![b'.'; self.regions.value_bytes].into();
+        let action = put(value, Basis::Local, OpId { client: 1, sequence: 1 }, ttl_ms);
+        let outcome = self.attempt(0, 0, Consistency::EACH_QUORUM, action).await;
+        assert!(matches!(outcome, Outcome::Stored { .. }), "{outcome:?}");
+    }
+
+    async fn assert_found(&self, ring: usize) {
+        let all = Consistency { level: Some(Level::All), ..Consistency::default() };
+        let outcome = self.attempt(ring, 0, all, GET).await;
+        assert!(matches!(outcome, Outcome::Found { .. }), "{outcome:?}");
     }
 
     async fn run_strong(&self, ring: usize, intent: Intent) {
