@@ -176,7 +176,7 @@ const STORE_MODULES: &[(&str, &str)] = &[
     ("group_commit", "latency polling completion queue replies"),
     (
         "lmdb",
-        "schema stamps header lock_file file_state mapping traits page cursor pages audit carving packing \
+        "schema stamps lock_file file_state mapping traits page header cursor pages audit carving packing \
          packing_writer guard space tables raw",
     ),
     ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log compaction"),
