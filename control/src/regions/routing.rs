@@ -133,7 +133,7 @@ impl<H: Host> Replicator<H> {
     }
 
     /// Owners refuse the writes of a node that audits omit, even while the layout still lists it.
-    fn is_member(&self) -> bool {
+    pub(super) fn is_member(&self) -> bool {
         self.check_audited(&[self.host.sender().id]).is_ok()
     }
 

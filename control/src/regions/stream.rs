@@ -4,7 +4,11 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dynamo::{ident::StoreKey, peer::TreePath};
+use dynamo::{
+    bug::{self, Bug},
+    ident::StoreKey,
+    peer::TreePath,
+};
 
 use super::{Answer, Host, Link, Query, Replicator};
 
@@ -27,6 +31,15 @@ impl<H: Host> Replicator<H> {
 
     pub(super) fn mark_dirty(&self, link: &Link, store_key: &StoreKey) {
         link.sync.borrow_mut().mark_dirty(TreePath::around(store_key, self.host.ring().newest().partition_bits));
+    }
+
+    /// A node that has left its ring may not send. The other region pulls the records from their owners, as after a crash.
+    pub(super) fn discard_if_departed(&self, link: &Link) {
+        if !self.is_member() && !bug::is_on(Bug::RemovedNodeStreams) {
+            let serial = link.queue.borrow().next_serial();
+            link.queue.borrow_mut().discard_below(serial);
+            link.sync.borrow_mut().dirty.clear();
+        }
     }
 
     /// Whether every region that responds has confirmed all queued records.

@@ -87,6 +87,7 @@ impl<H: Host> Replicator<H> {
         while let Ok(known) = self.membership() {
             let round = async {
                 self.cover_failed_owners(link);
+                self.discard_if_departed(link);
                 if link.error.borrow().is_none() {
                     let pulled = self.pull(link, &known).await;
                     let failure = self.push(link, &known).await.and(pulled).err();

@@ -90,7 +90,10 @@ impl Globe {
         self.ring(1).operate(0, vec![Change::Leave(identity(departed.node))], operators::Intent::Commit);
         self.sleep(10 * CHANGE_MS).await;
         assert_eq!(self.ring(1).departure(departed.node, departed.node), Some(Departure::Left));
-        assert!(self.replicator(departed).is_some());
+        let (replicator, store_key) = (self.replicator(departed).expect("it runs"), self.regions.address(0).store_key);
+        let unsent = self.ring(0).nodes[0].disk.records[&store_key].clone();
+        replicator.stream(store_key, Some(unsent));
+        assert_eq!(replicator.link_reports()[0].queued_records, 1);
         let caller = self.replicator(Place { ring: 0, node: 0 }).expect("the primary runs");
         let region = caller.host().membership().and_then(|known| known.others().next().map(|it| it.id));
         let (region, gateways) = (region.expect("the regions are linked"), &caller.host().gateways);
@@ -98,6 +101,8 @@ impl Globe {
         // Without writes, which its peers would refuse, only the node's own refusal makes the caller move on.
         self.sleep(5 * CHANGE_MS).await;
         assert_ne!(gateways.borrow().get(&region), Some(&departed));
+        let link = &replicator.link_reports()[0];
+        assert_eq!((link.queued_records, link.dirty_partitions), (0, 0), "it drops what it may not send");
         let delete = Action::Delete { basis: Basis::Local, op_id: OpId { client: 1, sequence: 2 }, seen_clock: 0 };
         self.attempt(0, 0, Consistency::EACH_QUORUM, delete).await;
     }
