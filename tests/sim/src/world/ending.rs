@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use dynamo::{
     hint::HintKey,
-    layout::{Layout, Level, Member, MemberState},
+    layout::{Level, Member, MemberState},
     maintenance::Input,
     operation::{Action, Consistency, Operation},
     record,
