@@ -31,6 +31,8 @@ def test_operators_who_remove_each_other_leave_a_closed_cluster_that_can_be_reco
     bob = us.credentials["token"] = eu.run("auth add bob --operator").strip()
     wait_for(lambda: "bob" in us.run("auth list", code=None))
     concurrently(eu, "auth remove bob", us, "auth remove ann")
+    # Not with puts: a client whose token is revoked just after it has connected reports a connection error.
+    wait_for(lambda: not any(each.run("auth list", code=None) for each in regions))
     wait_for(lambda: all("auth recover" in refusal(each, token) for each in regions for token in (ann, bob, None)))
 
     assert "directory is in use" in us.run("auth recover root --data", us.nodes[0].data, code=1)
