@@ -114,6 +114,8 @@ fn scripted(plan: &mut Plan, regions: &mut Regions) {
 
 /// With long ticks, often only the audit starts a generation after the copy.
 fn old_copies(plan: &mut Plan, regions: &mut Regions) {
+    // Starts the reaper, for the audit that the script requests.
+    plan.reaping.after_ms = Some(3_600_000);
     (plan.keys, regions.script, regions.config.tick_ms) = (1, Some(Script::OldCopies), 20_000);
     (regions.rings, regions.linked) = (vec![RING, RING, SINGLE_NODE], 3);
 }
