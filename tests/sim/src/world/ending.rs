@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use dynamo::{
     hint::HintKey,
-    layout::{Level, Member, MemberState},
+    layout::{Layout, Level, Member, MemberState},
     maintenance::Input,
     operation::{Action, Consistency, Operation},
     record,
@@ -194,11 +194,11 @@ impl World {
     /// Whether an operator has reverted the replacement of a destroyed node, and refuses the loss that removing it again
     /// would mean. The ring then rightly waits for that node.
     fn has_revived_lost_member(&self) -> bool {
-        let Some(lost) = self.lost_member().or_else(|| self.hopeless()) else { return false };
-        let entries = self.decided.values().flat_map(|layout| &layout.members).filter(|member| member.id == lost.id);
-        let mut since_leaving = entries.map(|member| member.state).skip_while(|state| *state != MemberState::Leaving);
-        let was_revived = since_leaving.any(|state| state == MemberState::Active);
-        !self.plan.accepts_loss && self.figures.sometimes.losses_refused > 0 && was_revived
+        let Some(lost) = self.lost_member() else { return false };
+        let was_leaving = |layout: &Arc<Layout>| {
+            layout.members.iter().any(|member| member.id == lost.id && member.state == MemberState::Leaving)
+        };
+        !self.plan.accepts_loss && self.figures.sometimes.losses_refused > 0 && self.decided.values().any(was_leaving)
     }
 
     /// Whether most acceptors are running.
