@@ -56,6 +56,10 @@ impl MemberReports {
         self.answers.iter().map(|(_, answer)| answer.rebalance_report.epoch).max().unwrap_or(0)
     }
 
+    pub(crate) fn has_answered(&self, node: NodeId) -> bool {
+        self.answers.iter().any(|(answered, _)| *answered == node)
+    }
+
     /// Whether a node did not answer that should have.
     pub(crate) fn is_away(&self, node: NodeId) -> bool {
         self.away.iter().any(|(_, away)| *away == node)
@@ -69,8 +73,7 @@ impl MemberReports {
     /// Whether a node answered that may have records which no other node has: one that has left handed over all of them, and those of a
     /// rejected one are refused whatever happens.
     pub(crate) fn may_have_sole_copies(&self, node: NodeId) -> bool {
-        let has_answered = self.answers.iter().any(|(answered, _)| *answered == node);
-        has_answered && !matches!(self.departures.of(node), Some(Departure::Left | Departure::Rejected))
+        self.has_answered(node) && !matches!(self.departures.of(node), Some(Departure::Left | Departure::Rejected))
     }
 
     /// Roughly how many bytes of records the nodes that answered have.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dynamo::{
     bug::{self, Bug},
-    layout::Layout,
+    layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
     planner::{Plan, plan_hash},
     proposer::ProposalOutcome,
@@ -13,6 +13,7 @@ use dynamo::{
     ring::Ring,
     upgrade::Feature,
 };
+use futures_util::future::join_all;
 use schema::convert::{CommitRequest, CommitResult};
 
 use super::{
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     ClusterState, Host,
-    survey::{MemberReports, catch_up, collect_reports},
+    survey::{ANSWER_TIMEOUT, MemberReports, catch_up, collect_reports},
     upgrade,
 };
 
@@ -58,11 +59,39 @@ pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitRes
             plan.summary.below_quorum, plan.summary.orphaned
         )));
     }
+    if !commit.accept_loss {
+        check_rejoining(host, &survey, &layout, &plan.layout).await?;
+    }
     let decided = decide(host, layout, &plan).await?;
     if !host.members().is_large() {
         announce(host).await;
     }
     Ok(decided)
+}
+
+/// Refuses to make a quorum depend on leaving nodes that don't respond. If their disks are gone, nothing could show that they
+/// stored no write after rejoining, so only a force-removal could undo the change.
+async fn check_rejoining(host: &impl Host, survey: &MemberReports, old: &Layout, new: &Layout) -> Result<(), Failure> {
+    let (staged, departures) = (&survey.staged.encode(), &survey.departures.encode());
+    let leaving = old.members.iter().filter(|member| member.state == MemberState::Leaving);
+    // The survey waits only briefly for a departed node, so ask again.
+    let probes = leaving.filter(|member| !survey.has_answered(member.id)).map(async |member| {
+        let index = new.index_of(member.id)?;
+        let member = new.member(index).filter(|member| member.state == MemberState::Active)?;
+        let answer = host.timeout(ANSWER_TIMEOUT, host.stage(member, staged, departures)).await;
+        (!matches!(answer, Some(Ok(_)))).then_some((index, member.name.as_str()))
+    });
+    let (silent, names): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().flatten().unzip();
+    let lacks_majority =
+        |at| 2 * new.owners(at).filter(|owner| silent.contains(owner)).count() >= new.owners(at).count();
+    if !silent.is_empty() && (0..new.partitions()).any(lacks_majority) {
+        return Err(refused(format!(
+            "quorums would depend on rejoining nodes that are not responding ({}); nothing was done. Start them \
+             first, or commit with --allow-data-loss",
+            names.join(", ")
+        )));
+    }
+    Ok(())
 }
 
 /// Has the members fetch this node's layout without waiting for gossip. In a large ring, [`commit`] leaves that to its caller, which

@@ -21,8 +21,7 @@ use crate::{
 const SEEDS_PER_BRANCH: u64 = 100;
 
 /// Branches that few of thousands of runs take; some of them have tests of their own.
-const RARE_BRANCHES: [&str; 14] = [
-    "lock_outs_lost",
+const RARE_BRANCHES: [&str; 13] = [
     "retired_unaware",
     "views_skipped",
     "region_own_users",

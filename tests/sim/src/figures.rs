@@ -164,8 +164,6 @@ sometimes! {
     stripped_hints,
     /// Replaced nodes that a reaper locked out.
     locked_out,
-    /// Runs without a last audit, because no remaining member had a node's lock-out.
-    lock_outs_lost,
     /// Commits that were refused because the staged changes no longer gave the reviewed plan.
     plans_changed,
     /// Writes of peers that a fence refused.

@@ -95,7 +95,7 @@ impl Simulation {
     /// Replaces lost nodes and waits until the ring is stable, for a limited time; then no node may have data that it
     /// does not own. `false` if the ring can't be changed any more, in which case no more can be required: most of its
     /// acceptors are destroyed, as may happen with two nodes, of which one is the only acceptor.
-    fn wait_until_stable(&mut self) -> bool {
+    pub(super) fn wait_until_stable(&mut self) -> bool {
         let until_us = self.now_us + SETTLE_MS * 1_000;
         let accepts_from_us = self.now_us + REBUILD_MS * 1_000;
         self.run_for(2_000);

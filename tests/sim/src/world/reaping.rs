@@ -11,6 +11,7 @@ use dynamo::{
     ident::NodeId,
     reap::{self, AuditPlan, Blocked, Notes, Request, Scope, Step, Tally},
     record,
+    staging::Change,
     tick::Tick,
     version::Object,
 };
@@ -239,6 +240,23 @@ impl World {
 }
 
 impl Simulation {
+    /// A lock-out can be lost with the only node that had stored it. `quorate reap --yes` then repeats it. If the record of
+    /// the replacement is lost too, the operator force-removes the node.
+    fn repeat_lock_outs(&mut self, leader: usize) {
+        if !self.awaited_in_vain(leader).is_empty() {
+            // A new leader learns of a lock-out when an operator's command collects the members' reports.
+            let survey = self.spawn(leader, async |host| commit::announce(&host).await);
+            self.wait_for(survey);
+        }
+        for id in self.awaited_in_vain(leader) {
+            let repeated = self.spawn(leader, async move |host| host.lock_out(id).is_ok());
+            if self.wait_for(repeated) != Some(true) {
+                self.change_ring(leader, &[Change::Lost(id)]);
+                self.wait_until_stable();
+            }
+        }
+    }
+
     /// At the end of a run, an operator's audit must remove every tombstone, unless a member is away or has hints.
     pub fn reap_at_last(&mut self) {
         let is_ready = |node: usize| self.nodes[node].process.is_some() && self.nodes[node].hint_store.hints.is_empty();
@@ -247,17 +265,7 @@ impl Simulation {
             return;
         }
         let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
-        let awaited = self.awaited_in_vain(leader);
-        // If no member has a node's lock-out, it is a member that is away.
-        if awaited.iter().any(|id| members.iter().all(|member| self.awaited_in_vain(*member).contains(id))) {
-            self.figures.sometimes.lock_outs_lost += 1;
-            return;
-        }
-        if !awaited.is_empty() {
-            // A new leader learns of a lock-out when an operator's command collects the members' reports.
-            let survey = self.spawn(leader, async |host| commit::announce(&host).await);
-            self.wait_for(survey);
-        }
+        self.repeat_lock_outs(leader);
         self.approach_fences();
         self.request_audit_at(leader, Scope::All, false);
         self.run_tasks();

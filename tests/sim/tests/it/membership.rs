@@ -110,6 +110,41 @@ fn a_leader_that_has_missed_a_lock_out_reaps_after_a_survey() {
 }
 
 #[test]
+fn a_lock_out_that_is_lost_with_its_node_can_be_repeated() {
+    let mut world = missed_delete();
+    world.switch_off(2);
+    world.set_reap_after(None);
+    world.replace(2);
+    world.pass(15_000);
+    world.lock_out(1, 2);
+    world.switch_off(1);
+    assert_eq!(world.change_ring(0, &[Change::Lost(id(1))]), Outcome::Committed);
+    world.pass(15_000);
+    assert_eq!((world.departure(0, 2), world.records(0)), (Some(Departure::Replaced), 1));
+    world.reap_at_last();
+    world.pass(1);
+    assert_eq!((world.departure(0, 2), world.records(0)), (Some(Departure::Rejected), 0));
+}
+
+#[test]
+fn a_node_that_is_down_is_taken_back_only_if_quorums_can_do_without_it() {
+    for (replicas, is_allowed) in [(1, false), (2, false), (3, true)] {
+        let mut world = Simulation::scripted(Plan { replicas, ..Plan::quiet((5, 4), 4, 1) });
+        let rejoin = [Change::Join(world.newest().members[3].clone())];
+        assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
+        world.pass(15_000);
+        world.stop(3);
+        assert_eq!(world.change_ring(0, &rejoin) == Outcome::Committed, is_allowed, "N = {replicas}");
+        if !is_allowed {
+            world.start(3);
+            world.pass(5_000);
+            assert_eq!(world.change_ring(0, &rejoin), Outcome::Committed);
+        }
+        assert_eq!(state(&world, 3), MemberState::Active);
+    }
+}
+
+#[test]
 fn audits_do_not_wait_for_a_node_that_has_left() {
     let mut world = missed_delete();
     world.replace(2);
