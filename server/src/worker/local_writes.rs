@@ -134,9 +134,12 @@ fn random() -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use bytes::Bytes;
     use dynamo::{
         coordinator::stale_stamp,
+        layout::{BucketProperties, ConflictRule, Layout},
         operation::{Action, Address, Basis, Consistency, Receipt, StaleStamp},
         token,
     };
@@ -195,6 +198,29 @@ mod tests {
         let mut write = begin(&WriteIds::new(), Basis::Local);
         let retries = (0..10).take_while(|_| write.should_retry(&in_doubt(ErrorCode::StorageFull))).count();
         assert_eq!(retries + 1, ATTEMPTS_MAX as usize);
+    }
+
+    #[test]
+    fn retries_of_touches_and_lww_writes_wait_for_their_earlier_limit() {
+        const WALL_MS: u64 = 1_700_000_000_000;
+        let mut layout = Layout::round_robin(3, 0, 3);
+        let lww = BucketProperties { conflict_rule: ConflictRule::LastWriterWins, ..BucketProperties::default() };
+        layout.buckets.insert("lww".into(), lww);
+        let delete = || Action::Delete { basis: Basis::Local, op_id: OpId::NONE, seen_clock: 0 };
+        for (bucket, action, left_ms, waits_ms) in [
+            ("lww", delete(), 5_000, 500..=501),
+            ("lww", delete(), 300, 100..=101),
+            ("b", Action::touch(9), 5_000, 500..=501),
+            ("b", delete(), 5_000, 0..=0),
+        ] {
+            let address = Address::named(bucket, None, "k".into());
+            let operation = Operation { address, consistency: Consistency::default(), action };
+            let mut write = WriteIds::new().begin(operation, false, 0);
+            write.command(&layout, WALL_MS, 0, Duration::from_millis(left_ms));
+            assert!(write.should_retry(&in_doubt(ErrorCode::QuorumTimeout)));
+            assert!(waits_ms.contains(&write.wait_ms(&layout, WALL_MS)), "{:?}", write.operation);
+            assert_eq!(write.wait_ms(&layout, WALL_MS + waits_ms.end()), 0);
+        }
     }
 
     #[test]

@@ -79,6 +79,20 @@ fn where_the_last_writer_wins_a_retry_waits_for_its_fence() {
 }
 
 #[test]
+fn a_wait_that_outlasts_the_deadline_ends_the_call_in_doubt() {
+    let mut bench = bench(1);
+    make_lww(&mut bench);
+    bench.engine.health[0].latency_micros = 130_000.0;
+    bench.put("k", 300);
+    let failure = Failure { maybe_applied: true, ..Failure::new(ErrorCode::QuorumTimeout, "lost") };
+    bench.answer(0, &Reply { outcome: Outcome::Failed(failure), ..stored() });
+    bench.pass(301);
+    assert!(bench.notes.only(1).is_err_and(|error| error.maybe_applied()));
+    bench.pass(1_000);
+    assert_eq!(bench.sent.len(), 1);
+}
+
+#[test]
 fn a_retried_touch_waits_until_its_first_attempt_is_too_late() {
     let mut bench = bench(1);
     bench.submit("k", Action::touch(9), 5_000);
