@@ -404,6 +404,7 @@ fn a_late_first_attempt_stands_for_the_addition_that_it_has_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_state_does_not_grow_with_operations_clients_or_removed_entries() {
     let [mut a, mut b] = replicas(Bounds::DEFAULT);
     for number in 0..1_000 {

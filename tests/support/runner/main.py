@@ -33,6 +33,9 @@ MEMORY_BYTES_MIN = 3 << 30
 # Tests detect their own hangs sooner. This ends what they miss, and leaves room for a cold build on a slow machine.
 JOB_TIMEOUT_SECONDS = 1800
 
+# The long tier builds three earlier releases beside the workspace, and then the optimized packages.
+LONG_JOB_TIMEOUT_SECONDS = 3600
+
 
 def main(arguments: Sequence[str]) -> int:
     options = parse(arguments)
@@ -107,7 +110,8 @@ def run(options: argparse.Namespace, scratch: Path) -> int:
     os.environ["QUORATE_CONFORMANCE"] = str(scratch / "conformance")
     cores = len(os.sched_getaffinity(0))
     slots = {Lane.CLUSTER: CLUSTER_JOBS_PER_CORE * cores, Lane.CPU: cores, Lane.CARGO: 1}
-    pool = Pool(scratch, slots, JOB_TIMEOUT_SECONDS * max(1.0, options.scale))
+    timeout_seconds = LONG_JOB_TIMEOUT_SECONDS if options.all else JOB_TIMEOUT_SECONDS
+    pool = Pool(scratch, slots, timeout_seconds * max(1.0, options.scale))
 
     def stage(jobs: Iterable[Job]) -> list[Finished]:
         finished = []

@@ -276,6 +276,7 @@ fn what_takes_effect_forms_one_chain() {
 }
 
 #[test]
+#[ignore = "long"]
 fn mistakes_of_acceptors_are_noticed() {
     for bug in [
         Bug::AcceptBelowRegisterPromise,
