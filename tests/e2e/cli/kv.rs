@@ -115,6 +115,14 @@ fn refusals_and_missing_nodes_have_exit_codes_of_their_own() {
     let status = cluster.run(&["status", "--output", "json", "--timeout", "5s"]).expect(6).json();
     let states: Vec<&Value> = status.as_array().unwrap().iter().map(|node| &node["state"]).collect();
     assert_eq!(states.iter().filter(|state| **state == "unreachable").count(), 1, "{status}");
+    let silent = status.as_array().unwrap().iter().find(|node| node["state"] == "unreachable").unwrap();
+    wait_until("a peer names the silent node", || {
+        let status = cluster.run(&["status", "--output", "json", "--timeout", "5s"]).expect(6).json();
+        status.as_array().unwrap().iter().any(|node| {
+            let warning = &node["unreachable_warnings"][0];
+            warning["node"] == silent["name"] && node["warnings"].as_array().unwrap().contains(&warning["text"])
+        })
+    });
     cluster.resume(0);
 }
 
