@@ -202,6 +202,10 @@ impl World {
                 seen.losses_refused += 1;
                 return Outcome::Refused;
             }
+            Err(failure) if failure.message.contains("rejoining nodes") => {
+                seen.plans_refused += 1;
+                return Outcome::Refused;
+            }
             Err(_) => seen.plans_changed += 1,
         }
         Outcome::Interrupted

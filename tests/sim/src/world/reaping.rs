@@ -17,7 +17,7 @@ use dynamo::{
 };
 
 use super::{
-    BUCKET_LWW, FaultEnd, Simulation, World,
+    BUCKET_LWW, FaultEnd, Outcome, Simulation, World,
     queue::{Connection, Event},
     regions::Notice,
     ring::{identity, number},
@@ -241,20 +241,24 @@ impl World {
 
 impl Simulation {
     /// A lock-out can be lost with the only node that had stored it. `quorate reap --yes` then repeats it. If the record of
-    /// the replacement is lost too, the operator force-removes the node.
-    fn repeat_lock_outs(&mut self, leader: usize) {
+    /// the replacement is lost too, the operator force-removes the node. Returns whether the ring is unchanged.
+    fn repeat_lock_outs(&mut self, leader: usize) -> bool {
         if !self.awaited_in_vain(leader).is_empty() {
             // A new leader learns of a lock-out when an operator's command collects the members' reports.
             let survey = self.spawn(leader, async |host| commit::announce(&host).await);
             self.wait_for(survey);
         }
-        for id in self.awaited_in_vain(leader) {
+        let mut lost = self.awaited_in_vain(leader);
+        lost.retain(|id| self.audited().iter().all(|member| self.awaited_in_vain(*member).contains(id)));
+        for id in lost {
             let repeated = self.spawn(leader, async move |host| host.lock_out(id).is_ok());
-            if self.wait_for(repeated) != Some(true) {
-                self.change_ring(leader, &[Change::Lost(id)]);
-                self.wait_until_stable();
+            if self.wait_for(repeated) != Some(true)
+                && self.change_ring(leader, &[Change::Lost(id)]) == Outcome::Committed
+            {
+                return false;
             }
         }
+        true
     }
 
     /// At the end of a run, an operator's audit must remove every tombstone, unless a member is away or has hints.
@@ -265,7 +269,10 @@ impl Simulation {
             return;
         }
         let Some(leader) = members.first().and_then(|member| self.leader_at(*member)) else { return };
-        self.repeat_lock_outs(leader);
+        if !self.repeat_lock_outs(leader) {
+            self.wait_until_stable();
+            return self.reap_at_last();
+        }
         self.approach_fences();
         self.request_audit_at(leader, Scope::All, false);
         self.run_tasks();

@@ -128,14 +128,19 @@ fn a_lock_out_that_is_lost_with_its_node_can_be_repeated() {
 
 #[test]
 fn a_node_that_is_down_is_taken_back_only_if_quorums_can_do_without_it() {
-    for (replicas, is_allowed) in [(1, false), (2, false), (3, true)] {
-        let mut world = Simulation::scripted(Plan { replicas, ..Plan::quiet((5, 4), 4, 1) });
+    for (replicas, accepts_loss, outcome) in [
+        (1, false, Outcome::Refused),
+        (2, false, Outcome::Refused),
+        (2, true, Outcome::Committed),
+        (3, false, Outcome::Committed),
+    ] {
+        let mut world = Simulation::scripted(Plan { replicas, accepts_loss, ..Plan::quiet((5, 4), 4, 1) });
         let rejoin = [Change::Join(world.newest().members[3].clone())];
         assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
         world.pass(15_000);
         world.stop(3);
-        assert_eq!(world.change_ring(0, &rejoin) == Outcome::Committed, is_allowed, "N = {replicas}");
-        if !is_allowed {
+        assert_eq!(world.change_ring(0, &rejoin), outcome, "N = {replicas}");
+        if outcome == Outcome::Refused {
             world.start(3);
             world.pass(5_000);
             assert_eq!(world.change_ring(0, &rejoin), Outcome::Committed);
