@@ -83,7 +83,7 @@ exemptions! {
         reason: "Letting a first attempt cancel its retries, as for sets, would let two retried puts cancel each other.",
         manual: "A retry of a map's `put` can restore a field that was removed while the call was still in progress.";
     StaleTtl: Choice,
-        reason: "Otherwise every update would have to read from a majority first.",
+        reason: "Updates would have to read from a majority, and keys to remember all earlier lives while a node is away.",
         manual: "An update through a node that missed a change of the TTL can undo that change, or inherit the old TTL.";
     TouchInDoubt: Inherent,
         reason: "The one owner that stored it may be unreachable while the key expires on the others.",
