@@ -273,7 +273,7 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
         let is_whole = response.body().size_hint().exact().is_some();
         return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
     }
-    if changes_without_body(method, path) {
+    if changes_without_body(method, path) && has_route(connection, head).await {
         keys::refuse_conditions(headers)?;
         let unexpected = || Problem::invalid("this request takes no body; nothing was done");
         let body = std::mem::take(&mut body);
@@ -302,6 +302,15 @@ fn changes_without_body(method: &Method, path: &str) -> bool {
         Method::POST => path == "/v1/upgrade/finalize",
         _ => false,
     }
+}
+
+/// False if the router would answer 404 or 405. No route takes OPTIONS, so that only lists the allowed methods.
+async fn has_route(connection: &Connection, head: &Parts) -> bool {
+    let mut probe = head.clone();
+    probe.method = Method::OPTIONS;
+    let response = route(connection, &probe, Body::empty()).await;
+    let allowed = response.headers().get(header::ALLOW).and_then(|allowed| allowed.to_str().ok());
+    response.status() != StatusCode::NOT_FOUND && allowed.is_none_or(|allowed| allowed.contains(head.method.as_str()))
 }
 
 /// The path of a list or a watch.

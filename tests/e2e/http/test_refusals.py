@@ -34,6 +34,13 @@ def test_a_refusal_arrives_and_the_connection_goes_on(node, length) -> None:
         answer.read()
 
 
+@pytest.mark.parametrize(("path", "status"), [("autopilot/pause", 400), ("repair", 405), ("nothing", 404)])
+def test_a_wrong_route_is_reported_before_an_unexpected_body(node, path, status) -> None:
+    connection = HTTPConnection(node.url.removeprefix("http://"), timeout=120)
+    connection.request("DELETE", f"/v1/{path}", '{"node": "n1"}')
+    assert connection.getresponse().status == status
+
+
 def test_small_batches_take_little_memory(node) -> None:
     lines = "".join(json.dumps({"op": "put", "key": f"k{at}", "value": "v"}) + "\n" for at in range(200))
 
