@@ -80,7 +80,7 @@ def quorate(*arguments: str, **environment: str) -> str:
     if "QUORATE_ENDPOINTS" in environment and "--timeout" not in arguments:
         arguments = (*arguments, "--timeout", "30s")
     done = run(binary(), *arguments, **environment)
-    assert done.returncode == 0, f"quorate {' '.join(arguments)}: {done.stderr}"
+    assert done.returncode == 0, f"quorate {' '.join(arguments)}: {done.stdout}{done.stderr}"
     return done.stdout
 
 
@@ -406,6 +406,9 @@ def a_disk_is_slow(cluster: MonitoredCluster) -> None:
     cluster.load("--reads", "0", "--seconds", "1500ms")
     cluster.nodes["n4"].start(LD_PRELOAD=slow_disk(cluster.folder))
     cluster.nodes["n4"].wait()
+    # Writes at `all` fail until the nodes have reconnected.
+    up = re.compile(r"^quorate_peer_up{.*} 1\b", re.MULTILINE)
+    wait_for("all nodes are connected", lambda: all(len(up.findall(cluster.metrics(n))) == len(NODES) - 1 for n in NODES))
     cluster.load("--reads", "0", "--level", "all", "--seconds", "3s", "--no-preload", rate=30)
 
 

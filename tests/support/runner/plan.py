@@ -66,7 +66,9 @@ KUBERNETES = "tests/kubernetes/test_lifecycle.py"
 # The benchmark needs an operation of each peer within a short window, which etcd can miss on a disk that others use.
 # The packages take a full optimized build, and installing them has a time limit.
 # The Kubernetes test allows no failed operation, and its control plane and pods need a core or two.
-ALONE = ("tests/proof row hostile", "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
+# The row "refresh-storm" needs both cores for a thousand clients, none of which may see a failure.
+ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
+ALONE = (*ALONE_ROWS, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {

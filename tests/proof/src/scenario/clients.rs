@@ -159,7 +159,9 @@ pub fn memory(settings: &Settings, calls: u64) -> Finding {
 
 async fn run_apart(program: &Program, task: &str, cluster: &Cluster, operations: u64) -> Value {
     let running = program.start(task, &cluster.endpoints(), operations);
-    tokio::task::block_in_place(|| running.wait(TEST_TIMEOUT.mul_f64(quorate_tests::times().max(1.0))))
+    // This only detects a hang, so it grows with the work.
+    let limit = TEST_TIMEOUT.mul_f64(quorate_tests::times().max(1.0)) + Duration::from_millis(10 * operations);
+    tokio::task::block_in_place(|| running.wait(limit))
 }
 
 /// One finding from several; without one of the languages it does not pass.
