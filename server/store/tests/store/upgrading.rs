@@ -67,7 +67,6 @@ fn has_blocks(directory: &Path) -> bool {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_change_of_format_that_is_killed_at_any_flush_goes_on_and_hides_nothing_from_the_version_before() {
     if let Some((_, directory)) = role() {
         drop(open(&directory));
