@@ -121,6 +121,10 @@ async fn serve(
         // The tasks never end, so one that did has panicked, and the worker must end with it.
         () = ended(tasks) => panic!("a task of the worker ended"),
     }
+    let has_failed = *node.lifecycle.failure().borrow();
+    if !has_failed {
+        wire::flush_all().await;
+    }
     Ok(())
 }
 

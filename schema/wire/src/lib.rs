@@ -58,3 +58,4 @@ pub use limits::Limits;
 pub use socket::{listen_reuseport, tune};
 pub use time::{TIMES, parse_seconds};
 pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open};
+pub use writer::flush_all;

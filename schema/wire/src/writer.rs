@@ -11,8 +11,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use crate::close_reason::CloseReason;
 use crate::connection_state::ConnectionState;
@@ -24,6 +25,20 @@ const FAIR_PROGRESS_BYTES: u64 = 64 * 1024;
 
 /// What was queued when the connection ended is still offered to the peer for this long.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+thread_local! {
+    /// Each of this thread's writers holds a clone while it has unsent bytes.
+    static UNSENT: Rc<()> = Rc::new(());
+}
+
+/// Waits up to a second until this thread's connections have sent what they queued. Dropping the runtime discards it.
+pub async fn flush_all() {
+    let flushed = async {
+        // A reply takes a few turns of the event loop to reach its queue, so this sleeps at least once.
+        while sleep(Duration::from_millis(2)).map(|()| UNSENT.with(Rc::strong_count) > 1).await {}
+    };
+    let _ = timeout(CLOSE_TIMEOUT, flushed).await;
+}
 
 /// Writes until the connection has ended and its queue is empty or worthless. Ends the connection when it fails.
 pub(crate) async fn run<W: AsyncWrite + Unpin>(mut stream: W, link: Rc<ConnectionState>) {
@@ -39,6 +54,7 @@ pub(crate) async fn run<W: AsyncWrite + Unpin>(mut stream: W, link: Rc<Connectio
 async fn write_until_closed<W: AsyncWrite + Unpin>(stream: &mut W, link: &ConnectionState) -> Result<(), CloseReason> {
     let mut progress = Progress::default();
     while poll_fn(|context| poll_work(link, context)).await {
+        let _unsent = UNSENT.with(Rc::clone);
         tokio::task::yield_now().await;
         poll_fn(|context| poll_write_queue(stream, link, &mut progress, context)).await?;
     }

@@ -249,3 +249,23 @@ fn a_runtime_that_ends_frees_what_its_connections_served() {
         assert_eq!(served.strong_count(), 0, "{running} calls were running");
     }
 }
+
+#[test]
+fn a_flush_waits_for_a_slow_peer_but_not_for_one_that_never_reads() {
+    on_one_thread(async {
+        for is_read in [true, false] {
+            let (near, mut far) = tokio::io::duplex(16);
+            let (reader, writer) = tokio::io::split(near);
+            // Queues the bootstrap request, which is longer than the pipe.
+            let (_client, handle) =
+                wire::connect_over::<echo::Client, _, _>(reader, writer, admitted(), Budget::new(MIB));
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(Duration::from_millis(if is_read { 20 } else { 3_600_000 })).await;
+                tokio::io::copy(&mut far, &mut tokio::io::sink()).await
+            });
+            wire::flush_all().await;
+            assert!(handle.bytes_sent() > 0);
+            assert_eq!(handle.bytes_queued() == 0, is_read);
+        }
+    });
+}

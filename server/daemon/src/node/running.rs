@@ -221,7 +221,7 @@ impl RunningNode {
         self.end()
     }
 
-    /// Stops the node without draining: requests in flight get no reply, but the store closes cleanly.
+    /// Stops the node without draining: requests in flight may get no reply, but the store closes cleanly.
     pub fn end(self) -> Result<(), ServeError> {
         let lifecycle = &self.node.workers.lifecycle;
         lifecycle.stop();
