@@ -74,6 +74,12 @@ class Release:
     def addresses(self) -> set[str]:
         return {pod["status"]["podIP"] for pod in self.pods()}
 
+    def replace_pods(self) -> None:
+        """Deletes all pods. Their successors have the same names, so this waits by UID."""
+        old = {pod["metadata"]["uid"] for pod in self.pods()}
+        self.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=node", "--wait=false")
+        wait_until("the old pods are gone", lambda: old.isdisjoint(pod["metadata"]["uid"] for pod in self.pods()))
+
     def wait_for_pods(self, count: int) -> None:
         wait_until(f"exactly {count} pods are ready", lambda: [is_ready(pod) for pod in self.pods()] == [True] * count)
         assert [pod["status"]["containerStatuses"][0]["restartCount"] for pod in self.pods()] == [0] * count

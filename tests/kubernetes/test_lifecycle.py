@@ -60,7 +60,7 @@ def test_a_rollback_scales_down_and_the_old_volume_can_return(release: Release) 
 
     # All addresses change at once, so no node can tell the others where their peers are.
     before = release.addresses()
-    release.kubectl("delete", "pods", "--selector=app.kubernetes.io/component=node")
+    release.replace_pods()
     release.wait_for_pods(4)
     assert not before & release.addresses()
     release.verify()
