@@ -36,7 +36,7 @@ use crate::{
     Completer, Error,
     engine::{Effect, Engine, Settings, link::LinkId},
     random::Random,
-    transport::{self, Connection, Expected},
+    transport::{self, Caller, Connection, Expected},
 };
 use busy_poll::BusyPoll;
 use dispatcher::Dispatcher;
@@ -60,6 +60,8 @@ pub(crate) struct Driver {
     thread: usize,
     dispatcher: Arc<Mutex<Dispatcher>>,
     connections: RefCell<HashMap<LinkId, Connection>>,
+    /// How many attempts to connect have timed out since each link last connected.
+    connect_timeouts: RefCell<HashMap<LinkId, u32>>,
     /// Wakes the main loop, which owns the timer.
     waker: RefCell<Waker>,
     timer_at: Cell<Option<Instant>>,
@@ -95,6 +97,7 @@ impl Driver {
             thread,
             dispatcher,
             connections: RefCell::default(),
+            connect_timeouts: RefCell::default(),
             waker: RefCell::new(Waker::noop().clone()),
             timer_at: Cell::new(None),
             busy_poll: BusyPoll::default(),
@@ -298,7 +301,8 @@ impl Driver {
         let config = &self.shared.config;
         let expected = Some(Expected { cluster, node });
         let budget = &self.shared.replies;
-        match transport::connect(config.caller(), &addresses, expected, budget).await {
+        let (began, timeouts) = (Instant::now(), self.connect_timeouts.borrow_mut().remove(&link).unwrap_or(0));
+        match transport::connect(Caller { timeouts, ..config.caller() }, &addresses, expected, budget).await {
             Ok((connection, channel, answers)) => {
                 let (limits, handle) = (connection.hello.limits, connection.handle());
                 let wall_ms = connection.hello.header.wall_ms;
@@ -320,6 +324,8 @@ impl Driver {
             }
             Err(error) => {
                 tracing::debug!(%error, "connection failed");
+                let timeouts = timeouts.saturating_add((began.elapsed() >= config.connect_timeout).into());
+                self.connect_timeouts.borrow_mut().insert(link, timeouts);
                 self.input(|engine, now| {
                     engine.note_problem(link, error.message());
                     engine.unreachable(now, link);

@@ -52,6 +52,8 @@ pub(crate) struct Caller<'c> {
     pub(crate) name: &'c str,
     pub(crate) credentials: &'c Credentials,
     pub(crate) connect_timeout: Duration,
+    /// Earlier attempts that timed out. Each doubles the time for the handshake, so that a busy node can finish one.
+    pub(crate) timeouts: u32,
 }
 
 /// The node that must answer; `None` for a client that has no layout yet.
@@ -64,6 +66,9 @@ pub(crate) struct Expected {
 /// How long an address is tried alone before the next address of the same node is tried, too: a few round trips.
 const HEAD_START: Duration = Duration::from_millis(100);
 
+/// With the default timeout, a handshake then gets about as long as a node allows.
+const DOUBLINGS_MAX: u32 = 3;
+
 /// Opens a connection to one of `addresses` and completes the handshake. They are tried in order, and soon in parallel.
 /// `budget` limits the bytes of replies that are being read.
 pub(crate) async fn connect(
@@ -72,11 +77,10 @@ pub(crate) async fn connect(
     expected: Option<Expected>,
     budget: &Budget,
 ) -> Result<Opened, Error> {
-    let connect_timeout = caller.connect_timeout;
+    let connect_timeout = caller.connect_timeout.saturating_mul(1 << caller.timeouts.min(DOUBLINGS_MAX));
     let attempts = (0..).zip(addresses).map(|(place, address)| async move {
         sleep(HEAD_START * place).await;
-        // The only error of this kind: callers may try again what was late.
-        let silent = |_| Error::timeout(format!("{address}: no answer within {connect_timeout:?}"));
+        let silent = |_| no_answer(address, connect_timeout);
         let opened = timeout(connect_timeout, open(caller, address, budget)).await.map_err(silent)??;
         // Another node may have this address now, and the node that is wanted another one of these.
         check(&opened.0.hello, expected, address).map(|()| opened)
@@ -97,10 +101,12 @@ pub(crate) async fn connect(
 
 async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Opened, Error> {
     let refused = |error: io::Error| match error.kind() {
+        io::ErrorKind::TimedOut => no_answer(address, caller.connect_timeout),
         io::ErrorKind::InvalidInput => Error::connection(format!("{address}: {error}, expected host:port")),
         _ => Error::connection(format!("{address}: {error}")),
     };
-    let stream = wire::open(address, caller.credentials.tls.get().map(|tls| &**tls)).await.map_err(refused)?;
+    let tls = caller.credentials.tls.get().map(|tls| &**tls);
+    let stream = wire::open_within(address, tls, caller.connect_timeout).await.map_err(refused)?;
     let (node, handle, calls, answers) =
         wire::connect_direct::<node::Client, _>(stream, Limits::client(VALUE_BYTES_MAX), budget.clone());
     let handle = Closing(handle);
@@ -123,6 +129,11 @@ async fn open(caller: Caller<'_>, address: &str, budget: &Budget) -> Result<Open
         .ok_or_else(|| Error::connection(format!("{address}: the node does not host the key-value interface")))?;
     let execute = Method { import, interface: kv::Client::TYPE_ID, ordinal: EXECUTE_ORDINAL };
     Ok((Connection { node, kv, admin, hello, handle }, Channel { execute, calls }, answers))
+}
+
+/// The only error of this kind: callers may retry it.
+fn no_answer(address: &str, limit: Duration) -> Error {
+    Error::timeout(format!("{address}: no answer within {limit:?}"))
 }
 
 fn introduction(caller: Caller<'_>) -> Result<HelloRequest, Error> {

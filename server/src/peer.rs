@@ -15,6 +15,7 @@ mod timeouts;
 use std::{
     io::{self, ErrorKind},
     sync::Arc,
+    time::Duration,
 };
 
 use wire::{Socket, Tls};
@@ -61,14 +62,14 @@ impl Connector {
         Self { config, membership, lifecycle, tls, budgets, traces, mailboxes }
     }
 
-    pub async fn dial(&self, address: &str) -> io::Result<Socket> {
-        dial(address, self.tls.as_deref(), self.config.tls.optional).await
+    pub async fn dial(&self, address: &str, tcp_timeout: Duration) -> io::Result<Socket> {
+        dial(address, self.tls.as_deref(), self.config.tls.optional, tcp_timeout).await
     }
 }
 
 /// Connects to another node, with TLS if this one has it. If that is optional, a node without TLS is reached as well.
-pub async fn dial(address: &str, tls: Option<&Tls>, is_optional: bool) -> io::Result<Socket> {
-    match wire::open(address, tls).await {
+pub async fn dial(address: &str, tls: Option<&Tls>, is_optional: bool, tcp_timeout: Duration) -> io::Result<Socket> {
+    match wire::open_within(address, tls, tcp_timeout).await {
         // What a node without TLS does: it ends the connection.
         Err(error) if is_optional && matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) => {
             wire::open(address, None).await

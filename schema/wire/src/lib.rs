@@ -57,5 +57,5 @@ pub use gate::{Gate, new_gated_client};
 pub use limits::Limits;
 pub use socket::{listen_reuseport, tune};
 pub use time::{TIMES, parse_seconds};
-pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open};
+pub use tls::{Certificate, CertificateKind, Defect, DefectKind, Socket, Tls, TlsError, TlsFiles, open, open_within};
 pub use writer::flush_all;

@@ -196,7 +196,12 @@ impl Tls {
 
 /// Connects to `host:port`, encrypted if `tls` is given.
 pub async fn open(address: &str, tls: Option<&Tls>) -> io::Result<Socket> {
-    let stream = crate::socket::open(address).await?;
+    open_within(address, tls, Duration::MAX).await
+}
+
+/// Like [`open`], with a timeout for the TCP connection alone. A host that accepts it is up, however slow its handshake.
+pub async fn open_within(address: &str, tls: Option<&Tls>, tcp_timeout: Duration) -> io::Result<Socket> {
+    let stream = tokio::time::timeout(tcp_timeout, crate::socket::open(address)).await??;
     match tls {
         Some(tls) => tls.connect(stream, host_of(address)).await,
         None => Ok(Socket::Plain(stream)),

@@ -192,18 +192,19 @@ fn has_address(layout: &Layout, endpoint: &str) -> bool {
 /// Fetches the layout from an endpoint. While the endpoint does not answer in time, it is asked again: under load, a
 /// node that is up may be late. Other problems are final.
 async fn fetch_from(config: &Config, endpoint: String, until: Instant) -> Result<EndpointReply, Error> {
-    let ask = async || -> Result<_, Error> {
-        let connection = connect_to(config, &endpoint).await.1?;
+    let ask = async |timeouts| -> Result<_, Error> {
+        let (caller, budget) = (transport::Caller { timeouts, ..config.caller() }, Budget::new(REPLY_BYTES_MAX));
+        let (connection, ..) = transport::connect(caller, std::slice::from_ref(&endpoint), None, &budget).await?;
         let layout = layout_of(config, &connection).await?;
         let hello = &connection.hello;
         Ok((hello.node, layout, hello.limits.value_bytes_max, hello.header.distance_ms))
     };
-    let (mut answer, mut pause) = (ask().await, PAUSE_FIRST);
+    let (mut answer, mut pause, mut timeouts) = (ask(0).await, PAUSE_FIRST, 0);
     while matches!(answer, Err(Error::Timeout(_))) && !config.fail_fast && Instant::now() + pause < until {
         sleep(pause).await;
-        pause *= 2;
+        (pause, timeouts) = (pause * 2, timeouts + 1);
         // An attempt that is cut short says nothing new.
-        let Ok(again) = timeout_at(until, ask()).await else { break };
+        let Ok(again) = timeout_at(until, ask(timeouts)).await else { break };
         answer = again;
     }
     match answer {

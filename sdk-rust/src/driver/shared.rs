@@ -124,7 +124,7 @@ impl Config {
 
     pub(crate) fn caller(&self) -> Caller<'_> {
         let Self { name, credentials, connect_timeout, .. } = self;
-        Caller { name, credentials, connect_timeout: *connect_timeout }
+        Caller { name, credentials, connect_timeout: *connect_timeout, timeouts: 0 }
     }
 }
 

@@ -232,7 +232,8 @@ fn new(name: &str, hosts: Vec<String>, valid: Duration) -> Result<(KeyPair, Cert
     let now = SystemTime::now();
     parameters.not_before = (now - BACKDATED).into();
     parameters.not_after = (now + valid).into();
-    Ok((KeyPair::generate().map_err(failed)?, parameters))
+    // The default, P-384, makes a handshake several times as expensive.
+    Ok((KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)?, parameters))
 }
 
 /// Writes a file so that whoever reads it meanwhile finds the old or the new one.

@@ -32,7 +32,7 @@ use super::{Driver, local::Answered};
 use crate::{
     peer::{
         Capabilities,
-        connecting::{self, ConnectError, PeerConnection},
+        connecting::{self, PeerConnection},
     },
     process::clock::jitter,
 };
@@ -45,9 +45,6 @@ const CALLS_IN_FLIGHT_MAX: usize = 4;
 
 /// After this a call counts as lost. No client waits for it, and a busy node may take its time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// The time for connecting and introducing this node.
-const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often a connection is checked with a ping, and how long the answer may take.
 const PING_EVERY: Duration = Duration::from_secs(2);
@@ -396,8 +393,7 @@ pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex, mut is_reached: watc
         if driver.node.membership.ring_snapshot().shares_links && (failures == 0 || !*is_reached.borrow()) {
             until_needed(&driver, to, &mut is_reached, &alive).await;
         }
-        let attempt = timeout(INTRODUCTION_TIMEOUT, connecting::open(&driver.node.connector, to, Role::PeerBulk));
-        match attempt.await.unwrap_or(Err(ConnectError::TimedOut)) {
+        match connecting::open(&driver.node.connector, to, Role::PeerBulk, failures > 0).await {
             Ok(connection) => {
                 failures = 0;
                 let connection = Rc::new(connection);
@@ -467,7 +463,11 @@ async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection
         {
             return End::Idle;
         }
-        if timeout(PING_TIMEOUT, connection.node.ping_request().send().promise).await.is_err() {
+        // On a slow link, the answer waits behind those of bulk calls.
+        let limit = PING_TIMEOUT.max(2 * connection.round_trip);
+        if timeout(limit, connection.node.ping_request().send().promise).await.is_err()
+            && connection.connection.0.last_received_at().elapsed() >= limit
+        {
             return End::Failed;
         }
     }

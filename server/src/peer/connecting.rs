@@ -4,7 +4,7 @@
 //! In a large ring, the connection to a peer that is not a partner is closed when idle, provided that gossip monitors the peer. It is
 //! reopened for the next operation, or when gossip reports the peer as down. So only a failed connection ever marks a peer as down.
 
-use std::{pin::pin, rc::Rc, time::Duration};
+use std::{io, pin::pin, rc::Rc, time::Duration};
 
 use control::ClusterState;
 use dynamo::{
@@ -35,8 +35,15 @@ use crate::{
     process::clock::jitter,
 };
 
-/// The time for connecting and introducing this node: many round trips, even across an ocean.
-const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for a connection and its handshake while operations wait for it: many round trips, even across an ocean.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The same once the peer counts as down, and nothing waits. It is all that the accepting side allows: nodes that are
+/// short of CPU would otherwise spend it on handshakes that never finish.
+const RETRY_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Allows one retransmission. Later ones are too far apart to notice soon that the network is back.
+const TCP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long an attempt at one address runs before the next address of the same node is tried in parallel: a few round trips, and a small
 /// part of the time for an introduction.
@@ -70,7 +77,7 @@ pub struct PeerConnection {
     /// Whether it runs release 0.2.0 or later.
     pub reports_versions: bool,
     /// How long the peer took to answer the introduction.
-    round_trip: Duration,
+    pub(crate) round_trip: Duration,
 }
 
 /// Closes a connection when it is dropped. Otherwise the connection of an abandoned attempt would stay open, because the peer may have
@@ -101,17 +108,14 @@ pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
     let has_departed = || id.is_some_and(|id| driver.connector().membership.departure_of(id).is_some());
     let nodes = || driver.ring_snapshot().nodes();
     let _ = timeout(random_part(GREETING_SPACING * nodes() as u32), until_needed(&*driver, to)).await;
-    let mut logged = None;
+    let (mut logged, mut is_retry) = (None, false);
     loop {
-        let reason = match timeout(INTRODUCTION_TIMEOUT, open(driver.connector(), to, Role::Peer))
-            .await
-            .unwrap_or(Err(ConnectError::TimedOut))
-        {
+        let reason = match open(driver.connector(), to, Role::Peer, is_retry).await {
             Ok(connection) => {
                 if !gauge.health().is_reached() {
                     tracing::info!(peer = name, "connected");
                 }
-                logged = None;
+                (logged, is_retry) = (None, false);
                 gauge.set(PeerHealth::Up);
                 let connection = Rc::new(connection);
                 driver.change_links(|_, links| links.measure_distance(to, connection.round_trip));
@@ -149,6 +153,7 @@ pub(crate) async fn keep_connected(driver: Rc<impl LinkOwner>, to: NodeIndex) {
             }
         };
         gauge.set(PeerHealth::Down);
+        is_retry = true;
         let mut wait = Duration::ZERO;
         driver.change_links(|_, links| {
             links.down(to);
@@ -184,10 +189,16 @@ fn random_part(of: Duration) -> Duration {
 }
 
 /// Connects to a node and introduces this one, for clients' requests or for maintenance.
-pub async fn open(connector: &Connector, to: NodeIndex, role: Role) -> Result<PeerConnection, ConnectError> {
+pub async fn open(
+    connector: &Connector,
+    to: NodeIndex,
+    role: Role,
+    is_retry: bool,
+) -> Result<PeerConnection, ConnectError> {
     let known = connector.membership.ring_snapshot();
     let Some(member) = known.layout().member(to) else { return Err(ConnectError::TimedOut) };
-    open_to(connector, member, role).await
+    let limit = if is_retry { RETRY_HANDSHAKE_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+    timeout(limit, open_to(connector, member, role)).await.unwrap_or(Err(ConnectError::TimedOut))
 }
 
 /// Connects to a member at any of its known addresses, and introduces this node.
@@ -218,8 +229,11 @@ async fn open_at(
 ) -> Result<PeerConnection, ConnectError> {
     let membership = &connector.membership;
     let known = membership.ring_snapshot();
-    let refused = |error: std::io::Error| ConnectError::Refused(error.to_string());
-    let stream = connector.dial(address).await.map_err(refused)?;
+    let refused = |error: io::Error| match error.kind() {
+        io::ErrorKind::TimedOut => ConnectError::TimedOut,
+        _ => ConnectError::Refused(error.to_string()),
+    };
+    let stream = connector.dial(address, TCP_TIMEOUT).await.map_err(refused)?;
     let reached = stream.peer_addr().map_err(refused)?;
     let (client, connection) = start_rpc(connector, stream);
     let mut request = client.hello_request();
@@ -390,7 +404,8 @@ async fn ping(driver: &Rc<impl LinkOwner>, to: NodeIndex, connection: &PeerConne
     }
     if is_silent {
         tracing::debug!(peer = to.0, "silent");
-        answered = answer_within(SILENCE_MAX.saturating_sub(ping_timeout), answer).await;
+        let limit = SILENCE_MAX.max(2 * connection.round_trip);
+        answered = answer_within(limit.saturating_sub(ping_timeout), answer).await;
     }
     match answered {
         Some(Ok(pong)) => {

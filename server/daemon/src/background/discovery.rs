@@ -18,8 +18,9 @@ const LOG: &str = "server::peer::discovery";
 /// The interval between probes while a member is unreachable.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The timeout for connecting and the handshake.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for the TCP connection, and for the whole probe of a node that may be short of CPU.
+const TCP_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The memory budget for a reply, which is short.
 const BUDGET_BYTES: usize = 1 << 20;
@@ -70,7 +71,7 @@ pub(crate) async fn discover_peers(connector: Arc<Connector>) {
 
 /// Handshakes as a joining node, because a client would need a token.
 async fn probe(connector: &Connector, address: &str) -> Option<HelloReply> {
-    let stream = connector.dial(address).await.ok()?;
+    let stream = connector.dial(address, TCP_TIMEOUT).await.ok()?;
     let (client, connection): (node::Client, _) =
         wire::connect(stream, wire::Limits::client(BUDGET_BYTES), wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);

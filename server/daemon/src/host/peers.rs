@@ -26,7 +26,7 @@ use tokio::time::timeout;
 
 use super::NodeHost;
 
-/// The time for the connection and handshake, as for any connection between nodes.
+/// The time for the connection and handshake with a node that the workers cannot reach. Others may just be slow.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long an answer may take: several flushes of a busy disk, and a megabyte over a slow network.
@@ -46,7 +46,10 @@ impl NodeHost {
         if let Some(connection) = known.or_else(|| (self.find_open)(to.id)) {
             return Ok(connection);
         }
-        let opened = timeout(HANDSHAKE_TIMEOUT, open_to(&self.node.connector, to, Role::PeerBulk)).await;
+        let ring = self.node.membership.ring_snapshot();
+        let is_reached = ring.index_of(to.id).is_some_and(|at| ring.gauges(at).any(|it| it.health().is_reached()));
+        let limit = if is_reached { CALL_TIMEOUT } else { HANDSHAKE_TIMEOUT };
+        let opened = timeout(limit, open_to(&self.node.connector, to, Role::PeerBulk)).await;
         let connection =
             Rc::new(opened.unwrap_or(Err(ConnectError::TimedOut)).map_err(|error| unreachable(to, &error))?);
         self.connections.borrow_mut().insert(to.id, Rc::clone(&connection));

@@ -205,7 +205,7 @@ async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &Waiti
 
 /// Asks the node at an address for its newest layout.
 async fn ask(config: &Config, tls: Option<&Tls>, me: NodeId, address: &str) -> Result<Layout, JoinError> {
-    let stream = dial(address, tls, config.tls.optional).await.map_err(transient)?;
+    let stream = dial(address, tls, config.tls.optional, ATTEMPT_TIMEOUT).await.map_err(transient)?;
     let limits = wire::Limits::client(config.value_bytes_max as usize);
     let (client, connection): (node::Client, _) = wire::connect(stream, limits, wire::Budget::new(BUDGET_BYTES));
     let _connection = Closing(connection);

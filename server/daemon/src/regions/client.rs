@@ -211,7 +211,8 @@ impl RegionClient {
     }
 
     async fn open_gateway(&self, region: &Region, address: &str) -> Result<Connection, Failure> {
-        let (node, connection) = start_rpc(&self.connector, self.connector.dial(address).await.map_err(unavailable)?);
+        let (node, connection) =
+            start_rpc(&self.connector, self.connector.dial(address, Duration::MAX).await.map_err(unavailable)?);
         let mut request = node.hello_request();
         introduction(&self.connector, Role::Region, "").encode(request.get().init_request());
         let response = request.send().promise.await.map_err(unavailable)?;
