@@ -78,19 +78,15 @@ impl Gossip {
     pub fn start(node: Arc<NodeParts>, address: SocketAddr) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind(address)?;
         socket.set_nonblocking(true)?;
-        let body = move || {
+        let body = move |runtime: &runtime::LocalRuntime| {
             let running = WhileRunning(&node);
             running.0.view.set_running(true);
-            let serve = || -> io::Result<()> {
-                let runtime =
-                    runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default())?;
-                runtime.block_on(async { Conversation::new(&node, UdpSocket::from_std(socket)?, address).last().await })
-            };
-            if let Err(error) = serve() {
+            let serve = async { Conversation::new(&node, UdpSocket::from_std(socket)?, address).last().await };
+            if let Err(error) = runtime.block_on(serve) {
                 tracing::error!(%error, "gossip stopped; the node keeps running and detects failures only through its own calls");
             }
         };
-        Ok(Self(thread::Builder::new().name("gossip".to_owned()).spawn(body)?))
+        crate::process::threads::spawn("gossip", body).map(Self)
     }
 
     /// Waits until the thread has ended. A panic was logged already, and does not make the node fail.

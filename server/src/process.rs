@@ -3,4 +3,5 @@
 pub mod clock;
 pub mod counters;
 pub mod lifecycle;
+pub mod threads;
 pub mod traces;

@@ -63,7 +63,7 @@ pub(super) async fn accept(gateway: Arc<Gateway>, listener: TcpListener, mut sto
     let slots = Arc::new(Semaphore::new(gateway.node.config().admission.connections_max));
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = async { gateway.node.started().await; listener.accept().await } => accepted,
             _ = stopped.wait_for(|stopped| *stopped) => break,
         };
         match accepted {

@@ -26,6 +26,7 @@ pub enum NodePhase {
 pub struct Lifecycle {
     phase: watch::Sender<NodePhase>,
     has_failed: watch::Sender<bool>,
+    has_started: watch::Sender<bool>,
     /// An operator drained this node.
     sends_clients_away: AtomicBool,
     /// Why a peer rejected this node permanently.
@@ -38,6 +39,7 @@ impl Default for Lifecycle {
         Self {
             phase: watch::Sender::new(NodePhase::Serving),
             has_failed: watch::Sender::new(false),
+            has_started: watch::Sender::new(false),
             sends_clients_away: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }
@@ -48,6 +50,16 @@ impl Lifecycle {
     /// The current phase and every later one.
     pub fn phase(&self) -> watch::Receiver<NodePhase> {
         self.phase.subscribe()
+    }
+
+    /// Every thread has opened the file descriptors that it cannot run without.
+    pub fn finish_startup(&self) {
+        self.has_started.send_replace(true);
+    }
+
+    /// Listeners wait for this before they accept, or clients could take all file descriptors first.
+    pub async fn started(&self) {
+        let _ = self.has_started.subscribe().wait_for(|has_started| *has_started).await;
     }
 
     pub(crate) fn is_draining(&self) -> bool {

@@ -176,11 +176,6 @@ fn a_node_without_file_descriptors_says_so_once_in_a_while() {
         .args(serve.get_args());
     let mut node = Node::start(shell, &folder.path().join("log"));
     let address = address(&node.says(" serving "));
-    // Background threads open their own descriptors as they start, and the node stops if they can't.
-    wait_until("every thread is idle", || {
-        let mut threads = fs::read_dir(format!("/proc/{}/task", node.process.id())).into_iter().flatten().flatten();
-        threads.all(|thread| fs::read_to_string(thread.path().join("stat")).is_ok_and(|stat| stat.contains(") S ")))
-    });
     let began = Instant::now();
     let held: Vec<TcpStream> = (0..400).map(|_| TcpStream::connect(&address).unwrap()).collect();
     let again = node.says("repeated within ");

@@ -7,6 +7,7 @@ use server::{
     gossip::{self, Gossip},
     maintenance,
     membership::rejoining,
+    process::threads,
     worker::{NodeParts, Worker},
 };
 use store::Store;
@@ -98,6 +99,7 @@ fn run_once<B>(
             return Err(error);
         }
     };
+    lifecycle.finish_startup();
     let mut failed = lifecycle.failure();
     let why = runtime.block_on(async {
         if let Some(signal) = signal {
@@ -143,6 +145,7 @@ impl RunningNode {
     /// Starts a node in this process.
     pub fn start(config: Config) -> Result<Self, ServeError> {
         Self::start_until(config, &StartCancellation::never())
+            .inspect(|running| running.node.workers.lifecycle.finish_startup())
     }
 
     /// Like [`Self::start`], but cancellable.
@@ -195,17 +198,10 @@ impl RunningNode {
         serve: impl AsyncFnOnce(&Arc<NodeParts>) + Send + 'static,
     ) -> io::Result<()> {
         let node = Arc::clone(&self.node.workers);
-        let body = move || {
-            let lifecycle = maintenance::TellWhenPanicking(Arc::clone(&node.lifecycle));
-            match runtime::Builder::new_current_thread().enable_all().build_local(runtime::LocalOptions::default()) {
-                Ok(runtime) => runtime.block_on(serve(&node)),
-                Err(error) => {
-                    tracing::error!(target: LOG, %error, "cannot start the {name} thread; shutting down");
-                    lifecycle.0.failed();
-                }
-            }
-        };
-        self.threads.push(thread::Builder::new().name(name.to_owned()).spawn(body)?);
+        self.threads.push(threads::spawn(name, move |runtime| {
+            let _lifecycle = maintenance::TellWhenPanicking(Arc::clone(&node.lifecycle));
+            runtime.block_on(serve(&node));
+        })?);
         Ok(())
     }
 

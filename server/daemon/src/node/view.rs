@@ -60,6 +60,11 @@ impl NodeView {
         }
     }
 
+    /// Waits until connections may be accepted.
+    pub async fn started(&self) {
+        self.parts.lifecycle.started().await;
+    }
+
     pub fn config(&self) -> &Config {
         &self.parts.config
     }

@@ -41,6 +41,7 @@ async fn monitor_certificate(driver: &Driver) {
 }
 
 async fn accept(driver: Rc<Driver>, listener: TcpListener) {
+    driver.node.lifecycle.started().await;
     loop {
         match listener.accept().await {
             Ok((stream, address)) => {
