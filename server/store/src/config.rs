@@ -4,7 +4,10 @@ use std::{path::PathBuf, thread, time::Duration};
 
 use dynamo::ident::NodeId;
 
-use crate::{error::OpenError, limits::MAP_BYTES};
+use crate::{
+    error::OpenError,
+    limits::{MAP_BYTES, mappable_bytes},
+};
 
 /// Most shards: more would only split the groups that share a commit, and every shard costs its own flushes.
 pub(crate) const SHARDS_MAX: u8 = 16;
@@ -120,6 +123,6 @@ impl StoreConfig {
     }
 
     pub(crate) fn map_bytes(&self, shards: u8) -> u64 {
-        self.budget_bytes(shards).unwrap_or(MAP_BYTES).min(MAP_BYTES)
+        self.budget_bytes(shards).unwrap_or_else(|| mappable_bytes() / u64::from(shards)).min(MAP_BYTES)
     }
 }

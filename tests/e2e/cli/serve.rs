@@ -185,3 +185,14 @@ fn a_node_without_file_descriptors_says_so_once_in_a_while() {
     assert!(lines as u64 <= 2 + began.elapsed().as_secs() / 5, "{lines} lines");
     drop(held);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_node_starts_in_a_39_bit_address_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let (serve, mut shell) = (serve(folder.path()), Command::new("sh"));
+    let script = format!("ulimit -v {}; exec \"$0\" \"$@\" --set shards=4", 1 << (39 - 10));
+    shell.args(["-c", &script]).arg(serve.get_program()).args(serve.get_args());
+    let mut node = Node::start(shell, &folder.path().join("log"));
+    assert!(TcpStream::connect(address(&node.says(" serving "))).is_ok());
+}

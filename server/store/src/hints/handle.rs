@@ -27,7 +27,7 @@ use crate::{
         completion::CompletionQueue,
         queue::{Rejected, Submission},
     },
-    limits::MAP_BYTES,
+    limits::{MAP_BYTES, mappable_bytes},
     lmdb::space::Space,
     recent_writes::RecentWrites,
     wal::commit_log::CommitLog,
@@ -177,7 +177,7 @@ impl HintCapacity {
     /// A share of the store's size limit, or of the whole file system if there is none, at its current size.
     fn of(config: &StoreConfig, root: &Path) -> Result<Self, OpenError> {
         let disk = config.max_bytes.map_or_else(|| filesystem::total_bytes(root), Ok)?;
-        let bounds = HintBounds::of_disk(disk);
+        let bounds = HintBounds::of_disk(disk.min(mappable_bytes()));
         // A multiple of every page size, with space for copy-on-write.
         let file_bytes = bounds.total_bytes_max.max(FILE_BYTES_MIN).next_multiple_of(64 << 10).min(MAP_BYTES);
         Ok(Self { bounds, file_bytes })
