@@ -18,7 +18,7 @@ use super::{
     call::Ask,
     context::{OperationState, Shared, Transition},
     failure::reason,
-    quorum_read::{Found, QuorumRead, found},
+    quorum_read::{Found, QuorumRead, found, must_repeat},
 };
 use crate::{
     operation::{ErrorCode, Failure, Outcome},
@@ -99,12 +99,7 @@ impl CatchingUp {
             }
             // The minting replica will report its damaged record with a better error.
             PeerCallResult::Answered(ReplicaReply::Corrupt) if is_me => return self.write(),
-            // A record that did not fit into its batch is requested again, and then comes earlier in a batch.
-            PeerCallResult::Answered(ReplicaReply::Failed(failure))
-                if ask == Ask::Whole && !is_me && failure.code == ErrorCode::TooLarge =>
-            {
-                self.read.ask(replica, Ask::Whole, state, shared);
-            }
+            _ if must_repeat(&result, state) => self.read.ask(replica, ask, state, shared),
             PeerCallResult::Answered(_) | PeerCallResult::NotSent | PeerCallResult::Unanswered => {
                 self.count(replica, found(ask, result), state, shared);
             }

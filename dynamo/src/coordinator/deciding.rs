@@ -23,6 +23,7 @@ use super::{
     context::{OperationState, Shared, Transition},
     failure::{FailureReason, QuorumFailure, reason},
     proposal::{Change, Decision, Round, Rules},
+    quorum_read::{is_omitted, must_repeat},
     registers::{Accepted, Lead, Notice, Place},
 };
 use crate::{
@@ -300,7 +301,16 @@ impl Deciding {
             return Transition::Unmatched;
         }
         self.pending.remove(replica);
+        if self.phase == Phase::Reading && must_repeat(&result, state) {
+            self.read_from(replica, state, shared);
+            return Transition::Wait;
+        }
         let is_granted = match result {
+            // A promise is useless without its record, so it takes another ballot.
+            _ if self.phase != Phase::Reading && is_omitted(&result) => {
+                (self.is_outbid, self.highest) = (true, self.highest.max(self.ballot));
+                false
+            }
             PeerCallResult::Answered(ReplicaReply::Stale(view)) => {
                 if shared.observe_reported_view(&view, state) || state.is_behind() {
                     return Transition::Restart;

@@ -11,7 +11,7 @@ use super::{
     failure::{FailureReason, QuorumFailure, reason},
 };
 use crate::{
-    operation::ErrorCode,
+    operation::{Action, ErrorCode},
     quorum::{
         Quorums, ReplicaIndex, ReplicaSet,
         get::{ReadAnswer, ReadTally},
@@ -99,6 +99,17 @@ impl QuorumRead {
             Ask::Digest => &mut self.digests_pending,
         }
     }
+}
+
+/// Whether a replica omitted this result because its batch had read too much. The first reads of a batch always
+/// succeed, so repeating the others ends.
+pub(super) fn is_omitted(result: &PeerCallResult) -> bool {
+    matches!(result, PeerCallResult::Answered(ReplicaReply::Failed(it)) if it.code == ErrorCode::TooLarge && it.retryable)
+}
+
+/// Whether an omitted read is repeated here. Values would not fit in the reply either, so their client splits the batch.
+pub(super) fn must_repeat(result: &PeerCallResult, state: &OperationState) -> bool {
+    is_omitted(result) && !state.is_answered && !matches!(state.operation.action, Action::Get { without_values: false })
 }
 
 /// What a replica has, by its answer to `ask`; an error if the answer does not count.

@@ -12,7 +12,7 @@ use super::{
     call::Ask,
     context::{OperationState, Shared, Transition},
     failure::QuorumFailure,
-    quorum_read::{Found, QuorumRead, found},
+    quorum_read::{Found, QuorumRead, found, must_repeat},
     route::Route,
     writing_back::ReadResult,
 };
@@ -132,6 +132,10 @@ impl Reading {
             && !state.is_answered
         {
             return Transition::Restart;
+        }
+        if must_repeat(&result, state) {
+            self.read.ask(replica, ask, state, shared);
+            return Transition::Wait;
         }
         self.count(replica, ask, result, state, shared);
         if state.is_answered {

@@ -112,9 +112,16 @@ pub fn encode_peer_results<'a>(
     mut list: capnp::struct_list::Builder<'_, wire::peer_result::Owned>,
     results: impl IntoIterator<Item = &'a ReplicaReply>,
 ) {
+    let mut bytes = 0;
     for (at, result) in (0..list.len()).zip(results) {
         let mut wire = list.reborrow().get(at);
+        bytes += result.record_bytes();
         match result {
+            // Short votes can return long records, and an oversized frame would end the connection.
+            ReplicaReply::Record(record) if bytes > RESULTS_BYTES_MAX.max(record.len()) => {
+                let failure = Failure::new(ErrorCode::TooLarge, "the batch's records do not fit in one response");
+                encode_failure(wire.init_error(), &Failure { retryable: true, ..failure });
+            }
             ReplicaReply::Record(record) => wire.set_record(record),
             ReplicaReply::Digest(digest) => {
                 let (high, low) = halves(*digest);
@@ -131,6 +138,9 @@ pub fn encode_peer_results<'a>(
         }
     }
 }
+
+/// Most bytes of records in one reply, unless the first is longer. A frame holds two batches, with all other results.
+const RESULTS_BYTES_MAX: usize = BATCH_BYTES_MAX + BATCH_BYTES_MAX * 3 / 4;
 
 /// The error in place of a reply that a replica gives only to its own node.
 fn misplaced() -> Failure {

@@ -132,6 +132,8 @@ impl Engine {
             NextStep::Alone if self.table.get(ticket).is_some_and(|entry| !entry.alone) => {
                 self.again(now, ticket, failed_at, |entry| entry.alone = true);
             }
+            // Nodes batch the reads of all their clients, so it can be omitted although it was alone.
+            NextStep::Alone if self.settings.attempts_max.is_none() => self.pause(now, ticket, failed_at),
             NextStep::Other { cost: 0 } => self.elsewhere(now, ticket, failed_at),
             NextStep::Same { cost } | NextStep::Other { cost } => {
                 let is_same =
