@@ -46,7 +46,6 @@ mod disks;
 mod distances;
 mod failure;
 mod forwarding;
-mod hedging;
 mod local_get;
 mod lock_queue;
 mod proposal;
@@ -56,6 +55,7 @@ mod regions;
 mod registers;
 mod route;
 mod sampling;
+mod silence;
 mod stage;
 mod start;
 mod view_cache;
@@ -116,6 +116,8 @@ pub struct CoordinatorConfig {
     /// as many, and so on. 0 for never. Choose it above the usual p95 of a replica's answer, or too many operations
     /// send additional requests. The round trip to distant owners is added to it.
     pub hedge_after_ms: u64,
+    /// Whether reads are hedged sooner when a peer sends nothing at all, and avoid it meanwhile.
+    pub avoids_silence: bool,
     /// How many gets in a burst also ask the owners beyond R, for read repair. Of further gets, only a sample does.
     pub repair_burst: u64,
 }
@@ -142,6 +144,7 @@ impl CoordinatorConfig {
             late_replies_bytes_max: 64 << 20,
             timeout_max_ms: 60_000,
             hedge_after_ms: 100,
+            avoids_silence: true,
             // A full batch.
             repair_burst: 1_024,
         }
@@ -307,6 +310,7 @@ pub struct Coordinator {
     shared: Shared,
     operations: Slab<PendingOperation>,
     deadlines: Deadlines,
+    silence_checks: Deadlines,
 }
 
 impl Coordinator {
@@ -317,18 +321,25 @@ impl Coordinator {
             late_replies_max: config.late_replies_max.min(call::SLOTS_MAX / 2),
             ..config
         };
-        Self { shared: Shared::new(config), operations: Slab::new(), deadlines: Deadlines::default() }
+        Self {
+            shared: Shared::new(config),
+            operations: Slab::new(),
+            deadlines: Deadlines::default(),
+            silence_checks: Deadlines::default(),
+        }
     }
 
     /// When to step [`Input::Deadline`] at the latest; `None` while no operation has a deadline.
     pub fn next_deadline(&self) -> Option<Tick> {
-        self.deadlines.next()
+        self.deadlines.next().into_iter().chain(self.silence_checks.next()).min()
     }
 
     /// Moves [`Coordinator::next_deadline`] on to that of an operation that still runs. For a driver to which waking up
     /// costs something: under load, the deadline of an ended operation comes every millisecond.
     pub fn skip_ended_deadlines(&mut self) {
-        self.deadlines.skip_dead(|calls| find(&self.operations, calls).is_some());
+        for timers in [&mut self.deadlines, &mut self.silence_checks] {
+            timers.skip_dead(|calls| find(&self.operations, calls).is_some());
+        }
     }
 
     /// Operations in progress, including those that have replied and wait for late answers.
@@ -444,7 +455,12 @@ impl Coordinator {
                 });
             }
             Input::Peer { call, result } => {
-                self.resume(call.calls(), |pending, shared| pending.on_answer(call, result, shared));
+                self.resume(call.calls(), |pending, shared| {
+                    if matches!(result, PeerCallResult::Answered(_)) {
+                        pending.note_response(call, shared);
+                    }
+                    pending.on_answer(call, result, shared)
+                });
             }
             Input::Minted { call, minted } => {
                 self.resume(call.calls(), |pending, shared| pending.on_minted(minted, shared));
@@ -453,7 +469,12 @@ impl Coordinator {
                 self.resume(call.calls(), |pending, shared| pending.on_local_write(outcome, shared));
             }
             Input::Forwarded { call, result } => {
-                self.resume(call.calls(), |pending, shared| pending.on_forwarded(call, result, shared));
+                self.resume(call.calls(), |pending, shared| {
+                    if result.is_ok() {
+                        pending.note_response(call, shared);
+                    }
+                    pending.on_forwarded(call, result, shared)
+                });
             }
             Input::PeerState { node, reachable } => self.shared.set_reachable(node, reachable),
             Input::Disk { node, wait_ms } => self.shared.disks.set(node, wait_ms),
@@ -572,11 +593,13 @@ impl Coordinator {
                 self.set_hedge(calls.slot());
             }
         }
+        self.check_silence();
     }
 
     /// Sets the timers of a stage that has just begun.
     fn set_timers(&mut self, slot: usize) {
         self.set_hedge(slot);
+        self.watch_silence(slot);
         let state = &mut self.operations[slot].state;
         state.has_new_calls = false;
         let (deadline, calls) = (state.deadline, state.calls);

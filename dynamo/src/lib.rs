@@ -27,6 +27,7 @@ pub mod departures;
 pub mod exchange;
 pub mod group;
 pub mod handoff;
+pub mod hedging;
 pub mod hint;
 pub mod hlc;
 pub mod ident;

@@ -37,7 +37,7 @@ const PATIENCE_MS_MAX: u64 = 1_000;
 pub(super) struct CatchingUp {
     write: Write,
     /// Its tally counts the replicas whose record this node's replica has, or is about to merge.
-    read: QuorumRead,
+    pub(super) read: QuorumRead,
     /// What this node's replica holds; `None` until it has answered.
     mine: Option<Contents>,
     /// Digests of other replicas, until they can be compared with this node's.
@@ -74,7 +74,7 @@ impl CatchingUp {
             fetched: Vec::new(),
             merging: 0,
         };
-        catching_up.ask_more(state, shared);
+        catching_up.ask_more(shared.silent(&state.route), state, shared);
         Ok(Some(catching_up))
     }
 
@@ -107,7 +107,7 @@ impl CatchingUp {
         match self.read.tally.verdict() {
             Verdict::Reached => self.merge_fetched(state, shared),
             Verdict::Pending => {
-                self.ask_more(state, shared);
+                self.ask_more(ReplicaSet::NONE, state, shared);
                 Transition::Wait
             }
             Verdict::Lost if is_better_elsewhere(&self.write, state) => self.fail(cut_off(), state, shared),
@@ -135,7 +135,7 @@ impl CatchingUp {
             shared.counters.hedges += 1;
             self.read.ask(replica, Ask::Digest, state, shared);
         }
-        let awaited = self.read.digests_pending.union(self.read.records_pending);
+        let awaited = self.read.awaited();
         let gives_up = state.begun.after((state.deadline.since(state.begun) / 3).min(PATIENCE_MS_MAX));
         let unreachable = shared.unreachable(&state.route);
         // An owner whose record is on its way has responded, and is known to have something else.
@@ -206,8 +206,8 @@ impl CatchingUp {
         }
     }
 
-    fn ask_more(&mut self, state: &OperationState, shared: &mut Shared) {
-        for replica in self.read.tally.next_readers().iter() {
+    fn ask_more(&mut self, silent: ReplicaSet, state: &OperationState, shared: &mut Shared) {
+        for replica in self.read.tally.next_readers_avoiding(silent).iter() {
             self.read.ask(replica, Ask::Digest, state, shared);
         }
     }

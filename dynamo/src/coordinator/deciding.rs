@@ -202,7 +202,18 @@ impl Deciding {
     fn read(&mut self, state: &mut OperationState, shared: &mut Shared) {
         self.start_phase(Phase::Reading, state, shared);
         (self.current, self.is_divided) = (Object::new(), false);
+        shared.hedges.earn();
+        self.spares(shared.silent(&state.route)).iter().for_each(|replica| self.read_from(replica, state, shared));
         self.read_more(state, shared);
+    }
+
+    pub(super) fn awaited_reads(&self) -> ReplicaSet {
+        if self.phase == Phase::Reading { self.pending } else { ReplicaSet::NONE }
+    }
+
+    /// The owners that would have to be asked if the `silent` ones never answered.
+    pub(super) fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
+        self.quorums.lacking(self.granted.union(self.pending.without(silent)), self.failed.union(silent))
     }
 
     /// Asks as many more owners as a majority lacks.
@@ -212,7 +223,7 @@ impl Deciding {
         next.iter().for_each(|replica| self.read_from(replica, state, shared));
     }
 
-    fn read_from(&mut self, replica: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
+    pub(super) fn read_from(&mut self, replica: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
         self.pending.insert(replica);
         let (call, operation) = (state.call(replica, Ask::Whole), self.request(ReplicaAction::Read, state));
         shared.effects.push(if state.route.is_me(replica) {

@@ -41,6 +41,8 @@ pub(super) struct Forwarding {
     untried: ReplicaSet,
     /// The node that it was last forwarded to.
     at: ReplicaIndex,
+    /// The nodes that have not answered a get yet: several if it was hedged.
+    pub(super) awaited_reads: ReplicaSet,
     /// This node is an owner, and coordinates the operation itself if none of the preferred owners accepts it.
     can_coordinate: bool,
     /// If the write was last forwarded with W = 1: the owner that must confirm the second copy.
@@ -51,13 +53,21 @@ pub(super) struct Forwarding {
 
 impl Forwarding {
     fn new(untried: ReplicaSet, can_coordinate: bool) -> Self {
-        Self { untried, at: ReplicaIndex::FIRST, can_coordinate, witness: None, witnessing: None }
+        Self {
+            untried,
+            at: ReplicaIndex::FIRST,
+            awaited_reads: ReplicaSet::NONE,
+            can_coordinate,
+            witness: None,
+            witnessing: None,
+        }
     }
 
     /// Forwards an operation to the first owner that can be reached. `None` if there is none and this node, as the first
     /// fallback, has to coordinate the operation.
     pub(super) fn begin(state: &mut OperationState, shared: &mut Shared) -> Result<Option<Self>, Failure> {
         let untried = state.route.owners().without(shared.unreachable(&state.route));
+        shared.hedges.earn();
         let mut forwarding = Self::new(untried, false);
         match forwarding.forward(state, shared) {
             ForwardTarget::Other => Ok(Some(forwarding)),
@@ -119,8 +129,14 @@ impl Forwarding {
         state: &mut OperationState,
         shared: &mut Shared,
     ) -> Transition {
-        if call.replica() != self.at || call.ask() != Ask::Whole || self.witnessing.is_some() {
+        let is_awaited =
+            if state.writes() { call.replica() == self.at } else { self.awaited_reads.contains(call.replica()) };
+        if !is_awaited || call.ask() != Ask::Whole || self.witnessing.is_some() {
             return Transition::Unmatched;
+        }
+        self.awaited_reads.remove(call.replica());
+        if !self.awaited_reads.is_empty() && matches!(result, Err(_) | Ok(Reply { outcome: Outcome::Failed(_), .. })) {
+            return Transition::Wait;
         }
         match result {
             Ok(Reply { outcome: Outcome::Failed(failure), receipt }) if self.may_go_elsewhere(&failure) => {
@@ -194,13 +210,31 @@ impl Forwarding {
     }
 
     fn forward(&mut self, state: &mut OperationState, shared: &mut Shared) -> ForwardTarget {
-        let next = match self.next_owner(state, shared) {
+        let responsive = self.spares(shared.silent(&state.route)).iter().next().filter(|_| !state.writes());
+        let next = match responsive.or_else(|| self.next_owner(state, shared)) {
             None if state.consistency.is_sloppy && !self.can_coordinate => shared.add_fallback(&mut state.route),
             owner => owner,
         };
         let Some(replica) = next else { return ForwardTarget::Unavailable };
         if Some(state.route.node(replica)) == shared.config.me {
             return ForwardTarget::Me;
+        }
+        self.send(replica, state, shared);
+        ForwardTarget::Other
+    }
+
+    /// The next owner for a get, if it waits only for `silent` ones.
+    pub(super) fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
+        let mut spares = ReplicaSet::NONE;
+        if self.awaited_reads.without(silent).is_empty() {
+            self.untried.without(silent).iter().take(1).for_each(|replica| spares.insert(replica));
+        }
+        spares
+    }
+
+    pub(super) fn send(&mut self, replica: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
+        if !state.writes() {
+            self.awaited_reads.insert(replica);
         }
         self.untried.remove(replica);
         self.at = replica;
@@ -214,7 +248,6 @@ impl Forwarding {
         let attempt = Attempt { witness: self.witness.map(|witness| state.route.node(witness)), ..state.attempt };
         let operation = Box::new(Command { operation, attempt });
         shared.effects.push(Effect::Forward { call, to, operation, deadline: state.deadline });
-        ForwardTarget::Other
     }
 
     /// The first owner that was not tried yet; for a write, the first whose disk is not slow compared with another's.

@@ -57,6 +57,15 @@ impl QuorumRead {
         });
     }
 
+    pub(super) fn hedge(&mut self, replica: ReplicaIndex, ask: Ask, state: &OperationState, shared: &mut Shared) {
+        self.tally.note_asked(replica);
+        self.ask(replica, ask, state, shared);
+    }
+
+    pub(super) fn awaited(&self) -> ReplicaSet {
+        self.records_pending.union(self.digests_pending)
+    }
+
     /// Notes that a call has ended. Returns false if there was none.
     pub(super) fn end_call(&mut self, replica: ReplicaIndex, ask: Ask) -> bool {
         let pending = self.pending(ask);

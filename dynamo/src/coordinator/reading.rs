@@ -36,7 +36,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Reading {
     purpose: Purpose,
-    read: QuorumRead,
+    pub(super) read: QuorumRead,
     /// The merge of all records received; `None` while every replica that answered holds nothing.
     merged: Option<Merged>,
     /// Those of the R owners whose digest is awaited instead of their record.
@@ -80,7 +80,7 @@ impl Reading {
                 (quorums.need_and_got(ReplicaSet::NONE).0, quorums.replicas().without(unreachable).len());
             return Err(QuorumFailure { need_and_got, ..reading.read.failure(state) }.lost());
         }
-        let readers = reading.read.tally.next_readers();
+        let readers = reading.read.tally.next_readers_avoiding(shared.silent(&state.route));
         let is_get = matches!(reading.purpose, Purpose::Get { .. });
         let is_sampled = is_get && shared.repair_samples.take(shared.now);
         // A digest that differs from the local record costs another round trip, so distant owners send their record.

@@ -26,6 +26,7 @@ mod late_attempts;
 mod reads;
 mod routes;
 mod sampling;
+mod silence;
 mod sloppy;
 mod start;
 mod writes;
@@ -110,6 +111,7 @@ impl TestCoordinator {
 
     fn with(nodes: u16, replicas: u8, change: impl FnOnce(&mut CoordinatorConfig)) -> Self {
         let mut config = CoordinatorConfig::new(Some(NodeIndex(0)), ring_of(layout(nodes, replicas)), TOKEN_KEY);
+        config.avoids_silence = false;
         change(&mut config);
         Self { coordinator: Coordinator::new(config), now: Tick(1_000), effects: Vec::new(), requests: 0 }
     }

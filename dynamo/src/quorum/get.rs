@@ -77,6 +77,23 @@ impl ReadTally {
         chosen
     }
 
+    /// Like [`Self::next_readers`], but chooses `silent` replicas only if the others are too few.
+    pub fn next_readers_avoiding(&mut self, silent: ReplicaSet) -> ReplicaSet {
+        let preferred = if silent.is_empty() { ReplicaSet::NONE } else { self.spares(silent) };
+        self.reading = self.reading.union(preferred);
+        preferred.union(self.next_readers())
+    }
+
+    /// The replicas that would have to be asked if the `silent` ones never answered.
+    pub fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
+        let excluded = self.failed.union(silent);
+        self.quorums.lacking(self.reading.without(excluded).union(self.read), excluded)
+    }
+
+    pub fn note_asked(&mut self, replica: ReplicaIndex) {
+        self.reading.insert(replica);
+    }
+
     /// The replicas to ask for their record because only its digest is known and no other replica returned that record:
     /// one for each such digest. They count as asked from then on.
     pub fn next_fetches(&mut self) -> ReplicaSet {

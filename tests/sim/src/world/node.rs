@@ -199,6 +199,7 @@ impl World {
             operations_max: limits.operations_max,
             late_replies_max: limits.lingering_max,
             hedge_after_ms: limits.hedge_after_ms,
+            avoids_silence: limits.hedge_after_ms > 0,
             repair_burst: limits.repair_burst,
             proposer: self.incarnations,
             has_stamps: true,

@@ -1,0 +1,157 @@
+//! Routes reads around a peer that has stopped responding, long before its circuit breaker opens. Silence changes only
+//! which owners are asked, never which answers count, and it starts no hints.
+
+use alloc::vec::Vec;
+
+use super::{
+    Coordinator,
+    call::{Ask, CallId},
+    context::{OperationState, Shared},
+    find,
+    route::Route,
+    stage::{PendingOperation, Stage},
+};
+use crate::{
+    hedging::ResponseTimes,
+    layout::NodeIndex,
+    quorum::{ReplicaIndex, ReplicaSet},
+    tick::Tick,
+};
+
+/// A silent peer is tried again after this long, because its answers may match no operation by then.
+const AVOID_MS: u64 = 1_000;
+
+/// By node index. A node that inherits an index soon corrects what is here.
+#[derive(Debug, Default)]
+pub(super) struct Silences {
+    peers: Vec<Peer>,
+    /// The latest `silent_until`.
+    until: Tick,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    times: ResponseTimes,
+    heard: Tick,
+    sampled: Tick,
+    silent_until: Tick,
+}
+
+impl Silences {
+    fn peer(&mut self, node: NodeIndex) -> &mut Peer {
+        let at = usize::from(node.0);
+        if at >= self.peers.len() {
+            self.peers.resize(at + 1, Peer::default());
+        }
+        &mut self.peers[at]
+    }
+}
+
+impl Shared {
+    /// The replicas of a route that are silent.
+    pub(super) fn silent(&mut self, route: &Route) -> ReplicaSet {
+        let mut silent = ReplicaSet::NONE;
+        if self.now < self.silences.until {
+            let is_silent = |at: &ReplicaIndex| self.now < self.silences.peer(route.node(*at)).silent_until;
+            others(route.replicas(), route).filter(is_silent).for_each(|at| silent.insert(at));
+        }
+        silent
+    }
+
+    fn silence_ms(&mut self, node: NodeIndex, state: &OperationState) -> u64 {
+        self.silences.peer(node).times.silence_ms(state.deadline.since(state.begun))
+            + u64::from(self.distances.to(node))
+    }
+}
+
+impl Coordinator {
+    /// Schedules a check of the peers whose reads an operation waits for.
+    pub(super) fn watch_silence(&mut self, slot: usize) {
+        let (shared, operations) = (&mut self.shared, &self.operations);
+        let PendingOperation { state, stage } = &operations[slot];
+        let awaited = others(stage.awaited_reads(), &state.route);
+        if shared.config.avoids_silence
+            && let Some(wait_ms) = awaited.map(|at| shared.silence_ms(state.route.node(at), state)).max()
+        {
+            let is_alive = |calls| find(operations, calls).is_some();
+            self.silence_checks.push(shared.now.after(wait_ms), state.calls, operations.len(), is_alive);
+        }
+    }
+
+    /// Hedges the reads that wait for a silent peer.
+    pub(super) fn check_silence(&mut self) {
+        while let Some(calls) = self.silence_checks.pop_due(self.shared.now) {
+            if self.find(calls).is_none_or(|pending| pending.state.is_answered) {
+                continue;
+            }
+            let (PendingOperation { state, stage }, shared) = (&mut self.operations[calls.slot()], &mut self.shared);
+            for node in others(stage.awaited_reads(), &state.route).map(|at| state.route.node(at)) {
+                if shared.now.since(shared.silences.peer(node).heard) >= shared.silence_ms(node, state) {
+                    shared.silences.until = shared.now.after(AVOID_MS);
+                    shared.silences.peer(node).silent_until = shared.silences.until;
+                }
+            }
+            let silent = shared.silent(&state.route);
+            for spare in stage.spares(silent).iter() {
+                if shared.take_hedge() {
+                    shared.counters.hedges += 1;
+                    stage.hedge(spare, state, shared);
+                }
+            }
+            if others(stage.awaited_reads().without(silent), &state.route).next().is_some() {
+                self.watch_silence(calls.slot());
+            }
+        }
+    }
+}
+
+impl PendingOperation {
+    /// A peer has answered this call.
+    pub(super) fn note_response(&self, call: CallId, shared: &mut Shared) {
+        let (now, peer) = (shared.now, shared.silences.peer(self.state.route.node(call.replica())));
+        (peer.heard, peer.silent_until) = (now, Tick(0));
+        // A batch counts once.
+        if peer.sampled != now && self.stage.awaited_reads().contains(call.replica()) {
+            peer.sampled = now;
+            peer.times.observe(now.since(self.state.begun));
+        }
+    }
+}
+
+impl Stage {
+    fn awaited_reads(&self) -> ReplicaSet {
+        match self {
+            Self::Reading(reading) => reading.read.awaited(),
+            Self::CatchingUp(catching_up) => catching_up.read.awaited(),
+            Self::Deciding(deciding) => deciding.awaited_reads(),
+            Self::Forwarding(forwarding) => forwarding.awaited_reads,
+            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
+        }
+    }
+
+    /// The further owners that it needs to finish without these.
+    fn spares(&self, silent: ReplicaSet) -> ReplicaSet {
+        match self {
+            _ if self.awaited_reads().intersection(silent).is_empty() => ReplicaSet::NONE,
+            Self::Reading(reading) => reading.read.tally.spares(silent),
+            Self::CatchingUp(catching_up) => catching_up.read.tally.spares(silent),
+            Self::Deciding(deciding) => deciding.spares(silent),
+            Self::Forwarding(forwarding) => forwarding.spares(silent),
+            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => ReplicaSet::NONE,
+        }
+    }
+
+    fn hedge(&mut self, spare: ReplicaIndex, state: &OperationState, shared: &mut Shared) {
+        match self {
+            Self::Reading(reading) => reading.read.hedge(spare, Ask::Whole, state, shared),
+            Self::CatchingUp(catching_up) => catching_up.read.hedge(spare, Ask::Digest, state, shared),
+            Self::Deciding(deciding) => deciding.read_from(spare, state, shared),
+            Self::Forwarding(forwarding) => forwarding.send(spare, state, shared),
+            Self::Writing(_) | Self::WritingBack(_) | Self::AwaitingLayout(_) => {}
+        }
+    }
+}
+
+fn others(replicas: ReplicaSet, route: &Route) -> impl Iterator<Item = ReplicaIndex> {
+    replicas.iter().filter(|replica| !route.is_me(*replica))
+}

@@ -1,0 +1,98 @@
+//! When clients and coordinators hedge a read, and how often (`docs/concepts/protocol.md`, "Silent nodes").
+//!
+//! A hedge is an additional request. When all nodes are slow because all are overloaded, hedges would make them slower
+//! still. So reads earn them, one for every twenty.
+
+/// No shorter silence counts: schedulers delay healthy processes this long.
+const SILENCE_MS_MIN: u64 = 5;
+
+/// Nor does less than this fraction of the timeout, so a patient caller also hedges later.
+const TIMEOUT_DIVISOR: u64 = 100;
+
+/// Writes avoid a node only after it has been silent this long, so that the node itself can notice the stall.
+pub const WRITE_SILENCE_MS: u64 = 50;
+
+/// Reads that earn one hedge: extra requests are at most 5 % in the long run.
+const READS_PER_HEDGE: u32 = 20;
+
+/// Most hedges that can be saved up: what two full batches need when a node stops and its circuit breaker has not
+/// opened yet.
+const SAVED_MAX: u32 = 512;
+
+/// The hedges that reads have earned and not spent.
+#[derive(Clone, Copy, Debug)]
+pub struct HedgeBudget {
+    /// In reads, of which [`READS_PER_HEDGE`] make a hedge.
+    saved: u32,
+}
+
+/// A running estimate of a node's p99 response time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ResponseTimes {
+    /// 0 before the first sample.
+    p99_us: u64,
+}
+
+impl ResponseTimes {
+    /// One step up equals a hundred steps down. Steps are limited, so that one stall changes little.
+    pub fn observe(&mut self, took_ms: u64) {
+        let took_us = took_ms.saturating_mul(1_000);
+        let next = match self.p99_us {
+            0 => took_us,
+            p99_us => took_us.clamp(p99_us - p99_us / 250, p99_us.saturating_add(p99_us / 2)),
+        };
+        self.p99_us = next.max(SILENCE_MS_MIN * 1_000 / 2);
+    }
+
+    /// After how long without any response the node counts as silent.
+    pub fn silence_ms(self, timeout_ms: u64) -> u64 {
+        (2 * (self.p99_us / 1_000)).max(SILENCE_MS_MIN).max(timeout_ms / TIMEOUT_DIVISOR)
+    }
+}
+
+impl Default for HedgeBudget {
+    fn default() -> Self {
+        Self { saved: SAVED_MAX * READS_PER_HEDGE }
+    }
+}
+
+impl HedgeBudget {
+    pub fn earn(&mut self) {
+        self.saved = (self.saved + 1).min(SAVED_MAX * READS_PER_HEDGE);
+    }
+
+    /// Takes one hedge from the budget; `false` if there is none.
+    pub fn spend(&mut self) -> bool {
+        let left = self.saved.checked_sub(READS_PER_HEDGE);
+        self.saved = left.unwrap_or(self.saved);
+        left.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{HedgeBudget, READS_PER_HEDGE, ResponseTimes, SAVED_MAX};
+
+    #[test]
+    fn silence_follows_the_p99_but_not_one_stall() {
+        let mut times = ResponseTimes::default();
+        [0, 1, 5_000].into_iter().for_each(|ms| times.observe(ms));
+        assert_eq!((times.silence_ms(500), times.silence_ms(2_000)), (6, 20));
+        (1..=1_000).for_each(|at| times.observe(if at % 20 == 0 { 40 } else { 1 }));
+        assert_eq!(times.silence_ms(500), 80);
+        (0..1_000).for_each(|_| times.observe(1));
+        assert_eq!(times.silence_ms(500), 5);
+    }
+
+    #[test]
+    fn hedges_are_five_percent_of_the_reads_and_what_was_saved_up() {
+        let mut budget = HedgeBudget::default();
+        let mut hedges = 0;
+        for _ in 0..100_000 {
+            budget.earn();
+            hedges += u32::from(budget.spend());
+        }
+        let earned = 100_000 / READS_PER_HEDGE;
+        assert!((earned..=earned + SAVED_MAX).contains(&hedges), "{hedges}");
+    }
+}
