@@ -17,6 +17,7 @@ pub(crate) mod link;
 mod locality;
 mod paced;
 pub(crate) mod region;
+mod silence;
 mod stamps;
 mod subset;
 mod sweep;
@@ -32,6 +33,7 @@ use std::{
 use dynamo::{
     bug::{self, Bug},
     command::{Attempt, SeenClocks},
+    hedging::HedgeBudget,
     ident::NodeId,
     layout::{Layout, Level, NodeIndex},
     operation::{Operation, Reply},
@@ -130,6 +132,7 @@ pub(crate) struct Counts {
     pub(crate) failed: u64,
     pub(crate) cancelled: u64,
     pub(crate) retries: u64,
+    pub(crate) hedges: u64,
     pub(crate) calls: u64,
     pub(crate) operations_sent: u64,
     pub(crate) disconnects: u64,
@@ -178,7 +181,10 @@ pub(crate) struct Engine {
     dirty: Vec<LinkId>,
     budget: Budget,
     random: Random,
+    hedges: HedgeBudget,
     next_event: Option<Instant>,
+    /// Apart from `next_event`, because it comes too often to sweep all operations.
+    next_silence_check: Option<Instant>,
     /// When the latencies of nodes without traffic were last halved.
     latency_halved: Instant,
     released: usize,
@@ -213,7 +219,9 @@ impl Engine {
             dirty: Vec::new(),
             budget,
             random,
+            hedges: HedgeBudget::default(),
             next_event: None,
+            next_silence_check: None,
             latency_halved: now,
             released: 0,
             counts: Counts::default(),
@@ -227,6 +235,9 @@ impl Engine {
         self.seen_clocks.apply_to(&mut submission.operation, &self.layout);
         let kind = if submission.operation.action.is_write() { Kind::Write } else { Kind::Read };
         self.note(submission.deadline);
+        if kind == Kind::Read {
+            self.hedges.earn();
+        }
         let Operation { address, action, .. } = &submission.operation;
         let updated = action.is_update().then_some(address.store_key);
         let ticket = self.table.insert(Entry::new(submission, kind));
@@ -318,7 +329,7 @@ impl Engine {
 
     /// When [`Engine::sweep`] has to be called next.
     pub(crate) fn next_event(&self) -> Option<Instant> {
-        self.next_event
+        self.next_event.into_iter().chain(self.next_silence_check).min()
     }
 
     /// How many operations have ended since the last call.
@@ -446,6 +457,7 @@ impl Engine {
 
     /// Puts an operation on a link.
     fn gather(&mut self, now: Instant, ticket: OperationTicket, link: LinkId) {
+        let link = self.detour(ticket, link).unwrap_or(link);
         if self.waits_for_fence(now, ticket, link) {
             return;
         }
@@ -463,6 +475,9 @@ impl Engine {
         target.gathered_bytes += if is_remote { 0 } else { bytes };
         if self.want_connection(now, link) {
             self.effects.push(Effect::Connect(link));
+        }
+        if !self.links[link.0].is_up() {
+            self.await_handshake(now, link);
         }
         if let Some(health) = self.health_of(link) {
             health.in_flight += 1;
@@ -574,6 +589,7 @@ impl Engine {
             budget -= budget / 10;
         } else {
             target.last_sent = now;
+            self.await_response(now, link, large);
         }
         self.calls.insert(call, Call { link, tickets, large_bytes: large, sent_at: now, late: false, is_remote });
         self.effects.push(Effect::Send { call, link, budget });

@@ -158,6 +158,11 @@ impl Machine {
         self.engine.counts.retries
     }
 
+    /// How many reads were hedged.
+    pub fn hedges(&self) -> u64 {
+        self.engine.counts.hedges
+    }
+
     fn translate(&self, effect: Effect) -> Option<MachineEffect> {
         Some(match effect {
             Effect::Connect(link) => MachineEffect::Connect(self.node(link)),

@@ -20,6 +20,7 @@ mod refusal_log;
 pub mod region_handle;
 mod replica_requests;
 mod sharing;
+mod stalls;
 mod worker_tasks;
 mod writes_in_flight;
 

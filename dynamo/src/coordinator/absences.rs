@@ -28,6 +28,10 @@ const STALL_MS: u64 = 450;
 /// For this long after a stall, a request may have been waiting in a socket since the stall began.
 const BACKLOG_MS: u64 = 250;
 
+/// How long puts catch up after a shorter stall. By then the writes that avoided this node have arrived, or their
+/// coordinators have reported them.
+const SHORT_STALL_CATCH_UP_MS: u64 = 3 * HEARTBEAT_MS;
+
 /// What the driver does after a heartbeat.
 #[derive(Debug)]
 pub struct Heartbeat {
@@ -46,6 +50,8 @@ pub(super) struct Absences {
     awake: Option<Tick>,
     /// The start and the end of the last stall.
     stall: Option<(Tick, Tick)>,
+    /// Until when writes that avoided this node during a short stall may be on their way.
+    avoided_until: Tick,
     behind: BTreeMap<NodeIndex, Tick>,
     /// First owners that have missed a write which this node coordinated.
     bypassed: BTreeSet<NodeIndex>,
@@ -66,6 +72,14 @@ impl Coordinator {
         let behind = shared.absences.behind.iter().filter(|(node, _)| !shared.is_unreachable(**node));
         let behind = behind.map(|(node, since)| (*node, *since)).collect();
         Heartbeat { behind, bypassed, overflowed: shared.overflowed.take() }
+    }
+
+    /// Until `ended`, this node may have been silent for [`WRITE_SILENCE_MS`](crate::hedging::WRITE_SILENCE_MS).
+    pub fn note_short_stall(&mut self, ended: Tick) {
+        // Between distant zones, writes do not avoid a silent node.
+        if self.distance_ms() == 0 {
+            self.shared.absences.avoided_until = ended.after(SHORT_STALL_CATCH_UP_MS);
+        }
     }
 
     /// A peer has coordinated a write that did not reach this node.
@@ -125,6 +139,7 @@ impl Shared {
         let is_stand_in = self.usual_coordinator(state).is_some() && !bug::is_on(Bug::StandInTrustsItself);
         let is_behind = |node: NodeIndex| self.absences.behind.contains_key(&node);
         let was_away = state.attempt.catches_up
+            || self.now < self.absences.avoided_until
             || !self.absences.behind.is_empty()
                 && state.route.owners().iter().any(|at| is_behind(state.route.node(at)));
         is_stand_in || was_away && !bug::is_on(Bug::ReturnedOwnerTrustsItself) || self.disks.was_avoided(self.now)

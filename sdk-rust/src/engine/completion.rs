@@ -226,6 +226,7 @@ impl Engine {
     /// Routes the operations that wait on a link to other nodes.
     pub(super) fn reroute_gathered(&mut self, now: Instant, link: LinkId) {
         self.links[link.0].gathered_bytes = 0;
+        self.end_silence(now, link, None);
         let queues = [false, true].map(|is_remote| std::mem::take(self.links[link.0].queue(is_remote)));
         for ticket in queues.into_iter().flatten() {
             self.attempt_failed(now, ticket, AttemptError::NotSent);
@@ -294,7 +295,7 @@ impl Engine {
     }
 
     /// Takes an operation off its link, if it is on one.
-    fn leave_link(&mut self, ticket: OperationTicket) {
+    pub(super) fn leave_link(&mut self, ticket: OperationTicket) {
         let Some(entry) = self.table.get_mut(ticket) else { return };
         let link = match entry.stage {
             Stage::Gathered { link } | Stage::Sent { link, .. } => link,
@@ -359,6 +360,7 @@ impl Engine {
         target.clock = (now, header.wall_ms);
         (target.paced, target.paced_until) = (Duration::from_millis(header.paced_ms.into()), now + PACED_FOR);
         self.note_distance(now, link, header.distance_ms);
+        self.end_silence(now, link, latency);
         self.mark_dirty(link);
         self.close_if_unwanted(now, link);
         if let Some(health) = self.health_of(link) {

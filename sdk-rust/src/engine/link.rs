@@ -16,7 +16,10 @@ use dynamo::{
     tick::Tick,
 };
 
-use crate::{engine::table::OperationTicket, random::Random};
+use crate::{
+    engine::{silence::Silence, table::OperationTicket},
+    random::Random,
+};
 
 /// Weight of a new measurement in the moving average.
 const LATENCY_WEIGHT: f32 = 0.2;
@@ -70,6 +73,7 @@ pub(crate) struct Link {
     pub(super) avoid_until: Option<Instant>,
     /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
     pub(super) clock: (Instant, u64),
+    pub(super) silence: Silence,
     pub(super) dirty: bool,
     /// The connection leads to an address that the node has given up: it is replaced as soon as no call is under way on
     /// it.
@@ -103,6 +107,7 @@ impl Link {
             paced_until: now,
             avoid_until: None,
             clock: (now, 0),
+            silence: Silence::default(),
             dirty: false,
             is_outdated: false,
             breaker: Breaker::new(&Settings::CLIENT),

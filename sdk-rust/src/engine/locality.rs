@@ -30,7 +30,7 @@ pub(super) struct Locality {
     /// The node that was chosen for the latest read.
     pub(super) last_read: Option<NodeIndex>,
     /// The longest round trip between nodes that any member has reported.
-    distance: Duration,
+    pub(super) distance: Duration,
 }
 
 impl Engine {

@@ -22,6 +22,7 @@ const FORGET_LATENCY: Duration = Duration::from_secs(1);
 impl Engine {
     /// Handles everything that is due.
     pub(crate) fn sweep(&mut self, now: Instant) {
+        self.check_silence(now);
         if self.next_event.is_none_or(|at| now < at) {
             return;
         }
@@ -61,6 +62,7 @@ impl Engine {
     pub(crate) fn connected(&mut self, now: Instant, link: LinkId, limits: &NodeLimits, wall_ms: u64) {
         self.links[link.0].clock = (now, wall_ms);
         self.links[link.0].connected(now, limits.calls_in_flight_max);
+        self.end_silence(now, link, None);
         self.notify_health(link, true);
         self.refresh_health(now, link);
         self.mark_dirty(link);
@@ -170,9 +172,13 @@ impl Engine {
         // Other large operations need not wait for it any longer.
         self.links[link.0].large_bytes =
             self.links[link.0].large_bytes.saturating_sub(std::mem::take(&mut call.large_bytes));
-        if std::mem::replace(&mut call.late, true) || !self.links[link.0].call_overdue(now) {
-            return;
+        if !std::mem::replace(&mut call.late, true) && self.links[link.0].call_overdue(now) {
+            self.abandon_connection(now, link);
         }
+    }
+
+    /// Closes the connection to a node that does not respond.
+    pub(super) fn abandon_connection(&mut self, now: Instant, link: LinkId) {
         let until = self.links[link.0].disconnected(now, DisconnectReason::Silent, &mut self.random);
         self.note(until);
         self.refresh_health(now, link);

@@ -54,6 +54,7 @@ pub(crate) struct Entry {
     pub(super) sent: u32,
     /// How often it was sent to the same node again.
     pub(super) repeats: u32,
+    pub(super) hedges: u8,
     /// How often it has paused.
     pub(super) pauses: u32,
     /// The price of its last retry, and the one that its next retry still has to pay.
@@ -110,6 +111,7 @@ impl Entry {
             attempt: 0,
             sent: 0,
             repeats: 0,
+            hedges: 0,
             pauses: 0,
             paid: 0,
             owes: 0,

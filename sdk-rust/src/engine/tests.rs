@@ -206,6 +206,7 @@ mod locality;
 mod paced;
 mod region;
 mod ring;
+mod silence;
 mod updates;
 mod waiting;
 

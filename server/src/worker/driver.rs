@@ -85,7 +85,7 @@ struct Client {
     /// Counts the batch in admission until this is dropped. `None` for reads that another worker has admitted.
     admitted: Option<Admitted>,
     /// Counts the batch for watches until this is dropped.
-    _write_call: Option<WriteCall>,
+    write_call: Option<WriteCall>,
 }
 
 /// The parameters of a request beside its operations.
@@ -306,7 +306,7 @@ impl Driver {
             span: self.span(&operations, terms),
             traced_writes: TracedWrites::default(),
             admitted,
-            _write_call: self.node.writes_in_flight.begin(&operations),
+            write_call: self.node.writes_in_flight.begin(&operations),
         };
         if let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
             return Results::Now(replies);
@@ -332,6 +332,9 @@ impl Driver {
                 state.coordinator.set_version(state.version);
             }
             self.look_at_disk(state);
+            if state.clients.companion(call.ticket(first)).is_some_and(|client| client.write_call.is_some()) {
+                state.coordinator.note_short_stall(self.node.stalls.note_write(now));
+            }
             state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);

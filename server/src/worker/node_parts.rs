@@ -14,7 +14,7 @@ use store::Store;
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
     operation_metrics::OperationMetrics, pacing::Pacing, refusal_log::RefusalLog, region_handle::RegionHandle,
-    sharing::LastCalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
+    sharing::LastCalls, stalls::Stalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
@@ -69,6 +69,7 @@ pub struct NodeParts {
     /// The writes that the workers coordinate, for watches.
     pub writes_in_flight: Arc<WritesInFlight>,
     pub(super) pacing: Pacing,
+    pub(super) stalls: Stalls,
     pub(super) write_ids: WriteIds,
     pub(super) seen_clocks: SeenClocks,
     pub(super) refusal_log: Mutex<RefusalLog>,
@@ -102,6 +103,7 @@ impl NodeParts {
             ),
             writes_in_flight: Arc::default(),
             pacing: Pacing::default(),
+            stalls: Stalls::new(workers),
             write_ids: WriteIds::new(),
             seen_clocks: SeenClocks::default(),
             refusal_log: Mutex::default(),

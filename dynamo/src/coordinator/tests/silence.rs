@@ -87,3 +87,15 @@ fn a_forwarded_get_is_hedged_and_outlives_the_failure_of_its_hedge() {
     test.step(Input::Forwarded { call: first, result: Ok(reply.clone()) });
     assert_eq!(test.reply(), reply);
 }
+
+#[test]
+fn puts_catch_up_for_a_while_after_a_short_stall() {
+    let mut test = coordinator(0);
+    test.coordinator.note_short_stall(test.now);
+    for (later_ms, catches_up) in [(599, true), (1, false)] {
+        test.pass(later_ms);
+        test.effects.clear();
+        test.ask(Level::Available, put_of("v", Basis::Local));
+        assert_eq!(test.effects.iter().any(asks_for_digest), catches_up);
+    }
+}

@@ -47,7 +47,10 @@ impl Driver {
                      a sibling. `quorate reap` releases the pins once all nodes are up"
                 );
             }
-            sleep(Duration::from_millis(HEARTBEAT_MS)).await;
+            let next = self.now().after(HEARTBEAT_MS);
+            while let left_ms @ 1.. = next.since(self.now()) {
+                sleep(Duration::from_millis(self.node.stalls.tick(self.number, self.now()).min(left_ms))).await;
+            }
         }
     }
 

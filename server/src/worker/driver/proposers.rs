@@ -64,7 +64,7 @@ impl Driver {
             span: self.span(&operations, terms),
             traced_writes: TracedWrites::default(),
             admitted: None,
-            _write_call: None,
+            write_call: None,
         };
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start(call, 0, operations, terms);

@@ -73,7 +73,9 @@ impl World {
     pub(super) fn request(&mut self, node: usize, asker: Asker, operation: Command, hops: u8, budget_ms: u64) {
         let (tick, wall_ms) = (self.nodes[node].tick(self.now_us), self.nodes[node].wall_ms(self.now_us));
         let deadline = tick.after(budget_ms.max(1));
+        let resumed = self.nodes[node].tick(self.nodes[node].resumed_us);
         let Some(process) = self.nodes[node].process.as_mut() else { return };
+        process.coordinator.note_short_stall(resumed);
         let request = RequestId(process.next_request);
         process.next_request += 1;
         let judged = Request { operation: operation.operation.clone(), arrived_us: self.now_us, wall_ms };

@@ -1,0 +1,172 @@
+//! Routes operations around a node that has stopped responding (`docs/concepts/protocol.md`, "Silent nodes").
+//!
+//! A hedge is a new attempt, and the earlier one's answer still counts. Writes are never hedged: only those that have
+//! not been sent go elsewhere.
+
+use std::time::{Duration, Instant};
+
+use dynamo::hedging::{ResponseTimes, WRITE_SILENCE_MS};
+
+use super::{
+    Engine,
+    large::time_to_carry,
+    link::{LinkId, LinkState},
+    table::{OperationTicket, Stage},
+};
+use crate::routing::{self, Kind, Route};
+
+/// The first hedge may go to the very node that the original one is waiting for.
+const HEDGES_MAX: u8 = 2;
+
+/// Writes and handshakes wait for at least this fraction of the attempt timeout.
+const TIMEOUT_DIVISOR: u32 = 10;
+
+/// If a check is later than this, the client itself has stalled, and a response may be waiting in its socket.
+const LAG_MAX: Duration = Duration::from_millis(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Silence {
+    times: ResponseTimes,
+    avoided_by: AvoidedBy,
+    /// When it is checked next; `None` while no response is expected.
+    due: Option<Instant>,
+    /// When the handshake began that operations wait for.
+    dialed: Option<Instant>,
+    /// Whether an operation has gone elsewhere, so that the circuit breaker sees too few calls to open.
+    has_diverted: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum AvoidedBy {
+    #[default]
+    Nothing,
+    Reads,
+    Everything,
+}
+
+impl Engine {
+    /// An operation waits for a link's handshake.
+    pub(super) fn await_handshake(&mut self, now: Instant, link: LinkId) {
+        if self.links[link.0].silence.dialed.is_none() {
+            self.links[link.0].silence.dialed = Some(now);
+            self.check_at(link, now + self.long_silence(link));
+        }
+    }
+
+    /// A call with so many bytes of large operations awaits its response.
+    pub(super) fn await_response(&mut self, now: Instant, link: LinkId, large_bytes: usize) {
+        let due = self.links[link.0].silence.due.unwrap_or_else(|| now + self.short_silence(link));
+        self.check_at(link, due + time_to_carry(large_bytes));
+    }
+
+    /// A node has responded, or its connection has opened or failed.
+    pub(super) fn end_silence(&mut self, now: Instant, id: LinkId, took: Option<Duration>) {
+        let link = &mut self.links[id.0];
+        // The handshake is the first measure of the distance.
+        let handshake = link.silence.dialed.filter(|_| link.is_up()).map(|at| now.saturating_duration_since(at) / 2);
+        link.silence = Silence { times: link.silence.times, ..Silence::default() };
+        took.or(handshake).into_iter().for_each(|took| link.silence.times.observe(took.as_millis() as u64));
+        if link.calls > link.remote_calls {
+            self.await_response(now, id, self.links[id.0].large_bytes);
+        }
+    }
+
+    pub(super) fn check_silence(&mut self, now: Instant) {
+        if self.next_silence_check.take_if(|at| now >= *at).is_none() {
+            return;
+        }
+        for link in (0..self.links.len()).map(LinkId) {
+            match self.links[link.0].silence.due.take() {
+                Some(due) if now < due => self.check_at(link, due),
+                Some(due) => self.escalate(now, link, now - due),
+                None => {}
+            }
+        }
+    }
+
+    /// Where an operation goes instead of `link`, if that is silent and another node can serve it.
+    pub(super) fn detour(&mut self, ticket: OperationTicket, link: LinkId) -> Option<LinkId> {
+        let (target, entry) = (&self.links[link.0], self.table.get(ticket)?);
+        let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::Everything };
+        // An older or a distant node would not catch up afterward, and its next puts would become siblings.
+        let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
+        if target.silence.avoided_by < least || is_bound() || self.settings.random_node {
+            return None;
+        }
+        let operation = &entry.submission.operation;
+        let (id, owners_used) = (operation.address.store_key.id(), operation.consistency.n);
+        let used = if owners_used == 0 { usize::MAX } else { owners_used.into() };
+        let mut owners = self.layout.owners(self.layout.partition(&id)).take(used);
+        let silent =
+            owners.clone().filter(|node| self.links[self.of_member[usize::from(node.0)].0].silence.avoided_by >= least);
+        let tried: Vec<_> = silent.chain(target.member).chain(entry.tried.iter().copied()).collect();
+        let route = Route { id: &id, kind: entry.kind, owners_used, fallbacks: false, tried: &tried };
+        let node = match self.in_subset(Route { tried: &[], ..route }) {
+            Some(_) => self.in_subset(route)?,
+            None => routing::coordinator(&self.layout, &self.health, route, &mut self.random)
+                .filter(|node| self.health[usize::from(node.0)].usable && owners.any(|owner| owner == *node))?,
+        };
+        self.links[link.0].silence.has_diverted = true;
+        Some(self.of_member[usize::from(node.0)])
+    }
+
+    fn escalate(&mut self, now: Instant, id: LinkId, lag: Duration) {
+        let link = &self.links[id.0];
+        let is_connecting = matches!(link.state, LinkState::Connecting { .. });
+        if !is_connecting && link.calls <= link.remote_calls {
+            return self.end_silence(now, id, None);
+        }
+        let (avoided_by, wait) = match link.silence.avoided_by {
+            AvoidedBy::Nothing => (AvoidedBy::Reads, self.long_silence(id)),
+            AvoidedBy::Reads if is_connecting || lag > LAG_MAX => (AvoidedBy::Reads, LAG_MAX),
+            AvoidedBy::Everything if link.silence.has_diverted && !self.is_awaited(id) => {
+                return self.abandon_connection(now, id);
+            }
+            AvoidedBy::Reads | AvoidedBy::Everything => (AvoidedBy::Everything, self.attempt_timeout().max(LAG_MAX)),
+        };
+        self.links[id.0].silence.avoided_by = avoided_by;
+        self.check_at(id, now + wait);
+        self.move_operations(now, id);
+    }
+
+    /// Hedges the reads that a silent node has, and reroutes what has not been sent to it.
+    fn move_operations(&mut self, now: Instant, from: LinkId) {
+        let movable = self.table.tickets().filter_map(|(ticket, entry)| match entry.stage {
+            Stage::Gathered { link } if link == from => Some((ticket, false)),
+            Stage::Sent { link, .. } if link == from && entry.kind == Kind::Read && !self.is_remote(entry) => {
+                let has_attempts = self.settings.attempts_max.is_none_or(|most| entry.sent < most);
+                (has_attempts && entry.hedges < HEDGES_MAX).then_some((ticket, true))
+            }
+            Stage::Gathered { .. } | Stage::Sent { .. } | Stage::Waiting | Stage::Paused => None,
+        });
+        let mut movable: Vec<_> = movable.collect();
+        movable.sort_unstable_by_key(|(ticket, _)| ticket.sequence);
+        for (ticket, is_hedge) in movable {
+            let Some(to) = self.detour(ticket, from).filter(|_| !is_hedge || self.hedges.spend()) else { continue };
+            self.table.get_mut(ticket).into_iter().for_each(|entry| entry.hedges += u8::from(is_hedge));
+            self.counts.hedges += u64::from(is_hedge);
+            self.leave_link(ticket);
+            self.gather(now, ticket, to);
+        }
+    }
+
+    /// Whether a late response of this node could still complete an operation.
+    fn is_awaited(&self, link: LinkId) -> bool {
+        self.calls.iter().any(|(number, call)| call.link == link && self.entries(*number).next().is_some())
+    }
+
+    fn short_silence(&self, link: LinkId) -> Duration {
+        let timeout_ms = self.settings.attempt_timeout.as_millis() as u64;
+        Duration::from_millis(self.links[link.0].silence.times.silence_ms(timeout_ms)) + 2 * self.locality.distance
+    }
+
+    fn long_silence(&self, link: LinkId) -> Duration {
+        let least = Duration::from_millis(WRITE_SILENCE_MS).max(self.settings.attempt_timeout / TIMEOUT_DIVISOR);
+        self.short_silence(link).max(least)
+    }
+
+    fn check_at(&mut self, link: LinkId, at: Instant) {
+        self.links[link.0].silence.due = Some(at);
+        self.next_silence_check = Some(self.next_silence_check.map_or(at, |earlier| earlier.min(at)));
+    }
+}
