@@ -47,9 +47,9 @@ struct ReplyHeader @0xa1f47c02d95be863 {
   # The approximate time that a write waits for this node's disk, in milliseconds. For a node with a slow disk, other
   # nodes coordinate the writes.
   pacedMs @5 :UInt32;
-  # For how long the node held back this connection's latest writes, in milliseconds, because it has many in flight and
-  # other clients wait. It takes at most two fifths of a call's `budgetMs` for that. A client that gives its next writes
-  # twice this in addition lets the node slow it as far as is needed.
+  # For how long the node held back this connection's latest writes, in milliseconds, because they waited for memory or
+  # were `background` writes. The latter wait for at most two fifths of a call's `budgetMs`. A client should give its
+  # next writes twice this in addition.
   regionTerm @6 :UInt64;
   # 0 unless the node's ring is a region. It rises whenever the regions or their roles change; see `RingReply.region`.
   regionClosed @7 :Bool;

@@ -242,6 +242,9 @@ struct ExecuteRequest @0xa30cd78f5e91b246 {
   unrouted @3 :Bool;
   # The caller chose this node because it is close. The node forwards each write to the key's first reachable owner,
   # so that the key keeps one coordinator. Between distant zones, this saves a round trip.
+  background @4 :Bool;
+  # The node may delay this call for other clients if it has writes; see `ReplyHeader.pacedMs`. Nodes before 0.3.0
+  # ignore it.
 }
 
 struct ExecuteReply @0xe61d39b0a8c7f254 {

@@ -118,6 +118,7 @@ export interface ConnectOptions {
   connectTimeoutMs: number
   attempts: number
   failFast?: boolean
+  background?: boolean
   inFlight: number
   waiting: number
   ioThreads: number

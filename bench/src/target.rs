@@ -33,6 +33,8 @@ pub struct Access {
     pub io_threads: usize,
     /// Whether operations go to random nodes instead of owners of their keys.
     pub random_node: bool,
+    /// Whether nodes may delay the writes for other clients.
+    pub is_background: bool,
     /// Whether writes increment counters instead of putting values.
     pub increments: bool,
 }
@@ -96,6 +98,7 @@ impl ClusterTarget {
             .in_flight(access.in_flight)
             .io_threads(access.io_threads)
             .random_node(access.random_node)
+            .background(access.is_background)
             .connect()
             .await?;
         Ok(Self {

@@ -264,6 +264,8 @@ export interface ClientOptions {
    * still tried once.
    */
   readonly failFast?: boolean | undefined;
+  /** Lets nodes delay this client's writes while they serve other clients. Use it for imports and batch jobs. */
+  readonly background?: boolean | undefined;
   /** The maximum number of operations in flight. Additional operations are queued. The default is 1,024. */
   readonly inFlight?: number | undefined;
   /**

@@ -82,6 +82,7 @@ const SETTINGS: Record<string, keyof ClientOptions> = {
   connect_timeout_ms: 'connectTimeoutMs',
   attempts: 'attempts',
   fail_fast: 'failFast',
+  background: 'background',
   in_flight: 'inFlight',
   waiting: 'waiting',
   zone: 'zone',

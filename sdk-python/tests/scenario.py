@@ -68,7 +68,7 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
 }
 """The fields of each call's step besides those of all, and the options that its method takes."""
 
-SETTINGS = {"endpoints", "url", "lazy", "level", "attempts", "fail_fast", "in_flight", "waiting", "zone", "max_nodes", "failover_quorum"}
+SETTINGS = {"endpoints", "url", "lazy", "level", "attempts", "fail_fast", "background", "in_flight", "waiting", "zone", "max_nodes", "failover_quorum"}
 SETTINGS_IN_MS = {"timeout_ms", "attempt_timeout_ms", "connect_timeout_ms", "idle_timeout_ms"}
 
 

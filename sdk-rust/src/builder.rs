@@ -67,6 +67,7 @@ impl Default for Builder {
             failover: Failover::default(),
             attempts_max: None,
             fail_fast: false,
+            is_background: false,
             in_flight_max: IN_FLIGHT,
             waiting_max: WAITING,
             io_threads: 1,
@@ -293,6 +294,12 @@ impl Builder {
     /// owner is still tried once.
     pub fn fail_fast(mut self, fail_fast: bool) -> Self {
         self.config.fail_fast = fail_fast;
+        self
+    }
+
+    /// Lets nodes delay this client's writes while they serve other clients. Use it for imports and batch jobs.
+    pub fn background(mut self, background: bool) -> Self {
+        self.config.is_background = background;
         self
     }
 

@@ -78,6 +78,7 @@ impl Driver {
             attempt_timeout: config.attempt_timeout,
             attempts_max: config.attempts_max,
             fail_fast: config.fail_fast,
+            is_background: config.is_background,
             in_flight_max: (config.in_flight_max / config.io_threads).max(1),
             zone: config.zone.clone(),
             random_node: config.random_node,

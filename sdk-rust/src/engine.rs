@@ -92,6 +92,8 @@ pub(crate) struct Settings {
     pub(crate) attempts_max: Option<u32>,
     /// Whether an operation fails as soon as no other node can help, instead of waiting for a node to recover.
     pub(crate) fail_fast: bool,
+    /// Whether nodes may delay its writes, so that their silence means nothing.
+    pub(crate) is_background: bool,
     /// Most operations under way at a time; more wait.
     pub(crate) in_flight_max: usize,
     /// The client's own zone.
@@ -152,7 +154,7 @@ struct Call {
 }
 
 pub(crate) struct Engine {
-    settings: Settings,
+    pub(crate) settings: Settings,
     layout: Arc<Layout>,
     /// Indexed by [`LinkId`]; never shrinks, so an id stays valid.
     links: Vec<Link>,

@@ -77,8 +77,16 @@ impl Machine {
     /// A machine without connections; `seed` determines all its random choices.
     pub fn new(settings: MachineSettings, layout: Arc<Layout>, seed: u64) -> Self {
         let MachineSettings { attempt_timeout, attempts_max, in_flight_max, zone, wall } = settings;
-        let settings =
-            Settings { attempt_timeout, attempts_max, fail_fast: false, in_flight_max, zone, random_node: false, wall };
+        let settings = Settings {
+            attempt_timeout,
+            attempts_max,
+            fail_fast: false,
+            is_background: false,
+            in_flight_max,
+            zone,
+            random_node: false,
+            wall,
+        };
         // Only differences between instants matter, so the system's clock makes no run differ from another.
         let start = Instant::now();
         Self { engine: Engine::new(settings, layout, Random::new(seed), start), start, submitted: 0 }

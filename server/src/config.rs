@@ -42,7 +42,7 @@ pub struct Config {
     pub founders_have_same_release: bool,
     /// Whether a busy worker polls for a moment before it sleeps.
     pub busy_poll: bool,
-    /// Whether bulk writes wait while single writes of other clients are late.
+    /// Whether background writes pause while there are other clients.
     pub pace_bulk_writes: bool,
     /// Longest value in bytes, up to 16 MiB. Keep larger data in a blob store, and its address here. The same on all nodes.
     pub value_bytes_max: u32,

@@ -16,6 +16,7 @@ mod operation_metrics;
 mod own_operations;
 mod pacing;
 mod pending_calls;
+mod record_memory;
 mod refusal_log;
 pub mod region_handle;
 mod replica_requests;

@@ -43,6 +43,7 @@ mod faults {
     mod detection;
     mod failures;
     mod hostile;
+    mod latency;
     mod losses;
     mod memory_limit;
     mod networks;

@@ -11,6 +11,7 @@ pub struct ConnectOptions {
     pub connect_timeout_ms: f64,
     pub attempts: u32,
     pub fail_fast: Option<bool>,
+    pub background: Option<bool>,
     pub in_flight: u32,
     pub waiting: u32,
     pub io_threads: u32,
@@ -38,6 +39,7 @@ fn apply(mut builder: Builder, options: ConnectOptions) -> Builder {
     builder = milliseconds(options.connect_timeout_ms).into_iter().fold(builder, Builder::connect_timeout);
     builder = count(options.attempts).into_iter().fold(builder, Builder::attempts);
     builder = options.fail_fast.into_iter().fold(builder, Builder::fail_fast);
+    builder = options.background.into_iter().fold(builder, Builder::background);
     builder = size(options.in_flight).into_iter().fold(builder, Builder::in_flight);
     builder = size(options.waiting).into_iter().fold(builder, Builder::waiting);
     builder = size(options.io_threads).into_iter().fold(builder, Builder::io_threads);

@@ -4,7 +4,7 @@ import type { ConnectOptions } from '../../native.js';
 import * as check from '../client-options.js';
 import type { ClientOptions } from '../options.js';
 
-export const CLIENT_OPTION_NAMES = 'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast inFlight waiting ioThreads zone name idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal';
+export const CLIENT_OPTION_NAMES = 'endpoints level timeoutMs attemptTimeoutMs connectTimeoutMs attempts failFast background inFlight waiting ioThreads zone name idleTimeoutMs maxNodes failover failoverQuorum failoverAfterMs failbackAfterMs tlsCa tlsCertificate tlsKey tlsServerName token tokenFile tracesEndpoint signal';
 
 export function nativeOptions(options: ClientOptions): ConnectOptions {
     return {
@@ -15,6 +15,7 @@ export function nativeOptions(options: ClientOptions): ConnectOptions {
         connectTimeoutMs: check.milliseconds('connectTimeoutMs', options.connectTimeoutMs),
         attempts: check.count('attempts', options.attempts),
         ...check.flag('failFast', options.failFast),
+        ...check.flag('background', options.background),
         inFlight: check.count('inFlight', options.inFlight),
         waiting: check.count('waiting', options.waiting),
         ioThreads: check.count('ioThreads', options.ioThreads),

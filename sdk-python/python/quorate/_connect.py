@@ -43,6 +43,8 @@ class ConnectOptions(TypedDict, total=False):
     """The maximum number of attempts per operation. By default, the client retries until the timeout."""
     fail_fast: bool
     """Fails a call immediately, instead of retrying, while no owner of its key can serve it."""
+    background: bool
+    """Lets nodes delay this client's writes while they serve other clients. Use it for imports and batch jobs."""
     in_flight: int
     """Operations beyond this number are queued. The default is 1,024."""
     waiting: int
@@ -93,6 +95,7 @@ def connect(
     connect_timeout: Duration | None = _CONNECT_TIMEOUT,
     attempts: int | None = None,
     fail_fast: bool = False,
+    background: bool = False,
     in_flight: int = 1024,
     waiting: int = 65_536,
     io_threads: int = 1,
@@ -159,6 +162,7 @@ def connect_async(
     connect_timeout: Duration | None = _CONNECT_TIMEOUT,
     attempts: int | None = None,
     fail_fast: bool = False,
+    background: bool = False,
     in_flight: int = 1024,
     waiting: int = 65_536,
     io_threads: int = 1,

@@ -9,6 +9,7 @@ fn set(builder: Builder, option: &ClientOption<'_, '_>) -> PyResult<Builder> {
         "connect_timeout" => option.duration()?.into_iter().fold(builder, Builder::connect_timeout),
         "attempts" => option.count()?.into_iter().fold(builder, Builder::attempts),
         "fail_fast" => option.flag()?.into_iter().fold(builder, Builder::fail_fast),
+        "background" => option.flag()?.into_iter().fold(builder, Builder::background),
         "in_flight" => option.size()?.into_iter().fold(builder, Builder::in_flight),
         "waiting" => option.size()?.into_iter().fold(builder, Builder::waiting),
         "io_threads" => option.size()?.into_iter().fold(builder, Builder::io_threads),

@@ -114,6 +114,7 @@ impl Dispatcher {
             let mut wire = parameters.init_as::<kv::execute_params::Builder<'_>>().init_request();
             header.encode(wire.reborrow().init_header());
             wire.set_can_stamp(true);
+            wire.set_background(engine.settings.is_background);
             wire.set_unrouted(engine.is_unrouted(call));
             convert::encode_attempts(wire.init_operations(count as u32), engine.operations(call));
         });

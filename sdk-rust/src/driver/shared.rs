@@ -98,6 +98,7 @@ pub(crate) struct Config {
     pub(crate) failover: Failover,
     pub(crate) attempts_max: Option<u32>,
     pub(crate) fail_fast: bool,
+    pub(crate) is_background: bool,
     pub(crate) in_flight_max: usize,
     pub(crate) waiting_max: usize,
     pub(crate) io_threads: usize,

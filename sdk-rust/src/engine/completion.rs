@@ -104,7 +104,7 @@ impl Engine {
                 return self.restamp(now, ticket, error);
             }
         }
-        let failed_at = entry.last;
+        let (failed_at, has_attempts) = (entry.last, self.settings.attempts_max.is_none_or(|most| entry.sent < most));
         let next = retry::next(entry.kind, &error, entry.repeats);
         let was_sent = matches!(entry.stage, Stage::Sent { .. });
         entry
@@ -133,7 +133,7 @@ impl Engine {
                 self.again(now, ticket, failed_at, |entry| entry.alone = true);
             }
             // Nodes batch the reads of all their clients, so it can be omitted although it was alone.
-            NextStep::Alone if self.settings.attempts_max.is_none() => self.pause(now, ticket, failed_at),
+            NextStep::Alone if has_attempts => self.pause(now, ticket, failed_at),
             NextStep::Other { cost: 0 } => self.elsewhere(now, ticket, failed_at),
             NextStep::Same { cost } | NextStep::Other { cost } => {
                 let is_same =

@@ -1,5 +1,5 @@
-//! Writes for a node that holds them back, because this client has many in flight and others wait for single ones. It pauses for a
-//! share of a call's time, so that no attempt times out. Writes that get more time let it slow this client as far as is needed.
+//! Writes for a node that holds them back, because they are background work or wait for memory. They get more time, and
+//! calls of their own.
 
 use std::time::{Duration, Instant};
 

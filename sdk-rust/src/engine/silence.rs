@@ -90,7 +90,7 @@ impl Engine {
         let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::Everything };
         // An older or a distant node would not catch up afterward, and its next puts would become siblings.
         let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
-        if target.silence.avoided_by < least || is_bound() || self.settings.random_node {
+        if target.silence.avoided_by < least || is_bound() || self.settings.random_node || self.settings.is_background {
             return None;
         }
         let operation = &entry.submission.operation;
@@ -157,7 +157,8 @@ impl Engine {
 
     fn short_silence(&self, link: LinkId) -> Duration {
         let timeout_ms = self.settings.attempt_timeout.as_millis() as u64;
-        Duration::from_millis(self.links[link.0].silence.times.silence_ms(timeout_ms)) + 2 * self.locality.distance
+        Duration::from_millis(self.links[link.0].silence.times.silence_ms(timeout_ms))
+            + 2 * (self.locality.distance + self.links[link.0].paced)
     }
 
     fn long_silence(&self, link: LinkId) -> Duration {

@@ -93,6 +93,7 @@ impl Bench {
             in_flight_max,
             zone: None,
             random_node: false,
+            is_background: false,
             wall: Some(Duration::from_secs(1_700_000_000)),
         };
         let now = Instant::now();

@@ -48,6 +48,10 @@ pub struct Cluster {
     #[arg(long, help_heading = "Connection")]
     pub fail_fast: bool,
 
+    /// Set by commands whose writes give way to other clients.
+    #[arg(skip)]
+    pub is_background: bool,
+
     /// Output format.
     #[arg(long, value_name = "FORMAT", env = "QUORATE_OUTPUT", default_value = "table", ignore_case = true)]
     pub output: Output,

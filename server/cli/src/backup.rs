@@ -247,6 +247,7 @@ impl Restore {
         };
         let Online { storage, wait_timeout: wait, cluster } = self.online;
         let options = RestoreOptions { id: self.backup, selection, ignores_clocks: self.ignore_clocks, wait };
+        let cluster = Cluster { is_background: true, ..cluster };
         let restored = client::with_connection(&cluster, async |connection| {
             storage.run(false, async |from, terminal| backup::restore(connection, from, &options, terminal).await).await
         })?;

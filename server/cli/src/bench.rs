@@ -112,6 +112,10 @@ pub struct Bench {
     #[arg(long)]
     random_node: bool,
 
+    /// Let nodes delay the writes while they serve other clients, as `kv load` does.
+    #[arg(long)]
+    background: bool,
+
     /// Random seed.
     #[arg(long, value_name = "NUMBER", default_value = "1")]
     seed: u64,
@@ -218,6 +222,7 @@ impl Bench {
             in_flight: self.in_flight as usize,
             io_threads: usize::from(self.io_threads),
             random_node: self.random_node,
+            is_background: self.background,
             increments: self.increments,
         }
     }

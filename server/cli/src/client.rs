@@ -67,6 +67,7 @@ pub async fn connect(cluster: &Cluster) -> Result<ClusterConnection, CommandErro
         .timeout(cluster.timeout)
         .attempt_timeout(url.attempt_timeout.unwrap_or(ATTEMPT_TIMEOUT_MIN.max(cluster.timeout / 3)))
         .fail_fast(cluster.fail_fast)
+        .background(cluster.is_background)
         .in_flight(IN_FLIGHT_MAX)
         .refresh_interval(REFRESH_INTERVAL);
     // The variable that also nodes have.

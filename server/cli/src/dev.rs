@@ -193,7 +193,14 @@ async fn demonstrate(cluster: &mut LocalCluster) -> Result<(), CommandError> {
 
 /// The arguments of a command that asks these nodes.
 pub(crate) fn arguments_for(url: client::Url, identity: Identity) -> Cluster {
-    Cluster { endpoints: vec![url], identity, timeout: TIMEOUT, fail_fast: false, output: Output::Table }
+    Cluster {
+        endpoints: vec![url],
+        identity,
+        timeout: TIMEOUT,
+        fail_fast: false,
+        is_background: false,
+        output: Output::Table,
+    }
 }
 
 async fn show_put_and_get(connection: &ClusterConnection) -> Result<(), CommandError> {

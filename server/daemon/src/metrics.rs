@@ -74,7 +74,7 @@ pub(crate) fn metrics(node: &Arc<NodeParts>) -> Vec<Metric> {
 const COUNTED: &[(&str, &str, &str)] = &[
     ("overloads", "quorate_overloads", "Operations rejected because too many were in flight"),
     ("reads_shared", "quorate_shared_reads", "Reads that a busy worker handed to an idle one"),
-    ("writes_paced", "quorate_paced_writes", "Bulk writes delayed because other clients' single writes were slow"),
+    ("writes_paced", "quorate_paced_writes", "Background writes delayed for other clients"),
     ("expired", "quorate_expired_operations", "Operations dropped because their deadline passed before they started"),
     ("late_attempts", "quorate_late_attempts", "Write attempts refused because their time limit had passed"),
     ("pin_overflows", "quorate_pin_overflows", "Writes to keys with more retried writes than they can track"),

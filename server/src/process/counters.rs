@@ -87,7 +87,7 @@ counters! {
     hint_reads: "hint reads on fallback nodes, including this one",
     stood_in: "operations that this node coordinated as a fallback, because no owner could be reached",
     reads_shared: "reads that a busy worker handed to an idle one",
-    writes_paced: "bulk writes delayed because other clients' single writes were slow",
+    writes_paced: "background writes delayed for other clients",
     lingers_cut_short: "completed operations that stopped waiting for late replicas because too many were already waiting",
     quorum_timeouts: "operations that timed out",
     overloads: "operations refused because too many were in flight",

@@ -60,7 +60,7 @@ impl Kv {
         arrival: &Arrival<'_>,
         header: capnp::Result<request_header::Reader<'_>>,
         count: usize,
-        is_unrouted: bool,
+        (is_unrouted, is_background): (bool, bool),
         decode: impl FnOnce(usize) -> Result<Vec<Result<Command, Failure>>, Failure>,
     ) -> Result<Begun, Failure> {
         let begun = RequestHeader::decode(header).and_then(|header| {
@@ -71,6 +71,7 @@ impl Kv {
                 deadline: arrival.driver.deadline(header.budget_ms),
                 trace,
                 is_unrouted: is_unrouted && header.hops == 0,
+                is_background,
             };
             self.intake.begin(terms, count, decode)
         });
@@ -84,7 +85,7 @@ impl Kv {
         header: capnp::Result<request_header::Reader<'_>>,
         decode: impl FnOnce(usize) -> Result<Command, Failure>,
     ) -> Result<Begun, Failure> {
-        self.begin(arrival, header, 1, false, |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
+        self.begin(arrival, header, 1, (false, false), |value_bytes_max| Ok(vec![decode(value_bytes_max)]))
     }
 
     /// Waits for the replies of the started operations, and for space to send them.
@@ -160,9 +161,9 @@ impl kv::Server for Kv {
             }
             Ok(decoded)
         };
+        let flags = (request.get_unrouted(), request.get_background());
         // The decoder refuses a batch above the limit, with its own message.
-        let begun =
-            self.begin(&arrival, request.get_header(), operations.len() as usize, request.get_unrouted(), decode);
+        let begun = self.begin(&arrival, request.get_header(), operations.len() as usize, flags, decode);
         // Everything was copied out of the message; its memory must not be held until the replies have come.
         drop(params);
         let replies = self.replies(&arrival, begun).await?;

@@ -22,12 +22,8 @@ use crate::process::counters::Counters;
 /// How long a refused caller should wait: the time of a few batches, after which there is capacity again.
 const RETRY_AFTER_MS: u32 = 20;
 
-/// More than this takes longer to copy, hash and send than to flush.
-const SINGLE_BYTES_MAX: usize = 32 << 10;
-
-/// For so long after bulk writes, no write of a connection counts as single. Otherwise a client whose writes in flight go up and down
-/// would be slowed for its own sake.
-const BULK_FOR: Duration = Duration::from_secs(2);
+/// For how long replies report that writes were held back.
+const PACED_FOR: Duration = Duration::from_secs(2);
 
 /// With each call a connection's peak falls by one of so many parts: after a thousand at once, thirty single calls make it forgotten.
 const PEAK_DECAY: usize = 8;
@@ -51,10 +47,8 @@ pub struct ConnectionQuota {
     /// For how many short writes its operations count, and the most that there were lately.
     writes: Cell<usize>,
     peak: Cell<usize>,
-    /// When it last wrote in bulk.
-    bulk_at: Cell<Option<Instant>>,
-    /// For how long its latest writes were held back.
-    paced: Cell<Duration>,
+    /// For how long its latest writes were held back, and when.
+    paced: Cell<Option<(Duration, Instant)>>,
     operations_max: usize,
     bytes_max: usize,
 }
@@ -89,8 +83,8 @@ impl ConnectionQuota {
         operations_max: usize,
         bytes_max: usize,
     ) -> Rc<Self> {
-        let (operations, bytes, writes, peak, bulk_at, paced) = Default::default();
-        Rc::new(Self { limit, counters, operations, bytes, writes, peak, bulk_at, paced, operations_max, bytes_max })
+        let (operations, bytes, writes, peak, paced) = Default::default();
+        Rc::new(Self { limit, counters, operations, bytes, writes, peak, paced, operations_max, bytes_max })
     }
 
     /// The limit that this is a quota of.
@@ -100,8 +94,8 @@ impl ConnectionQuota {
 
     /// For how many milliseconds the connection's latest writes were held back, unless that was long ago.
     pub(crate) fn paced_ms(&self) -> u32 {
-        let paced_ms = u32::try_from(self.paced.get().as_millis()).unwrap_or(u32::MAX);
-        if paced_ms > 0 && self.bulk_at.get().is_some_and(|at| at.elapsed() < BULK_FOR) { paced_ms } else { 0 }
+        let recent = self.paced.get().filter(|(_, at)| at.elapsed() < PACED_FOR);
+        recent.map_or(0, |(paced, _)| u32::try_from(paced.as_millis()).unwrap_or(u32::MAX))
     }
 
     /// Admits a call of so many operations before it is decoded. Its bytes are known only after that ([`Admitted::grow`]), so this compares
@@ -126,38 +120,28 @@ impl ConnectionQuota {
 
 impl Admitted {
     /// Counts the decoded call as so many short writes.
-    pub(crate) fn note_writes(&mut self, count: usize, now: Instant) {
+    pub(crate) fn note_writes(&mut self, count: usize) {
         let ConnectionQuota { writes, peak, .. } = &*self.share;
         self.writes += count;
         writes.set(writes.get() + count);
         peak.set(writes.get().max(peak.get() - peak.get().div_ceil(PEAK_DECAY)));
-        if self.is_bulk() {
-            self.share.bulk_at.set(Some(now));
-        }
     }
 
     /// Its last operations begin, after pauses of so long.
     pub(crate) fn note_paced(&self, pauses: Duration) {
         if self.writes > 0 {
-            self.share.paced.set(pauses);
+            self.share.paced.set((!pauses.is_zero()).then(|| (pauses, Instant::now())));
         }
     }
 
-    /// How many writes its connection has in flight, or had some calls ago: after a large answer, the next call may be alone.
-    pub(crate) fn in_flight(&self) -> usize {
-        self.share.peak.get()
+    /// Its connection, with the writes that it has in flight or had some calls ago: after a large answer, the next call may be alone.
+    pub(crate) fn flow(&self) -> store::Flow {
+        store::Flow { id: Rc::as_ptr(&self.share).addr(), in_flight: self.share.peak.get() }
     }
 
     /// Whether it has writes, of a caller that keeps many in flight instead of waiting for each.
     pub(crate) fn is_bulk(&self) -> bool {
-        self.writes > 0 && self.in_flight() > store::SHORT_WRITES
-    }
-
-    /// Whether it is quick unless others hold it up.
-    pub(crate) fn is_single(&self, now: Instant) -> bool {
-        !self.is_bulk()
-            && self.share.bulk_at.get().is_none_or(|at| now >= at + BULK_FOR)
-            && self.bytes <= SINGLE_BYTES_MAX
+        self.writes > 0 && self.flow().in_flight > store::SHORT_WRITES
     }
 
     /// Counts the bytes of the decoded call.
@@ -195,9 +179,9 @@ fn overloaded() -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Instant};
+    use std::sync::Arc;
 
-    use super::{AdmissionLimit, BULK_FOR, ConnectionQuota};
+    use super::{AdmissionLimit, ConnectionQuota};
     use crate::process::counters::Counters;
 
     #[test]
@@ -217,20 +201,15 @@ mod tests {
     fn a_connection_writes_in_bulk_until_it_has_made_some_single_writes() {
         let limit = Arc::new(AdmissionLimit::new(10_000, 1 << 20));
         let quota = ConnectionQuota::new(limit, Arc::default(), 10_000, 1 << 20);
-        let now = Instant::now();
         let call = |operations, writes| {
             let mut admitted = quota.admit(operations).unwrap();
-            admitted.note_writes(writes, now);
+            admitted.note_writes(writes);
             admitted
         };
-        let (_reads, mut write) = (call(1_000, 0), call(1, 1));
-        assert!(write.is_single(now), "reads do not count");
-        write.grow(100_000);
-        assert!(!write.is_single(now) && !write.is_bulk());
+        let (_reads, write) = (call(1_000, 0), call(1, 1));
+        assert!(!write.is_bulk(), "reads do not count");
         assert!(call(1_000, 1_000).is_bulk() && !call(1, 0).is_bulk());
         assert!((20..40).contains(&(0..100).take_while(|_| call(1, 1).is_bulk()).count()));
-        assert!(!call(1, 1).is_single(now), "its own bulk writes may still hold it up");
-        assert!(call(1, 1).is_single(now + BULK_FOR));
     }
 
     #[test]

@@ -40,7 +40,7 @@ use dynamo::{
     upgrade::ClusterVersion,
 };
 use schema::convert::{TraceContext, refusal};
-use store::{Completion, CompletionQueue, HintSubmission, Progress, Rejected, Submission};
+use store::{Completion, CompletionQueue, Flow, HintSubmission, Progress, Rejected, Submission};
 use tokio::sync::Notify;
 
 use self::{
@@ -52,7 +52,9 @@ use super::{
     NodeParts,
     admission::Admitted,
     busy_poll::BusyPoll,
+    pacing::Running,
     pending_calls::{PendingCallId, PendingCalls, Results, Ticket},
+    record_memory::Reservation,
     replica_requests::ReplicaRequests,
     sharing::Sharing,
     writes_in_flight::WriteCall,
@@ -86,6 +88,9 @@ struct Client {
     admitted: Option<Admitted>,
     /// Counts the batch for watches until this is dropped.
     write_call: Option<WriteCall>,
+    background: Option<Running>,
+    /// By the number of the operation, until its reply.
+    reserved: Vec<(usize, Reservation)>,
 }
 
 /// The parameters of a request beside its operations.
@@ -99,6 +104,8 @@ pub struct Terms {
     pub trace: Option<TraceContext>,
     /// The caller chose this node without knowing the ring, so writes go on to their usual coordinator.
     pub(crate) is_unrouted: bool,
+    /// Its writes may be delayed for other clients.
+    pub(crate) is_background: bool,
 }
 
 pub struct Driver {
@@ -146,8 +153,8 @@ struct State {
     hints: Vec<HintSubmission>,
     /// The deadline that the timer task waits for.
     armed: Option<Tick>,
-    /// How many writes the client has in flight whose operations begin in this step.
-    in_flight: usize,
+    /// The connection whose operations begin in this step.
+    flow: Flow,
     /// When the operations ended that end in this step.
     ended_at: Option<Instant>,
     /// Kept for their capacity.
@@ -172,6 +179,7 @@ impl Driver {
         // Clients and peers have separate limits in admission; the coordinator's limit must not be lower than both together.
         config.operations_max = 2 * node.config.admission.operations_max;
         config.late_replies_max = LINGERING_MAX;
+        config.late_replies_bytes_max = node.config.memory.scale(config.late_replies_bytes_max);
         config.timeout_max_ms = u64::from(node.config.deadlines.maximum_ms);
         let state = State {
             coordinator: Coordinator::new(config),
@@ -186,7 +194,7 @@ impl Driver {
             submissions: (0..node.store.identity().shards).map(|_| Vec::new()).collect(),
             hints: Vec::new(),
             armed: None,
-            in_flight: 0,
+            flow: Flow::default(),
             ended_at: None,
             effects: Vec::new(),
             following: Vec::new(),
@@ -296,8 +304,10 @@ impl Driver {
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();
             (kind(operation), key.unwrap_or(StoreKey([0; 32])), bucket.unwrap_or_default())
         };
-        admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations), began));
-        let is_bulk = admitted.as_ref().is_some_and(Admitted::is_bulk);
+        admitted.iter_mut().for_each(|admitted| admitted.note_writes(parts::weigh_writes(&operations)));
+        if terms.hops == 0 && !terms.is_background {
+            self.node.pacing.note_foreground(self.node.clock.tick_of(began));
+        }
         let mut client = Client {
             kinds: operations.iter().map(asked).collect(),
             began,
@@ -307,12 +317,14 @@ impl Driver {
             traced_writes: TracedWrites::default(),
             admitted,
             write_call: self.node.writes_in_flight.begin(&operations),
+            background: None,
+            reserved: Vec::new(),
         };
         if let Some(replies) = self.answer_locally(&operations, terms, &mut client) {
             return Results::Now(replies);
         }
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
-        self.start_in_parts(call, operations, terms, is_bulk);
+        self.start_in_parts(call, operations, terms);
         self.state.borrow_mut().clients.results(call)
     }
 
@@ -335,7 +347,7 @@ impl Driver {
             if state.clients.companion(call.ticket(first)).is_some_and(|client| client.write_call.is_some()) {
                 state.coordinator.note_short_stall(self.node.stalls.note_write(now));
             }
-            state.in_flight = state.admitted(call.ticket(first)).map_or(0, Admitted::in_flight);
+            state.flow = state.admitted(call.ticket(first)).map(Admitted::flow).unwrap_or_default();
             for (at, operation) in (first..).zip(operations) {
                 let ticket = call.ticket(at);
                 let operation = operation.and_then(|operation| self.enabled(operation));
@@ -432,7 +444,7 @@ impl Driver {
         let mut departures = Vec::new();
         {
             let state = &mut *self.state.borrow_mut();
-            (state.in_flight, state.ended_at) = (0, None);
+            (state.flow, state.ended_at) = (Flow::default(), None);
             let (mut effects, mut following) = (mem::take(&mut state.effects), mem::take(&mut state.following));
             self.follow_regions(state);
             happen(now, state, &mut effects);
@@ -573,7 +585,7 @@ impl Driver {
                 continue;
             }
             let submissions = mem::take(&mut state.submissions[shard]);
-            if let Err(refused) = self.node.store.submit_for(shard, &self.writes, submissions, state.in_flight) {
+            if let Err(refused) = self.node.store.submit_for(shard, &self.writes, submissions, state.flow) {
                 report_refused(now, state, refused, following);
             }
         }
@@ -601,12 +613,7 @@ impl Driver {
             if let Some((kind, ..)) = client.kinds.get(ticket.index()) {
                 self.count(*kind, &reply.outcome, took, client.is_forwarded);
             }
-            if matches!(reply.outcome, Outcome::Stored { .. })
-                && ticket.index() == 0
-                && client.admitted.as_ref().is_some_and(|admitted| admitted.is_single(client.began))
-            {
-                self.node.pacing.note_single(client.began + took, took);
-            }
+            client.reserved.retain(|(at, _)| *at != ticket.index());
             if !client.is_forwarded {
                 self.note_slow(client, ticket.index(), &reply, took);
             }

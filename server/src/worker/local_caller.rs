@@ -287,6 +287,7 @@ impl LocalCaller {
             deadline: driver.deadline(u32::try_from(call.timeout.as_millis()).unwrap_or(u32::MAX).max(1)),
             trace: call.traceparent.and_then(TraceContext::parse),
             is_unrouted: attempts_in_doubt < FORWARDED_ATTEMPTS_MAX,
+            is_background: false,
         };
         let intake = self.intake(call.token)?;
         let begun = intake.begin(terms, operations.len(), |_| Ok(operations.into_iter().map(Ok).collect()))?;

@@ -13,8 +13,9 @@ use store::Store;
 
 use super::{
     admission::AdmissionLimit, backlog::Backlog, hot_keys::HotKeyCounts, local_writes::WriteIds,
-    operation_metrics::OperationMetrics, pacing::Pacing, refusal_log::RefusalLog, region_handle::RegionHandle,
-    sharing::LastCalls, stalls::Stalls, worker_tasks::WorkerTasks, writes_in_flight::WritesInFlight,
+    operation_metrics::OperationMetrics, pacing::Pacing, record_memory::RecordMemory, refusal_log::RefusalLog,
+    region_handle::RegionHandle, sharing::LastCalls, stalls::Stalls, worker_tasks::WorkerTasks,
+    writes_in_flight::WritesInFlight,
 };
 use crate::{
     access::Access,
@@ -68,7 +69,9 @@ pub struct NodeParts {
     pub backlog: Arc<Backlog>,
     /// The writes that the workers coordinate, for watches.
     pub writes_in_flight: Arc<WritesInFlight>,
-    pub(super) pacing: Pacing,
+    pub(super) pacing: Arc<Pacing>,
+    /// For clients, and for forwarded operations: two nodes that forward to each other must not wait for each other.
+    pub(super) record_memory: [RecordMemory; 2],
     pub(super) stalls: Stalls,
     pub(super) write_ids: WriteIds,
     pub(super) seen_clocks: SeenClocks,
@@ -102,7 +105,8 @@ impl NodeParts {
                     .min(config.admission.bytes_per_connection_max.max(config.memory.scale(BACKLOG_BYTES_MAX))),
             ),
             writes_in_flight: Arc::default(),
-            pacing: Pacing::default(),
+            pacing: Pacing::new(std::time::Instant::now()),
+            record_memory: [config.admission.bytes_max; 2].map(RecordMemory::new),
             stalls: Stalls::new(workers),
             write_ids: WriteIds::new(),
             seen_clocks: SeenClocks::default(),

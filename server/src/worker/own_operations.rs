@@ -35,7 +35,7 @@ impl OwnOperations {
         Self(Intake { driver: Rc::clone(driver), quota, caller: None })
     }
 
-    /// Executes a batch. Returns each operation with its outcome, in any order, or the first lasting failure.
+    /// Executes a batch as background work. Returns each operation with its outcome, in any order, or the first lasting failure.
     pub async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<(Operation, Outcome)>, Failure> {
         let (began, node) = (Instant::now(), &self.0.driver.node);
         let (layout, now) = (node.membership.layout(), hlc::clock_of(wall_ms()));
@@ -74,9 +74,12 @@ impl OwnOperations {
         Ok(finished)
     }
 
-    /// Executes a batch once, with the ids that it has.
-    pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_unrouted: bool) -> Vec<Reply> {
-        let (terms, count) = (Terms { hops: 0, deadline, trace: None, is_unrouted }, operations.len());
+    /// Executes a batch once, with the ids that it has. `is_relayed`: a client in another region waits for it.
+    pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_relayed: bool) -> Vec<Reply> {
+        let (terms, count) = (
+            Terms { hops: 0, deadline, trace: None, is_unrouted: is_relayed, is_background: !is_relayed },
+            operations.len(),
+        );
         let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();
         let mut replies = match self.0.begin(terms, count, |_| Ok(operations)).map(|begun| begun.results) {
             Ok(Results::Now(replies)) => replies,

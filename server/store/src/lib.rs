@@ -65,7 +65,7 @@ pub use error::OpenError;
 pub use group_commit::{
     completion::{Completion, CompletionQueue, Progress},
     polling::{POLL_WINDOW, UsualGap, yield_processor},
-    queue::{QUEUE_BYTES_MAX, QUEUE_WRITES_MAX, Rejected, SHORT_WRITES, Submission},
+    queue::{Flow, QUEUE_BYTES_MAX, QUEUE_WRITES_MAX, Rejected, SHORT_WRITES, Submission},
 };
 pub use hints::{
     handle::{HintStatus, HintSubmission, Hints},

@@ -9,10 +9,13 @@ use std::{
     process::{self, Command, Stdio},
 };
 
+use futures_util::future::try_join_all;
+use quorate::Client;
 use quorate_tests::{
+    TEST_TIMEOUT,
     command::{binary, quorate_at},
     node::Node,
-    skip, wait_until,
+    run, skip, wait_until,
 };
 
 const LIMIT_BYTES: u64 = 128 << 20;
@@ -108,5 +111,32 @@ fn a_bulk_load_stays_within_the_minimum_memory_limit() {
         load.try_wait().unwrap().is_some()
     });
     assert!(load.wait().unwrap().success() && node.stop().success(), "{}", node.said());
+    assert!(peak < LIMIT_BYTES, "the node took {} MiB", peak >> 20);
+}
+
+#[test]
+#[ignore = "long"]
+fn adds_to_large_sets_stay_within_the_minimum_memory_limit() {
+    let Some(shell) = shell_with_limit_file(LIMIT_FILES[0], LIMIT_BYTES) else { return };
+    let folder = tempfile::tempdir().unwrap();
+    let mut node = start(shell, folder.path());
+    node.wait_until_listening();
+    let address = node.address.clone();
+    let adding = std::thread::spawn(move || {
+        run(async {
+            let db = Client::builder().endpoints(&address).timeout(TEST_TIMEOUT).connect().await.unwrap();
+            let sets: Vec<_> = (0..300).map(|at| db.set(at.to_string())).collect();
+            for set in &sets {
+                set.add((0..1_000).map(|at| format!("{at:>400}"))).await.unwrap();
+            }
+            try_join_all(sets.iter().map(|set| set.add(["ann"]).into_future())).await.unwrap();
+        });
+    });
+    let mut peak = 0;
+    wait_until("the adds have ended", || {
+        peak = peak.max(anonymous_bytes(node.process_id().unwrap()));
+        adding.is_finished()
+    });
+    adding.join().unwrap();
     assert!(peak < LIMIT_BYTES, "the node took {} MiB", peak >> 20);
 }

@@ -70,6 +70,8 @@ sometimes! {
     upgrades,
     /// Reads that were hedged because an owner was slow.
     hedges,
+    /// Reads that clients hedged because a node was silent.
+    client_hedges,
     /// Forwarded writes whose second copy a witness confirmed.
     witnessed,
     /// Gets that took the fast path.

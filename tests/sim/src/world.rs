@@ -284,6 +284,7 @@ impl World {
         (0..self.plan.nodes).for_each(|node| self.count_process(node));
         let retries: u64 = self.clients.iter().map(|client| client.machine.retries()).sum();
         self.figures.end(self.now_us, self.trace.events(), retries, &self.oracle);
+        self.figures.sometimes.client_hedges = self.clients.iter().map(|client| client.machine.hedges()).sum();
     }
 }
 

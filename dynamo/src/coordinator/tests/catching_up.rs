@@ -168,7 +168,10 @@ fn what_does_not_fit_beside_others_is_asked_for_again() {
     let newer = written(2, "long");
     desk.answer(other, ReplicaReply::Digest(digest_of(&newer)));
     let reader = desk.read_at(1);
-    desk.answer(reader, ReplicaReply::Failed(Failure::new(ErrorCode::TooLarge, "in a smaller batch")));
+    desk.answer(
+        reader,
+        ReplicaReply::Failed(Failure { retryable: true, ..Failure::new(ErrorCode::TooLarge, "in a smaller batch") }),
+    );
     let again = desk.read_at(1);
     desk.answer(again, ReplicaReply::Record(record_of(&newer)));
     assert_eq!(local_merge(&mut desk).1, record_of(&newer));

@@ -119,7 +119,8 @@ impl Load {
         Ok(if rejects.count == 0 { Exit::Done } else { Exit::Different })
     }
 
-    async fn load(self) -> Result<Exit, CommandError> {
+    async fn load(mut self) -> Result<Exit, CommandError> {
+        self.cluster.is_background = true;
         if self.state.is_some() && self.files.files.len() > 1 {
             return Err(CommandError::usage("--state works with only one input file")
                 .next("load the files one at a time, or omit --state"));

@@ -86,7 +86,7 @@ pub(super) static FIELDS: &[Field] = fields! {
     /// apart. This lowers latency, but each thread can use up to one otherwise idle CPU core. Disable it
     /// where CPU time is limited by a quota or billed.
     busy_poll: boolean,
-    /// Throttle clients that have many writes in flight while other clients' single writes are slow. Disable
+    /// Throttle background writes, such as those of `kv load`, while the node serves other clients. Disable
     /// it if bulk load throughput matters more than write latency.
     pace_bulk_writes: boolean,
     /// Maximum size of a value, up to 16777216 bytes (16 MiB). Must be the same on all nodes. Keep larger

@@ -261,33 +261,6 @@ fn who_has_used_its_limits_is_told_how_long_to_wait() {
 }
 
 #[test]
-fn bulk_writes_wait_for_single_ones_of_others_and_all_are_stored() {
-    let cluster = Cluster::start(3);
-    local(async {
-        cluster.settle(0).await;
-        let (single, bulk, is_over) = (cluster.client(0).await, cluster.client(0).await, Cell::new(false));
-        let write_some = async || {
-            for number in 0..20 {
-                assert!(is_stored(&single.one(put(&format!("one {number}"), b"v", Basis::Local)).await));
-            }
-            single.counter("writes_paced").await
-        };
-        assert_eq!(write_some().await, 0);
-        let write_much = async |name: &str| {
-            let batch: Vec<_> = (0..1_000).map(|at| put(&format!("{name} {at}"), &[7; 500], Basis::Local)).collect();
-            while !is_over.get() {
-                assert_eq!(bulk.execute(&batch).await.iter().filter(|reply| is_stored(reply)).count(), batch.len());
-            }
-        };
-        let write_beside = async {
-            until(async || write_some().await > 0).await;
-            is_over.set(true);
-        };
-        tokio::join!(write_much("many"), write_much("more"), write_beside);
-    });
-}
-
-#[test]
 fn a_bucket_that_stores_as_much_as_it_may_takes_deletes_only() {
     let cluster = guarded(1);
     local(async {

@@ -1,5 +1,5 @@
-//! The writes of a long call begin a part at a time. Between the parts those of other clients take their turn, and while these are late,
-//! the parts of a client that writes in bulk wait ([`crate::worker::pacing`]).
+//! Starts a long call a part at a time, so that other clients take their turns in between. A part can also wait for
+//! [memory](crate::worker::record_memory), and a background call for its [round](crate::worker::pacing).
 
 use std::{
     rc::Rc,
@@ -12,16 +12,14 @@ use dynamo::{
 };
 use tokio::{
     task::{spawn_local, yield_now},
-    time::sleep_until,
+    time::{sleep_until, timeout_at},
 };
 
-use super::{Driver, PendingCallId, Terms};
+use super::{Client, Driver, PendingCallId, Terms};
+use crate::worker::record_memory::RecordMemory;
 
 /// Writes of a call that begin together. Those of the largest call would hold up the operations of all other clients for milliseconds.
 const WRITES_AT_ONCE: usize = 64;
-
-/// The same while single writes are late: with all their replicas, the work for them takes about as long as a few flushes.
-const PACED_WRITES_AT_ONCE: usize = 12;
 
 /// The share of its time that a call may pause; the rest is for the writes themselves. Clients that are told of the pauses give more time.
 const PAUSES_SHARE: f64 = 0.4;
@@ -36,61 +34,93 @@ type Decoded = Result<Command, Failure>;
 
 impl Driver {
     /// Starts the operations of a call, as far as possible at once.
-    pub(super) fn start_in_parts(
-        self: &Rc<Self>,
-        call: PendingCallId,
-        mut operations: Vec<Decoded>,
-        terms: Terms,
-        is_bulk: bool,
-    ) {
-        let is_paced = is_bulk && self.is_paced(terms, Instant::now());
-        let first = first_part(&operations, if is_paced { 0 } else { WRITES_AT_ONCE });
+    pub(super) fn start_in_parts(self: &Rc<Self>, call: PendingCallId, mut operations: Vec<Decoded>, terms: Terms) {
+        let is_paced = terms.is_background && self.node.config.pace_bulk_writes && weigh_writes(&operations) > 0;
+        let first = if is_paced { 0 } else { self.reserve_part(call, 0, &operations, terms).unwrap_or(0) };
         let rest = operations.split_off(first);
         self.start(call, 0, operations, terms);
         if rest.is_empty() {
-            self.note_paced(call, Duration::ZERO);
-        } else {
-            spawn_local(Rc::clone(self).start_rest(call, first, rest, terms));
+            return self.note_waited(call, Duration::ZERO);
         }
+        let driver = Rc::clone(self);
+        spawn_local(async move {
+            let paused = if is_paced { driver.wait_for_round(call, &rest, terms).await } else { Duration::ZERO };
+            driver.start_rest(call, (first, rest), terms, paused).await;
+        });
     }
 
-    fn note_paced(&self, call: PendingCallId, pauses: Duration) {
-        if let Some(admitted) = self.state.borrow_mut().admitted(call.ticket(0)) {
-            admitted.note_paced(pauses);
-        }
-    }
-
-    /// Whether bulk writes have to wait for their turn. Those that were forwarded have had one.
-    fn is_paced(&self, terms: Terms, now: Instant) -> bool {
-        self.node.config.pace_bulk_writes && terms.hops == 0 && self.node.pacing.note_bulk(now)
-    }
-
-    /// Starts the operations of a bulk call from number `first` on.
-    async fn start_rest(self: Rc<Self>, call: PendingCallId, mut first: usize, rest: Vec<Decoded>, terms: Terms) {
-        let (pacing, mut rest) = (&self.node.pacing, rest.into_iter());
+    /// Returns how long the call has paused.
+    async fn wait_for_round(&self, call: PendingCallId, operations: &[Decoded], terms: Terms) -> Duration {
+        let (pacing, began) = (&self.node.pacing, Instant::now());
         let budget = Duration::from_millis(terms.deadline.since(self.now()));
-        let (latest, mut pauses) = (Instant::now() + budget.mul_f64(PAUSES_SHARE).min(PAUSES_MAX), Duration::ZERO);
+        let (latest, mut now) = (began + budget.mul_f64(PAUSES_SHARE).min(PAUSES_MAX), began);
+        while let Some(until) = pacing.paused_until(now, self.now()).filter(|_| now < latest) {
+            sleep_until(until.min(latest).into()).await;
+            now = Instant::now();
+        }
+        if now > began {
+            self.counters.writes_paced.add(operations.iter().filter(|operation| weight(operation) > 0).count() as u64);
+        }
+        self.with_client(call, |client| client.background = Some(pacing.run(now)));
+        now - began
+    }
+
+    /// Starts the operations of a call from number `first` on.
+    async fn start_rest(
+        self: Rc<Self>,
+        call: PendingCallId,
+        (mut first, rest): (usize, Vec<Decoded>),
+        terms: Terms,
+        mut waited: Duration,
+    ) {
+        let mut rest = rest.into_iter();
         while rest.len() > 0 {
-            let now = Instant::now();
-            let is_paced = self.is_paced(terms, now);
-            let length = first_part(rest.as_slice(), if is_paced { PACED_WRITES_AT_ONCE } else { WRITES_AT_ONCE });
-            let part = &rest.as_slice()[..length];
-            // Its share of the time that is left, so that the last parts do not all begin at once.
-            let latest = now + latest.saturating_duration_since(now).mul_f64(length as f64 / rest.len() as f64);
-            match is_paced.then(|| pacing.turn(weigh_writes(part), latest)).filter(|turn| *turn > now) {
-                Some(turn) => {
-                    self.counters
-                        .writes_paced
-                        .add(part.iter().filter(|operation| weight(operation) > 0).count() as u64);
-                    pauses += turn - now;
-                    sleep_until(turn.into()).await;
+            yield_now().await;
+            let length = match self.reserve_part(call, first, rest.as_slice(), terms) {
+                Ok(length) => length,
+                Err(bytes) => {
+                    let (began, deadline) = (Instant::now(), self.node.clock.instant_of(terms.deadline));
+                    let reserved = timeout_at(deadline.into(), self.record_memory(terms).reserve(bytes)).await.ok();
+                    waited += began.elapsed();
+                    // After their deadline, the coordinator refuses them all without reading anything.
+                    let length = if reserved.is_some() { 1 } else { rest.len() };
+                    self.with_client(call, |client| client.reserved.extend(reserved.map(|it| (first, it))));
+                    length
                 }
-                None => yield_now().await,
-            }
+            };
+            self.note_waited(call, waited);
             self.start(call, first, rest.by_ref().take(length), terms);
             first += length;
         }
-        self.note_paced(call, pauses);
+    }
+
+    /// Reserves memory for the next part, and returns its length, or the bytes that its first operation must wait for.
+    fn reserve_part(&self, call: PendingCallId, first: usize, rest: &[Decoded], terms: Terms) -> Result<usize, u32> {
+        let (memory, known, mut snapshot) =
+            (self.record_memory(terms), self.ring_snapshot(), self.node.store.snapshot());
+        let part = &rest[..first_part(rest, WRITES_AT_ONCE)];
+        for (at, operation) in part.iter().enumerate() {
+            if let Some(bytes) = operation.as_ref().ok().and_then(|it| memory.needed(it, known.layout(), &mut snapshot))
+            {
+                let Some(reserved) = memory.try_reserve(bytes) else { return if at > 0 { Ok(at) } else { Err(bytes) } };
+                self.with_client(call, |client| client.reserved.push((first + at, reserved)));
+            }
+        }
+        Ok(part.len())
+    }
+
+    fn record_memory(&self, terms: Terms) -> &RecordMemory {
+        &self.node.record_memory[usize::from(terms.hops > 0)]
+    }
+
+    fn note_waited(&self, call: PendingCallId, waited: Duration) {
+        self.with_client(call, |client| client.admitted.iter().for_each(|admitted| admitted.note_paced(waited)));
+    }
+
+    fn with_client(&self, call: PendingCallId, change: impl FnOnce(&mut Client)) {
+        if let Some(client) = self.state.borrow_mut().clients.companion(call.ticket(0)) {
+            change(client);
+        }
     }
 }
 

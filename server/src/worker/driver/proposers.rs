@@ -65,6 +65,8 @@ impl Driver {
             traced_writes: TracedWrites::default(),
             admitted: None,
             write_call: None,
+            background: None,
+            reserved: Vec::new(),
         };
         let call = self.state.borrow_mut().clients.begin(operations.len(), client);
         self.start(call, 0, operations, terms);

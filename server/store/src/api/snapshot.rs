@@ -8,6 +8,7 @@ use std::{ops::Range, sync::atomic::Ordering, time::Instant};
 
 use bytes::Bytes;
 use dynamo::{
+    ident::StoreKey,
     operation::{ErrorCode, Failure},
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, check_read},
@@ -93,6 +94,13 @@ impl<'s> Snapshot<'s> {
                 (Ok(()), Lookup::Failed(failure)) => ReplicaReply::Failed(failure),
             });
         }
+    }
+
+    /// The length of a record; 0 if it is absent or unreadable. The record is neither verified nor cached.
+    pub fn record_bytes(&mut self, store_key: &StoreKey) -> usize {
+        let number = self.store.shard_of(store_key);
+        let cached = self.store.shard(number).tables.overlays.cached(store_key).map(|record| record.len());
+        cached.or_else(|| Some(self.open(number).ok()?.get(RECORDS, &store_key.0).ok()??.len())).unwrap_or(0)
     }
 
     /// Looks into the cache first, and then into the tables in the order of the keys: neighbours share the pages above
@@ -192,6 +200,9 @@ impl Drop for Snapshot<'_> {
     fn drop(&mut self) {
         self.registration.into_iter().for_each(|number| self.store.readers.end(number));
         let (hits, misses) = self.cached;
+        if hits + misses == 0 {
+            return;
+        }
         self.store.cache_counts.hits.fetch_add(hits, Ordering::Relaxed);
         self.store.cache_counts.misses.fetch_add(misses, Ordering::Relaxed);
     }

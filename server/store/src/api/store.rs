@@ -23,7 +23,7 @@ use crate::{
     format::partitioning::shard_of,
     group_commit::{
         completion::{Completion, CompletionQueue, Progress},
-        queue::{Rejected, Submission},
+        queue::{Flow, Rejected, Submission},
     },
     hints::handle::{Hints, create_hints},
     recent_writes::RecentWrites,
@@ -185,19 +185,19 @@ impl Store {
         completions: &Arc<CompletionQueue>,
         submissions: Vec<Submission>,
     ) -> Result<(), Rejected> {
-        self.submit_for(shard, completions, submissions, 0)
+        self.submit_for(shard, completions, submissions, Flow::default())
     }
 
-    /// The same for a caller that has `in_flight` writes: those of callers with few are durable sooner.
+    /// The same for a client. Clients take turns, and those with few writes in flight go first.
     pub fn submit_for(
         &self,
         shard: usize,
         completions: &Arc<CompletionQueue>,
         submissions: Vec<Submission>,
-        in_flight: usize,
+        flow: Flow,
     ) -> Result<(), Rejected> {
         debug_assert!(submissions.iter().all(|submission| self.shard_of(&submission.operation.store_key()) == shard));
-        self.shards[shard].queue.submit(completions, submissions, in_flight)
+        self.shards[shard].queue.submit(completions, submissions, flow)
     }
 
     /// Carries out one write and waits until it is durable. For rare, single writes.

@@ -55,6 +55,15 @@ pub struct Submission<O = WriteOperation> {
     pub operation: O,
 }
 
+/// The client connection that writes come from. The default is for all other writes, which keep their places in the queue.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Flow {
+    /// Any number but 0 that no other open connection has.
+    pub id: usize,
+    /// Its writes in flight.
+    pub in_flight: usize,
+}
+
 /// Writes that the queue did not take. None of them was applied.
 #[derive(Debug)]
 pub struct Rejected<O = WriteOperation> {
@@ -102,6 +111,9 @@ pub(crate) struct Batch<O> {
     pub(crate) bytes: usize,
     /// Its position among all batches of the queue.
     number: u64,
+    flow: usize,
+    /// For a long batch of a flow: when its turn is, in the queue's virtual time.
+    turn: u64,
 }
 
 pub(crate) struct Queue<O> {
@@ -134,6 +146,8 @@ struct State<O> {
     /// Short batches, and what takes no time.
     short: VecDeque<Job<O>>,
     long: VecDeque<Batch<O>>,
+    /// The turn of the latest long batch that was taken. It advances by bytes.
+    virtual_time: u64,
     /// How many batches were submitted.
     submitted: u64,
     /// Threads that wait until the batches up to a number are done.
@@ -171,13 +185,30 @@ impl<O> State<O> {
         self.short.is_empty() && self.long.is_empty() && self.barriers.is_empty()
     }
 
+    /// Start-time fair queuing: flows get equal bytes however many they have queued, and an idle one saves no credit.
+    fn push_long(&mut self, mut batch: Batch<O>) {
+        if batch.flow == 0 {
+            return self.long.push_back(batch);
+        }
+        let previous = self.long.iter().rfind(|queued| queued.flow == batch.flow);
+        batch.turn = previous.map_or(0, |previous| previous.turn + previous.bytes as u64).max(self.virtual_time);
+        let mut at = self.long.len();
+        self.long.push_back(batch);
+        while let Some(ahead) = self.long.range(..at).rposition(|queued| queued.flow != 0)
+            && self.long[ahead].turn > self.long[at].turn
+        {
+            self.long.swap(ahead, at);
+            at = ahead;
+        }
+    }
+
     /// Releases the barriers that no queued batch precedes. The writer has finished every batch that it took.
     fn release_barriers(&mut self) {
         if self.barriers.is_empty() {
             return;
         }
         let short = self.short.iter().find_map(|job| if let Job::Writes(batch) = job { Some(batch) } else { None });
-        let oldest = short.into_iter().chain(self.long.front()).map(|batch| batch.number).min();
+        let oldest = short.into_iter().chain(&self.long).map(|batch| batch.number).min();
         for (_, done) in self.barriers.extract_if(.., |(last, _)| oldest.is_none_or(|oldest| oldest > *last)) {
             let _ = done.send(());
         }
@@ -207,7 +238,7 @@ impl<O: Payload> Batch<O> {
         let submissions = self.submissions.split_off(writes);
         let bytes = bytes_of(&submissions);
         self.bytes -= bytes;
-        Some(Self { completions: Arc::clone(&self.completions), submissions, bytes, number: self.number })
+        Some(Self { completions: Arc::clone(&self.completions), submissions, bytes, ..*self })
     }
 }
 
@@ -219,6 +250,7 @@ impl<O: Payload> State<O> {
             && group.bytes < limits.bytes
             && let Some(mut batch) = self.long.pop_front()
         {
+            self.virtual_time = self.virtual_time.max(batch.turn);
             if let Some(rest) = batch.split_off(limits.writes - group.writes, limits.bytes - group.bytes) {
                 self.long.push_front(rest);
             }
@@ -259,6 +291,7 @@ impl<O> Default for Queue<O> {
         let state = State {
             short,
             long,
+            virtual_time: 0,
             submitted: 0,
             barriers: Vec::new(),
             is_alone: false,
@@ -281,13 +314,13 @@ impl<O: Payload> Queue<O> {
         self.lock().bytes_max = bytes_max.min(QUEUE_BYTES_MAX);
     }
 
-    /// Adds a batch of a caller that has `in_flight` writes (0 if it is no client), or returns it if the queue is full.
+    /// Adds a batch, or returns it if the queue is full.
     /// An empty queue takes a single batch of any size: otherwise that batch could never be written.
     pub(crate) fn submit(
         &self,
         completions: &Arc<CompletionQueue>,
         submissions: Vec<Submission<O>>,
-        in_flight: usize,
+        Flow { id: flow, in_flight }: Flow,
     ) -> Result<(), Rejected<O>> {
         let bytes = bytes_of(&submissions);
         let mut state = self.lock();
@@ -303,7 +336,8 @@ impl<O: Payload> Queue<O> {
         state.bytes += bytes;
         let now = Instant::now();
         state.submitted += 1;
-        let batch = Batch { completions: Arc::clone(completions), submissions, bytes, number: state.submitted };
+        let batch =
+            Batch { completions: Arc::clone(completions), submissions, bytes, number: state.submitted, flow, turn: 0 };
         if in_flight.max(batch.submissions.len()) <= SHORT_WRITES {
             state.is_alone = !completions.takes_minted();
             state.short_at = Some(now);
@@ -313,7 +347,7 @@ impl<O: Payload> Queue<O> {
             state.short.push_back(Job::Writes(batch));
         } else {
             state.long_at = Some(now);
-            state.long.push_back(batch);
+            state.push_long(batch);
         }
         drop(state);
         self.changed.notify_one();
@@ -460,7 +494,7 @@ mod tests {
         time::{Duration, Instant},
     };
 
-    use super::{GroupLimits, Payload, Queue, REPLICATED_BYTES, REPLICATED_WRITES, Submission};
+    use super::{Flow, GroupLimits, Payload, Queue, REPLICATED_BYTES, REPLICATED_WRITES, Submission};
     use crate::group_commit::completion::CompletionQueue;
 
     const LIMITS: GroupLimits = GroupLimits { writes: 4_096, bytes: 1 << 30, shared_writes: 64 };
@@ -480,7 +514,7 @@ mod tests {
 
     fn submit(queue: &Queue<usize>, completions: &Arc<CompletionQueue>, writes: Range<usize>) {
         let batch = writes.map(|operation| Submission { token: None, operation }).collect();
-        queue.submit(completions, batch, 0).unwrap();
+        queue.submit(completions, batch, Flow::default()).unwrap();
         // However slowly this test runs.
         let later = Some(Instant::now() + Duration::from_secs(3_600));
         let mut state = queue.lock();
@@ -490,6 +524,25 @@ mod tests {
     fn take(queue: &Queue<usize>, limits: GroupLimits) -> Vec<usize> {
         let group = queue.take(limits, Duration::ZERO).unwrap();
         group.batches.into_iter().flat_map(|batch| batch.submissions).map(|one| one.operation).collect()
+    }
+
+    #[test]
+    fn busy_connections_take_turns_by_bytes_and_an_idle_one_saves_no_credit() {
+        let (queue, completions) = (Queue::default(), alone());
+        let submit = |id, writes: &[usize]| {
+            for &operation in writes {
+                let batch = vec![Submission { token: None, operation }];
+                queue.submit(&completions, batch, Flow { id, in_flight: 100 }).unwrap();
+            }
+        };
+        for _ in 0..2 {
+            submit(1, &[300, 301, 302]);
+            submit(0, &[99]);
+            submit(2, &[1, 2, 3, 4]);
+            assert_eq!(take(&queue, LIMITS), [300, 1, 2, 99, 3, 301, 4, 302]);
+            submit(1, &[10_000; 5]);
+            take(&queue, LIMITS);
+        }
     }
 
     #[test]
@@ -542,7 +595,9 @@ mod tests {
     fn a_memory_limit_lowers_the_bytes_that_may_wait() {
         let (queue, completions) = (Queue::<usize>::default(), alone());
         queue.limit_bytes(100 + 2 * super::OPERATION_OVERHEAD_BYTES);
-        let submit = |operation| queue.submit(&completions, vec![Submission { token: None, operation }], 0).is_ok();
+        let submit = |operation| {
+            queue.submit(&completions, vec![Submission { token: None, operation }], Flow::default()).is_ok()
+        };
         assert_eq!([60, 41, 40].map(submit), [true, false, true]);
     }
 
@@ -581,8 +636,8 @@ mod tests {
     fn few_writes_of_a_client_with_many_in_flight_are_not_short() {
         let (queue, completions) = (Queue::default(), alone());
         let batch = |operation: usize| vec![Submission { token: None, operation }];
-        queue.submit(&completions, batch(1), 1_000).unwrap();
-        queue.submit(&completions, batch(2), 1).unwrap();
+        queue.submit(&completions, batch(1), Flow { id: 1, in_flight: 1_000 }).unwrap();
+        queue.submit(&completions, batch(2), Flow { id: 2, in_flight: 1 }).unwrap();
         assert_eq!(take(&queue, LIMITS), [2]);
         assert_eq!(take(&queue, LIMITS), [1]);
     }

@@ -25,7 +25,7 @@ use crate::{
     error::OpenError,
     group_commit::{
         completion::CompletionQueue,
-        queue::{Rejected, Submission},
+        queue::{Flow, Rejected, Submission},
     },
     limits::{MAP_BYTES, mappable_bytes},
     lmdb::space::Space,
@@ -111,7 +111,7 @@ impl Hints {
         if let Some(notes) = &mut *noted {
             submissions.iter().for_each(|submission| notes.add_key(submission.operation.store_key()));
         }
-        self.shared.queue.submit(completions, submissions, 0)
+        self.shared.queue.submit(completions, submissions, Flow::default())
     }
 
     /// The hints of each node that has any, as of the last commit. Read from memory, so it may be called often.

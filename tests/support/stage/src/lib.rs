@@ -52,6 +52,7 @@ pub struct Seen {
     pub call: usize,
     /// The time budget that the client sent.
     pub budget_ms: u32,
+    pub background: bool,
     pub at: Instant,
 }
 

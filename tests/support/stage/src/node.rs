@@ -199,12 +199,19 @@ impl kv::Server for Service {
     async fn execute(self: Rc<Self>, params: kv::ExecuteParams, mut results: kv::ExecuteResults) -> capnp::Result<()> {
         let request = params.get()?.get_request()?;
         let budget_ms = RequestHeader::decode(request.get_header()).unwrap().budget_ms;
+        let background = request.get_background();
         let decoded = convert::decode_operations(request.get_operations()?, 1 << 20).unwrap();
         let operations: Vec<Operation> = decoded.into_iter().map(|command| command.unwrap().operation).collect();
         {
             let mut seen = self.control.seen.lock().unwrap();
             let (call, at) = (seen.last().map_or(0, |seen| seen.call + 1), Instant::now());
-            seen.extend(operations.iter().cloned().map(|operation| Seen { operation, call, budget_ms, at }));
+            seen.extend(operations.iter().cloned().map(|operation| Seen {
+                operation,
+                call,
+                budget_ms,
+                background,
+                at,
+            }));
         }
         let act = (self.control.script.lock().unwrap())(&operations);
         let fail = |failure: Failure| Reply { outcome: Outcome::Failed(failure), receipt: Default::default() };

@@ -292,6 +292,7 @@ fn operation(node: usize, seen: &Seen) -> Value {
         "n": consistency.n,
         "call": seen.call,
         "budget_ms": seen.budget_ms,
+        "background": seen.background,
     })
 }
 

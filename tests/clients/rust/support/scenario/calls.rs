@@ -72,6 +72,7 @@ pub(super) async fn connect(settings: &Value, endpoints: &str) -> Result<Result<
             "max_nodes" => builder.max_nodes(number as usize),
             "failover_quorum" => builder.failover_quorum(value == true),
             "attempts" => builder.attempts(number as u32),
+            "background" => builder.background(value.as_bool().unwrap_or_default()),
             "fail_fast" => builder.fail_fast(value.as_bool().unwrap_or_default()),
             "in_flight" => builder.in_flight(number as usize),
             "waiting" => builder.waiting(number as usize),
