@@ -8,11 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use dynamo::random::Random;
 use rustix::time::{self, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags};
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::Semaphore, task::JoinSet, time::timeout_at};
 
 use crate::{Outcome, TIMEOUT, histogram::Histogram, store::Slot, workload::Operation};
+
+/// A schedule begins this much later per slot, so that spawning the slots does not delay the first operations.
+const SPAWN_TIME: Duration = Duration::from_micros(20);
 
 #[derive(Clone, Debug, Deserialize)]
 pub(crate) struct Run {
@@ -37,19 +41,24 @@ pub(crate) struct Tally {
     pub(crate) first_error: Option<String>,
     /// Reads with a missing or wrong value.
     pub(crate) invalid: u64,
+    /// The writes among `buckets` and `errors`.
+    pub(crate) write_buckets: Histogram,
+    pub(crate) write_errors: u64,
 }
 
-/// Performs `step` as the run says. It returns whether its result was valid.
-pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + 'static) -> Outcome<Tally> {
-    let began = Instant::now();
+/// Performs `step` as the run says. It is told whether to write, and returns whether its result was valid.
+pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot, bool) -> Outcome<bool> + 'static) -> Outcome<Tally> {
+    let (random, write_percent) = (Rc::new(RefCell::new(Random::new(0))), run.operation.write_percent());
+    let draw_write = move || random.borrow_mut().below(100) < write_percent;
+    let began = Instant::now() + run.rate.map_or(Duration::ZERO, |_| SPAWN_TIME * run.in_flight as u32);
     let until = began + Duration::from_secs_f64(run.seconds);
     let schedule = run.rate.map(|rate| Schedule::new(began, rate));
-    // The start time of each slot's current operation.
-    let started = vec![Cell::new(None::<Instant>); run.in_flight];
+    // The start time of each slot's current operation, and whether it writes.
+    let started = vec![Cell::new(None); run.in_flight];
     let shared = Rc::new((step, schedule, RefCell::new(Tally::default()), started));
     let mut slots = JoinSet::new();
     for slot in 0..run.in_flight {
-        let shared = shared.clone();
+        let (shared, draw_write) = (shared.clone(), draw_write.clone());
         slots.spawn_local(async move {
             let (step, schedule, tally, started) = &*shared;
             let mut now = Instant::now();
@@ -57,11 +66,12 @@ pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + '
                 Some(schedule) => schedule.next().await,
                 None => (now < until).then_some(now),
             } {
-                started[slot].set(Some(start));
-                let result = step(slot).await;
+                let is_write = draw_write();
+                started[slot].set(Some((start, is_write)));
+                let result = step(slot, is_write).await;
                 started[slot].set(None);
                 now = Instant::now();
-                tally.borrow_mut().count(now - start, result);
+                tally.borrow_mut().count(now - start, is_write, result);
             }
         });
     }
@@ -72,22 +82,32 @@ pub(crate) async fn run(run: &Run, step: impl AsyncFn(Slot) -> Outcome<bool> + '
     // Operations that miss this deadline are counted below.
     let _ = timeout_at((until.max(Instant::now()) + TIMEOUT).into(), slots.join_all()).await;
     let mut tally = tally.take();
-    tally.count_unfinished(started, schedule.as_ref(), Instant::now());
+    tally.count_unfinished(started, schedule.as_ref(), draw_write, Instant::now());
     tally.elapsed_ns = began.elapsed().as_nanos();
     Ok(tally)
 }
 
 impl Tally {
     /// Counts the operations that are still running, or are due and never started, as failures at `end`.
-    fn count_unfinished(&mut self, started: &[Cell<Option<Instant>>], schedule: Option<&Schedule>, end: Instant) {
-        let waiting = iter::from_fn(|| schedule?.take_due());
-        for start in started.iter().filter_map(Cell::get).chain(waiting) {
-            self.count(end - start, Err("the operation did not finish".into()));
+    fn count_unfinished(
+        &mut self,
+        started: &[Cell<Option<(Instant, bool)>>],
+        schedule: Option<&Schedule>,
+        draw_write: impl Fn() -> bool,
+        end: Instant,
+    ) {
+        let waiting = iter::from_fn(|| Some((schedule?.take_due()?, draw_write())));
+        for (start, is_write) in started.iter().filter_map(Cell::get).chain(waiting) {
+            self.count(end - start, is_write, Err("the operation did not finish".into()));
         }
     }
 
-    fn count(&mut self, latency: Duration, result: Outcome<bool>) {
+    fn count(&mut self, latency: Duration, is_write: bool, result: Outcome<bool>) {
         self.buckets.add(latency, 1);
+        if is_write {
+            self.write_buckets.add(latency, 1);
+            self.write_errors += u64::from(result.is_err());
+        }
         match result {
             Ok(true) => self.operations += 1,
             Ok(false) => self.invalid += 1,
@@ -119,7 +139,7 @@ impl Schedule {
     async fn pace(&self, continues: impl Fn(Instant) -> bool) -> Outcome<()> {
         let timer = time::timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK)?;
         // A zero would disarm the timer.
-        let first = self.interval.saturating_sub(self.began.elapsed()).max(Duration::from_nanos(1));
+        let first = (self.began + self.interval).saturating_duration_since(Instant::now()).max(Duration::from_nanos(1));
         let ticks = Itimerspec { it_interval: self.interval.try_into()?, it_value: first.try_into()? };
         time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &ticks)?;
         // It reads like a pipe, and `AsyncFd` would need `unsafe`.
@@ -161,16 +181,16 @@ mod tests {
     fn operations_that_never_finish_or_start_have_latencies() {
         let (schedule, mut tally) = (Schedule::new(Instant::now(), 1.0), Tally::default());
         schedule.due.set(3);
-        let started = [Cell::new(schedule.take_due()), Cell::new(None)];
-        tally.count_unfinished(&started, Some(&schedule), schedule.began + Duration::from_secs(10));
-        assert_eq!(tally.errors, 3);
+        let started = [Cell::new(schedule.take_due().zip(Some(true))), Cell::new(None)];
+        tally.count_unfinished(&started, Some(&schedule), || false, schedule.began + Duration::from_secs(10));
+        assert_eq!((tally.errors, tally.write_errors, tally.write_buckets.count()), (3, 1, 1));
         assert_eq!([7, 8, 9, 10].map(|seconds| tally.buckets.count_from(Duration::from_secs(seconds))), [3, 2, 1, 0]);
     }
 
     #[tokio::test]
     async fn a_stall_counts_for_every_operation_that_it_delays() {
         let calls = Cell::new(0);
-        let step = async move |_| match calls.replace(calls.get() + 1) {
+        let step = async move |_, _| match calls.replace(calls.get() + 1) {
             0 => {
                 sleep(Duration::from_millis(400)).await;
                 Err("stalled".into())

@@ -16,6 +16,7 @@ use tonic_prost::ProstCodec;
 
 use crate::{
     Outcome,
+    failover::Member,
     store::{Item, Slot, Store},
 };
 
@@ -88,14 +89,12 @@ impl Etcd {
     pub(crate) async fn connect(endpoints: &str, in_flight: usize) -> Outcome<Self> {
         let mut members = Vec::new();
         for endpoint in endpoints.split(',') {
-            let channel = Endpoint::from_shared(format!("http://{endpoint}"))?.buffer_size(in_flight).connect().await?;
-            members.push(Self(Grpc::new(channel)));
+            members.push(Self::open(endpoint, in_flight).await?);
         }
         let began = Instant::now();
         while began.elapsed() < ELECTION {
             for member in &members {
-                let status: StatusResponse = member.call(STATUS, StatusRequest {}).await?;
-                if status.leader != 0 && status.header.is_some_and(|header| header.member == status.leader) {
+                if member.is_leader().await? {
                     return Ok(Self(member.0.clone()));
                 }
             }
@@ -119,6 +118,18 @@ impl Etcd {
         client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let codec = ProstCodec::<Q, A>::new();
         Ok(client.unary(Request::new(request), PathAndQuery::from_static(path), codec).await?.into_inner())
+    }
+}
+
+impl Member for Etcd {
+    async fn open(endpoint: &str, in_flight: usize) -> Outcome<Self> {
+        let channel = Endpoint::from_shared(format!("http://{endpoint}"))?.buffer_size(in_flight).connect().await?;
+        Ok(Self(Grpc::new(channel)))
+    }
+
+    async fn is_leader(&self) -> Outcome<bool> {
+        let status: StatusResponse = self.call(STATUS, StatusRequest {}).await?;
+        Ok(status.leader != 0 && status.header.is_some_and(|header| header.member == status.leader))
     }
 }
 

@@ -8,6 +8,7 @@ mod cql;
 mod disk;
 mod driver;
 mod etcd;
+mod failover;
 mod garage;
 mod histogram;
 mod quorate_client;
@@ -23,6 +24,7 @@ use std::{
     time::Duration,
 };
 
+use quorate::Level;
 use quorate_bench::keys::KEY_BYTES;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -34,6 +36,7 @@ use crate::{
     disk::Logs,
     driver::{Run, Tally},
     etcd::Etcd,
+    failover::Failover,
     garage::Garage,
     store::Store,
     valkey::Valkey,
@@ -68,11 +71,15 @@ struct Opening {
 #[serde(rename_all = "kebab-case")]
 enum ClientKind {
     Quorate,
+    /// Reads at level `one`.
+    QuorateOne,
     /// One pipelined connection for reads and one for writes.
     Valkey,
     /// Four of each, so that batches overlap.
     ValkeyPool,
+    ValkeyFailover,
     Etcd,
+    EtcdFailover,
     Cassandra,
     Garage,
     /// One log, written and flushed for all operations in flight at once.
@@ -118,9 +125,14 @@ async fn connect_and_serve() -> Outcome<()> {
     let (endpoint, most) = (&opening.endpoint, opening.most.max(LOAD_IN_FLIGHT));
     let logs = |count| Logs::create(endpoint.as_ref(), count, KEY_BYTES + opening.value_bytes);
     match opening.client {
-        ClientKind::Quorate => serve_store(quorate_client::connect(endpoint).await?, &opening).await,
+        ClientKind::Quorate => serve_store(quorate_client::connect(endpoint, Level::Available).await?, &opening).await,
+        ClientKind::QuorateOne => serve_store(quorate_client::connect(endpoint, Level::One).await?, &opening).await,
         ClientKind::Valkey => serve_store(Valkey::connect(endpoint, 1, most).await?, &opening).await,
-        ClientKind::ValkeyPool => serve_store(Valkey::connect(endpoint, 4, most).await?, &opening).await,
+        ClientKind::ValkeyPool => {
+            serve_store(Valkey::connect(endpoint, valkey::POOL_SIZE, most).await?, &opening).await
+        }
+        ClientKind::ValkeyFailover => serve_store(Failover::<Valkey>::connect(endpoint, most).await?, &opening).await,
+        ClientKind::EtcdFailover => serve_store(Failover::<Etcd>::connect(endpoint, most).await?, &opening).await,
         ClientKind::Etcd => serve_store(Etcd::connect(endpoint, most).await?, &opening).await,
         ClientKind::Cassandra => serve_store(Cassandra::connect(endpoint, most).await?, &opening).await,
         ClientKind::Garage => serve_store(Garage::connect(endpoint, most).await?, &opening).await,
@@ -144,7 +156,8 @@ async fn serve(subject: impl Subject) -> Outcome<()> {
             }
             Command::Run(run) => {
                 let before = cpu_time();
-                let Tally { operations, elapsed_ns, buckets, errors, first_error, invalid } = subject.run(&run).await?;
+                let Tally { operations, elapsed_ns, buckets, errors, first_error, invalid, .. } =
+                    subject.run(&run).await?;
                 let cpu_ns = (cpu_time() - before).as_nanos();
                 if errors + invalid > 0 {
                     let first = first_error.unwrap_or_default();
@@ -190,7 +203,7 @@ impl<S: Store> Subject for Rc<Workload<S>> {
 
     async fn run(&self, run: &Run) -> Outcome<Tally> {
         let (workload, operation) = (self.clone(), run.operation);
-        driver::run(run, async move |slot| workload.step(slot, operation).await).await
+        driver::run(run, async move |slot, is_write| workload.step(slot, operation, is_write).await).await
     }
 }
 

@@ -1,38 +1,46 @@
-//! Quorate, through the Rust client's ordinary API at the default consistency level.
+//! Quorate, through the Rust client's ordinary API. Writes always use the default consistency level.
 
 use bytes::Bytes;
-use quorate::{Client, Found};
+use quorate::{Client, Found, Level};
 
 use crate::{
     BUCKET, Outcome, TIMEOUT,
     store::{Item, Slot, Store},
 };
 
-pub(crate) async fn connect(endpoints: &str) -> Outcome<Client> {
-    Ok(Client::builder().endpoints(endpoints).bucket(BUCKET).timeout(TIMEOUT).io_threads(1).connect().await?)
+pub(crate) struct Quorate {
+    client: Client,
+    read_level: Level,
 }
 
-impl Store for Client {
+pub(crate) async fn connect(endpoints: &str, read_level: Level) -> Outcome<Quorate> {
+    let client = Client::builder().endpoints(endpoints).bucket(BUCKET).timeout(TIMEOUT).io_threads(1).connect().await?;
+    Ok(Quorate { client, read_level })
+}
+
+impl Store for Quorate {
     async fn get(&self, _slot: Slot, key: Bytes, mut found: impl FnMut(&[u8])) -> Outcome<()> {
-        self.get(key).await?.iter().flat_map(Found::siblings).for_each(|sibling| found(&sibling.value));
+        let result = self.client.get(key).level(self.read_level).await?;
+        result.iter().flat_map(Found::siblings).for_each(|sibling| found(&sibling.value));
         Ok(())
     }
 
     async fn put(&self, _slot: Slot, key: Bytes, value: Bytes) -> Outcome<()> {
-        self.put(key, value).await?;
+        self.client.put(key, value).await?;
         Ok(())
     }
 
     async fn insert(&self, _slot: Slot, item: Item, value: Bytes) -> Outcome<()> {
-        self.group(item.group).put(item.sort_key, value).await?;
+        self.client.group(item.group).put(item.sort_key, value).await?;
         Ok(())
     }
 
     async fn scan(&self, _slot: Slot, start: Item, limit: u32, mut found: impl FnMut(&[u8])) -> Outcome<()> {
-        let (group, mut left, mut after) = (self.group(start.group), limit as usize, Some(String::new()));
+        let (group, mut left, mut after) = (self.client.group(start.group), limit as usize, Some(String::new()));
         // A page may be short without being the last.
         while let Some(token) = after.filter(|_| left > 0) {
-            let page = group.list().start(&start.sort_key).after(&token).limit(left).values().await?;
+            let page =
+                group.list().level(self.read_level).start(&start.sort_key).after(&token).limit(left).values().await?;
             for item in &page.items {
                 found(item.found.as_ref().ok_or("an item has no value")?.value()?);
             }

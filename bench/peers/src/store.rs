@@ -22,6 +22,7 @@ pub(crate) trait Store: 'static {
 }
 
 /// A position in an ordered group. All sort keys have the same length.
+#[derive(Clone)]
 pub(crate) struct Item {
     pub(crate) group: Bytes,
     pub(crate) sort_key: Bytes,

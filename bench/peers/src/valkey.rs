@@ -8,8 +8,12 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     Outcome, TIMEOUT,
+    failover::Member,
     store::{Item, Slot, Store},
 };
+
+/// Enough connections that batches overlap.
+pub(crate) const POOL_SIZE: usize = 4;
 
 type Write = (Cmd, oneshot::Sender<Result<(), String>>);
 
@@ -22,6 +26,10 @@ impl Valkey {
     /// Opens `connections` pipelined connections for reads, and as many for writes. The first endpoint is the primary.
     pub(crate) async fn connect(endpoints: &str, connections: usize, in_flight: usize) -> Outcome<Self> {
         let (primary, replicas) = endpoints.split_once(',').unwrap_or((endpoints, ""));
+        Self::connect_to(primary, !replicas.is_empty(), connections, in_flight).await
+    }
+
+    async fn connect_to(primary: &str, is_replicated: bool, connections: usize, in_flight: usize) -> Outcome<Self> {
         let client = Client::open(format!("redis://{primary}/"))?;
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(TIMEOUT))
@@ -30,10 +38,10 @@ impl Valkey {
         let open = || client.get_multiplexed_async_connection_with_config(&config);
         let (mut readers, mut writers) = (Vec::new(), Vec::new());
         for _ in 0..connections {
-            let (writer, queue) = mpsc::unbounded_channel();
-            tokio::spawn(write_batches(open().await?, queue, !replicas.is_empty()));
-            writers.push(writer);
             readers.push(open().await?);
+            let (writer, queue) = mpsc::unbounded_channel();
+            tokio::spawn(write_batches(open().await?, queue, is_replicated));
+            writers.push(writer);
         }
         Ok(Self { readers, writers })
     }
@@ -46,6 +54,17 @@ impl Valkey {
         let (sender, result) = oneshot::channel();
         self.writers[slot % self.writers.len()].send((command, sender))?;
         Ok(result.await??)
+    }
+}
+
+impl Member for Valkey {
+    async fn open(endpoint: &str, in_flight: usize) -> Outcome<Self> {
+        Self::connect_to(endpoint, true, POOL_SIZE, in_flight).await
+    }
+
+    /// Asks on the oldest connection, which is closed if Sentinel has closed any.
+    async fn is_leader(&self) -> Outcome<bool> {
+        Ok(cmd("INFO").arg("replication").query_async::<String>(&mut self.reader(0)).await?.contains("role:master"))
     }
 }
 

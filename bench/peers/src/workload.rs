@@ -49,6 +49,17 @@ pub(crate) enum Operation {
     F,
 }
 
+impl Operation {
+    pub(crate) fn write_percent(self) -> u64 {
+        match self {
+            Self::Get | Self::C => 0,
+            Self::B | Self::E => 5,
+            Self::A | Self::F => 50,
+            Self::Put => 100,
+        }
+    }
+}
+
 pub(crate) struct Workload<S> {
     store: S,
     keys: Keys,
@@ -82,15 +93,15 @@ impl<S: Store> Workload<S> {
     }
 
     /// Performs one operation, and returns whether what it read was valid.
-    pub(crate) async fn step(&self, slot: Slot, operation: Operation) -> Outcome<bool> {
-        let (record, percent, draw) = {
+    pub(crate) async fn step(&self, slot: Slot, operation: Operation, is_write: bool) -> Outcome<bool> {
+        let (record, draw) = {
             let random = &mut *self.random.borrow_mut();
             let is_uniform = matches!(operation, Operation::Get | Operation::Put);
             let record = if is_uniform { random.below(self.records()) } else { self.zipf.choose(random) };
-            (record, random.below(100), random.next_u64())
+            (record, random.next_u64())
         };
-        match (operation, percent) {
-            (Operation::Get | Operation::C, _) | (Operation::A | Operation::F, ..50) | (Operation::B, ..95) => {
+        match (operation, is_write) {
+            (Operation::Get | Operation::C, _) | (Operation::A | Operation::B | Operation::F, false) => {
                 self.read(slot, record).await
             }
             (Operation::Put, _) => self.write(slot, record, 0).await.map(|()| true),
@@ -100,7 +111,7 @@ impl<S: Store> Workload<S> {
                 self.write(slot, record, draw as u32).await.map(|()| is_valid)
             }
             // Boxed, so that the other operations do not copy these large futures.
-            (Operation::E, ..95) => Box::pin(self.scan(slot, record, 1 + draw % SCAN_ITEMS_MAX)).await,
+            (Operation::E, false) => Box::pin(self.scan(slot, record, 1 + draw % SCAN_ITEMS_MAX)).await,
             (Operation::E, _) => {
                 // The top bit sorts it after the loaded items.
                 let item = Item { sort_key: format!("{:x}", draw | 1 << 63).into(), ..self.item(record) };
