@@ -6,7 +6,7 @@ import json
 import signal
 import tomllib
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, cast
 
@@ -23,6 +23,9 @@ from servers import HOST, ServerError, free_ports
 class Cluster(ABC):
     # The load generator's clients for this store. Fixed rates use the first, and throughput uses the fastest.
     clients: tuple[str, ...]
+    # The client for faults, if the first does not fail over.
+    failover_client: str | None = None
+    faults: tuple[str, ...] = ("kill", "freeze")
     # Whether the store needs a long warm-up for its JIT compiler.
     is_jit = False
 
@@ -47,16 +50,34 @@ class Cluster(ABC):
         self.send_signal(signal.SIGKILL)
         self.nodes.stop()
 
-    def follower(self) -> int:
-        """The index of a node that is not the leader or primary."""
-        return 2
+    def leader(self) -> int:
+        """The index of the leader or primary, or of the first node if the store has none."""
+        return 0
+
+    @contextlib.contextmanager
+    def monitored(self) -> Iterator[None]:
+        """Runs any other processes that the store needs for a failover."""
+        yield
+
+    def freeze(self, index: int) -> None:
+        self.nodes.processes[index].send_signal(signal.SIGSTOP)
 
     def kill(self, index: int) -> None:
         self.nodes.processes[index].kill()
         self.nodes.processes[index].wait()
 
-    def restart(self, index: int) -> None:
-        self.launch(index, cast(list[str], self.nodes.processes[index].args), self.ports[index])
+    def recover(self, index: int) -> None:
+        """Resumes or restarts a node, and waits until it has caught up, so that the next fault is the only one."""
+        process = self.nodes.processes[index]
+        if process.poll() is None:
+            process.send_signal(signal.SIGCONT)
+        else:
+            self.launch(index, cast(list[str], process.args), self.ports[index])
+        self.nodes.wait_for(lambda: self.rejoin(index))
+
+    def rejoin(self, index: int) -> bool:
+        """Is called until it returns that the node has caught up."""
+        return True
 
     def launch(self, index: int, command: list[str], port: int) -> None:
         self.nodes.processes[index : index + 1] = [servers.spawn(command, self.folder, self.folder / f"log-{index}")]
@@ -80,13 +101,21 @@ class Cluster(ABC):
 
 
 class Quorate(Cluster):
-    clients = ("quorate",)
-
-    def __init__(self, folder: Path, program: Path) -> None:
+    def __init__(self, folder: Path, program: Path, client: str) -> None:
+        self.clients = (client,)
         self.program, ports = str(program), free_ports(3)
         with starting("quorate-3", servers.quorate_commands(program, ports, folder), ports, folder) as nodes:
             super().__init__(nodes, folder, output([self.program, "--version"]).strip())
         self.secret = tomllib.loads((folder / f"{ports[0]}.toml").read_text())["cluster"]["secret"]
+
+    def rejoin(self, index: int) -> bool:
+        try:
+            nodes = json.loads(self.admin("status"))
+        except ServerError:
+            return False
+        peers = [peer for node in nodes for peer in node.get("peers", [])]
+        current = [peer for peer in peers if peer["state"] == "up" and not peer["hints"]]
+        return len(current) == len(nodes) * (len(nodes) - 1)
 
     def join(self) -> None:
         port = self.new_port
@@ -96,37 +125,63 @@ class Quorate(Cluster):
         self.commit()
 
     def leave(self) -> None:
-        self.ring("stage", "leave", f"n{self.new_port}")
+        self.admin("ring", "stage", "leave", f"n{self.new_port}")
         self.commit()
         super().leave()
 
     def commit(self) -> None:
-        self.nodes.wait_for(lambda: bool(json.loads(self.ring("plan"))["plan"]))
-        plan = json.loads(self.ring("plan"))["plan"]
-        self.ring("commit", "--epoch", str(plan["epoch"]), "--plan", plan["hash"], "--wait")
+        self.nodes.wait_for(lambda: bool(json.loads(self.admin("ring", "plan"))["plan"]))
+        plan = json.loads(self.admin("ring", "plan"))["plan"]
+        self.admin("ring", "commit", "--epoch", str(plan["epoch"]), "--plan", plan["hash"], "--wait")
 
-    def ring(self, *arguments: str) -> str:
+    def admin(self, *arguments: str) -> str:
         options = ["--endpoints", self.nodes.endpoint, "--timeout", "10s", "--output", "json"]
-        return output([self.program, "ring", *arguments, *options])
+        return output([self.program, *arguments, *options])
 
 
 class Valkey(Cluster):
     clients = ("valkey-pool", "valkey")
+    failover_client = "valkey-failover"
 
     def __init__(self, folder: Path) -> None:
         self.store = valkey.Valkey()
         super().__init__(self.store.start(cast(Store, "valkey-3"), 3, folder), folder, self.store.version())
 
-    def launch(self, index: int, command: list[str], port: int) -> None:
-        super().launch(index, command, port)
-        self.nodes.wait_for(lambda: valkey.is_in_sync(port))
+    def leader(self) -> int:
+        return self.primary_among(range(3))
+
+    def primary_among(self, indexes: Iterable[int]) -> int:
+        for index in indexes:
+            if "master" in valkey.call(self.ports[index], "ROLE"):
+                return index
+        raise ServerError("Sentinel has not promoted a replica")
+
+    @contextlib.contextmanager
+    def monitored(self) -> Iterator[None]:
+        """Starts new Sentinels each time: after being suspended, they would refuse to act for 30 s (TILT mode)."""
+        ports, first, folder = free_ports(3), self.leader(), self.folder / "sentinels"
+        folder.mkdir(exist_ok=True)
+        nodes = self.ports[first:] + self.ports[:first]
+        commands = [self.store.sentinel_command(port, ports, nodes, folder) for port in ports]
+        with starting(cast(Store, "sentinel"), commands, ports, folder) as sentinels:
+            yield
+        sentinels.stop()
+
+    def rejoin(self, index: int) -> bool:
+        primary = self.ports[self.primary_among({0, 1, 2} - {index})]
+        replicas = [port for port in self.ports if port != primary]
+        self.nodes.endpoint = ",".join(f"{HOST}:{port}" for port in (primary, *replicas))
+        replies = [valkey.call(port, f"REPLICAOF {HOST} {primary}") for port in replicas]
+        return all(reply[0] == "+OK" for reply in replies) and all(map(valkey.is_in_sync, replicas))
 
     def join(self) -> None:
         self.launch(3, self.store.command(self.new_port, self.ports[0], self.folder), self.new_port)
+        self.nodes.wait_for(lambda: valkey.is_in_sync(self.new_port))
 
 
 class Etcd(Cluster):
     clients = ("etcd",)
+    failover_client = "etcd-failover"
     # Nothing compacts its history, and the check would refuse a new member just after the nodes have resumed.
     OPTIONS = ("--quota-backend-bytes=8000000000", "--strict-reconfig-check=false")
 
@@ -138,9 +193,19 @@ class Etcd(Cluster):
         with starting("etcd-3", commands, ports[:3], folder) as nodes:
             super().__init__(nodes, folder, output(["etcd", "--version"]).splitlines()[0])
 
-    def follower(self) -> int:
-        status = self.call("maintenance/status")
-        return 1 if status["leader"] == status["header"]["member_id"] else 0
+    def leader(self) -> int:
+        for index in range(3):
+            status = self.call("maintenance/status", index)
+            if status.get("leader") == status["header"]["member_id"]:
+                return index
+        raise ServerError("etcd has no leader")
+
+    def rejoin(self, index: int) -> bool:
+        """A member answers a linearizable read only when it has applied the log."""
+        try:
+            return bool(self.call("kv/range", index, key="AA=="))
+        except ServerError:
+            return False
 
     def join(self) -> None:
         added = self.call("cluster/member/add", peerURLs=[f"http://{HOST}:{self.new_peer_port}"], isLearner=True)
@@ -163,8 +228,9 @@ class Etcd(Cluster):
         self.call("cluster/member/remove", ID=self.member)
         super().leave()
 
-    def call(self, path: str, **request: object) -> Any:
-        with contextlib.closing(http.client.HTTPConnection(HOST, self.ports[0], servers.START_TIMEOUT_S)) as connection:
+    def call(self, path: str, index: int = 0, **request: object) -> Any:
+        port = self.ports[index]
+        with contextlib.closing(http.client.HTTPConnection(HOST, port, servers.START_TIMEOUT_S)) as connection:
             connection.request("POST", f"/v3/{path}", json.dumps(request))
             response = connection.getresponse()
             if response.status != http.client.OK:
@@ -174,6 +240,8 @@ class Etcd(Cluster):
 
 class Cassandra(Cluster):
     clients = ("cassandra",)
+    # Our client lacks the speculative execution with which Cassandra's drivers get past a frozen coordinator.
+    faults = ("kill",)
     is_jit = True
 
     def __init__(self, folder: Path) -> None:

@@ -20,6 +20,9 @@ SETTINGS = {
     "repl-timeout": "3600",
 }
 
+# Sentinel suspects a node after as long as etcd does, and retries a split vote soon. The defaults are 30 s and 3 min.
+SENTINEL_SETTINGS = {"down-after-milliseconds": 1000, "failover-timeout": 3000}
+
 
 class Valkey:
     warm_up_s = 0.0
@@ -43,9 +46,24 @@ class Valkey:
         command = [self.program, *(word for name, value in settings.items() for word in (f"--{name}", value))]
         return command if port == primary else [*command, "--replicaof", HOST, str(primary)]
 
+    def sentinel_command(self, port: int, sentinels: list[int], nodes: list[int], folder: Path) -> list[str]:
+        """The first node is the primary. Listing the others saves the wait for their discovery."""
+        lines = [f"myid {port:040}", f"monitor bench {HOST} {nodes[0]} 2"]
+        lines += [f"{name} bench {value}" for name, value in SENTINEL_SETTINGS.items()]
+        lines += [f"known-replica bench {HOST} {replica}" for replica in nodes[1:]]
+        lines += [f"known-sentinel bench {HOST} {other} {other:040}" for other in sentinels if other != port]
+        file = folder / f"{port}.conf"
+        file.write_text(f"bind {HOST}\nport {port}\n" + "".join(f"sentinel {line}\n" for line in lines))
+        return [self.program, str(file), "--sentinel"]
+
 
 def is_in_sync(port: int) -> bool:
     """Whether a replica has its primary's data on disk."""
+    return {"master_link_status:up", "aof_rewrite_in_progress:0"} <= set(call(port, "INFO replication persistence"))
+
+
+def call(port: int, command: str) -> list[str]:
+    """Returns the words of the reply."""
     with socket.create_connection((HOST, port), START_TIMEOUT_S) as connection, connection.makefile("rb") as replies:
-        connection.sendall(b"INFO replication persistence\r\nQUIT\r\n")
-        return {b"master_link_status:up", b"aof_rewrite_in_progress:0"} <= set(replies.read().split())
+        connection.sendall(f"{command}\r\nQUIT\r\n".encode())
+        return replies.read().decode().split()

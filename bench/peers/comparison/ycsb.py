@@ -1,11 +1,13 @@
 """Runs YCSB workloads on three nodes of Quorate, Valkey, etcd and Cassandra. bench/README.md describes the method.
 
-Results are saved after every measurement. Running a case again replaces only its own results.
+Results are saved after every measurement. Running a case again replaces only its own results. "kill A 1" kills
+node 1 of 3, the leader or primary, during workload A. Set QUORATE_BINARY to measure an existing build.
 """
 
 import argparse
 import contextlib
 import itertools
+import math
 import signal
 import sys
 import tempfile
@@ -24,17 +26,19 @@ from environment import BuildError
 from nodes import START_TIMEOUT_S
 from servers import LOG_LINES_SHOWN, ServerError
 from workers import Worker, WorkerError, Workload
-from ycsb_results import SYSTEMS, WORKLOADS, Results, per_second
+from ycsb_results import FAULTS, SYSTEMS, WORKLOADS, Results, per_second
 
 RECORD_BYTES = 1000
-# Enough that a fixed rate stays an open loop through a short stall.
-SLOTS = 512
+# A fixed rate has a slot for every operation that is due in a stall this long. Further ones queue, which counts too.
+STALL_S = 2.0
 # A scan reads 50 records on average, so workload E runs at this fraction of the rate.
 SCAN_RATE_SHARE = 0.1
 LOAD_TIMEOUT_S = 600.0
 
-# All rounds of a phase run before the next phase. Kills come last, because a restart discards a JVM's compiled code.
-PHASES = ([f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS], ["join A"], ["kill A"])
+# All rounds of a phase run before the next phase. Faults come last, because a restart discards a JVM's compiled code.
+PHASES = ([f"{kind} {name}" for kind in ("throughput", "latency") for name in WORKLOADS], ["join A"], *FAULTS.values())
+# A failover takes seconds however short the run is, so the smoke test has only one of each kind.
+QUICK_CASES = ["throughput", "latency", "join", "kill A 1", "freeze B 1"]
 
 
 class Runner:
@@ -44,12 +48,12 @@ class Runner:
         self.cluster, self.built, self.options = cluster, built, options
         self.seeds = itertools.count(1)
         self.fastest: dict[str, str] = {}
-        self.killed: int | None = None
+        self.slots = math.ceil(options.rate * STALL_S)
 
     @contextlib.contextmanager
     def generator(self, client: str | None = None) -> Iterator[Worker]:
         workload = Workload(self.options.records, RECORD_BYTES, next(self.seeds))
-        kind, slots = Client("rust", client or self.cluster.clients[0]), max(SLOTS, self.options.in_flight)
+        kind, slots = Client("rust", client or self.cluster.clients[0]), max(self.slots, self.options.in_flight)
         worker = Worker(kind, self.cluster.nodes.endpoint, workload, slots, self.built, self.cluster.folder / "errors")
         with worker.process:
             try:
@@ -78,15 +82,15 @@ class Runner:
 
     def turn(self, cases: list[str], is_last: bool) -> Iterator[tuple[str, dict[str, Any]]]:
         seconds, first = self.options.seconds, cases[0].split()[1]
-        if self.killed is not None:
-            self.cluster.restart(self.killed)
-            with self.generator() as worker:
-                self.saturate(worker, first, self.options.warm_up / 8 if self.cluster.is_jit else seconds / 2)
         # The nodes have just resumed, and their timers are overdue.
         with self.generator() as worker:
             self.pace(worker, first, seconds / 2)
         for case in cases:
-            kind, workload = case.split()
+            kind, workload, *node = case.split()
+            if node:
+                if kind in self.cluster.faults:
+                    yield case, self.measure_fault(kind, workload, int(node[0]), is_last and case == cases[-1])
+                continue
             yield case, self.measure(kind, workload)
             if kind == "join" and not is_last:
                 self.cluster.leave()
@@ -103,10 +107,21 @@ class Runner:
             self.pace(worker, workload, seconds / 10)
             if kind == "latency":
                 return self.pace(worker, workload, 2 * seconds)
-            if kind == "join":
-                return self.during(worker, workload, self.cluster.join)
-            victim = self.killed = self.cluster.follower()
-            return self.during(worker, workload, lambda: self.cluster.kill(victim))
+            return self.during(worker, workload, self.cluster.join)
+
+    def measure_fault(self, kind: str, workload: str, node: int, is_last: bool) -> dict[str, Any]:
+        """Nodes are numbered from 1, starting at the current leader."""
+        fault = self.cluster.kill if kind == "kill" else self.cluster.freeze
+        with self.cluster.monitored(), self.generator(self.cluster.failover_client) as worker:
+            self.pace(worker, workload, self.options.seconds / 5)
+            victim = (self.cluster.leader() + node - 1) % 3
+            tally = self.during(worker, workload, lambda: fault(victim))
+        if not is_last:
+            self.cluster.recover(victim)
+            if self.cluster.is_jit:
+                with self.generator() as worker:
+                    self.saturate(worker, workload, self.options.warm_up / 8)
+        return tally
 
     def during(self, worker: Worker, workload: str, event: Callable[[], None]) -> dict[str, Any]:
         """Runs at the fixed rate from shortly before an event, and at least until it is over."""
@@ -127,7 +142,7 @@ class Runner:
 
     def pace(self, worker: Worker, workload: str, seconds: float, hold: str | None = None) -> dict[str, Any]:
         rate = self.options.rate * (SCAN_RATE_SHARE if workload == "E" else 1)
-        load = {"operation": workload, "in_flight": SLOTS, "seconds": seconds, "rate": rate}
+        load = {"operation": workload, "in_flight": self.slots, "seconds": seconds, "rate": rate}
         return load | worker.answer({"do": "tally", "hold": hold, **load}, seconds + START_TIMEOUT_S)
 
 
@@ -137,7 +152,8 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
     machine = programs.machine(scratch)
     results.data["machine"] = {"cpus": machine.pop("processors"), "cpu": machine.pop("processor"), **machine}
     starters: dict[str, Callable[[Path], clusters.Cluster]] = {
-        "quorate": lambda folder: clusters.Quorate(folder, built.quorate),
+        "quorate": lambda folder: clusters.Quorate(folder, built.quorate, "quorate"),
+        "quorate-one": lambda folder: clusters.Quorate(folder, built.quorate, "quorate-one"),
         "valkey": clusters.Valkey,
         "etcd": clusters.Etcd,
         "cassandra": clusters.Cassandra,
@@ -165,7 +181,7 @@ def compare(options: argparse.Namespace, results: Results, scratch: Path, stack:
             stack.callback(cluster.destroy)
             runners[system] = Runner(cluster, built, options)
             with cluster.resumed():
-                rates = runners[system].prepare(sorted({case[-1] for cases in options.phases for case in cases}))
+                rates = runners[system].prepare(sorted({case.split()[1] for cases in options.phases for case in cases}))
             about = {"version": cluster.version, "records": options.records, "warm_up_per_second": rates}
             results.data["systems"][system] = about
             log(f"{system} is ready; ops/s while warming up: {rates}")
@@ -187,7 +203,7 @@ def parse() -> argparse.Namespace:
     add("--results", type=Path, metavar="FILE", help="the JSON file to create or update")
     add("--report", action="store_true", help="only print the tables of --results")
     add("--chart", type=Path, metavar="FILE", help="also draw the results as SVG")
-    add("--only", action="append", metavar="WORD", help="cases with this in their name: throughput, 'latency A', kill")
+    add("--only", action="append", metavar="WORD", help="cases with this in their name: latency, 'kill A', 'kill 1'")
     add("--systems", nargs="+", type=str.lower, choices=SYSTEMS, default=list(SYSTEMS))
     add("--rounds", type=positive(int), default=3, help="(default: 3)")
     add("--join-rounds", type=positive(int), help="for the join, which takes longest (default: --rounds)")
@@ -204,7 +220,7 @@ def parse() -> argparse.Namespace:
         parser.set_defaults(rounds=1, seconds=0.3, warm_up=0.1, records=1100, in_flight=4, rate=100.0)
     options = parser.parse_args()
     options.systems = list(dict.fromkeys(options.systems))
-    wanted = [set(words.lower().split()) for words in options.only or [""]]
+    wanted = [set(words.lower().split()) for words in options.only or (QUICK_CASES if options.quick else [""])]
     chosen = ([case for case in cases if any(map(set(case.lower().split()).issuperset, wanted))] for cases in PHASES)
     options.phases = [cases for cases in chosen if cases]
     if not options.phases:

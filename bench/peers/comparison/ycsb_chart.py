@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from html import escape
 
-from ycsb_results import LATENCY, SYSTEMS, THROUGHPUT, Results, rounded
+from ycsb_results import LATENCY, SYSTEMS, THROUGHPUT, Results, rounded, tail
 
-WIDTH, MARGIN, ROW_HEIGHT = 880, 20, 156
+WIDTH, MARGIN, ROW_HEIGHT = 880, 20, 177
 PANEL_WIDTH, LABEL_WIDTH, BAR_WIDTH, BAR_PITCH = 154, 72, 88, 21
 
 ROWS = (
-    ("Operations per second with {}", "higher", "per_second", list(THROUGHPUT)),
-    ("p99.9 latency in ms at {}", "lower", "p99.9_ms", ["latency A", "latency B", "latency C", "kill A", "join A"]),
+    ("Operations per second with {}", "higher", list(THROUGHPUT)),
+    ("p99.9 latency in ms at {}", "lower", ["latency A", "latency B", "latency C", "kill A", "join A"]),
 )
 
 STYLE = """<style>
@@ -26,13 +26,13 @@ rect { fill: #9ba5b0 } .page { fill: #fff } .quorate { fill: #0969da }
 
 def draw(results: Results) -> str:
     parts, top = [], 32
-    for title, better, figure, wanted in ROWS:
-        if not (cases := [case for case in wanted if case in results.data["cases"]]):
+    for title, better, wanted in ROWS:
+        if not (cases := [case for case in wanted if any(results.ranked(case, name) for name in SYSTEMS)]):
             continue
         parts.append(text(MARGIN, top, f"{title.format(results.load(cases[0]))} ({better} is better)", "title"))
         parts += [text(MARGIN, baseline(top, system), name) for system, name in SYSTEMS.items()]
         for column, case in enumerate(cases):
-            parts += panel(results, case, figure, MARGIN + LABEL_WIDTH + 8 + column * PANEL_WIDTH, top)
+            parts += panel(results, case, MARGIN + LABEL_WIDTH + 8 + column * PANEL_WIDTH, top)
         top += ROW_HEIGHT
     note = f"YCSB, 1 kB records, durable writes, three nodes sharing {results.data['machine']['cpus']} CPUs."
     note += " Each panel has its own scale." + (" * Some operations failed." if results.total("errors") else "")
@@ -49,13 +49,17 @@ def draw(results: Results) -> str:
     )
 
 
-def panel(results: Results, case: str, figure: str, left: int, top: int) -> Iterator[str]:
-    yield text(left, top + 26, (THROUGHPUT | LATENCY)[case], "note")
-    values = results.medians(case, figure)
+def panel(results: Results, case: str, left: int, top: int) -> Iterator[str]:
+    yield text(left, top + 26, (THROUGHPUT | LATENCY | {"kill A": "A, worst node killed"})[case], "note")
+    worst = {system: cases[-1] for system in SYSTEMS if (cases := results.ranked(case, system))}
+    latencies = {system: results.latencies(name, system) for system, name in worst.items()}
+    tails = {system: histogram.percentile_us(99.9) for system, histogram in latencies.items()}
+    values = results.medians(case, "per_second") if case in THROUGHPUT else tails
     for system, value in values.items():
         width, y = max(1, round(BAR_WIDTH * value / (max(values.values()) or 1))), baseline(top, system)
-        yield f'<rect class="{system}" x="{left}" y="{y - 12}" width="{width}" height="15"/>'
-        yield text(left + width + 4, y, rounded(value) + ("*" if any(results.values(case, system, "errors")) else ""))
+        yield f'<rect class="{system.split("-")[0]}" x="{left}" y="{y - 12}" width="{width}" height="15"/>'
+        label = rounded(value) if case in THROUGHPUT else tail(latencies[system])
+        yield text(left + width + 4, y, label + ("*" if results.failed(worst[system], system, "all") else ""))
 
 
 def baseline(top: int, system: str) -> int:
