@@ -3,6 +3,8 @@
 //! A hedge is an additional request. When all nodes are slow because all are overloaded, hedges would make them slower
 //! still. So reads earn them, one for every twenty.
 
+use crate::tick::Tick;
+
 /// No shorter silence counts: schedulers delay healthy processes this long.
 const SILENCE_MS_MIN: u64 = 5;
 
@@ -31,12 +33,19 @@ pub struct HedgeBudget {
 pub struct ResponseTimes {
     /// 0 before the first sample.
     p99_us: u64,
+    raised: Tick,
 }
 
 impl ResponseTimes {
-    /// One step up equals a hundred steps down. Steps are limited, so that one stall changes little.
-    pub fn observe(&mut self, took_ms: u64) {
+    /// One step up equals a hundred steps down. All calls that one stall has delayed make one step together.
+    pub fn observe(&mut self, now: Tick, took_ms: u64) {
         let took_us = took_ms.saturating_mul(1_000);
+        if took_us > self.p99_us {
+            if self.p99_us > 0 && now.since(self.raised) < took_ms {
+                return;
+            }
+            self.raised = now;
+        }
         let next = match self.p99_us {
             0 => took_us,
             p99_us => took_us.clamp(p99_us - p99_us / 250, p99_us.saturating_add(p99_us / 2)),
@@ -71,16 +80,16 @@ impl HedgeBudget {
 
 #[cfg(test)]
 mod tests {
-    use super::{HedgeBudget, READS_PER_HEDGE, ResponseTimes, SAVED_MAX};
+    use super::{HedgeBudget, READS_PER_HEDGE, ResponseTimes, SAVED_MAX, Tick};
 
     #[test]
     fn silence_follows_the_p99_but_not_one_stall() {
         let mut times = ResponseTimes::default();
-        [0, 1, 5_000].into_iter().for_each(|ms| times.observe(ms));
+        [0, 1, 5_000, 4_000, 3_000].into_iter().for_each(|ms| times.observe(Tick(5_000), ms));
         assert_eq!((times.silence_ms(500), times.silence_ms(2_000)), (6, 20));
-        (1..=1_000).for_each(|at| times.observe(if at % 20 == 0 { 40 } else { 1 }));
+        (1..=1_000).for_each(|at| times.observe(Tick(5_000 + 10 * at), if at % 20 == 0 { 40 } else { 1 }));
         assert_eq!(times.silence_ms(500), 80);
-        (0..1_000).for_each(|_| times.observe(1));
+        (0..1_000).for_each(|_| times.observe(Tick(20_000), 1));
         assert_eq!(times.silence_ms(500), 5);
     }
 

@@ -237,11 +237,21 @@ impl Driver {
             Effect::Send { .. } | Effect::Complete { .. } => unreachable!("calls and results are taken out before"),
             Effect::Health { link, up } => self.notify_health(link, up),
             Effect::Connect(link) => drop(spawn_local(Rc::clone(self).connect(link))),
+            Effect::Ping(link) => drop(spawn_local(Rc::clone(self).probe(link))),
             Effect::Disconnect(link) => {
                 self.engine().channels.remove(&link);
                 self.connections.borrow_mut().remove(&link);
             }
             Effect::Refresh { link, epoch } => self.refresh_from(link, epoch),
+        }
+    }
+
+    async fn probe(self: Rc<Self>, link: LinkId) {
+        let sent = self.connections.borrow().get(&link).map(|connection| connection.node.ping_request().send().promise);
+        if let Some(sent) = sent
+            && sent.await.is_ok()
+        {
+            self.engine().ponged(link);
         }
     }
 

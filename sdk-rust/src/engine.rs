@@ -119,6 +119,8 @@ pub(crate) enum Effect {
     Disconnect(LinkId),
     /// Make the call, then call [`Engine::answered`], [`Engine::refused`] or [`Engine::lost`].
     Send { call: u64, link: LinkId, budget: Duration },
+    /// Ping the node, and call [`Engine::ponged`] if it answers.
+    Ping(LinkId),
     /// Deliver a result.
     Complete { completer: Arc<dyn Completer>, token: u64, result: Result<Reply, Error> },
     /// A node has a layout of this epoch or a newer one.

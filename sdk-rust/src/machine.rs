@@ -43,6 +43,8 @@ pub enum MachineEffect {
     Connect(NodeId),
     /// Close the connection.
     Disconnect(NodeId),
+    /// Ping the node, and call [`Machine::ponged`] if it answers.
+    Ping(NodeId),
     /// Make this call, then call [`Machine::answered`], or [`Machine::disconnected`] if the connection breaks.
     Send {
         /// Identifies the call.
@@ -132,6 +134,11 @@ impl Machine {
         self.with_link(node, |engine, link, start| engine.unreachable(start + now, link));
     }
 
+    /// A node has answered a ping.
+    pub fn ponged(&mut self, node: NodeId) {
+        self.with_link(node, |engine, link, _| engine.ponged(link));
+    }
+
     /// A connection was lost.
     pub fn disconnected(&mut self, now: Duration, node: NodeId) {
         self.with_link(node, |engine, link, start| engine.disconnected(start + now, link));
@@ -175,6 +182,7 @@ impl Machine {
         Some(match effect {
             Effect::Connect(link) => MachineEffect::Connect(self.node(link)),
             Effect::Disconnect(link) => MachineEffect::Disconnect(self.node(link)),
+            Effect::Ping(link) => MachineEffect::Ping(self.node(link)),
             Effect::Send { call, link, budget } => {
                 let operations = self
                     .engine

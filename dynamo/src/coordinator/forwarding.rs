@@ -135,7 +135,12 @@ impl Forwarding {
             return Transition::Unmatched;
         }
         self.awaited_reads.remove(call.replica());
-        if !self.awaited_reads.is_empty() && matches!(result, Err(_) | Ok(Reply { outcome: Outcome::Failed(_), .. })) {
+        let has_failed = match &result {
+            // Any owner would refuse it, and its client must split the batch.
+            Ok(Reply { outcome: Outcome::Failed(failure), .. }) => failure.code != ErrorCode::TooLarge,
+            other => other.is_err(),
+        };
+        if has_failed && !self.awaited_reads.is_empty() {
             return Transition::Wait;
         }
         match result {

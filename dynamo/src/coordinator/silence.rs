@@ -91,14 +91,16 @@ impl Coordinator {
                     shared.silences.peer(node).silent_until = shared.silences.until;
                 }
             }
-            let silent = shared.silent(&state.route);
-            for spare in stage.spares(silent).iter() {
-                if shared.take_hedge() {
+            let mut has_budget = true;
+            for spare in stage.spares(shared.silent(&state.route)).iter() {
+                has_budget = shared.take_hedge();
+                if has_budget {
                     shared.counters.hedges += 1;
                     stage.hedge(spare, state, shared);
                 }
             }
-            if others(stage.awaited_reads().without(silent), &state.route).next().is_some() {
+            // A spare that is silent now may soon respond again. Later, the ordinary hedges ask it anyway.
+            if has_budget && shared.now.since(state.begun) < shared.config.hedge_after_ms {
                 self.watch_silence(calls.slot());
             }
         }
@@ -113,7 +115,7 @@ impl PendingOperation {
         // A batch counts once.
         if peer.sampled != now && self.stage.awaited_reads().contains(call.replica()) {
             peer.sampled = now;
-            peer.times.observe(now.since(self.state.begun));
+            peer.times.observe(now, now.since(self.state.begun));
         }
     }
 }

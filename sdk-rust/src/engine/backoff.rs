@@ -34,7 +34,7 @@ impl Engine {
         let waits = self.settings.attempts_max.is_none() && !self.settings.fail_fast && error.is_transient();
         let most = self.settings.attempts_max.unwrap_or(if waits { u32::MAX } else { ATTEMPTS_AT_ONCE });
         match self.table.get(ticket) {
-            Some(entry) if entry.sent < most => {}
+            Some(entry) if entry.sent.saturating_sub(entry.hedges) < most => {}
             _ => return RetryDecision::Refused,
         }
         match self.pay(now, ticket, cost) {

@@ -214,7 +214,7 @@ impl Link {
         self.breaker.is_open()
     }
 
-    fn tick(&self, now: Instant) -> Tick {
+    pub(super) fn tick(&self, now: Instant) -> Tick {
         Tick(now.saturating_duration_since(self.created).as_millis() as u64)
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dynamo::hedging::{ResponseTimes, WRITE_SILENCE_MS};
 
 use super::{
-    Engine,
+    Effect, Engine,
     large::time_to_carry,
     link::{LinkId, LinkState},
     table::{OperationTicket, Stage},
@@ -16,10 +16,13 @@ use super::{
 use crate::routing::{self, Kind, Route};
 
 /// The first hedge may go to the very node that the original one is waiting for.
-const HEDGES_MAX: u8 = 2;
+const HEDGES_MAX: u32 = 2;
 
 /// Writes and handshakes wait for at least this fraction of the attempt timeout.
 const TIMEOUT_DIVISOR: u32 = 10;
+
+/// After this many attempt timeouts, a silent connection is closed. A handshake is expensive for a node that is just busy.
+const ABANDON_TIMEOUTS: u32 = 4;
 
 /// If a check is later than this, the client itself has stalled, and a response may be waiting in its socket.
 const LAG_MAX: Duration = Duration::from_millis(10);
@@ -34,6 +37,8 @@ pub(super) struct Silence {
     dialed: Option<Instant>,
     /// Whether an operation has gone elsewhere, so that the circuit breaker sees too few calls to open.
     has_diverted: bool,
+    /// Whether a ping is unanswered. A node that only waits for its disk or its peers keeps its writes.
+    is_pinged: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,11 +69,22 @@ impl Engine {
         let link = &mut self.links[id.0];
         // The handshake is the first measure of the distance.
         let handshake = link.silence.dialed.filter(|_| link.is_up()).map(|at| now.saturating_duration_since(at) / 2);
+        if link.silence.avoided_by > AvoidedBy::Nothing {
+            // Operations that wait at other silent nodes can come here now.
+            self.next_silence_check = Some(now);
+        }
         link.silence = Silence { times: link.silence.times, ..Silence::default() };
-        took.or(handshake).into_iter().for_each(|took| link.silence.times.observe(took.as_millis() as u64));
+        let tick = link.tick(now);
+        took.or(handshake).into_iter().for_each(|took| link.silence.times.observe(tick, took.as_millis() as u64));
         if link.calls > link.remote_calls {
             self.await_response(now, id, self.links[id.0].large_bytes);
         }
+    }
+
+    /// A node has answered [`Effect::Ping`].
+    pub(crate) fn ponged(&mut self, link: LinkId) {
+        let silence = &mut self.links[link.0].silence;
+        (silence.is_pinged, silence.avoided_by) = (false, silence.avoided_by.min(AvoidedBy::Reads));
     }
 
     pub(super) fn check_silence(&mut self, now: Instant) {
@@ -79,7 +95,12 @@ impl Engine {
             match self.links[link.0].silence.due.take() {
                 Some(due) if now < due => self.check_at(link, due),
                 Some(due) => self.escalate(now, link, now - due),
-                None => {}
+                None => continue,
+            }
+            if self.links[link.0].silence.avoided_by > AvoidedBy::Nothing
+                && self.health_of(link).is_some_and(|health| health.in_flight > 0)
+            {
+                self.move_operations(now, link);
             }
         }
     }
@@ -90,7 +111,7 @@ impl Engine {
         let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::Everything };
         // An older or a distant node would not catch up afterward, and its next puts would become siblings.
         let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
-        if target.silence.avoided_by < least || is_bound() || self.settings.random_node || self.settings.is_background {
+        if target.silence.avoided_by < least || is_bound() {
             return None;
         }
         let operation = &entry.submission.operation;
@@ -117,16 +138,20 @@ impl Engine {
             return self.end_silence(now, id, None);
         }
         let (avoided_by, wait) = match link.silence.avoided_by {
-            AvoidedBy::Nothing => (AvoidedBy::Reads, self.long_silence(id)),
-            AvoidedBy::Reads if is_connecting || lag > LAG_MAX => (AvoidedBy::Reads, LAG_MAX),
+            _ if is_connecting => (AvoidedBy::Reads, self.long_silence(id)),
+            _ if !link.silence.is_pinged => {
+                self.links[id.0].silence.is_pinged = true;
+                self.effects.push(Effect::Ping(id));
+                (AvoidedBy::Reads, self.long_silence(id))
+            }
+            AvoidedBy::Reads if lag > LAG_MAX => (AvoidedBy::Reads, LAG_MAX),
             AvoidedBy::Everything if link.silence.has_diverted && !self.is_awaited(id) => {
                 return self.abandon_connection(now, id);
             }
-            AvoidedBy::Reads | AvoidedBy::Everything => (AvoidedBy::Everything, self.attempt_timeout().max(LAG_MAX)),
+            _ => (AvoidedBy::Everything, ABANDON_TIMEOUTS * self.attempt_timeout().max(LAG_MAX)),
         };
         self.links[id.0].silence.avoided_by = avoided_by;
         self.check_at(id, now + wait);
-        self.move_operations(now, id);
     }
 
     /// Hedges the reads that a silent node has, and reroutes what has not been sent to it.
@@ -135,7 +160,9 @@ impl Engine {
             Stage::Gathered { link } if link == from => Some((ticket, false)),
             Stage::Sent { link, .. } if link == from && entry.kind == Kind::Read && !self.is_remote(entry) => {
                 let has_attempts = self.settings.attempts_max.is_none_or(|most| entry.sent < most);
-                (has_attempts && entry.hedges < HEDGES_MAX).then_some((ticket, true))
+                // A settling read proposes, so its hedge would compete with it.
+                let is_settling = entry.submission.operation.consistency.is_settling();
+                (has_attempts && !is_settling && entry.hedges < HEDGES_MAX).then_some((ticket, true))
             }
             Stage::Gathered { .. } | Stage::Sent { .. } | Stage::Waiting | Stage::Paused => None,
         });
@@ -143,7 +170,7 @@ impl Engine {
         movable.sort_unstable_by_key(|(ticket, _)| ticket.sequence);
         for (ticket, is_hedge) in movable {
             let Some(to) = self.detour(ticket, from).filter(|_| !is_hedge || self.hedges.spend()) else { continue };
-            self.table.get_mut(ticket).into_iter().for_each(|entry| entry.hedges += u8::from(is_hedge));
+            self.table.get_mut(ticket).into_iter().for_each(|entry| entry.hedges += u32::from(is_hedge));
             self.counts.hedges += u64::from(is_hedge);
             self.leave_link(ticket);
             self.gather(now, ticket, to);
@@ -167,6 +194,9 @@ impl Engine {
     }
 
     fn check_at(&mut self, link: LinkId, at: Instant) {
+        if self.layout.replicas < 2 || self.settings.random_node || self.settings.is_background {
+            return;
+        }
         self.links[link.0].silence.due = Some(at);
         self.next_silence_check = Some(self.next_silence_check.map_or(at, |earlier| earlier.min(at)));
     }

@@ -54,7 +54,8 @@ pub(crate) struct Entry {
     pub(super) sent: u32,
     /// How often it was sent to the same node again.
     pub(super) repeats: u32,
-    pub(super) hedges: u8,
+    /// How many of its attempts were hedges, which do not use up retries.
+    pub(super) hedges: u32,
     /// How often it has paused.
     pub(super) pauses: u32,
     /// The price of its last retry, and the one that its next retry still has to pay.

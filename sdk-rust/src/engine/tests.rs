@@ -177,7 +177,7 @@ impl Bench {
                     }
                     Effect::Complete { completer, token, result } => completer.complete(token, result),
                     Effect::Refresh { .. } => self.refreshes += 1,
-                    Effect::Health { .. } => {}
+                    Effect::Health { .. } | Effect::Ping(_) => {}
                 }
             }
         }

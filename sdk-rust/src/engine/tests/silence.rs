@@ -26,7 +26,7 @@ fn a_read_is_hedged_and_later_ones_avoid_the_node_until_it_is_given_up() {
     let silent = bench.sent[0].0;
     assert!(bench.sent[1..].iter().all(|(link, _)| *link != silent));
     assert_eq!((bench.engine.counts.hedges, bench.engine.counts.retries), (1, 0));
-    bench.pass(600);
+    bench.pass(2_100);
     assert_eq!(bench.disconnects, [silent]);
 }
 
@@ -77,4 +77,25 @@ fn a_read_leaves_a_stalled_handshake_and_distance_is_not_silence() {
     bench.settle();
     bench.pass(30);
     assert_eq!((bench.sent.len(), bench.engine.counts.hedges), (1, 0));
+}
+
+#[test]
+fn a_node_that_answers_pings_keeps_its_writes() {
+    let mut bench = current();
+    for _ in 0..10 {
+        bench.put("k", 2_000);
+        bench.pass(40);
+        bench.engine.ponged(bench.sent[0].0);
+    }
+    assert!(bench.sent.iter().all(|(link, _)| *link == bench.sent[0].0));
+}
+
+#[test]
+fn a_refused_hedge_does_not_fail_its_read() {
+    let mut bench = Bench::with(3, 1_024, Some(2), false);
+    bench.get("k", 2_000);
+    bench.pass(5);
+    bench.answer(1, &failed(ErrorCode::Overloaded));
+    bench.answer(0, &absent());
+    assert!(bench.notes.only(1).is_ok());
 }

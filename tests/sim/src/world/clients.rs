@@ -307,6 +307,15 @@ impl World {
                 self.queue.push(self.now_us + took_us, Event::Dialled { client, node });
             }
             MachineEffect::Disconnect(_) => {}
+            MachineEffect::Ping(id) => {
+                let node = &self.nodes[number(id)];
+                if node.process.is_some()
+                    && node.paused_until_us <= self.now_us
+                    && self.network.is_whole(party, number(id))
+                {
+                    self.clients[client].machine.ponged(id);
+                }
+            }
             MachineEffect::Refresh(node) => {
                 let to = number(node);
                 self.send(party, to, 0, Body::AskLayout { epoch: 0 });
