@@ -502,6 +502,12 @@ impl Driver {
                     state.links.ask(to, call, operation, (deadline.unwrap_or(now.after(REPAIR_MS)), trace), urgency);
                 }
                 Effect::Forward { call, to, operation, deadline } => {
+                    // The other node does the work, and may be frozen.
+                    if let Some(ticket) = state.coordinator.request(call).map(|request| Ticket(request.0))
+                        && let Some(client) = state.clients.companion(ticket)
+                    {
+                        client.reserved.retain(|(at, _)| *at != ticket.index());
+                    }
                     let trace = self.trace(state, call);
                     state.links.forward(to, call, *operation, (deadline, trace));
                 }

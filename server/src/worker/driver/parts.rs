@@ -8,7 +8,7 @@ use std::{
 
 use dynamo::{
     command::Command,
-    operation::{Action, Failure},
+    operation::{Action, ErrorCode, Failure},
 };
 use tokio::{
     task::{spawn_local, yield_now},
@@ -26,6 +26,9 @@ const PAUSES_SHARE: f64 = 0.4;
 
 /// The longest that it pauses, however much time it has.
 const PAUSES_MAX: Duration = Duration::from_secs(1);
+
+/// The share of its time that a call may wait for memory. The results of its earlier parts must reach the client in time.
+const MEMORY_WAIT_SHARE: f64 = 0.7;
 
 /// A write counts once more for so many bytes of its value: they cost at least as much as a short one.
 const WRITE_BYTES: usize = 16 << 10;
@@ -73,19 +76,22 @@ impl Driver {
         terms: Terms,
         mut waited: Duration,
     ) {
-        let mut rest = rest.into_iter();
+        let budget = Duration::from_millis(terms.deadline.since(self.now()));
+        let (mut rest, latest) = (rest.into_iter(), Instant::now() + budget.mul_f64(MEMORY_WAIT_SHARE));
         while rest.len() > 0 {
             yield_now().await;
             let length = match self.reserve_part(call, first, rest.as_slice(), terms) {
                 Ok(length) => length,
                 Err(bytes) => {
-                    let (began, deadline) = (Instant::now(), self.node.clock.instant_of(terms.deadline));
-                    let reserved = timeout_at(deadline.into(), self.record_memory(terms).reserve(bytes)).await.ok();
+                    let began = Instant::now();
+                    let reserved = timeout_at(latest.into(), self.record_memory(terms).reserve(bytes)).await;
                     waited += began.elapsed();
-                    // After their deadline, the coordinator refuses them all without reading anything.
-                    let length = if reserved.is_some() { 1 } else { rest.len() };
-                    self.with_client(call, |client| client.reserved.extend(reserved.map(|it| (first, it))));
-                    length
+                    let Ok(reserved) = reserved else {
+                        self.note_waited(call, waited);
+                        return self.start(call, first, rest.map(|operation| operation.and(Err(not_started()))), terms);
+                    };
+                    self.with_client(call, |client| client.reserved.push((first, reserved)));
+                    1
                 }
             };
             self.note_waited(call, waited);
@@ -122,6 +128,11 @@ impl Driver {
             change(client);
         }
     }
+}
+
+fn not_started() -> Failure {
+    let message = "the operation waited too long behind others on large records; nothing was done. Try again";
+    Failure::new(ErrorCode::QuorumTimeout, message)
 }
 
 /// How many of a call's next operations begin together: up to the write with which so many are reached. Reads are quick, and quicker
