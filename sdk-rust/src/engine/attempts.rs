@@ -79,6 +79,14 @@ impl Engine {
         }
     }
 
+    /// An attempt has timed out. A retry with a fence starts over and costs more, so with the same timeout on a slow disk,
+    /// none would ever finish.
+    pub(super) fn allow_more_time(&mut self, ticket: OperationTicket, timeout: Duration) {
+        if let Some(entry) = self.table.get_mut(ticket).filter(|entry| entry.limits.has_limit()) {
+            entry.timeout_min = entry.timeout_min.max(timeout);
+        }
+    }
+
     /// Notes whether the first owner of a key has taken part in a successful write.
     pub(super) fn note_receipt(&mut self, now: Instant, ticket: OperationTicket, receipt: &Receipt) {
         let Some(entry) = self.table.get(ticket).filter(|entry| entry.limits.has_limit() && entry.is_plain()) else {

@@ -236,7 +236,12 @@ impl Engine {
     fn settle(&mut self, now: Instant, sent_at: Instant, ticket: OperationTicket, reply: Reply) {
         let Some(entry) = self.table.get(ticket) else { return };
         match reply.outcome {
-            Outcome::Failed(failure) => self.attempt_failed(now, ticket, AttemptError::Refused(failure)),
+            Outcome::Failed(failure) => {
+                if failure.code == ErrorCode::QuorumTimeout {
+                    self.allow_more_time(ticket, 2 * now.saturating_duration_since(sent_at));
+                }
+                self.attempt_failed(now, ticket, AttemptError::Refused(failure));
+            }
             _ if !answers(entry, &reply) => self.attempt_failed(now, ticket, AttemptError::Refused(misunderstood())),
             _ if !has_sound_values(entry, &reply) => self.attempt_failed(now, ticket, AttemptError::Refused(damaged())),
             _ if entry.has_superseded(ticket) => self.extend_timeout(now, sent_at, ticket),

@@ -48,6 +48,9 @@ impl Engine {
                 Stage::Paused => self.resume(now, ticket, prefer),
                 Stage::Gathered { .. } => self.attempt_failed(now, ticket, AttemptError::NotSent),
                 Stage::Sent { .. } => {
+                    // The first attempts stay short, to get past a frozen node.
+                    let sent = self.table.get(ticket).map_or(0, |entry| entry.sent);
+                    self.allow_more_time(ticket, self.attempt_timeout().saturating_mul(sent.saturating_sub(1)));
                     self.call_is_late(now, stage);
                     self.attempt_failed(now, ticket, AttemptError::TimedOut);
                 }

@@ -144,3 +144,19 @@ fn only_a_first_attempt_says_that_other_owners_could_take_it() {
     bench.answer(0, &failed(ErrorCode::Unavailable));
     assert!(!last_attempt(&bench).has_alternative);
 }
+
+#[test]
+fn a_write_that_times_out_gets_more_time() {
+    let bench = || {
+        let mut bench = Bench { wall_ms: 1_700_000_000_000, ..Bench::with(1, 1_024, None, false) };
+        bench.put("k", 20_000);
+        bench
+    };
+    let (mut slow, mut silent) = (bench(), bench());
+    slow.pass(499);
+    slow.answer(0, &failed(ErrorCode::QuorumTimeout));
+    slow.pass(20);
+    assert_eq!(slow.budgets_ms, [500, 998]);
+    silent.pass(3_000);
+    assert_eq!(silent.budgets_ms, [500, 500, 500, 1_000, 1_500]);
+}
