@@ -68,7 +68,9 @@ KUBERNETES = "tests/kubernetes/test_lifecycle.py"
 # The Kubernetes test allows no failed operation, and its control plane and pods need a core or two.
 # The row "refresh-storm" needs both cores for a thousand clients, none of which may see a failure.
 ALONE_ROWS = ("tests/proof row hostile", "tests/proof row refresh-storm")
-ALONE = (*ALONE_ROWS, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
+# A restarted node has eight seconds to sync and take part in an audit before it is killed again.
+OUTAGES = "tests/e2e::cli::reaping::disk_use_levels_off_with_a_node_away_a_third_of_the_time"
+ALONE = (*ALONE_ROWS, OUTAGES, "bench/peers, every row once", KUBERNETES, PACKAGES, PARITY)
 
 OWN_WRAPPER = str(ROOT / "tests/support/rustc")
 WRAPPER = {
