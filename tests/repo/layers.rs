@@ -12,6 +12,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("hlc", 0),
     ("random", 0),
     ("peer_health", 1),
+    ("hedging", 1),
     ("upgrade", 1),
     ("segment", 1),
     ("range_read", 1),

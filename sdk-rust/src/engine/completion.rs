@@ -210,7 +210,8 @@ impl Engine {
             _ => Error::timeout("every attempt timed out"),
         };
         let error = if entry.submission.operation.address.is_item() { error.for_group() } else { error };
-        let error = error.with_story(maybe_applied, node, entry.sent, elapsed).with_asked(asked);
+        let error =
+            error.with_story(maybe_applied, node, entry.sent.saturating_sub(entry.hedges), elapsed).with_asked(asked);
         self.complete(now, ticket, Err(error));
     }
 

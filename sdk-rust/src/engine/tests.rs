@@ -289,6 +289,7 @@ fn large_values_take_turns_and_small_ones_go_between_them() {
 fn a_late_answer_still_counts_and_the_retry_is_forgotten() {
     let mut bench = Bench::new(3, 1024);
     bench.get("k", 2000);
+    while bench.engine.hedges.spend() {}
     bench.pass(510);
     assert_eq!(bench.sent.len(), 2, "it went elsewhere");
     assert_ne!(bench.sent[0].0, bench.sent[1].0);
