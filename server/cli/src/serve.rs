@@ -1,5 +1,6 @@
 //! `quorate serve`: runs one node until it is stopped.
 
+mod allocator;
 mod notify;
 
 use std::{io, path::PathBuf, process::ExitCode, thread};
@@ -117,6 +118,7 @@ impl Serve {
                 return ExitCode::from(EXIT_CONFIGURATION);
             }
         };
+        allocator::fit_memory_limit();
         let _logging = log::start(&config.log);
         notes.iter().for_each(|note| tracing::warn!("{note}"));
         raise_file_limit(config.admission.connections_max);
