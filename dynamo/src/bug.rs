@@ -228,6 +228,8 @@ bugs! {
     RegisterConflictWithoutAgreement,
     /// An acceptor whose record was lost promises again what it had refused.
     RebuiltRegisterForgetsPromise,
+    /// A register is rebuilt while a proposal that it had accepted can still reach a majority.
+    RebuildForgetsVote,
     /// A register whose tombstone was removed accepts what it had refused before.
     RemovedRegisterForgetsPromise,
     /// Registers treat stamped writes like those of older clients, and apply them again once they are forgotten.

@@ -9,6 +9,9 @@
 //! at `quorum` is at a majority of them. The owners of newer configurations are also asked, and their records are
 //! merged, but nothing relies on them.
 //!
+//! A register may have held a vote that its proposer still counts. So the other owners first promise a higher ballot:
+//! each has then accepted that proposal already, or never will.
+//!
 //! If there can never be enough answers, because the partition has one owner or the others were force-removed, the
 //! record stays unreadable until an operator accepts the loss ([`Rebuild::accepting_loss`]). It is then replaced by
 //! what the other owners have, or removed if they have nothing. An owner that is merely unreachable is still waited
@@ -28,6 +31,7 @@ use crate::{
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
+    version::Object,
 };
 
 #[derive(Debug)]
@@ -38,13 +42,14 @@ pub struct Rebuild {
     need: usize,
     /// Whether the operator accepts losing what only this record has.
     accepts_loss: bool,
+    is_fenced: bool,
     phase: Phase,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Other {
     node: NodeIndex,
-    /// Whether it belongs to the oldest active configuration.
+    /// Whether it belongs to the oldest active configuration, and has promised if it was asked to.
     counts: bool,
 }
 
@@ -53,6 +58,8 @@ enum Phase {
     Idle,
     /// The records of the other owners are being read.
     Reading,
+    /// They are asked for promises.
+    Fencing,
     Writing,
 }
 
@@ -76,7 +83,7 @@ impl Rebuild {
                 }
             }
         }
-        Self { view, store_key, others, need, accepts_loss: false, phase: Phase::Idle }
+        Self { view, store_key, others, need, accepts_loss: false, is_fenced: false, phase: Phase::Idle }
     }
 
     /// The same if the operator accepts losing what only this record has. It is used only if there can't be enough
@@ -96,12 +103,15 @@ impl Rebuild {
         match mem::replace(&mut self.phase, Phase::Idle) {
             Phase::Idle if self.others.is_empty() && !self.accepts_loss => TaskStep::End(TaskResult::Failed),
             Phase::Idle if self.others.is_empty() => self.replace(None),
-            Phase::Idle => {
-                self.phase = Phase::Reading;
-                let operation =
-                    ReplicaRequest { view: self.view, store_key: self.store_key, action: ReplicaAction::Read };
-                let ask = |other: &Other| RoundRequest::Peer { to: other.node, operation: operation.clone() };
-                TaskStep::Ask(self.others.iter().map(ask).collect())
+            Phase::Idle => self.ask_others(Phase::Reading, ReplicaAction::Read),
+            Phase::Fencing => {
+                // A refusal returns the record too, and means that the owner has promised even more.
+                self.others
+                    .iter_mut()
+                    .zip(&answers)
+                    .for_each(|(other, answer)| other.counts &= holding(answer).is_some());
+                (self.is_fenced, self.accepts_loss) = (true, false);
+                self.ask_others(Phase::Reading, ReplicaAction::Read)
             }
             Phase::Reading => self.write(&answers),
             Phase::Writing => match answers.first().map(merge_result) {
@@ -113,6 +123,13 @@ impl Rebuild {
         }
     }
 
+    fn ask_others(&mut self, phase: Phase, action: ReplicaAction) -> TaskStep {
+        self.phase = phase;
+        let operation = ReplicaRequest { view: self.view, store_key: self.store_key, action };
+        let ask = |other: &Other| RoundRequest::Peer { to: other.node, operation: operation.clone() };
+        TaskStep::Ask(self.others.iter().map(ask).collect())
+    }
+
     fn write(&mut self, answers: &[RoundAnswer]) -> TaskStep {
         let answered = self.others.iter().zip(answers);
         let good = answered.filter_map(|(other, answer)| Some((other.counts, holding(answer)?)));
@@ -121,6 +138,10 @@ impl Rebuild {
         let is_loss_accepted = self.accepts_loss && have_all_spoken(answers);
         if !(are_enough || is_loss_accepted) {
             return TaskStep::End(TaskResult::Failed);
+        }
+        let must_fence = are_enough && !self.is_fenced && !is_on(Bug::RebuildForgetsVote);
+        if must_fence && let Some(prepare) = prepare_above(&self.store_key, &good) {
+            return self.ask_others(Phase::Fencing, ReplicaAction::Vote(prepare));
         }
         match merge(&self.store_key, &good) {
             Some(record) => self.replace(record),
@@ -164,6 +185,17 @@ fn holding(answer: &RoundAnswer) -> Option<Option<&Bytes>> {
     }
 }
 
+/// A request for a promise above those in these records; `None` unless one is a register. A proposal follows a majority's
+/// promises, so its ballot is among them.
+fn prepare_above(store_key: &StoreKey, held: &[Option<&Bytes>]) -> Option<Bytes> {
+    let promise = |bytes: &&Bytes| {
+        let record::Record { bucket, key, object, .. } = record::decode(store_key, bytes).ok()?;
+        Some((object.register.as_ref()?.promised.max(object.ballot()), Address { store_key: *store_key, bucket, key }))
+    };
+    let (highest, address) = held.iter().flatten().filter_map(promise).max_by_key(|(ballot, _)| *ballot)?;
+    Some(record::encode(&address, &Object::prepare(highest.next(0))).into())
+}
+
 /// The merge of the owners' records: `Some(None)` if none of them has one, `None` if one of them is invalid.
 fn merge(store_key: &StoreKey, held: &[Option<&Bytes>]) -> Option<Option<Bytes>> {
     let mut merged: Option<record::Record> = None;
@@ -194,10 +226,10 @@ mod tests {
         local_partitions::LocalPartitions,
         operation::Address,
         record,
-        replica::{ReplicaReply, WriteOperation},
+        replica::{ReplicaAction, ReplicaReply, WriteOperation},
         ring::Ring,
         round::{RoundAnswer, RoundRequest, TaskResult, TaskStep},
-        version::Object,
+        version::{Object, register::Ballot},
     };
 
     /// The partitions of node 0, which this many nodes own.
@@ -296,6 +328,39 @@ mod tests {
     fn a_loss_that_is_accepted_while_an_owner_is_away_is_noticed() {
         let rule = a_loss_is_accepted_once_everybody_has_spoken_and_nobody_is_merely_away;
         assert_noticed(Bug::AcceptLossWithOwnerAway, rule);
+    }
+
+    #[test]
+    fn a_proposal_that_the_lost_record_accepted_is_kept_or_never_chosen() {
+        fn rule() {
+            let ballot = Ballot::default().next(7);
+            let mut proposal = Object::prepare(ballot.next(7));
+            proposal.context.add(ballot.dot());
+            // The round before which the proposal reaches a second owner, which makes a majority.
+            for arrival in 0..4 {
+                let mut owners = [Object::prepare(ballot), Object::prepare(Ballot::default())];
+                let mut rebuild = Rebuild::new(&holdings(3), address().store_key);
+                let (mut answers, mut is_chosen, mut kept) = (Vec::new(), false, None);
+                for round in 0..4 {
+                    is_chosen |= round == arrival && owners[0].vote(&proposal);
+                    let TaskStep::Ask(asks) = rebuild.next(core::mem::take(&mut answers)) else { continue };
+                    for (ask, owner) in asks.into_iter().zip(&mut owners) {
+                        let decode = |bytes: &Bytes| record::decode_of(&address(), bytes).unwrap();
+                        if let RoundRequest::LocalWrite { operation: WriteOperation::Rebuild { record, .. } } = &ask {
+                            kept = record.as_ref().map(decode);
+                        } else if let RoundRequest::Peer { operation, .. } = &ask
+                            && let ReplicaAction::Vote(vote) = &operation.action
+                        {
+                            owner.vote(&decode(vote));
+                        }
+                        answers.push(RoundAnswer::Peer(ReplicaReply::Record(record::encode(&address(), owner).into())));
+                    }
+                }
+                assert_eq!(kept.unwrap().ballot() == ballot, is_chosen, "round {arrival}");
+            }
+        }
+        rule();
+        assert_noticed(Bug::RebuildForgetsVote, rule);
     }
 
     fn is_replaced_by(next: &TaskStep, expected: Option<&Bytes>) -> bool {

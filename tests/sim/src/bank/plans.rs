@@ -38,6 +38,7 @@ const ELSEWHERE: &[(Bug, &str)] = &[
     (Bug::CopyCountsAsAccepted, COPIED_IN_BETWEEN),
     (Bug::RegisterLeadKeptAcrossViews, COPIED_IN_BETWEEN),
     (Bug::RebuiltRegisterForgetsPromise, COPIED_IN_BETWEEN),
+    (Bug::RebuildForgetsVote, "a record must be damaged and rebuilt between two votes of one round"),
     (Bug::RegisterBallotRepeated, COPIED_IN_BETWEEN),
     (Bug::BuildsOnUnchosen, "only a watch can tell, and only if it could read every owner all the time"),
     (Bug::ProposerHidesDoubt, "the write must be chosen and then forgotten between two rounds of its proposer"),
