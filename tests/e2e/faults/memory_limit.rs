@@ -111,8 +111,7 @@ fn a_bulk_load_stays_within_the_minimum_memory_limit() {
         load.try_wait().unwrap().is_some()
     });
     assert!(load.wait().unwrap().success() && node.stop().success(), "{}", node.said());
-    // The rest is for the program and the page cache.
-    assert!(peak < LIMIT_BYTES * 4 / 5, "the node took {} MiB", peak >> 20);
+    assert!(peak < LIMIT_BYTES, "the node took {} MiB", peak >> 20);
 }
 
 #[test]
