@@ -55,8 +55,8 @@ fn an_idle_node_is_small_and_a_thousand_announcements_of_large_frames_cost_nothi
     let address = cluster.address(0);
     assert_serves(address, "before");
     let idle = cluster.resident_bytes(0);
-    // About 28 MiB of this is the unoptimized program itself.
-    assert!(idle <= 72 * MIB, "an idle node has {} MiB resident", idle / MIB);
+    let allocated = super::memory_limit::anonymous_bytes(cluster.process_id(0).expect("the node runs"));
+    assert!(allocated <= 44 * MIB, "an idle node has allocated {} MiB", allocated / MIB);
     for words in [(64 * MIB / 8) as u32, 1000, u32::MAX] {
         let attackers: Vec<TcpStream> = (0..ATTACKERS)
             .map(|_| {
