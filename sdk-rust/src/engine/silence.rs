@@ -58,7 +58,7 @@ impl Engine {
         }
     }
 
-    /// A call with so many bytes of large operations awaits its response.
+    /// Starts the silence timer unless it is running, and extends it by the transfer time of `large_bytes`.
     pub(super) fn await_response(&mut self, now: Instant, link: LinkId, large_bytes: usize) {
         let due = self.links[link.0].silence.due.unwrap_or_else(|| now + self.short_silence(link));
         self.check_at(link, due + time_to_carry(large_bytes));
