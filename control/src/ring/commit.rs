@@ -82,8 +82,11 @@ async fn check_rejoining(host: &impl Host, survey: &MemberReports, old: &Layout,
         (!matches!(answer, Some(Ok(_)))).then_some((index, member.name.as_str()))
     });
     let (silent, names): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().flatten().unzip();
-    let lacks_majority =
-        |at| 2 * new.owners(at).filter(|owner| silent.contains(owner)).count() >= new.owners(at).count();
+    let is_away = |owner| new.member(owner).is_some_and(|member| survey.is_away(member.id));
+    let lacks_majority = |at| {
+        let down = new.owners(at).filter(|owner| silent.contains(owner) || is_away(*owner));
+        new.owners(at).any(|owner| silent.contains(&owner)) && 2 * down.count() >= new.owners(at).count()
+    };
     if !silent.is_empty() && (0..new.partitions()).any(lacks_majority) {
         return Err(refused(format!(
             "quorums would depend on rejoining nodes that are not responding ({}); nothing was done. Start them \

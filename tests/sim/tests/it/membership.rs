@@ -128,20 +128,21 @@ fn a_lock_out_that_is_lost_with_its_node_can_be_repeated() {
 
 #[test]
 fn a_node_that_is_down_is_taken_back_only_if_quorums_can_do_without_it() {
-    for (replicas, accepts_loss, outcome) in [
-        (1, false, Outcome::Refused),
-        (2, false, Outcome::Refused),
-        (2, true, Outcome::Committed),
-        (3, false, Outcome::Committed),
+    for (replicas, down, accepts_loss, outcome) in [
+        (1, 3..4, false, Outcome::Refused),
+        (2, 3..4, false, Outcome::Refused),
+        (2, 3..4, true, Outcome::Committed),
+        (3, 3..4, false, Outcome::Committed),
+        (3, 2..4, false, Outcome::Refused),
     ] {
         let mut world = Simulation::scripted(Plan { replicas, accepts_loss, ..Plan::quiet((5, 4), 4, 1) });
         let rejoin = [Change::Join(world.newest().members[3].clone())];
         assert_eq!(world.change_ring(0, &[Change::Leave(id(3))]), Outcome::Committed);
         world.pass(15_000);
-        world.stop(3);
+        down.clone().for_each(|node| world.stop(node));
         assert_eq!(world.change_ring(0, &rejoin), outcome, "N = {replicas}");
         if outcome == Outcome::Refused {
-            world.start(3);
+            down.for_each(|node| world.start(node));
             world.pass(5_000);
             assert_eq!(world.change_ring(0, &rejoin), Outcome::Committed);
         }
