@@ -99,7 +99,7 @@ exemptions! {
         reason: "Consensus needs a majority. The run skips its convergence checks if the acceptors are lost.",
         manual: "A ring that has lost a majority of its acceptors, or of a partition's owners, needs an operator.";
     RevivedLostNode: Inherent,
-        reason: "The operator refuses the only way out. The run skips its convergence checks.",
+        reason: "A majority of some owners is destroyed. The operator accepts the loss, and the run is checked as usual.",
         manual: "If you revert the replacement of a destroyed node, the ring waits for it until you accept the loss.";
     StackedChanges: Choice,
         reason: "Every active configuration adds a quorum to each request, so their number is bounded.",

@@ -6,7 +6,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use dynamo::{
     hint::HintKey,
-    layout::{Layout, Level, Member, MemberState},
+    layout::{Level, Member, MemberState},
     maintenance::Input,
     operation::{Action, Consistency, Operation},
     record,
@@ -104,8 +104,8 @@ impl Simulation {
         {
             if self.now_us > until_us {
                 if Exemption::RevivedLostNode.excuses(self.has_revived_lost_member()) {
-                    self.figures.sometimes.unchangeable += 1;
-                    return false;
+                    self.plan.accepts_loss = true;
+                    return self.wait_until_stable();
                 }
                 let what = self.unsettled();
                 self.oracle.broken(Invariant::I9, || what);
@@ -191,14 +191,16 @@ impl Simulation {
 }
 
 impl World {
-    /// Whether an operator has reverted the replacement of a destroyed node, and refuses the loss that removing it again
-    /// would mean. The ring then rightly waits for that node.
+    /// Whether an operator has reverted the replacement of a destroyed node, and refuses the loss that removing it, or
+    /// another destroyed owner of its partitions, would mean. The ring then rightly waits.
     fn has_revived_lost_member(&self) -> bool {
-        let Some(lost) = self.lost_member() else { return false };
-        let was_leaving = |layout: &Arc<Layout>| {
-            layout.members.iter().any(|member| member.id == lost.id && member.state == MemberState::Leaving)
+        let was_revived = |node: usize| {
+            let members = self.decided.values().flat_map(|layout| &layout.members);
+            let mut states = members.filter(|member| number(member.id) == node).map(|member| member.state);
+            states.any(|state| state == MemberState::Leaving) && states.any(|state| state == MemberState::Active)
         };
-        !self.plan.accepts_loss && self.figures.sometimes.losses_refused > 0 && self.decided.values().any(was_leaving)
+        let refuses = !self.plan.accepts_loss && self.figures.sometimes.losses_refused > 0;
+        refuses && (0..self.plan.nodes).any(|node| self.nodes[node].is_out && was_revived(node))
     }
 
     /// Whether most acceptors are running.
