@@ -32,6 +32,9 @@ const SPACING: Duration = Duration::from_millis(100);
 /// won't send its layout must not be asked ten times a second by every client.
 const DOUBLINGS_MAX: u32 = 6;
 
+/// How often the timeout doubles with it: each refresh starts over, so on a slow link none would finish otherwise.
+const TIMEOUT_DOUBLINGS_MAX: u32 = 3;
+
 impl Driver {
     /// A node has a layout of this epoch: fetches it from there, unless a refresh is scheduled already.
     pub(super) fn refresh_from(self: &Rc<Self>, link: LinkId, epoch: u64) {
@@ -99,7 +102,9 @@ impl Driver {
         let Some(kv) = kv else { return false };
         self.shared.refreshes.fetch_add(1, Ordering::Relaxed);
         let have = self.shared.layout();
-        match timeout(self.shared.config.timeout, fetch(&kv, Some(&have), self.shared.config.timeout)).await {
+        let fruitless = self.shared.refresh.lock().unwrap_or_else(PoisonError::into_inner).fruitless;
+        let limit = self.shared.config.timeout.saturating_mul(1 << fruitless.min(TIMEOUT_DOUBLINGS_MAX));
+        match timeout(limit, fetch(&kv, Some(&have), limit)).await {
             Ok(Ok(Some(layout))) => return self.follow(layout, have.epoch),
             Ok(Ok(None)) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the layout could not be refreshed"),

@@ -19,13 +19,14 @@ use dynamo::{
     replica::{ReplicaReply, ReplicaRequest},
     round::RoundAnswer,
 };
+use futures_util::FutureExt;
 use schema::convert::{
     BATCH_BYTES_MAX, RequestHeader, Role, decode_move_answers, decode_peer_results, decode_positions,
     decode_tree_answers, encode_move_questions, encode_peer_operations, encode_tree_questions, peer_operation_bytes,
 };
 use tokio::{
     sync::{Notify, watch},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{Driver, local::Answered};
@@ -49,6 +50,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// How often a connection is checked with a ping, and how long the answer may take.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Both timeouts double whenever one of them cuts calls off, up to this factor and for this long. A slow link would
+/// otherwise carry the same calls again and again.
+const SLOWDOWN_MAX: u32 = 8;
+const SLOWDOWN_LIFETIME: Duration = Duration::from_secs(300);
 
 /// In a large ring, a connection is closed after this many pings without a call: longer than the pauses within one task.
 const IDLE_PINGS_MAX: u32 = 3;
@@ -76,6 +82,8 @@ struct Link {
     operations: VecDeque<(CallId, ReplicaRequest)>,
     movements: VecDeque<(CallId, MoveRequest)>,
     in_flight: usize,
+    /// The factor for timeouts, and when it was set.
+    slowdown: Option<(u32, Instant)>,
     /// Wakes the task that waits to connect: the node is alive, or a call is queued.
     alive: Rc<Notify>,
     /// Makes the task that keeps the connection close it.
@@ -212,6 +220,18 @@ impl Links {
             if is_timeout {
                 link.broken.notify_one();
             }
+        }
+    }
+
+    fn slowdown(&mut self, node: NodeIndex) -> u32 {
+        let slowdown = self.link(node).and_then(|link| link.slowdown);
+        slowdown.filter(|(_, since)| since.elapsed() < SLOWDOWN_LIFETIME).map_or(1, |(factor, _)| factor)
+    }
+
+    fn extend_timeouts(&mut self, node: NodeIndex) {
+        let factor = (self.slowdown(node) * 2).min(SLOWDOWN_MAX);
+        if let Some(link) = self.link(node) {
+            link.slowdown = Some((factor, Instant::now()));
         }
     }
 
@@ -372,7 +392,8 @@ async fn conclude<T>(
     read: impl Future<Output = Result<Result<Vec<T>, Failure>, capnp::Error>>,
     answer: impl Fn(Result<T, Failure>) -> RoundAnswer,
 ) {
-    let result = timeout(CALL_TIMEOUT, read).await;
+    let limit = CALL_TIMEOUT * driver.change_links(|links| links.slowdown(to));
+    let result = timeout(limit, read).await;
     driver.change_links(|links| links.arrived(to, result.is_err()));
     let answers: Vec<Answered> = match result {
         Ok(Ok(Ok(results))) => calls.into_iter().zip(results.into_iter().map(|result| answer(Ok(result)))).collect(),
@@ -396,6 +417,8 @@ pub(super) async fn keep(driver: Rc<Driver>, to: NodeIndex, mut is_reached: watc
         match connecting::open(&driver.node.connector, to, Role::PeerBulk, failures > 0).await {
             Ok(connection) => {
                 failures = 0;
+                // A timeout on the previous connection must not close this one.
+                let _ = broken.notified().now_or_never();
                 let connection = Rc::new(connection);
                 driver.change_links(|links| links.up(to, &connection));
                 driver.tell([Input::PeerState { node: to, reachable: true }]);
@@ -456,7 +479,10 @@ async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection
     loop {
         tokio::select! {
             _ = connection.connection.0.closed() => return End::Failed,
-            () = broken.notified() => return End::Failed,
+            () = broken.notified() => {
+                driver.change_links(|links| links.extend_timeouts(to));
+                return End::Failed;
+            }
             () = sleep(PING_EVERY) => {}
         }
         if driver.node.membership.ring_snapshot().shares_links && driver.change_links(|links| links.release_if_idle(to))
@@ -464,10 +490,15 @@ async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection
             return End::Idle;
         }
         // On a slow link, the answer waits behind those of bulk calls.
-        let limit = PING_TIMEOUT.max(2 * connection.round_trip);
+        let is_busy = driver.change_links(|links| links.link(to).is_some_and(|link| link.in_flight > 0));
+        let slowdown = if is_busy { driver.change_links(|links| links.slowdown(to)) } else { 1 };
+        let limit = (PING_TIMEOUT * slowdown).max(2 * connection.round_trip);
         if timeout(limit, connection.node.ping_request().send().promise).await.is_err()
             && connection.connection.0.last_received_at().elapsed() >= limit
         {
+            if is_busy {
+                driver.change_links(|links| links.extend_timeouts(to));
+            }
             return End::Failed;
         }
     }

@@ -93,6 +93,16 @@ impl OpenError {
         }
     }
 
+    /// Whether the process or the system ran out of file descriptors, which says nothing about the directory.
+    pub fn is_out_of_descriptors(&self) -> bool {
+        match self {
+            Self::Io { source, .. } | Self::Engine { source: heed::Error::Io(source), .. } => {
+                matches!(Errno::from_io_error(source), Some(Errno::MFILE | Errno::NFILE))
+            }
+            _ => false,
+        }
+    }
+
     /// Converts errors of a journal that is being opened or created.
     pub(crate) fn journal(error: JournalError) -> Self {
         match error {

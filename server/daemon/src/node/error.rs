@@ -29,7 +29,7 @@ pub enum ServeError {
     OtherRing(String),
     /// The data directory can't be used.
     #[error(transparent)]
-    Store(#[from] OpenError),
+    Store(OpenError),
     /// The layout in the data directory can't be read.
     #[error(
         "{path}: the stored layout can't be used ({detail}); replace this node with a new one that has a different \
@@ -75,6 +75,19 @@ pub enum ServeError {
          log"
     )]
     Worker,
+}
+
+impl From<OpenError> for ServeError {
+    fn from(error: OpenError) -> Self {
+        // Supervisors do not restart a node that reports an unusable directory.
+        if error.is_out_of_descriptors() {
+            return Self::System(io::Error::other(
+                "too many open files; no acknowledged data was changed. Raise the limit (ulimit -n, LimitNOFILE=, \
+                 fs.file-max) and start the node again",
+            ));
+        }
+        Self::Store(error)
+    }
 }
 
 /// What to do when the node can't listen on its address.

@@ -40,8 +40,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The backoff between rounds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How long one node may take to send its layout.
+/// How long one node may take to send its layout. Each attempt starts over, so this and the backoff double after a
+/// round that timed out.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
+const SLOWDOWN_MAX: u32 = 4;
 
 /// How long to wait for the other seeds after the first layout. Detecting two different rings is worth a second.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -142,11 +144,13 @@ async fn poll_seeds(
     waiting: &WaitingNode,
 ) -> Result<Option<Layout>, String> {
     let mut logged_at: Option<Instant> = None;
+    let mut slowdown: u32 = 1;
     loop {
+        let (began, limit) = (Instant::now(), ATTEMPT_TIMEOUT * slowdown);
         let answer = tokio::select! {
             biased;
             () = waiting.reserved.notified() => continue,
-            answer = ask_all(config, tls, me, waiting) => answer,
+            answer = ask_all(config, tls, me, waiting, limit) => answer,
         };
         let why = match answer {
             Ok(layout) => return Ok(Some(layout)),
@@ -163,19 +167,26 @@ async fn poll_seeds(
                  found a ring. If there is no ring yet, run `quorate init`, or start one of the nodes once with --found"
             );
         }
-        sleep(RETRY_INTERVAL).await;
+        slowdown = if began.elapsed() >= limit { (slowdown * 2).min(SLOWDOWN_MAX) } else { 1 };
+        sleep(RETRY_INTERVAL * slowdown).await;
     }
 }
 
 /// Asks all nodes at once and returns the newest layout among their answers.
-async fn ask_all(config: &Config, tls: Option<&Tls>, me: NodeId, waiting: &WaitingNode) -> Result<Layout, JoinError> {
+async fn ask_all(
+    config: &Config,
+    tls: Option<&Tls>,
+    me: NodeId,
+    waiting: &WaitingNode,
+    limit: Duration,
+) -> Result<Layout, JoinError> {
     let mut asked: FuturesUnordered<_> = seeds(config)
-        .map(|address| async move { (address, timeout(ATTEMPT_TIMEOUT, ask(config, tls, me, address)).await) })
+        .map(|address| async move { (address, timeout(limit, ask(config, tls, me, address)).await) })
         .collect();
     let (mut transient, mut permanent) = (Vec::new(), Vec::new());
     let mut newest: Option<(&str, Layout)> = None;
     loop {
-        let limit = if newest.is_some() { GRACE_PERIOD } else { ATTEMPT_TIMEOUT * 2 };
+        let limit = if newest.is_some() { GRACE_PERIOD } else { limit * 2 };
         let Ok(Some((address, answer))) = timeout(limit, asked.next()).await else { break };
         if matches!(answer, Ok(Ok(_))) {
             waiting.note_ring_at(address);
