@@ -145,7 +145,7 @@ class Valkey(Cluster):
 
     def __init__(self, folder: Path) -> None:
         self.store = valkey.Valkey()
-        super().__init__(self.store.start(cast(Store, "valkey-3"), 3, folder), folder, self.store.version())
+        super().__init__(self.store.start("valkey-3", 3, folder), folder, self.store.version())
 
     def leader(self) -> int:
         return self.primary_among(range(3))

@@ -5,13 +5,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal
 
-Operation = Literal["get", "put"]
+Operation = Literal["get", "put", "ycsb-b"]
 # A number behind a name is that of its nodes. The disks are no stores but folders, for what the disk alone allows.
-Store = Literal["quorate", "quorate-3", "quorate-6", "redis", "redis-always", "etcd", "etcd-3", "disk", "disk-3"]
+Store = Literal["quorate", "quorate-3", "quorate-6", "redis", "redis-always", "valkey-3", "etcd", "etcd-3", "disk", "disk-3"]
 WorkerKind = Literal["python", "node", "rust"]
 
 THREADS = (1, 8)
 IN_FLIGHT = (1, 64, 512)
+YCSB_IN_FLIGHT = 64
+YCSB_VALUE_BYTES = 1000
 
 
 @dataclass(frozen=True)
@@ -78,6 +80,16 @@ FAMILIES = (
 # Variants that are shown for gets, to make clear which is the stronger one, and left out for puts, where every client
 # is measured with two stores.
 PLAIN = (REDIS_PY_PLAIN, REDIS_ASYNCIO_PLAIN)
+
+
+def ycsb_rows() -> list[Row]:
+    """YCSB workload B on three nodes."""
+    found = []
+    for family, depths, ours, theirs, _ in FAMILIES:
+        if YCSB_IN_FLIGHT in depths:
+            contenders = tuple(Contender(client, "valkey-3") for client in theirs if client not in PLAIN)
+            found.append(Row(family, "ycsb-b", YCSB_IN_FLIGHT, Contender(ours, "quorate-3"), contenders, 1.0))
+    return found
 
 
 def rows() -> list[Row]:

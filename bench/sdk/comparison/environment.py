@@ -83,6 +83,12 @@ def prepare(*, build: bool, profile: Literal["dist", "debug"] = "dist") -> Envir
     return Environment(existing(built / "quorate"), python, node_folder)
 
 
+def prepared(folder: Path) -> Environment:
+    """Uses a server and clients that are already installed."""
+    shutil.copy(WORKERS / "node_worker.mjs", folder / "node/node_worker.mjs")
+    return Environment(folder / "quorate", folder / "python/bin/python", folder / "node")
+
+
 def conda(package: str, version: str, program: str) -> Path:
     """Returns a program from conda-forge, or without micromamba the one on the PATH."""
     prefix = TOOLS / f"{package}-{version}"

@@ -13,6 +13,10 @@ const BUCKET_BITS = 7;
 // Loading keeps this many writes under way, as the Python worker does.
 const LOAD_IN_FLIGHT = 64;
 
+// YCSB workload B. Its operations are drawn during the warm-up, and then repeat.
+const [ZIPF_EXPONENT, PUT_SHARE, DRAWS] = [0.99, 0.05, 2 ** 19];
+let mix;
+
 const NANOSECONDS_MAX = 2 ** 32 - 1;
 
 function bucket(nanoseconds) {
@@ -65,6 +69,33 @@ async function puts({ put }, value, keys, at, until, latencies) {
   }
 }
 
+/** @param {string[]} keys @param {() => number} random */
+function drawMix(keys, random) {
+  let total = 0;
+  const bounds = keys.map((_, rank) => (total += (rank + 1) ** -ZIPF_EXPONENT));
+  const drawn = Array.from({ length: DRAWS }, () => {
+    let [low, high, point] = [0, keys.length - 1, random() * total];
+    while (low < high) {
+      const middle = (low + high) >>> 1;
+      if (bounds[middle] < point) low = middle + 1;
+      else high = middle;
+    }
+    return keys[low];
+  });
+  return { keys: drawn, isPut: drawn.map(() => random() < PUT_SHARE), next: 0 };
+}
+
+/** @type {typeof gets & typeof puts} */
+const mixed = async ({ get, put, length }, value, _keys, _at, until, latencies) => {
+  for (let began = performance.now(); began < until; began = performance.now()) {
+    const at = mix.next++ % DRAWS;
+    const key = mix.keys[at];
+    if (mix.isPut[at]) await put(key, value);
+    else if (length(await get(key)) !== value.length) throw new Error(`${key}: the answer is not what was written`);
+    latencies.push(performance.now() - began);
+  }
+};
+
 async function load({ put }, value, keys) {
   const rest = keys.values();
   const task = async () => {
@@ -74,7 +105,8 @@ async function load({ put }, value, keys) {
 }
 
 async function run(client, { operation, in_flight: inFlight, seconds }, value, keys) {
-  const loop = operation === 'get' ? gets : puts;
+  const loop = { get: gets, put: puts, 'ycsb-b': mixed }[operation];
+  if (loop === mixed) mix ??= drawMix(keys, random);
   const latencies = [];
   const processor = process.cpuUsage();
   const began = performance.now();
@@ -102,7 +134,7 @@ async function run(client, { operation, in_flight: inFlight, seconds }, value, k
 
 async function quorateClient(endpoint) {
   const { Client } = await import('quorate');
-  const client = await Client.connect(endpoint);
+  const client = await Client.connect({ endpoints: endpoint.split(',') });
   return {
     get: (key) => client.get(key),
     put: (key, value) => client.put(key, value),
@@ -136,6 +168,27 @@ async function nodeRedisClient(endpoint) {
   };
 }
 
+/**
+ * Waiting puts share one WAIT and WAITAOF, as in `bench/peers`. These block their connection, so gets have their own.
+ * @param {typeof ioredisClient} connect @param {string} primary
+ */
+async function replicated(connect, primary) {
+  const { Redis } = await import('ioredis');
+  const [reader, writer] = [await connect(primary), new Redis(`redis://${primary}`)];
+  let [batch, flushed] = [null, Promise.resolve()];
+  const flush = async () => {
+    const full = batch;
+    batch = null;
+    for (const [error] of await full.wait(1, 0).call('WAITAOF', 1, 1, 0).exec()) if (error) throw error;
+  };
+  const put = (key, value) => {
+    if (!batch) [batch, flushed] = [writer.pipeline(), flushed.then(flush)];
+    batch.set(key, value);
+    return flushed;
+  };
+  return { ...reader, put, close: () => Promise.all([reader.close(), writer.quit()]) };
+}
+
 // No client: a resolved promise for each operation. This measures the loop itself.
 function nothing() {
   const store = new Map();
@@ -158,7 +211,9 @@ const CLIENTS = {
 const lines = createInterface({ input: process.stdin })[Symbol.asyncIterator]();
 const answer = (message) => process.stdout.write(`${JSON.stringify(message)}\n`);
 const opening = JSON.parse((await lines.next()).value);
-const client = await CLIENTS[opening.client](opening.endpoint);
+const connect = CLIENTS[opening.client];
+const [primary, replica] = opening.endpoint.split(',');
+const client = await (replica && opening.client !== 'quorate' ? replicated(connect, primary) : connect(opening.endpoint));
 const keys = shuffledKeys(opening.keys, opening.seed);
 const random = generator(opening.seed);
 const value = Buffer.from(Array.from({ length: opening.value_bytes }, () => Math.floor(random() * 256)));

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import itertools
 import json
 import random
@@ -24,6 +25,9 @@ BUCKET_BITS = 7
 # defaults.
 LOAD_IN_FLIGHT = 64
 
+# YCSB workload B. Its operations are drawn during the warm-up, and then repeat.
+ZIPF_EXPONENT, PUT_SHARE, DRAWS = 0.99, 0.05, 2**19
+
 Call = Callable[..., Any]
 
 
@@ -37,7 +41,14 @@ class Keys:
 
     def __init__(self, count: int, seed: int) -> None:
         self.all = [f"key-{number:07}" for number in range(count)]
-        random.Random(seed).shuffle(self.all)
+        self.random = random.Random(seed)
+        self.random.shuffle(self.all)
+
+    @functools.cached_property
+    def mix(self) -> Iterator[tuple[str, bool]]:
+        """Each operation's key, and whether it is a put. All tasks share this iterator."""
+        keys = self.random.choices(self.all, [(rank + 1) ** -ZIPF_EXPONENT for rank in range(len(self.all))], k=DRAWS)
+        return zip(itertools.cycle(keys), itertools.cycle([self.random.random() < PUT_SHARE for _ in keys]))
 
     def walk(self, task: int, tasks: int) -> Iterator[str]:
         at = len(self.all) * task // tasks
@@ -138,6 +149,19 @@ async def async_puts(put: Call, value: bytes, keys: Iterator[str], until: int, l
         latencies.append(clock() - began)
 
 
+async def async_mix(client: Asynchronous, value: bytes, mix: Iterator[tuple[str, bool]], until: int, latencies: list[int]) -> None:
+    clock, expected = time.perf_counter_ns, len(value)
+    for key, is_put in mix:
+        began = clock()
+        if began >= until:
+            return
+        if is_put:
+            await client.put(key, value)
+        elif client.length(answer := await client.get(key)) != expected:
+            raise wrong(key, answer)
+        latencies.append(clock() - began)
+
+
 class Asynchronous:
     """Runs the loops as tasks of one event loop."""
 
@@ -166,11 +190,13 @@ class Asynchronous:
         latencies: list[int] = []
 
         async def run() -> int:
-            walks = [keys.walk(task, in_flight) for task in range(in_flight)]
+            walks: list[Iterator[Any]] = [keys.mix if operation == "ycsb-b" else keys.walk(task, in_flight) for task in range(in_flight)]
             began = time.perf_counter_ns()
             until = began + int(seconds * 1e9)
             if operation == "get":
                 loops = [async_gets(self.get, self.length, value, walk, until, latencies) for walk in walks]
+            elif operation == "ycsb-b":
+                loops = [async_mix(self, value, walk, until, latencies) for walk in walks]
             else:
                 loops = [async_puts(self.put, value, walk, until, latencies) for walk in walks]
             await asyncio.gather(*loops)
@@ -197,7 +223,7 @@ def quorate_async(endpoint: str, most: int) -> Asynchronous:
     import quorate
 
     async def connect() -> Any:
-        return await quorate.connect_async(endpoint)
+        return await quorate.connect_async(endpoint.split(","))
 
     runner = asyncio.Runner()
     client = runner.run(connect())
@@ -212,14 +238,38 @@ def redis_sync(endpoint: str, most: int) -> Blocking:
     return Blocking(client.get, client.set, len, client.close)
 
 
+def replicated_put(client: Any) -> Call:
+    """Waiting puts share one WAIT and WAITAOF, as in `bench/peers`."""
+    lock = asyncio.Lock()
+    batch: Any = None
+    flushed: asyncio.Task[None]
+
+    async def flush() -> None:
+        nonlocal batch
+        async with lock:
+            full, batch = batch, None
+            await full.wait(1, 0).waitaof(1, 1, 0).execute()
+
+    def put(key: str, value: bytes) -> Awaitable[None]:
+        nonlocal batch, flushed
+        if batch is None:
+            batch, flushed = client.pipeline(transaction=False), asyncio.create_task(flush())
+        batch.set(key, value)
+        return flushed
+
+    return put
+
+
 def redis_async(endpoint: str, most: int) -> Asynchronous:
     import redis.asyncio
 
-    host, port = endpoint.split(":")
+    primary, *replicas = endpoint.split(",")
+    host, port = primary.split(":")
     # A connection for each operation in flight: more than the default of 100 allows, and faster than waiting for a free
     # one.
     client = redis.asyncio.Redis(host=host, port=int(port), max_connections=most)
-    return Asynchronous(asyncio.Runner(), client.get, client.set, len, client.aclose)
+    put = replicated_put(client) if replicas else client.set
+    return Asynchronous(asyncio.Runner(), client.get, put, len, client.aclose)
 
 
 def nothing_sync(endpoint: str, most: int) -> Blocking:
