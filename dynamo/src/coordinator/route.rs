@@ -158,9 +158,12 @@ impl Route {
         self.owners = self.owners.union(replicas);
     }
 
-    /// Reorders the other owners of a [`Route::stable`] route, the closest first.
+    /// Reorders the other owners of a [`Route::stable`] route, the closest first. Among equals, an owner prefers the next
+    /// by node index: reads of different partitions then share a call, and each owner still serves one other.
     pub(super) fn prefer_close(&mut self, distance: impl Fn(NodeIndex) -> u32) {
-        self.nodes[usize::from(self.is_local)..usize::from(self.count)].sort_by_key(|node| distance(*node));
+        let me = self.is_local.then_some(self.nodes[0]);
+        let others = &mut self.nodes[usize::from(self.is_local)..usize::from(self.count)];
+        others.sort_by_key(|node| (distance(*node), me.map(|me| node.0.wrapping_sub(me.0))));
     }
 
     /// The replica index of a node. The node is added if it has none and there is room.

@@ -164,7 +164,7 @@ fn find_route(state: &mut OperationState, shared: &mut Shared) -> Result<RouteSt
     if span.is_stable() && state.reported_view.is_none() && shared.newer_views.is_empty() {
         let (ring, me) = (&shared.config.ring, shared.config.me);
         state.route = Route::stable(ring, me, partition, span.since, state.consistency.owners);
-        if shared.distances.farthest_ms() > 0 && !state.writes() && !state.consistency.is_strong {
+        if !state.writes() && !state.consistency.is_strong {
             state.route.prefer_close(|node| shared.distances.to(node));
         }
         return Ok(RouteStatus::Found);
