@@ -15,6 +15,7 @@ mod completion;
 mod large;
 pub(crate) mod link;
 mod locality;
+mod overload;
 mod paced;
 pub(crate) mod region;
 mod silence;
@@ -187,6 +188,8 @@ pub(crate) struct Engine {
     random: Random,
     hedges: HedgeBudget,
     next_event: Option<Instant>,
+    /// No sweep is made before this.
+    sweep_after: Instant,
     /// Apart from `next_event`, because it comes too often to sweep all operations.
     next_silence_check: Option<Instant>,
     /// When the latencies of nodes without traffic were last halved.
@@ -225,6 +228,7 @@ impl Engine {
             random,
             hedges: HedgeBudget::default(),
             next_event: None,
+            sweep_after: now,
             next_silence_check: None,
             latency_halved: now,
             released: 0,
@@ -239,9 +243,7 @@ impl Engine {
         self.seen_clocks.apply_to(&mut submission.operation, &self.layout);
         let kind = if submission.operation.action.is_write() { Kind::Write } else { Kind::Read };
         self.note(submission.deadline);
-        if kind == Kind::Read {
-            self.hedges.earn();
-        }
+        self.hedges.earn();
         let Operation { address, action, .. } = &submission.operation;
         let updated = action.is_update().then_some(address.store_key);
         let ticket = self.table.insert(Entry::new(submission, kind));
@@ -270,6 +272,7 @@ impl Engine {
 
     /// Sends the operations that wait on links, where that is possible. To be called after every other input.
     pub(crate) fn pump(&mut self, now: Instant) {
+        self.shed(now);
         for link in std::mem::take(&mut self.dirty) {
             self.links[link.0].dirty = false;
             // Writes that were overtaken follow at once, or the next reads would overtake them again.
@@ -503,6 +506,7 @@ impl Engine {
             && !link.is_outdated
             && !link.gathered.is_empty()
             && has_room
+            && !link.window.is_full()
             && link.calls < link.calls_max.min(CALLS_MAX)
             && (link.calls < CALLS_BESIDE + link.remote_calls || worth_a_call || waited_enough())
     }
@@ -527,7 +531,7 @@ impl Engine {
             let until_deadline = entry.submission.deadline.saturating_duration_since(now);
             let timeout = paced::attempt_timeout(usual_timeout, paced, rounds, entry, now).max(entry.timeout_min);
             let this = (entry.kind, timeout.min(until_deadline));
-            let full = tickets.len() == CALL_OPERATIONS_MAX
+            let full = tickets.len() == CALL_OPERATIONS_MAX.min(self.links[link.0].window.limit / 2)
                 || !paced.is_zero() && first.is_some_and(|first| !paced::may_share(this, first))
                 || bytes + more > BATCH_BYTES_MAX
                 || entry.alone
@@ -593,6 +597,7 @@ impl Engine {
             budget -= budget / 10;
         } else {
             target.last_sent = now;
+            target.window.used += tickets.len();
             self.await_response(now, link, large);
         }
         self.calls.insert(call, Call { link, tickets, large_bytes: large, sent_at: now, late: false, is_remote });
@@ -601,6 +606,7 @@ impl Engine {
 
     /// Remembers that something is due at `at`.
     fn note(&mut self, at: Instant) {
+        let at = at.max(self.sweep_after);
         self.next_event = Some(self.next_event.map_or(at, |earlier| earlier.min(at)));
     }
 

@@ -69,7 +69,9 @@ pub(crate) fn coordinator(
     };
     let fallback = || {
         let fits = |node: NodeIndex| untried(&node) && usable(&node);
-        route.fallbacks.then(|| layout.fallbacks(layout.partition(route.id), fits).next()).flatten()
+        // A search that finds nothing walks the whole ring.
+        let exists = route.fallbacks && (0..health.len()).any(|node| fits(NodeIndex(node as u16)));
+        exists.then(|| layout.fallbacks(layout.partition(route.id), fits).next()).flatten()
     };
     choice
         .or_else(fallback)

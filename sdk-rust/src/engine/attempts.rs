@@ -134,7 +134,7 @@ impl Engine {
 }
 
 impl Entry {
-    fn is_plain(&self) -> bool {
+    pub(super) fn is_plain(&self) -> bool {
         !self.submission.operation.action.is_conditional()
     }
 

@@ -40,8 +40,11 @@ impl Engine {
         let Some(call) = self.calls.remove(&call) else { return };
         let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
         let failures_only = replies.iter().all(|reply| matches!(reply.outcome, Outcome::Failed(_)));
+        if !call.is_remote {
+            self.adjust_window(now, call.link, call.sent_at, call.tickets.len());
+        }
         let link = &mut self.links[call.link.0];
-        link.call_ended(call.large_bytes, call.is_remote);
+        link.call_ended(&call);
         link.answer_bytes = average_answer(link.answer_bytes, &replies);
         self.record_answer(now, call.link, header, !failures_only, latency);
         for (ticket, reply) in call.tickets.into_iter().zip(replies) {
@@ -53,7 +56,7 @@ impl Engine {
     pub(crate) fn refused(&mut self, now: Instant, call: u64, header: &ReplyHeader, failure: &Failure) {
         let Some(call) = self.calls.remove(&call) else { return };
         let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
-        self.links[call.link.0].call_ended(call.large_bytes, call.is_remote);
+        self.links[call.link.0].call_ended(&call);
         self.record_answer(now, call.link, header, false, latency);
         for ticket in call.tickets {
             self.attempt_failed(now, ticket, AttemptError::Refused(failure.clone()));
@@ -67,7 +70,7 @@ impl Engine {
 
     fn unanswered(&mut self, now: Instant, call: u64, why: &AttemptError) {
         let Some(call) = self.calls.remove(&call) else { return };
-        self.links[call.link.0].call_ended(call.large_bytes, call.is_remote);
+        self.links[call.link.0].call_ended(&call);
         self.mark_dirty(call.link);
         for ticket in call.tickets {
             self.attempt_failed(now, ticket, why.clone());

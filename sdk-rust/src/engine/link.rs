@@ -17,7 +17,7 @@ use dynamo::{
 };
 
 use crate::{
-    engine::{silence::Silence, table::OperationTicket},
+    engine::{overload::Window, silence::Silence, table::OperationTicket},
     random::Random,
 };
 
@@ -74,6 +74,7 @@ pub(crate) struct Link {
     /// When the node last reported its time, and that time in milliseconds since 1970; 0 for an older node.
     pub(super) clock: (Instant, u64),
     pub(super) silence: Silence,
+    pub(super) window: Window,
     pub(super) dirty: bool,
     /// The connection leads to an address that the node has given up: it is replaced as soon as no call is under way on
     /// it.
@@ -108,6 +109,7 @@ impl Link {
             avoid_until: None,
             clock: (now, 0),
             silence: Silence::default(),
+            window: Window::new(now),
             dirty: false,
             is_outdated: false,
             breaker: Breaker::new(&Settings::CLIENT),
@@ -197,10 +199,11 @@ impl Link {
     }
 
     /// A call has ended, with or without a reply.
-    pub(super) fn call_ended(&mut self, large_bytes: usize, is_remote: bool) {
-        self.remote_calls = self.remote_calls.saturating_sub(is_remote.into());
+    pub(super) fn call_ended(&mut self, call: &super::Call) {
+        self.remote_calls = self.remote_calls.saturating_sub(call.is_remote.into());
         self.calls = self.calls.saturating_sub(1);
-        self.large_bytes = self.large_bytes.saturating_sub(large_bytes);
+        self.large_bytes = self.large_bytes.saturating_sub(call.large_bytes);
+        self.window.used -= if call.is_remote { 0 } else { call.tickets.len() };
     }
 
     pub(super) fn call_answered(&mut self, now: Instant) {

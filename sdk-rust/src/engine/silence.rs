@@ -1,7 +1,7 @@
 //! Routes operations around a node that has stopped responding (`docs/concepts/protocol.md`, "Silent nodes").
 //!
-//! A hedge is a new attempt, and the earlier one's answer still counts. Writes are never hedged: only those that have
-//! not been sent go elsewhere.
+//! A hedge is a new attempt, and the earlier one's answer still counts. Writes are never hedged: those that have been sent
+//! time out early, and are retried as usual.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,10 @@ use super::{
     link::{LinkId, LinkState},
     table::{OperationTicket, Stage},
 };
-use crate::routing::{self, Kind, Route};
+use crate::{
+    retry::AttemptError,
+    routing::{self, Kind, Route},
+};
 
 /// The first hedge may go to the very node that the original one is waiting for.
 const HEDGES_MAX: u32 = 2;
@@ -46,6 +49,7 @@ enum AvoidedBy {
     #[default]
     Nothing,
     Reads,
+    NewWrites,
     Everything,
 }
 
@@ -108,7 +112,7 @@ impl Engine {
     /// Where an operation goes instead of `link`, if that is silent and another node can serve it.
     pub(super) fn detour(&mut self, ticket: OperationTicket, link: LinkId) -> Option<LinkId> {
         let (target, entry) = (&self.links[link.0], self.table.get(ticket)?);
-        let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::Everything };
+        let least = if entry.kind == Kind::Read { AvoidedBy::Reads } else { AvoidedBy::NewWrites };
         // An older or a distant node would not catch up afterward, and its next puts would become siblings.
         let is_bound = || entry.kind == Kind::Write && (target.clock.1 == 0 || !self.locality.distance.is_zero());
         if target.silence.avoided_by < least || is_bound() {
@@ -144,7 +148,8 @@ impl Engine {
                 self.effects.push(Effect::Ping(id));
                 (AvoidedBy::Reads, self.long_silence(id))
             }
-            AvoidedBy::Reads if lag > LAG_MAX => (AvoidedBy::Reads, LAG_MAX),
+            same @ (AvoidedBy::Reads | AvoidedBy::NewWrites) if lag > LAG_MAX => (same, LAG_MAX),
+            AvoidedBy::Reads => (AvoidedBy::NewWrites, 2 * self.long_silence(id)),
             AvoidedBy::Everything if link.silence.has_diverted && !self.is_awaited(id) => {
                 return self.abandon_connection(now, id);
             }
@@ -154,8 +159,11 @@ impl Engine {
         self.check_at(id, now + wait);
     }
 
-    /// Hedges the reads that a silent node has, and reroutes what has not been sent to it.
+    /// Sends a silent node's operations elsewhere. Those that it may have received count against the hedge budget.
     fn move_operations(&mut self, now: Instant, from: LinkId) {
+        let retries_writes = self.links[from.0].silence.avoided_by == AvoidedBy::Everything
+            && self.settings.attempts_max.is_none()
+            && !self.settings.fail_fast;
         let movable = self.table.tickets().filter_map(|(ticket, entry)| match entry.stage {
             Stage::Gathered { link } if link == from => Some((ticket, false)),
             Stage::Sent { link, .. } if link == from && entry.kind == Kind::Read && !self.is_remote(entry) => {
@@ -164,14 +172,22 @@ impl Engine {
                 let is_settling = entry.submission.operation.consistency.is_settling();
                 (has_attempts && !is_settling && entry.hedges < HEDGES_MAX).then_some((ticket, true))
             }
+            Stage::Sent { link, .. } if link == from && retries_writes && !self.is_remote(entry) => {
+                (entry.sent == 1 && entry.limits.has_limit() && entry.is_plain()).then_some((ticket, true))
+            }
             Stage::Gathered { .. } | Stage::Sent { .. } | Stage::Waiting | Stage::Paused => None,
         });
         let mut movable: Vec<_> = movable.collect();
         movable.sort_unstable_by_key(|(ticket, _)| ticket.sequence);
-        for (ticket, is_hedge) in movable {
-            let Some(to) = self.detour(ticket, from).filter(|_| !is_hedge || self.hedges.spend()) else { continue };
-            self.table.get_mut(ticket).into_iter().for_each(|entry| entry.hedges += u32::from(is_hedge));
-            self.counts.hedges += u64::from(is_hedge);
+        for (ticket, was_sent) in movable {
+            let Some(to) = self.detour(ticket, from).filter(|_| !was_sent || self.hedges.spend()) else { continue };
+            let Some(entry) = self.table.get_mut(ticket) else { continue };
+            if was_sent && entry.kind == Kind::Write {
+                self.attempt_failed(now, ticket, AttemptError::TimedOut);
+                continue;
+            }
+            entry.hedges += u32::from(was_sent);
+            self.counts.hedges += u64::from(was_sent);
             self.leave_link(ticket);
             self.gather(now, ticket, to);
         }

@@ -19,6 +19,9 @@ use crate::{retry::AttemptError, routing::Health};
 /// How often the latency of a node without traffic is halved, so that one slow moment does not exclude it for ever.
 const FORGET_LATENCY: Duration = Duration::from_secs(1);
 
+/// After a sweep of so many operations, the next waits a millisecond, so sweeps take a small share of the thread's time.
+const SWEPT_PER_MS: usize = 2_048;
+
 impl Engine {
     /// Handles everything that is due.
     pub(crate) fn sweep(&mut self, now: Instant) {
@@ -27,6 +30,7 @@ impl Engine {
             return;
         }
         self.next_event = None;
+        self.sweep_after = now + Duration::from_millis(((self.in_flight + self.backlog.len()) / SWEPT_PER_MS) as u64);
         self.sweep_links(now);
         let due: Vec<_> = self
             .table
@@ -46,6 +50,10 @@ impl Engine {
                 }
                 Stage::Waiting => {}
                 Stage::Paused => self.resume(now, ticket, prefer),
+                Stage::Gathered { link } if self.is_congested(now, link) => {
+                    let due = now + self.attempt_timeout();
+                    self.table.get_mut(ticket).into_iter().for_each(|entry| entry.due = due);
+                }
                 Stage::Gathered { .. } => self.attempt_failed(now, ticket, AttemptError::NotSent),
                 Stage::Sent { .. } => {
                     // The first attempts stay short, to get past a frozen node.
@@ -175,7 +183,11 @@ impl Engine {
         // Other large operations need not wait for it any longer.
         self.links[link.0].large_bytes =
             self.links[link.0].large_bytes.saturating_sub(std::mem::take(&mut call.large_bytes));
-        if !std::mem::replace(&mut call.late, true) && self.links[link.0].call_overdue(now) {
+        let (was_late, sent_at) = (std::mem::replace(&mut call.late, true), call.sent_at);
+        self.adjust_window(now, link, sent_at, 0);
+        // A node that is working through its queue would only get the same calls again, after a handshake.
+        let is_responding = self.links[link.0].clock.0 > sent_at && self.links[link.0].window.is_full();
+        if !was_late && !is_responding && self.links[link.0].call_overdue(now) {
             self.abandon_connection(now, link);
         }
     }

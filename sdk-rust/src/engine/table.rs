@@ -203,7 +203,13 @@ impl Table {
     pub(super) fn remove(&mut self, ticket: OperationTicket) -> Option<Entry> {
         self.get(ticket)?;
         self.free.push(ticket.index);
-        self.entries[ticket.index as usize].take()
+        let entry = self.entries[ticket.index as usize].take();
+        // Otherwise every sweep would cost as much as during the largest burst.
+        if self.is_empty() {
+            self.entries.clear();
+            self.free.clear();
+        }
+        entry
     }
 
     /// The operations with these sequence numbers, which must be sorted.

@@ -204,6 +204,7 @@ impl Bench {
 
 mod attempts;
 mod locality;
+mod overload;
 mod paced;
 mod region;
 mod ring;

@@ -26,7 +26,7 @@ fn a_read_is_hedged_and_later_ones_avoid_the_node_until_it_is_given_up() {
     let silent = bench.sent[0].0;
     assert!(bench.sent[1..].iter().all(|(link, _)| *link != silent));
     assert_eq!((bench.engine.counts.hedges, bench.engine.counts.retries), (1, 0));
-    bench.pass(2_100);
+    bench.pass(2_200);
     assert_eq!(bench.disconnects, [silent]);
 }
 
@@ -42,6 +42,18 @@ fn new_writes_avoid_a_silent_node_only_if_it_will_catch_up() {
         bench.put("k", 2_000);
         let at_first: Vec<bool> = bench.sent.iter().map(|(link, _)| *link == bench.sent[0].0).collect();
         assert_eq!(at_first, [true, true, !is_current, true], "and none is sent twice");
+    }
+}
+
+#[test]
+fn sent_writes_are_retried_early_within_the_budget() {
+    for (writes, attempts_max, retries) in [(1, None, 1), (600, None, 512), (1, Some(2), 0)] {
+        let mut bench = Bench { wall_ms: current().wall_ms, ..Bench::with(3, 4_096, attempts_max, false) };
+        (0..writes).for_each(|_| bench.put("k", 2_000));
+        bench.pass(154);
+        assert_eq!(bench.engine.counts.retries, 0);
+        bench.pass(300);
+        assert_eq!(bench.engine.counts.retries, retries, "and none a second time");
     }
 }
 
