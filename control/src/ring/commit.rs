@@ -82,7 +82,8 @@ async fn check_rejoining(host: &impl Host, survey: &MemberReports, old: &Layout,
         (!matches!(answer, Some(Ok(_)))).then_some((index, member.name.as_str()))
     });
     let (silent, names): (Vec<_>, Vec<_>) = join_all(probes).await.into_iter().flatten().unzip();
-    let is_away = |owner| new.member(owner).is_some_and(|member| survey.is_away(member.id));
+    let was_probed = |id| old.members.iter().any(|member| member.id == id && member.state == MemberState::Leaving);
+    let is_away = |owner| new.member(owner).is_some_and(|member| survey.is_away(member.id) && !was_probed(member.id));
     let lacks_majority = |at| {
         let down = new.owners(at).filter(|owner| silent.contains(owner) || is_away(*owner));
         new.owners(at).any(|owner| silent.contains(&owner)) && 2 * down.count() >= new.owners(at).count()
