@@ -98,8 +98,8 @@ exemptions! {
     LostMajority: Inherent,
         reason: "Consensus needs a majority. The run skips its convergence checks if the acceptors are lost.",
         manual: "A ring that has lost a majority of its acceptors, or of a partition's owners, needs an operator.";
-    RevivedLostNode: Inherent,
-        reason: "A majority of some owners is destroyed. The operator accepts the loss, and the run is checked as usual.",
+    RevivedLostNode: Choice,
+        reason: "A node that is down may rejoin beside a majority. If that fails too, the run accepts the loss.",
         manual: "If you revert the replacement of a destroyed node, the ring waits for it until you accept the loss.";
     StackedChanges: Choice,
         reason: "Every active configuration adds a quorum to each request, so their number is bounded.",

@@ -98,12 +98,14 @@ impl Simulation {
     pub(super) fn wait_until_stable(&mut self) -> bool {
         let until_us = self.now_us + SETTLE_MS * 1_000;
         let accepts_from_us = self.now_us + REBUILD_MS * 1_000;
+        let refused = self.figures.sometimes.losses_refused;
         self.run_for(2_000);
         while self.oracle.violation().is_none()
             && !(self.lost_member().is_none() && !self.has_lost_owners() && self.is_stable() && self.strays().is_none())
         {
             if self.now_us > until_us {
-                if Exemption::RevivedLostNode.excuses(self.has_revived_lost_member()) {
+                let is_refusing = !self.plan.accepts_loss && self.figures.sometimes.losses_refused > refused;
+                if Exemption::RevivedLostNode.excuses(is_refusing && self.has_revived_lost_member()) {
                     self.plan.accepts_loss = true;
                     return self.wait_until_stable();
                 }
@@ -191,16 +193,16 @@ impl Simulation {
 }
 
 impl World {
-    /// Whether an operator has reverted the replacement of a destroyed node, and refuses the loss that removing it, or
-    /// another destroyed owner of its partitions, would mean. The ring then rightly waits.
+    /// Whether an operator has reverted the replacement of a destroyed node, and an active configuration has no
+    /// majority left. The ring then rightly waits.
     fn has_revived_lost_member(&self) -> bool {
         let was_revived = |node: usize| {
             let members = self.decided.values().flat_map(|layout| &layout.members);
             let mut states = members.filter(|member| number(member.id) == node).map(|member| member.state);
             states.any(|state| state == MemberState::Leaving) && states.any(|state| state == MemberState::Active)
         };
-        let refuses = !self.plan.accepts_loss && self.figures.sometimes.losses_refused > 0;
-        refuses && (0..self.plan.nodes).any(|node| self.nodes[node].is_out && was_revived(node))
+        let lacks_majority = self.hopeless().is_some_and(|member| !self.survives_without(number(member.id)));
+        lacks_majority && (0..self.plan.nodes).any(|node| self.nodes[node].is_out && was_revived(node))
     }
 
     /// Whether most acceptors are running.
