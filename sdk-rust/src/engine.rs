@@ -73,6 +73,9 @@ const BATCH_BYTES_WANTED: usize = 64 * 1024;
 /// hold up others.
 const GATHER_MAX: Duration = Duration::from_millis(1);
 
+/// The same if they are all writes, which would wait for the flushes of the earlier calls anyway.
+const GATHER_WRITES_MAX: Duration = Duration::from_millis(5);
+
 /// Most calls under way on one connection: enough that slow batches do not block quick ones, far below what nodes
 /// accept.
 const CALLS_MAX: u32 = 64;
@@ -171,8 +174,7 @@ pub(crate) struct Engine {
     region: RegionRules,
     subset: Option<Subset>,
     stamps: Stamps,
-    /// Clocks order the versions of one key, and a key always goes to the same engine.
-    seen_clocks: SeenClocks,
+    pub(crate) seen_clocks: Arc<SeenClocks>,
     updates: Updates,
     locality: Locality,
     /// First owners that have missed a write of this client, and once they are back, until when they are told so.
@@ -190,6 +192,8 @@ pub(crate) struct Engine {
     next_event: Option<Instant>,
     /// No sweep is made before this.
     sweep_after: Instant,
+    /// When an operation last ran out of time, or was shed.
+    missed_deadline: Option<Instant>,
     /// Apart from `next_event`, because it comes too often to sweep all operations.
     next_silence_check: Option<Instant>,
     /// When the latencies of nodes without traffic were last halved.
@@ -206,7 +210,7 @@ impl Engine {
         let budget = Budget::full(settings.in_flight_max, now);
         let mut engine = Self {
             stamps: Stamps::new(now, settings.wall.unwrap_or_default()),
-            seen_clocks: SeenClocks::default(),
+            seen_clocks: Arc::default(),
             region: RegionRules::default(),
             subset: None,
             updates: Updates::default(),
@@ -229,6 +233,7 @@ impl Engine {
             hedges: HedgeBudget::default(),
             next_event: None,
             sweep_after: now,
+            missed_deadline: None,
             next_silence_check: None,
             latency_halved: now,
             released: 0,
@@ -283,7 +288,7 @@ impl Engine {
             self.send_remote(link, now);
             if self.links[link.0].is_up() && !self.links[link.0].gathered.is_empty() {
                 self.mark_dirty(link);
-                let at = self.links[link.0].last_sent + GATHER_MAX;
+                let at = self.gather_until(&self.links[link.0]);
                 // After that, only the end of a call can make the link send.
                 if at > now {
                     self.note(at);
@@ -478,6 +483,7 @@ impl Engine {
         entry.prefer = None;
         let (ticket, bytes) = (ticket.of_attempt(entry.attempt), operation_bytes(&entry.submission.operation));
         let target = &mut self.links[link.0];
+        target.has_gathered_read = entry.kind == Kind::Read || target.has_gathered_read && !target.gathered.is_empty();
         target.queue(is_remote).push_back(ticket);
         target.gathered_bytes += if is_remote { 0 } else { bytes };
         if self.want_connection(now, link) {
@@ -493,11 +499,15 @@ impl Engine {
         self.mark_dirty(link);
     }
 
+    fn gather_until(&self, link: &Link) -> Instant {
+        link.last_sent + if link.has_gathered_read { GATHER_MAX } else { GATHER_WRITES_MAX }
+    }
+
     fn may_send(&self, link: LinkId, now: Instant, has_waited: bool) -> bool {
         let link = &self.links[link.0];
         let next = link.gathered.front().and_then(|ticket| self.table.get(*ticket));
         let has_room = next.is_none_or(|entry| has_room(link.large_bytes, large_bytes(entry, link.answer_bytes)));
-        let waited_enough = || has_waited || now >= link.last_sent + GATHER_MAX;
+        let waited_enough = || has_waited || now >= self.gather_until(link);
         // A traced operation may be alone in its call, so nothing is won by waiting for others.
         let is_traced = next.is_some_and(|entry| entry.submission.trace.is_some());
         let worth_a_call =
@@ -506,7 +516,8 @@ impl Engine {
             && !link.is_outdated
             && !link.gathered.is_empty()
             && has_room
-            && !link.window.is_full()
+            // The circuit breaker needs calls to notice a frozen node.
+            && (!link.window.is_full() || now >= link.last_sent.max(link.clock.0) + self.attempt_timeout() / 2)
             && link.calls < link.calls_max.min(CALLS_MAX)
             && (link.calls < CALLS_BESIDE + link.remote_calls || worth_a_call || waited_enough())
     }

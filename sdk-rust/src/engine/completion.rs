@@ -41,6 +41,7 @@ impl Engine {
         let latency = (!call.is_remote).then(|| now.saturating_duration_since(call.sent_at));
         let failures_only = replies.iter().all(|reply| matches!(reply.outcome, Outcome::Failed(_)));
         if !call.is_remote {
+            self.links[call.link.0].paced = Duration::from_millis(header.paced_ms.into());
             self.adjust_window(now, call.link, call.sent_at, call.tickets.len());
         }
         let link = &mut self.links[call.link.0];
@@ -169,6 +170,9 @@ impl Engine {
     /// Completes an operation with its error.
     pub(super) fn fail(&mut self, now: Instant, ticket: OperationTicket, out_of_time: bool) {
         let Some(own) = self.table.get(ticket) else { return };
+        if out_of_time {
+            self.missed_deadline = Some(now);
+        }
         // A rider's attempts are those of its carrier, which may go on without it.
         let carrier = if let Turn::Rider { carrier } = own.turn { self.table.get(carrier) } else { None };
         let entry = carrier.unwrap_or(own);

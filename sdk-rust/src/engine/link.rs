@@ -52,6 +52,7 @@ pub(crate) struct Link {
     pub(super) member: Option<NodeIndex>,
     pub(super) gathered: VecDeque<OperationTicket>,
     pub(super) gathered_bytes: usize,
+    pub(super) has_gathered_read: bool,
     /// Waiting operations that depend on another region, and how many of `calls` have such operations.
     pub(super) remote: VecDeque<OperationTicket>,
     pub(super) remote_calls: u32,
@@ -95,6 +96,7 @@ impl Link {
             member: None,
             gathered: VecDeque::new(),
             gathered_bytes: 0,
+            has_gathered_read: false,
             remote: VecDeque::new(),
             remote_calls: 0,
             calls: 0,

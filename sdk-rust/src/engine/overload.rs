@@ -47,18 +47,24 @@ impl Engine {
             (window.limit, window.changed) = ((window.limit + results.div_ceil(2)).min(most), now);
         } else if took >= timeout - timeout / 10 && sent_at >= window.changed && window.used > WINDOW_MIN {
             (window.limit, window.changed) = ((window.used.min(window.limit) / 4).max(WINDOW_MIN), now);
+        } else if took < timeout - timeout / 10 && window.is_full() {
+            // The node may be distant, or have a slow disk.
+            window.limit += results.div_ceil(32);
         }
     }
 
     /// Whether a node is responding, and its operations wait only for its window. Other nodes would be no quicker.
     pub(super) fn is_congested(&self, now: Instant, link: LinkId) -> bool {
         let link = &self.links[link.0];
-        link.is_up() && link.window.is_full() && now < link.clock.0 + self.attempt_timeout()
+        link.is_up() && link.window.is_full() && now < link.clock.0 + 2 * (self.attempt_timeout() + link.paced)
     }
 
-    /// Fails the operations at the front of a queue that have little time left, if one with more time waits behind them.
-    /// Otherwise each operation would be sent just before its deadline.
+    /// Fails the operations at the front of a queue that have little time left, if a fresh one waits behind them.
+    /// Otherwise each operation would be sent just before its deadline. A burst that meets its deadlines is left alone.
     pub(super) fn shed(&mut self, now: Instant) {
+        if self.missed_deadline.is_none_or(|at| now > at + self.attempt_timeout()) {
+            return;
+        }
         if self.is_fresh(now, self.backlog.back()) {
             while !self.is_fresh(now, self.backlog.front())
                 && let Some(ticket) = self.backlog.pop_front()
@@ -69,7 +75,8 @@ impl Engine {
         for at in 0..self.dirty.len() {
             let link = self.dirty[at];
             while !self.is_fresh(now, self.links[link.0].gathered.front())
-                && (!self.backlog.is_empty() || self.links[link.0].gathered.len() > WINDOW_MIN)
+                && self.links[link.0].calls > 0
+                && self.links[link.0].gathered.len() > WINDOW_MIN / 2
                 && self.is_fresh(now, self.backlog.back().or(self.links[link.0].gathered.back()))
                 && let Some(ticket) = self.links[link.0].gathered.pop_front()
             {

@@ -19,8 +19,9 @@ use crate::{retry::AttemptError, routing::Health};
 /// How often the latency of a node without traffic is halved, so that one slow moment does not exclude it for ever.
 const FORGET_LATENCY: Duration = Duration::from_secs(1);
 
-/// After a sweep of so many operations, the next waits a millisecond, so sweeps take a small share of the thread's time.
-const SWEPT_PER_MS: usize = 2_048;
+/// Beyond so many operations, a sweep delays the next in proportion, so sweeps take a small share of the thread's time.
+const SWEPT_FREELY: usize = 2_048;
+const SWEPT_PER_MS: usize = 512;
 
 impl Engine {
     /// Handles everything that is due.
@@ -30,7 +31,8 @@ impl Engine {
             return;
         }
         self.next_event = None;
-        self.sweep_after = now + Duration::from_millis(((self.in_flight + self.backlog.len()) / SWEPT_PER_MS) as u64);
+        let excess = (self.in_flight + self.backlog.len()).saturating_sub(SWEPT_FREELY);
+        self.sweep_after = now + Duration::from_millis((excess / SWEPT_PER_MS) as u64);
         self.sweep_links(now);
         let due: Vec<_> = self
             .table

@@ -223,16 +223,20 @@ fn the_first_operation_waits_only_for_its_connection() {
 }
 
 #[test]
-fn while_two_calls_are_under_way_operations_gather_for_a_millisecond_at_most() {
+fn while_two_calls_are_under_way_writes_gather_for_five_milliseconds_and_reads_for_one() {
     let mut bench = Bench::new(1, 1024);
     bench.put("first", 1000);
     bench.put("second", 1000);
     for at in 0..50 {
         bench.put(&format!("{at}"), 1000);
     }
+    bench.pass(4);
     assert_eq!(bench.calls.len(), 2, "they gather");
     bench.pass(1);
-    assert_eq!(bench.sent.iter().map(|(_, operations)| operations.len()).collect::<Vec<_>>(), [1, 1, 50]);
+    bench.get("k", 1000);
+    bench.put("k", 1000);
+    bench.pass(1);
+    assert_eq!(bench.sent.iter().map(|(_, operations)| operations.len()).collect::<Vec<_>>(), [1, 1, 50, 2]);
 }
 
 #[test]
@@ -244,7 +248,7 @@ fn a_call_has_operations_of_one_trace() {
         bench.trace = trace;
         bench.put(key, 1000);
     }
-    bench.pass(1);
+    bench.pass(5);
     assert_eq!(bench.sent.iter().map(|(_, operations)| operations.len()).collect::<Vec<_>>(), [1, 1, 2, 2, 1]);
 }
 

@@ -43,7 +43,15 @@ fn three_times_the_capacity_costs_little_throughput_and_leaves_no_backlog() {
 fn a_burst_may_use_all_of_its_time() {
     let mut bench = Bench::with(1, 100, None, false);
     (0..1_900).for_each(|_| bench.put("k", 2_000));
-    assert_eq!(offer(&mut bench, 0, 200), 1_900);
+    assert_eq!(offer(&mut bench, 0, 151) + offer(&mut bench, 1, 1) + offer(&mut bench, 0, 50), 1_901);
+}
+
+#[test]
+fn a_full_window_does_not_hide_a_frozen_node() {
+    let mut bench = Bench::with(1, 1_024, None, false);
+    (0..300).for_each(|_| bench.put("k", 5_000));
+    bench.pass(4_000);
+    assert!(!bench.disconnects.is_empty());
 }
 
 #[test]

@@ -34,7 +34,7 @@ fn a_read_is_hedged_and_later_ones_avoid_the_node_until_it_is_given_up() {
 fn new_writes_avoid_a_silent_node_only_if_it_will_catch_up() {
     for is_current in [true, false] {
         let mut bench = if is_current { current() } else { Bench::new(3, 1_024) };
-        for pause_ms in [54, 1, 1] {
+        for pause_ms in [54, 1, 10] {
             bench.put("k", 2_000);
             bench.pass(pause_ms);
         }
