@@ -442,14 +442,24 @@ struct ListRequest @0xd1e6a3c48b7f2059 {
   # Begin with the highest sort key.
   limit @6 :UInt32;
   # The most items to return, up to 1,000; 0 means 1,000.
+  withResults @7 :Bool;
+  # Also return what a get of each item finds on this replica. Nodes before 0.3.0 ignore this and the following fields.
+  withValues @8 :Bool;
+  # Those results include the values.
+  byScore @9 :Bool;
+  # List a ranking. A sort key is then the score XOR 2^63 - 1 as 8 big-endian bytes, followed by the member. `end` and
+  # `reverse` do not apply.
 }
 
 struct ListItem @0xa8f35c07e2d9b614 {
   sortKey @0 :Data;
   siblings @1 :UInt16;
-  # Live versions on this replica; at least one.
+  # Live versions on this replica; 0 if the item was deleted during the list.
   valueBytes @2 :UInt64;
   # The size of all live values.
+  digestLow @3 :UInt64;
+  digestHigh @4 :UInt64;
+  # The record's digest. Unless both are 0, a result needs no get if all lists of a quorum have the same digest.
 }
 
 struct ListReply @0xe59b27d4f0c6a831 {
@@ -461,6 +471,14 @@ struct ListReply @0xe59b27d4f0c6a831 {
   # The node has more items in the range, after the last of `items`.
   unreadable @4 :UInt32;
   # Records that may belong to the group, and that this node can't verify. If there are any, ask another owner.
+  results @5 :List(Result);
+  # For the first items, without receipts. Get the other items, and those whose result is an error.
+  isRanked @6 :Bool;
+  # The node has understood `byScore`.
+  members @7 :UInt64;
+  # The size of the ranking.
+  ahead @8 :UInt64;
+  # The members before `start`, not counting the one that it names.
 }
 
 # ---- watching

@@ -212,5 +212,5 @@ export declare function scanCursor(bucket: string, group: Buffer | undefined | n
 /** The version of the package. */
 export declare function version(): string
 
-/** Decodes a stored value, if it is a counter, set or map. */
-export declare function view(value: Uint8Array): NativeView | null
+/** Decodes the values of a key, if it is a counter, set or map. */
+export declare function view(values: Array<Buffer>): NativeView | null

@@ -284,6 +284,8 @@ bugs! {
     ListPassesCut,
     /// A page of a group that has only deleted items counts as the end.
     EmptyPageEndsList,
+    /// A list returns one owner's value of an item that the others lack, or have in another version.
+    ListTrustsOneOwner,
     /// An owner lists every record with the first 32 bits of a group, whatever its names.
     ListIgnoresNames,
     /// The list of an owner counts although it has an unreadable record in the group's range.

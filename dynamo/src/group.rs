@@ -1,32 +1,29 @@
-//! Ordered groups: the items of a group lie side by side in one partition, and an owner sorts them when it is asked.
+//! Ordered groups: the items of a group lie side by side in one partition.
 //!
-//! A page is listed in two round trips. Each owner that is asked walks the group's records through a [`Selection`]. The
-//! client combines their lists in a [`Merge`], reads the merged keys at its level, and leaves out those that the read
-//! does not find. There is no index, and [`crate::range_read`] chooses the owners.
+//! Each owner that is asked makes a [`Selection`] from its records or its index, and one of them adds what a get of each
+//! item would return. The client combines their lists in a [`Merge`], and reads only the items on which they disagree.
+//! [`crate::range_read`] chooses the owners.
 
+pub mod ranking;
 #[cfg(test)]
 mod tests;
 
-use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 
 use bytes::Bytes;
 
 use crate::{
     bug::{self, Bug},
     ident::{GROUP_BITS, NameError, StoreKey, split_item, user_key},
-    operation::{Address, ErrorCode, Failure},
+    operation::{Address, Reply},
     record::{self, Summary},
 };
 
 /// Most items of a page: with the longest keys they take 1 MiB.
 pub const PAGE_ITEMS_MAX: usize = 1_000;
 
-/// Most live items of a group that is listed: every page walks all of them, at about 1 ms for each thousand. Dead ones
-/// do not count, because users can't remove them and reaping stops while a node is down.
-pub const LIVE_ITEMS_MAX: usize = 100_000;
-
 /// A request for the first items of a range of sort keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query {
     pub bucket: String,
     pub group: Bytes,
@@ -38,16 +35,33 @@ pub struct Query {
     pub reverse: bool,
     /// From 1 to [`PAGE_ITEMS_MAX`].
     pub limit: usize,
+    /// Lists a ranking: sort keys are [positions](ranking::Position), and `end` and `reverse` do not apply.
+    pub by_score: bool,
+    pub detail: Detail,
+}
+
+/// What an owner returns with each sort key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Detail {
+    #[default]
+    Digest,
+    /// Also the result of a get without values.
+    Versions,
+    Values,
 }
 
 /// An item that has a value on one owner.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Item {
     pub sort_key: Bytes,
     /// The number of live versions.
     pub siblings: u16,
     /// The size of all live values.
     pub value_bytes: u64,
+    /// Its record's digest; 0 if agreement would prove nothing, as in a strong bucket or a moving partition.
+    pub digest: u128,
+    /// What a get of that record returns. After a [`Merge`], only if all lists have the same record.
+    pub result: Option<Box<Reply>>,
 }
 
 /// One owner's answer to a [`Query`].
@@ -59,6 +73,8 @@ pub struct OwnerList {
     pub is_cut: bool,
     /// Records that may belong to the group, and that the owner can't verify.
     pub unreadable: u32,
+    /// For a ranking. Nodes before 0.3.0 list by sort key instead, and have none.
+    pub standing: Option<ranking::Standing>,
 }
 
 /// An owner's walk over the records that have a group's [`Query::prefix`], in any order.
@@ -69,7 +85,6 @@ pub struct Selection {
     stored_name: Bytes,
     now: u64,
     best: FirstItems,
-    live: usize,
     unreadable: u32,
 }
 
@@ -79,9 +94,11 @@ pub struct Merge {
     best: FirstItems,
     /// The last sort key up to which all lists are complete; `None` if none was cut.
     horizon: Option<Bytes>,
+    lists: usize,
 }
 
-/// The candidates for a page. An owner may list an item whose delete it has missed, so they still have to be read.
+/// The candidates for a page. An owner may list an item whose delete it has missed, so those without a result
+/// still have to be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Merged {
     /// In the query's order.
@@ -93,7 +110,8 @@ pub struct Merged {
 /// The first items, in either order, of those that were added.
 #[derive(Debug)]
 struct FirstItems {
-    items: BTreeMap<Bytes, Item>,
+    /// Each with the number of times that it was added with the first digest.
+    items: BTreeMap<Bytes, (Item, usize)>,
     reverse: bool,
     limit: usize,
     is_cut: bool,
@@ -108,6 +126,12 @@ impl Query {
     /// The address of an item.
     pub fn address(&self, sort_key: Bytes) -> Address {
         Address::named(&self.bucket, Some(&self.group), sort_key)
+    }
+
+    /// The address of an item in this query's list.
+    pub fn address_of(&self, Item { sort_key, .. }: &Item) -> Address {
+        let key = if self.by_score { ranking::Position::decode(sort_key).member } else { sort_key };
+        self.address(sort_key.slice_ref(key))
     }
 
     /// The address of an item that the group could have. All of them are in the same partition.
@@ -151,47 +175,50 @@ impl Query {
     }
 }
 
+impl Item {
+    pub fn new(sort_key: Bytes) -> Self {
+        Self { sort_key, ..Self::default() }
+    }
+}
+
 impl Selection {
     /// `now` is the clock that decides which values have expired.
     pub fn new(query: Query, now: u64) -> Self {
         let (stored_name, best) = (query.any_address().bucket, FirstItems::new(&query));
-        Self { query, stored_name, now, best, live: 0, unreadable: 0 }
+        Self { query, stored_name, now, best, unreadable: 0 }
     }
 
-    /// Considers a stored record. Fails if the group has too many live items.
-    pub fn offer(&mut self, store_key: &StoreKey, bytes: &[u8]) -> Result<(), Failure> {
-        let Ok(summary) = record::summary(store_key, bytes) else {
-            self.note_unreadable();
-            return Ok(());
-        };
-        self.offer_summary(summary)
+    pub fn query(&self) -> &Query {
+        &self.query
+    }
+
+    /// Whether more items were offered than fit.
+    pub fn is_cut(&self) -> bool {
+        self.best.is_cut
+    }
+
+    /// Considers a stored record.
+    pub fn offer(&mut self, store_key: &StoreKey, bytes: &[u8]) {
+        match record::summary(store_key, bytes) {
+            Ok(summary) => self.offer_summary(summary),
+            Err(_) => self.note_unreadable(),
+        }
     }
 
     /// The same for a record that is already verified.
-    pub fn offer_summary(&mut self, summary: Summary<'_>) -> Result<(), Failure> {
+    pub fn offer_summary(&mut self, summary: Summary<'_>) {
         let is_of_group = summary.bucket == self.stored_name
             && split_item(summary.bucket, summary.key).is_some_and(|(group, _)| group == self.query.group);
-        let siblings = u16::try_from(summary.live_at(self.now)).unwrap_or(u16::MAX);
-        if siblings == 0 || !is_of_group && !bug::is_on(Bug::ListIgnoresNames) {
-            return Ok(());
+        if summary.live_at(self.now) > 0 && (is_of_group || bug::is_on(Bug::ListIgnoresNames)) {
+            self.offer_key(user_key(summary.bucket, summary.key));
         }
-        self.live += 1;
-        if self.live > LIVE_ITEMS_MAX {
-            let message = format!(
-                "the group has more than {LIVE_ITEMS_MAX} items, which is too many to list. Its items can still be \
-                 read by key, deleted and dumped; spread them over several groups"
-            );
-            return Err(Failure::with_message(ErrorCode::TooLarge, message));
-        }
-        let sort_key = user_key(summary.bucket, summary.key);
+    }
+
+    /// Considers an item that has a value.
+    pub fn offer_key(&mut self, sort_key: &[u8]) {
         if self.query.contains(sort_key) && self.best.make_room(sort_key) {
-            self.best.add(Item {
-                sort_key: Bytes::copy_from_slice(sort_key),
-                siblings,
-                value_bytes: summary.value_bytes,
-            });
+            self.best.add(Item::new(Bytes::copy_from_slice(sort_key)));
         }
-        Ok(())
     }
 
     /// Counts a record that can't be verified. Its names can't be trusted either, so it may be any item of the group.
@@ -199,9 +226,15 @@ impl Selection {
         self.unreadable = self.unreadable.saturating_add(1);
     }
 
-    /// To be called when all records were offered.
+    /// To be called when all records were offered. The items still have to be
+    /// [described](crate::coordinator::Coordinator::describe_item).
     pub fn finish(self) -> OwnerList {
-        OwnerList { is_cut: self.best.is_cut, unreadable: self.unreadable, items: self.best.into_ordered() }
+        OwnerList {
+            is_cut: self.best.is_cut,
+            unreadable: self.unreadable,
+            items: self.best.into_ordered(),
+            standing: None,
+        }
     }
 }
 
@@ -211,7 +244,7 @@ impl Merge {
         if bug::is_on(Bug::ListPassesCut) {
             best.limit = usize::MAX;
         }
-        Self { best, horizon: None }
+        Self { best, horizon: None, lists: 0 }
     }
 
     /// Adds an owner's list. Returns whether it counts: one with unreadable records may lack any item.
@@ -224,6 +257,7 @@ impl Merge {
         {
             self.horizon = Some(last.sort_key.clone());
         }
+        self.lists += 1;
         for item in list.items {
             if self.best.make_room(&item.sort_key) {
                 self.best.add(item);
@@ -239,6 +273,9 @@ impl Merge {
         if let Some(horizon) = self.horizon.filter(|_| !bug::is_on(Bug::ListPassesCut)) {
             let reverse = self.best.reverse;
             self.best.items.retain(|key, _| if reverse { *key >= horizon } else { *key <= horizon });
+        }
+        for (item, copies) in self.best.items.values_mut() {
+            item.result.take_if(|_| item.digest == 0 || *copies < self.lists && !bug::is_on(Bug::ListTrustsOneOwner));
         }
         let items = self.best.into_ordered();
         Merged { last: items.last().filter(|_| is_cut).map(|item| item.sort_key.clone()), items }
@@ -280,15 +317,19 @@ impl FirstItems {
         true
     }
 
-    /// Of two owners' reports of an item, the one with more versions is kept.
+    /// Of two owners' sizes of an item, those with more versions are kept.
     fn add(&mut self, item: Item) {
-        if self.items.get(&item.sort_key).is_none_or(|known| known.siblings < item.siblings) {
-            self.items.insert(item.sort_key.clone(), item);
+        let first = || (Item { digest: item.digest, ..Item::new(item.sort_key.clone()) }, 0);
+        let (known, copies) = self.items.entry(item.sort_key.clone()).or_insert_with(first);
+        *copies += usize::from(known.digest == item.digest);
+        known.result = known.result.take().or(item.result);
+        if known.siblings < item.siblings {
+            (known.siblings, known.value_bytes) = (item.siblings, item.value_bytes);
         }
     }
 
     fn into_ordered(self) -> Vec<Item> {
-        let items = self.items.into_values();
+        let items = self.items.into_values().map(|(item, _)| item);
         if self.reverse { items.rev().collect() } else { items.collect() }
     }
 }

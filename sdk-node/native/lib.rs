@@ -52,10 +52,11 @@ pub struct NativeView {
     pub texts: Vec<String>,
 }
 
-/// Decodes a stored value, if it is a counter, set or map.
+/// Decodes the values of a key, if it is a counter, set or map.
 #[napi(catch_unwind)]
-pub fn view(value: &[u8]) -> Option<NativeView> {
-    let (kind, texts) = bridge::view(&Bytes::copy_from_slice(value))?;
+pub fn view(values: Vec<Buffer>) -> Option<NativeView> {
+    let values: Vec<Bytes> = values.into_iter().map(|value| Bytes::copy_from_slice(&value)).collect();
+    let (kind, texts) = bridge::view_siblings(&values)?;
     let texts = texts.iter().map(|text| String::from_utf8_lossy(text).into_owned()).collect();
     Some(NativeView { kind: kind.name(), texts })
 }

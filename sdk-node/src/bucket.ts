@@ -17,7 +17,7 @@ import { Kind, Opcode } from './generated/codes.js';
 import type { Json } from './json.js';
 import { acquire } from './lock.js';
 import type { Lock } from './lock.js';
-import { checkedSignal, integer, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wrongType } from './options.js';
+import { checkedSignal, integer, itemCount, levelNumber, milliseconds, replicas, requiredMilliseconds, unixTime, wrongType } from './options.js';
 import type {
   BucketOptions,
   CallOptions,
@@ -36,6 +36,7 @@ import type {
   PutOptions,
   ReadOptions,
   ScanOptions,
+  TrimOptions,
   UpdateOptions,
   Value,
   WatchOptions,
@@ -43,7 +44,8 @@ import type {
 } from './options.js';
 import { readPage, withCursor } from './page.js';
 import type { Page, ScannedValue, ScanPosition } from './page.js';
-import { readValues } from './reply.js';
+import { Ranking } from './ranking.js';
+import { readCount, readValues } from './reply.js';
 import type { Reply } from './reply.js';
 import { deleteOf, itemsOf, kept, putOf, rangeOf, segmentOf, settingsOf, textOf } from './request.js';
 import type { Defaults, Delete, Put } from './request.js';
@@ -412,6 +414,12 @@ export class Bucket<T = Buffer> extends Keyspace<T> {
     return new Group(this.bridge, { ...this.defaults, group }, this.format.in(this.name, group));
   }
 
+  /** Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings. */
+  ranking(name: Key): Ranking {
+    refuseField('ranking', arguments[1]);
+    return new Ranking(this.group(name));
+  }
+
   /** Iterates over this bucket's plain keys and their values, in no particular order. */
   scan(options: ScanOptions & { readonly values: true }): AsyncGenerator<ScannedValue<T> & ScanPosition, void, void>;
   /** Iterates over this bucket's plain keys, in no particular order: `for await (const { key } of bucket.scan())`. */
@@ -475,6 +483,22 @@ export class Group<T = Buffer> extends Keyspace<T> {
       const { prefix, after, limit } = rangeOf(options);
       return [prefix, textOf('start', options?.start ?? ''), textOf('end', options?.end ?? ''), after, limit, reverse, values];
     });
+  }
+
+  /** Counts the items, at a cost in proportion to their number. The timeout applies to each page. */
+  count(options?: ReadOptions): Promise<number> {
+    return ask(this, Opcode.GroupCount, names.GROUP_OPTIONS, options, readCount, () => []);
+  }
+
+  /** Like `clear`, but keeps the `keepLast` items with the highest sort keys. Returns how many it deleted. */
+  trim(options: TrimOptions): Promise<number> {
+    const wanted = (): [number] => [itemCount('keepLast', options?.keepLast)];
+    return ask(this, Opcode.GroupTrim, names.TRIM_OPTIONS, options, readCount, wanted);
+  }
+
+  /** Deletes all items, and returns their number. It is not atomic, and the timeout applies to each page. */
+  clear(options?: WriteOptions): Promise<number> {
+    return ask(this, Opcode.GroupClear, names.GROUP_OPTIONS, options, readCount, () => []);
   }
 }
 

@@ -6,24 +6,21 @@
 import { inspect } from 'node:util';
 
 import { ask, type Scope } from './ask.js';
+import { pairs } from './content.js';
 import { readStored, type Stored } from './found.js';
 import { Change, DataType, Opcode } from './generated/codes.js';
 import { type Json, type JsonOptions, parseJson, stringifyJson } from './json.js';
-import { native } from './native.js';
 import { integer, itemCount, milliseconds, wellFormed } from './options.js';
 import type { Key, PutManyOptions, ReadOptions, WriteOptions } from './options.js';
 import { type Reply, readValues } from './reply.js';
 import { type Edit, itemsOf, kept, textOf } from './request.js';
 import { CHANGE_OPTIONS, CLEAR_OPTIONS, type OptionNames, VIEW_OPTIONS } from './unknown-options.js';
 
-/** The content of a counter, a set or a map. Integers beyond `Number.MAX_SAFE_INTEGER` are `bigint`s. */
-export type Content = number | bigint | Set<string> | Map<string, Json | bigint>;
-
 /** Options for reading a counter or a map. */
 export interface ViewOptions extends ReadOptions, JsonOptions {}
 
-type AsNumber = ReadOptions & { readonly bigint?: false | undefined };
-type AsBigInt = ReadOptions & { readonly bigint: true };
+export type AsNumber = ReadOptions & { readonly bigint?: false | undefined };
+export type AsBigInt = ReadOptions & { readonly bigint: true };
 
 /** A 64-bit counter, created by `bucket.counter(key)`. To enforce a limit, use `increment` in a strong bucket. */
 export class Counter {
@@ -192,31 +189,6 @@ export class TypedKey {
   #edit(known: OptionNames, options: WriteOptions | undefined, wanted: () => [Edit[], number]): Promise<Stored> {
     return ask(this.#scope, Opcode.Edit, known, options, readStored, () => [this.key, this.#type, ...wanted()]);
   }
-}
-
-/**
- * Decodes the stored state of a counter, set or map. Returns `undefined` for any other value.
- *
- * @internal
- */
-export function contentOf(state: Buffer): Content | undefined {
-  const view = native.view(state);
-  const parse = (json: string): unknown => parseJson(json, { bigint: true });
-  switch (view?.kind) {
-    case 'counter':
-      return parse(view.texts[0] ?? '0') as Content;
-    case 'set':
-      return new Set(view.texts);
-    case 'map':
-      return new Map(pairs(view.texts, parse)) as Content;
-    default:
-      return undefined;
-  }
-}
-
-/** Converts a list of names and values in turn. */
-function pairs<V, U>(texts: readonly V[], convert: (value: V) => U): [string, U][] {
-  return texts.flatMap((value, at): [string, U][] => (at % 2 === 0 ? [] : [[String(texts[at - 1]), convert(value)]]));
 }
 
 function editsOf(change: Change, what: string, names: string | Iterable<string>): Edit[] {

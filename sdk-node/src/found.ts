@@ -8,6 +8,7 @@ import type { InspectOptions } from 'node:util';
 
 import type { Bridge } from './bridge.js';
 import * as codecs from './codecs.js';
+import { type Content, contentOf } from './content.js';
 import { Context } from './context.js';
 import { toBuffer } from './format.js';
 import type { Format } from './format.js';
@@ -128,6 +129,11 @@ export class Found<T = Buffer> {
   /** Parses the value as JSON, without checking that it is a `U`. Throws like {@link Found.text}. */
   json<U = Json>(options?: JsonOptions): U {
     return this.#format.decodeWith(this.#key, this.#bytes(), codecs.json<U>(undefined, options).decode);
+  }
+
+  /** The content of a counter, set or map, whatever the bucket's codec. `undefined` for any other value. */
+  get content(): Content | undefined {
+    return contentOf(this.#stored);
   }
 
   /** All concurrent versions, oldest first. There is always at least one. */
@@ -274,6 +280,8 @@ export interface Scanned<T = Buffer> {
   readonly valueBytes: number;
   /** The values, if the scan requested them. */
   readonly found: Found<T> | undefined;
+  /** The same as `found?.content`. */
+  readonly content?: Content | undefined;
 }
 
 /** @internal */

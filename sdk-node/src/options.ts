@@ -71,6 +71,12 @@ export interface WriteOptions extends CallOptions {
   readonly w?: number | undefined;
 }
 
+/** Options for `group.trim`. */
+export interface TrimOptions extends WriteOptions {
+  /** The number of items to keep: those with the highest sort keys. */
+  readonly keepLast: number;
+}
+
 /** Options for `delete`. */
 export interface DeleteOptions extends WriteOptions {
   /** The context of a read. Deletes exactly the versions that the read returned. */
@@ -157,7 +163,7 @@ export interface LockOptions {
 export interface ScanOptions extends ReadOptions {
   /** Also read the values. */
   readonly values?: boolean | undefined;
-  /** Returns only keys with this prefix. The nodes send no other keys, but they still walk every record. */
+  /** Returns only keys with this prefix. The nodes send no other keys, but they walk the whole bucket. */
   readonly prefix?: Key | undefined;
   /** Scans one of `total` disjoint parts of the keys, counted from 0. */
   readonly segment?: readonly [index: number, total: number] | undefined;

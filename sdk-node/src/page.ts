@@ -1,6 +1,7 @@
 /** Decodes the pages of scans, watches and groups. */
 
 import type { Bridge } from './bridge.js';
+import type { Content } from './content.js';
 import type { Format } from './format.js';
 import { Found, type Scanned } from './found.js';
 import { native } from './native.js';
@@ -8,7 +9,7 @@ import type { Reply } from './reply.js';
 
 /** Consecutive items of a group. */
 export interface Page<T = Buffer, Item = Scanned<T>> {
-  /** The items, with their sort keys in `key`. A page may be short, or even empty, without being the last. */
+  /** The items, with their sort keys in `key`. Only `next` says whether a page is the last, which may be empty. */
   readonly items: Item[];
   /** The token to pass as `after` for the next page, or `null` on the last page. It works in every language. */
   readonly next: string | null;
@@ -32,6 +33,13 @@ const CURSOR: PropertyDescriptor = {
   },
 };
 
+/** Computed on access, because most values are not counters, sets or maps. */
+const CONTENT: PropertyDescriptor = {
+  get(this: Scanned<unknown>): Content | undefined {
+    return this.found?.content;
+  },
+};
+
 /** @internal */
 export function readPage<T>(reply: Reply, bridge: Bridge, format: Format<T>): Page<T> {
   const items = reply.list(reply.u32(), (): Scanned<T> => {
@@ -43,7 +51,8 @@ export function readPage<T>(reply: Reply, bridge: Bridge, format: Format<T>): Pa
     const values = reply.u8() === 0 ? undefined : reply.part()[1];
     const found = values && new Found(values, bridge.nodeNames, format.in(bucket, group), key);
     const item = { bucket, key, siblings, valueBytes, found };
-    return group === undefined ? item : { ...item, group };
+    const named = group === undefined ? item : { ...item, group };
+    return found === undefined ? named : Object.defineProperty(named, 'content', CONTENT);
   });
   return { items, next: reply.text() ?? null };
 }

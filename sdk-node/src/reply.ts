@@ -148,3 +148,8 @@ export class Reply {
 export function readValues(reply: Reply): Buffer[] {
   return reply.list(reply.u32(), () => reply.value());
 }
+
+/** Reads a reply that is one decimal number. */
+export function readCount(reply: Reply): number {
+  return Number(String(readValues(reply)[0]));
+}

@@ -88,6 +88,25 @@ class DeleteAllOptionNames extends OptionNames {
   }
 }
 
+/** The options of a call on a whole group. Any unknown one is refused, because it may be meant to select items. */
+class ExactOptionNames extends OptionNames {
+  readonly #names: readonly string[];
+
+  constructor(known: string) {
+    super(known, [], false);
+    this.#names = known.split(' ');
+  }
+
+  override check(options: unknown): void {
+    super.check(options);
+    for (const name in options as object) {
+      if (!this.#names.includes(name)) {
+        throw new TypeError(`${name}: unsupported option; the options are ${this.#names.join(', ')}`);
+      }
+    }
+  }
+}
+
 /** Whether an object is data that was passed in place of options, such as the members in `set.delete(['ann'])`. */
 function isData(value: object): boolean {
   if (Object.getPrototypeOf(value) === Object.prototype) {
@@ -177,6 +196,9 @@ export const LIST_OPTIONS = new OptionNames(`${CALL} values prefix start end aft
   feature('count (page)?size', ['limit']),
   feature('rev reversed desc(ending)? order', ['reverse']),
 ]);
+export const GROUP_OPTIONS: OptionNames = new ExactOptionNames(CALL);
+export const TRIM_OPTIONS: OptionNames = new ExactOptionNames(`${CALL} keepLast`);
+export const TOP_OPTIONS: OptionNames = new ExactOptionNames(`${CALL} after bigint`);
 export const WATCH_OPTIONS = new OptionNames('prefix segment since resync timeoutMs signal', [
   PREFIX,
   feature('key', ['prefix']),

@@ -1,7 +1,6 @@
 /** Watches: the changes of a bucket as they happen. */
 
-import { contentOf } from './data-types.js';
-import type { Content } from './data-types.js';
+import { type Content, contentOf } from './content.js';
 import type { Format } from './format.js';
 import type { Scanned } from './found.js';
 
@@ -144,7 +143,7 @@ export class Watch<T = Buffer> implements AsyncIterableIterator<Change<T>, void,
   }
 
   #written(change: Change<T>, bytes: Buffer): Change<T> {
-    const [format, content] = [this.#format, contentOf(bytes)];
+    const [format, content] = [this.#format, contentOf([bytes])];
     const written = { ...change, value: bytes as T, ...(content !== undefined && { content }) };
     if (format.codec === undefined) {
       return written;

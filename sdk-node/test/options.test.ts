@@ -135,3 +135,17 @@ it('a lock whose request is aborted is not left held', async () => {
   await Promise.all([assert.rejects(request, { name: 'AbortError' }), client.close()]);
   assert.equal(await strong.exists('aborted'), false);
 });
+
+it('trim and clear delete nothing if an argument is wrong', async () => {
+  const [group, ranking] = [db.group('kept'), db.ranking('kept')];
+  await ranking.add('tea');
+  const counts = [undefined, null, -1, 0.5, Number.NaN, '0', false].map((keepLast) => ({ keepLast }));
+  for (const options of [undefined, 0, {}, { keepLast: 0, prefix: 'j' }, ...counts]) {
+    await assert.rejects(group.trim(wrong(options)), TypeError);
+  }
+  for (const options of ['jam', ['jam'], 0, null, { prefix: undefined }, { level: 'all', keepLast: 1 }]) {
+    await assert.rejects(group.clear(wrong(options)), TypeError);
+    await assert.rejects(ranking.clear(wrong(options)), TypeError);
+  }
+  assert.deepEqual(await ranking.top(10, { bigint: true }), [['tea', 1n]]);
+});

@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 
 import { Absent, Context, Found, Lock, QuorateError, Stored } from 'quorate';
-import type { Change, Explanation, Pings, Receipt, Ring, Scanned, Stats } from 'quorate';
+import type { Change, Content, Explanation, Pings, Receipt, Ring, Scanned, Stats } from 'quorate';
 
 export type Json = null | boolean | number | string | Json[] | { [name: string]: Json };
 export type Fields = { [name: string]: Json };
@@ -136,9 +136,16 @@ export function scan(keys: Scanned[]): Fields {
   const values = ({ found }: Scanned): Json => (found === undefined ? null : [...found.values].sort(Buffer.compare).map(show));
   const each = (scanned: Scanned): Json => {
     const { bucket, key, siblings, valueBytes } = scanned;
-    return { bucket, key: show(key), siblings, value_bytes: valueBytes, values: values(scanned) };
+    return { bucket, key: show(key), siblings, value_bytes: valueBytes, values: values(scanned), content: content(scanned.content) };
   };
   return { is: 'scan', keys: keys.map(each) };
+}
+
+/** A counter, set or map as a number, list or object. */
+export function content(decoded: Content | undefined): Json {
+  if (decoded instanceof Map) return Object.fromEntries(decoded as Map<string, unknown>) as Fields;
+  if (decoded instanceof Set) return [...decoded];
+  return decoded === undefined ? null : Number(decoded);
 }
 
 /** An explanation. */
@@ -173,6 +180,7 @@ function found(result: Found): Fields {
     hashes: siblings.map((sibling) => sibling.hash),
     value_bytes: siblings.map((sibling) => sibling.valueBytes),
     siblings: siblings.length,
+    content: content(result.content),
     conflict: result.isConflict,
     expires: result.expiresAt !== null,
     context: result.context.toString(),

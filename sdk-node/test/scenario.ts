@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Client, codecs, Context, Lock, QuorateError, Session } from 'quorate';
-import type { ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Scanned, ScanPosition, Watch } from 'quorate';
+import type { ClientOptions, Codec, ConflictRule, Group, Keyspace, ListOptions, LockOptions, Ranking, Scanned, ScanPosition, Watch } from 'quorate';
 
 import * as pattern from './pattern.js';
 import type { Fields, Json } from './pattern.js';
@@ -44,6 +44,10 @@ const CALLS: Record<string, string[]> = {
   set: ['key', 'call', 'members', 'ttl_ms'],
   map: ['key', 'call', 'field', 'fields', 'value', 'by', 'count', 'ttl_ms'],
   list: ['prefix', 'start', 'end', 'after', 'limit', 'reverse', 'values'],
+  count: [],
+  trim: ['keep_last'],
+  clear: [],
+  ranking: ['key', 'call', 'member', 'by', 'limit', 'after'],
   scan: ['values', 'prefix', 'segment', 'after', 'limit'],
   scan_all: ['values', 'prefix', 'segment', 'after', 'limit'],
   ensure_bucket: ['conflict_rule'],
@@ -250,6 +254,10 @@ export class Scenario {
       set: () => dataType(bucket, step, options),
       map: () => dataType(bucket, step, options),
       list: () => this.#list(whole.group(pattern.data(step.group)), step, options),
+      count: () => whole.group(pattern.data(step.group)).count(options),
+      trim: () => whole.group(pattern.data(step.group)).trim({ ...options, keepLast: Number(step.keep_last) }),
+      clear: () => whole.group(pattern.data(step.group)).clear(options),
+      ranking: () => this.#ranking(whole.ranking(pattern.data(step.key)), step, options),
       ensure_bucket: () => client.ensureBucket(whole.name, { ...options, conflictRule: step.conflict_rule as ConflictRule | undefined }).then(done),
       buckets: async () => valued((await client.buckets(options)).find((info) => info.name === whole.name)?.conflictRule ?? null),
       empty_bucket: async () => valued(await client.emptyBucket(whole.name, options)),
@@ -357,7 +365,28 @@ export class Scenario {
     const { items, next } = await group.list(options);
     this.#saveCursor(step, next ?? undefined);
     const values = items.map(({ found }) => (found === undefined ? null : pattern.show(found.value)));
-    return { is: 'page', keys: items.map(({ key }) => pattern.show(key)), values, more: next !== null };
+    const contents = items.map(({ content }) => pattern.content(content));
+    return { is: 'page', keys: items.map(({ key }) => pattern.show(key)), values, contents, more: next !== null };
+  }
+
+  #ranking(ranking: Ranking, step: Step, { limit, ...options }: Record<string, unknown>): Promise<unknown> {
+    const member = String(step.member);
+    const methods: Record<string, () => Promise<unknown>> = {
+      add: () => ranking.add(member, step.by as number | undefined, options),
+      remove: () => ranking.remove(member, options),
+      score: async () => valued(await ranking.score(member, options)),
+      rank: async () => valued(await ranking.rank(member, options)),
+      count: async () => valued(await ranking.count(options)),
+      clear: async () => valued(await ranking.clear(options)),
+      top: async () => {
+        const page = await ranking.top(Number(limit), options);
+        this.#saveCursor(step, page.next ?? undefined);
+        return { is: 'top', entries: page, more: page.next !== null };
+      },
+    };
+    const method = methods[String(step.call)];
+    if (method === undefined) throw new Slip(`a ranking has no method ${step.call}`);
+    return method();
   }
 
   #saveCursor(step: Step, cursor: string | undefined): void {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use pyo3::{
     Bound, PyAny, PyResult, Python, pyfunction,
-    types::{PyAnyMethods, PyBytes},
+    types::{PyAnyMethods, PyBytes, PyBytesMethods},
 };
 use quorate::{
     bridge,
@@ -12,11 +12,15 @@ use quorate::{
 
 use crate::{argument, error, thread_exit::ExitGuard};
 
-/// The type and the texts of a stored counter, set or map. `None` for any other value.
+/// The type and the texts of a counter, set or map, from the values of its key. `None` for any other value.
 #[pyfunction]
-#[pyo3(signature = (data, /))]
-pub(crate) fn view<'py>(py: Python<'py>, data: &[u8]) -> Option<(&'static str, Vec<Bound<'py, PyBytes>>)> {
-    let (kind, texts) = bridge::view(&Bytes::copy_from_slice(data))?;
+#[pyo3(signature = (values, /))]
+pub(crate) fn view<'py>(
+    py: Python<'py>,
+    values: Vec<Bound<'py, PyBytes>>,
+) -> Option<(&'static str, Vec<Bound<'py, PyBytes>>)> {
+    let values: Vec<Bytes> = values.into_iter().map(|value| Bytes::copy_from_slice(value.as_bytes())).collect();
+    let (kind, texts) = bridge::view_siblings(&values)?;
     Some((kind.name(), texts.iter().map(|text| PyBytes::new(py, text)).collect()))
 }
 

@@ -181,6 +181,14 @@ impl Found {
         self.decoded_as(py, "json")
     }
 
+    /// The content of a counter, set or map, whatever the bucket's codec. `None` for any other value.
+    #[getter]
+    pub(crate) fn content<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        static CONTENT: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+        let _guard = ExitGuard::new();
+        CONTENT.import(py, "quorate._contents", "content")?.call1((PyList::new(py, self.objects(py))?,))
+    }
+
     /// All concurrent values, oldest first. There is always at least one.
     #[getter]
     fn values<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {

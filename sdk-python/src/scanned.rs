@@ -132,6 +132,12 @@ impl Scanned {
         self.found.as_ref().ok_or_else(unread)?.get().value(py)
     }
 
+    /// The same as `found.content`, or `None` if the values were not requested.
+    #[getter]
+    fn content<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
+        self.found.as_ref().map(|found| found.get().content(py)).transpose()
+    }
+
     /// The token with which `scan(after=...)` resumes after this key, in any process or language.
     #[getter]
     fn cursor(&self) -> String {

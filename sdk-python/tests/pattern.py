@@ -149,7 +149,10 @@ def shown(result: Any) -> dict[str, Any]:
             page = cast("quorate.Page", result)
             contents = [None if item.found is None else show(item.value) for item in page.items]
             listed = {"keys": [show(item.key) for item in page.items], "values": contents}
-            return {"is": "page", **listed, "more": page.next is not None}
+            decoded = [_content(item.content) for item in page.items]
+            return {"is": "page", **listed, "contents": decoded, "more": page.next is not None}
+        case quorate.RankingPage():
+            return {"is": "top", "entries": [list(entry) for entry in result], "more": result.next is not None}
         case Changes():
             return {"is": "changes", "changes": [_change(change) for change in result.changes]}
         case bool():
@@ -177,6 +180,7 @@ def shown(result: Any) -> dict[str, Any]:
                 "hashes": [sibling.hash for sibling in siblings],
                 "value_bytes": [sibling.value_bytes for sibling in siblings],
                 "siblings": len(siblings),
+                "content": _content(result.content),
                 "conflict": result.is_conflict,
                 "expires": result.expires_at is not None,
                 "context": str(result.context),
@@ -220,6 +224,10 @@ def shown(result: Any) -> dict[str, Any]:
             raise TypeError(f"no scenario speaks of {result!r}")
 
 
+def _content(content: int | frozenset[str] | dict[str, Any] | None) -> object:
+    return sorted(content) if isinstance(content, frozenset) else content
+
+
 def _receipt(receipt: quorate.Receipt) -> dict[str, Any]:
     fields = ("need", "durable", "stand_ins", "repaired", "replicas")
     rest = {field: getattr(receipt, field) for field in fields}
@@ -229,4 +237,4 @@ def _receipt(receipt: quorate.Receipt) -> dict[str, Any]:
 def _scanned(scanned: quorate.Scanned) -> dict[str, Any]:
     size = {"siblings": scanned.siblings, "value_bytes": scanned.value_bytes}
     values = None if scanned.found is None else [show(value) for value in sorted(scanned.found.values)]
-    return {"bucket": scanned.bucket, "key": show(scanned.key), **size, "values": values}
+    return {"bucket": scanned.bucket, "key": show(scanned.key), **size, "values": values, "content": _content(scanned.content)}

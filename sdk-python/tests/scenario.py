@@ -36,6 +36,10 @@ CALLS: dict[str, tuple[set[str], tuple[str, ...]]] = {
     "set": ({"key", "call", "members", "ttl_ms"}, ("ttl", "level", "timeout")),
     "map": ({"key", "call", "field", "fields", "value", "by", "count", "ttl_ms"}, ("by", "count", "ttl", "level", "timeout")),
     "list": ({*LIST}, (*LIST, "level", "r", "timeout")),
+    "count": (set(), ("level", "timeout")),
+    "trim": ({"keep_last"}, ("keep_last", "level", "timeout")),
+    "clear": (set(), ("level", "timeout")),
+    "ranking": ({"key", "call", "member", "by", "limit", "after"}, ("member", "by", "limit", "after", "level", "timeout")),
     "ensure_bucket": ({"conflict_rule"}, ("conflict_rule", "level")),
     "buckets": (set(), ()),
     "empty_bucket": (set(), ()),
@@ -189,7 +193,7 @@ class Scenario:
         if name in ("ensure_bucket", "buckets", "empty_bucket", "drop_bucket"):
             return await self._manage(name, client, about.name, given)
         method, arguments = getattr(about, name), self._arguments(name, step)
-        if name in ("counter", "set", "map"):
+        if name in ("counter", "set", "map", "ranking"):
             return await self._datatype(method(*arguments), step, given)
         if name == "get_value":
             return pattern.Value(await self._called(method, *arguments, **given))
@@ -206,7 +210,7 @@ class Scenario:
         arguments += [*step.get("members", ()), *step.get("fields", ())]
         result = await self._called(getattr(handle, step["call"]), *arguments, **options)
         match step["do"], step["call"]:
-            case "counter", "get":
+            case ("counter", "get") | ("ranking", "score" | "rank" | "count" | "clear"):
                 return pattern.Value(result)
             case "set", "get":
                 return pattern.Value(sorted(result))
@@ -315,9 +319,9 @@ class Scenario:
     def _save(self, step: dict[str, Any], context: object) -> None:
         if isinstance(context, pattern.Done):
             return
-        if step["do"] in ("list", "scan", "scan_all"):
+        if step["do"] in ("list", "scan", "scan_all") or isinstance(context, quorate.RankingPage):
             listed: Any = context
-            cursor = listed.next if step["do"] == "list" else listed.keys and listed.keys[-1].cursor
+            cursor = listed.next if step["do"] in ("list", "ranking") else listed.keys and listed.keys[-1].cursor
             if "save" in step and cursor:
                 self._cursors[step["save"]] = cursor
         elif isinstance(context, (quorate.Lock, quorate.AsyncLock)):

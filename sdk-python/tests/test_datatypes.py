@@ -112,3 +112,16 @@ def test_expiry_takes_timedeltas_and_aware_datetimes(db: Client, key: str) -> No
     assert bucket.exists(key)
     bucket.put(key, "over", expires_at=datetime(1960, 1, 1, tzinfo=UTC))
     assert not bucket.exists(key)
+
+
+def test_trim_and_clear_delete_nothing_if_an_argument_is_wrong(db: Client, key: str) -> None:
+    group: Any = db.bucket("default", level="quorum").group(key)
+    group.put("tea", "green")
+    for keep_last in (None, -1, 0.5, "0", False):
+        with pytest.raises((TypeError, InvalidRequestError), match="keep_last"):
+            group.trim(keep_last=keep_last)
+    with pytest.raises(TypeError):
+        group.trim()
+    with pytest.raises(TypeError):
+        group.clear("jam")
+    assert group.count() == 1

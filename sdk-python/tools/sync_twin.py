@@ -19,7 +19,7 @@ PACKAGE = pathlib.Path(__file__).resolve().parents[1] / "python" / "quorate"
 HEADER = '''"""The blocking client. Generated from `{source}` by `tools/sync_twin.py`: change that file."""
 '''
 
-SOURCES = ("_async.py", "_async_datatypes.py")
+SOURCES = ("_async.py", "_async_datatypes.py", "_async_ranking.py")
 
 # Pattern and replacement, in this order. First what only asyncio has, then words.
 REPLACEMENTS: tuple[tuple[str, str], ...] = (
@@ -28,7 +28,7 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r"from inspect import isawaitable\n", ""),
     (r"ClassVar, TypeVar\n", "ClassVar\n"),
     (r'\n_R = TypeVar\("_R"\)(\n(?=\n\nclass _AsyncDatatype))?', ""),
-    (r"_async_datatypes", "_sync_datatypes"),
+    (r"_async_(datatypes|ranking)", r"_sync_\1"),
     # A blocking call is not cancelled here: the native module does it when a signal handler raises.
     (
         r"( +)call = (self\._calls\..*)\n +try:\n +return await call\n +except .*:\n +self\._calls\.withdraw\(call\)\n +raise\n",
@@ -54,7 +54,7 @@ REPLACEMENTS: tuple[tuple[str, str], ...] = (
     (r"__aenter__", "__enter__"),
     (r"__aexit__", "__exit__"),
     (r"connect_async", "connect"),
-    (r"Async(Client|Bucket|Group|Keyspace|Lock|Watch|Datatype|Counter|Set|Map)", r"\1"),
+    (r"Async(Client|Bucket|Group|Keyspace|Lock|Watch|Datatype|Counter|Set|Map|Ranking)", r"\1"),
     (r"anext\(", "next("),
     (r"__aiter__", "__iter__"),
     (r"__anext__", "__next__"),

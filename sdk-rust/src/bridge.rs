@@ -39,6 +39,7 @@ mod batch;
 mod buckets;
 mod call;
 mod events;
+mod groups;
 pub mod log;
 mod outbox;
 mod pages;
@@ -70,6 +71,7 @@ pub use crate::{
 };
 pub use buckets::BucketCall;
 pub use call::{Ticket, connect};
+pub use groups::GroupCall;
 pub use outbox::Outbox;
 pub use pages::{ScanOptions, ScanPages, ScanRange, WatchOptions, cursor};
 pub use request::{LockCall, Request};
@@ -89,7 +91,16 @@ pub fn forked_child() {
 /// Decodes a stored counter, set or map, such as the value of a watch's change, into the texts that [`Request::View`]
 /// returns. `None` for any other value.
 pub fn view(value: &Bytes) -> Option<(Kind, Vec<Bytes>)> {
-    let state = dynamo::crdt::State::decode(value)?;
+    view_siblings(std::slice::from_ref(value))
+}
+
+/// Like [`view`], for all values of a key, which it merges. `None` if any of them is not a counter, set or map.
+pub fn view_siblings(values: &[Bytes]) -> Option<(Kind, Vec<Bytes>)> {
+    let mut states = values.iter().map(dynamo::crdt::State::decode);
+    let mut state = states.next()??;
+    for other in states {
+        state.join(&other?);
+    }
     let kind = state.kind()?;
     Some((Kind::of(kind), types::flatten(state.value(kind))))
 }

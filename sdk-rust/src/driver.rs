@@ -85,6 +85,7 @@ impl Driver {
             wall: Some(std::time::UNIX_EPOCH.elapsed().unwrap_or_default()),
         };
         let mut engine = Engine::new(settings, shared.layout(), Random::from_system(), Instant::now());
+        engine.seen_clocks = Arc::clone(&shared.seen_clocks);
         if let Some(size) = config.nodes_max {
             engine.use_subset(size, *shared.client);
         }

@@ -3,9 +3,9 @@
 use std::{fmt, ops::Deref, time::Duration};
 
 use bytes::Bytes;
-use dynamo::layout::Level;
+use dynamo::{group::PAGE_ITEMS_MAX, layout::Level};
 
-use crate::{Bucket, Client, IntoBytes, List, Session};
+use crate::{Bucket, Client, Error, IntoBytes, List, Session};
 
 /// The items of a bucket that share a partition, and can be listed in byte order of their sort keys.
 ///
@@ -58,6 +58,43 @@ impl Group {
     /// Lists a page of items in the order of their sort keys: the first 100, unless the request says otherwise.
     pub fn list(&self) -> List {
         List::new(&self.0)
+    }
+
+    /// Counts the items by listing their keys. The timeout applies to each page.
+    pub async fn count(&self) -> Result<u64, Error> {
+        Ok(self.delete_beyond(u64::MAX).await?.0)
+    }
+
+    /// Deletes all items but those with the `keep_last` highest sort keys, and returns how many it deleted.
+    ///
+    /// It lists and deletes a page at a time, each with its own timeout. It is not atomic, and can be repeated after an
+    /// error. An item that is written meanwhile may or may not be deleted.
+    pub async fn trim(&self, keep_last: u64) -> Result<u64, Error> {
+        Ok(self.delete_beyond(keep_last).await?.1)
+    }
+
+    /// Deletes all items, as [`trim`](Self::trim) does.
+    pub async fn clear(&self) -> Result<u64, Error> {
+        self.trim(0).await
+    }
+
+    /// Returns how many items were kept, and how many deleted.
+    async fn delete_beyond(&self, keep_last: u64) -> Result<(u64, u64), Error> {
+        let (mut kept, mut deleted, mut next) = (0, 0, Some(String::new()));
+        while let Some(after) = next {
+            let page = self.list().reverse().limit(PAGE_ITEMS_MAX).after(&after).await;
+            let mut page = page.map_err(|error| error.with_doubt(deleted > 0))?;
+            let rest = page.items.split_off((keep_last - kept).min(page.items.len() as u64) as usize);
+            let keys: Vec<Bytes> = rest.into_iter().map(|item| item.key).collect();
+            let results = self.delete_many(keys).await;
+            deleted += results.iter().flatten().count() as u64;
+            if let Some(error) = results.into_iter().filter_map(Result::err).max_by_key(Error::maybe_applied) {
+                let is_partial = deleted > 0 || error.maybe_applied();
+                return Err(error.with_doubt(is_partial));
+            }
+            (kept, next) = (kept + page.items.len() as u64, page.next);
+        }
+        Ok((kept, deleted))
     }
 
     /// See [`Bucket::level`].

@@ -1,7 +1,7 @@
-//! A page of a group: the owners list their first items, and the merged keys are read in one batch.
+//! A page of a group: the owners list their first items, and those on which they disagree are read.
 
 mod owners;
-mod token;
+pub(crate) mod token;
 
 use std::{
     future::IntoFuture,
@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use dynamo::{
-    group::{Item, PAGE_ITEMS_MAX, Query},
+    group::{Item, PAGE_ITEMS_MAX, Query, ranking::Standing},
     layout::Level,
     operation::Consistency,
 };
@@ -23,6 +23,7 @@ use crate::{
         check_bound,
         reading::{ListedKey, Reading},
     },
+    types::Value,
 };
 
 /// The items of a page, unless the request names a limit.
@@ -64,11 +65,19 @@ pub struct ListOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The items, with their sort keys in [`Scanned::key`]. A page may be short, or even empty, without being the last.
+    /// The items, with their sort keys in [`Scanned::key`]. Only the last page is short, and it may be empty.
     pub items: Vec<Scanned>,
     /// The token for [`List::after`], or `None` on the last page. It is URL-safe, and works in every language and over
     /// HTTP.
     pub next: Option<String>,
+}
+
+/// What one round of lists has found. It lacks the items that turned out to be deleted.
+pub(crate) struct Part {
+    pub(crate) items: Vec<Scanned>,
+    /// The last sort key that was listed; `None` at the end of the range.
+    pub(crate) last: Option<Bytes>,
+    pub(crate) standing: Standing,
 }
 
 impl List {
@@ -157,31 +166,52 @@ impl List {
 
     /// The page, with the stored names of its items.
     pub(crate) async fn stored(self) -> Result<Page, Error> {
-        let (query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
+        let (mut query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
+        let (limit, mut items) = (query.limit, Vec::new());
+        loop {
+            let Part { items: more, mut last, .. } = self.part(&mut query, deadline).await?;
+            items.extend(more);
+            if items.len() > limit {
+                items.truncate(limit);
+                last = items.last().map(|item| item.key.slice_ref(item.name().key));
+            }
+            if items.len() == limit || last.is_none() {
+                return Ok(Page { items, next: last.map(|last| token::to_text(&query, last)) });
+            }
+        }
+    }
+
+    /// Asks the owners once, and moves the query past their lists.
+    pub(crate) async fn part(&self, query: &mut Query, deadline: Instant) -> Result<Part, Error> {
         let only = Some(query.bucket.clone());
         let shared = &self.bucket.handle().shared;
         shared.ready(deadline).await?;
         let (asked, client) = (self.defaults.consistency, shared.config.level);
         let consistency = client_level::of_read(asked, client, &shared.layout(), self.bucket.name_bytes());
         let mut reading = Reading::new(self.bucket.clone(), only, self.options.values, consistency)?;
-        let asked = query.clone();
+        let asked = Query { detail: reading.detail(), ..query.clone() };
         let merge = move |driver| async move {
             let merged = owners::merge(&driver, &mut reading, &asked, deadline).await?;
             Ok::<_, Error>((merged, reading))
         };
-        let (merged, mut reading) = self.bucket.handle().shared.on_thread(0, merge).await??;
-        let listed = |Item { sort_key, siblings, value_bytes }: &Item| ListedKey {
-            address: query.address(sort_key.clone()),
-            siblings: *siblings,
-            value_bytes: *value_bytes,
+        let ((mut merged, standing), mut reading) = shared.on_thread(0, merge).await??;
+        let listed = |item: Item| ListedKey {
+            address: query.address_of(&item),
+            siblings: item.siblings,
+            value_bytes: item.value_bytes,
+            result: item.result,
         };
-        reading.bucket = self.bucket.timeout(deadline.saturating_duration_since(Instant::now()));
-        let items = reading.read(merged.items.iter().map(listed).collect()).await?;
-        let next = merged.next(items.len()).map(|last| token::to_text(&query, last));
-        Ok(Page { items, next })
+        let keys = merged.items.drain(..).map(listed).collect();
+        reading.bucket = self.bucket.clone().timeout(deadline.saturating_duration_since(Instant::now()));
+        let items = reading.read(keys).await?;
+        let last = merged.next(items.len());
+        last.iter().for_each(|last| query.resume_after(last));
+        // An owner that has missed some deletes may have missed many.
+        query.limit = (2 * query.limit).min(PAGE_ITEMS_MAX);
+        Ok(Part { items, last, standing })
     }
 
-    fn query(&self) -> Result<Query, Error> {
+    pub(crate) fn query(&self) -> Result<Query, Error> {
         let ListOptions { prefix, start, end, after, limit, reverse, .. } = self.options.clone();
         let group = self.bucket.group_name().cloned();
         let group = group.ok_or_else(|| Error::invalid("only a group can be listed; nothing was sent. Use `scan`"))?;
@@ -192,13 +222,21 @@ impl List {
         for (field, bound) in [("prefix", &prefix), ("start", &start), ("end", &end)] {
             check_bound(field, bound)?;
         }
-        let mut query = Query { bucket: self.bucket.name().to_owned(), group, start, end, reverse, limit };
+        let mut query =
+            Query { bucket: self.bucket.name().to_owned(), group, start, end, reverse, limit, ..Query::default() };
         query.check().map_err(Error::of_names)?;
         query.restrict_to(&prefix);
         if let Some(last) = token::parse(&query, &after)? {
             query.resume_after(&last);
         }
         Ok(query)
+    }
+}
+
+impl Scanned {
+    /// The decoded counter, set or map; `None` if the key holds none, or values were not requested.
+    pub fn content(&self) -> Option<Value> {
+        self.found.as_ref()?.content()
     }
 }
 

@@ -5,7 +5,7 @@
 //! lacks are found and deleted ones are left out. When an owner fails, or has records that fail their checksums,
 //! another one continues where it stopped ([`listing`]). Several partitions are listed at a time ([`window`]).
 //!
-//! The nodes apply a prefix, so only matching keys are sent, but they still walk every record.
+//! The nodes apply a prefix, so only matching keys are sent, but they walk the whole bucket.
 //!
 //! During a rebalance, a new owner of a partition reports that it is still receiving it, and former owners that they
 //! have it no longer. The scan then asks others; where too few can answer, it waits for the newer layout or for the
@@ -160,7 +160,7 @@ impl Scan {
         self
     }
 
-    /// Returns only keys with this prefix. The nodes send no other keys, but they still walk every record. To list a
+    /// Returns only keys with this prefix. The nodes send no other keys, but they walk the whole bucket. To list a
     /// few keys among many, put them in a [`Group`](crate::Group).
     pub fn prefix(mut self, prefix: impl IntoBytes) -> Self {
         self.prefix = prefix.into_bytes();

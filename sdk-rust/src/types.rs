@@ -85,6 +85,13 @@ impl Bucket {
     }
 }
 
+impl Found {
+    /// The decoded counter, set or map; `None` if the key holds a plain value.
+    pub fn content(&self) -> Option<Value> {
+        Value::decode(self.value().ok()?)
+    }
+}
+
 impl Counter {
     /// Adds `by`, which may be negative.
     pub fn add(&self, by: i64) -> Update {

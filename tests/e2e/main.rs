@@ -29,6 +29,7 @@ mod cli {
 mod consistency {
     mod data_types;
     mod groups;
+    mod rankings;
     mod reaped_sessions;
     mod retries;
     mod scans;

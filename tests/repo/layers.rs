@@ -40,6 +40,7 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("local_partitions", 4),
     ("quorum", 4),
     ("replica", 4),
+    ("index", 5),
     ("merkle", 5),
     ("reap", 5),
     ("hint", 5),
@@ -98,6 +99,7 @@ const SDK_RANKS: &[(&str, u8)] = &[
     ("group", 12),
     ("node", 12),
     ("watch", 12),
+    ("ranking", 13),
     ("buckets", 13),
     ("codec", 13),
     ("testing", 14),
@@ -162,6 +164,7 @@ const STORE_RANKS: &[(&str, u8)] = &[
     ("lmdb", 3),
     ("wal", 4),
     ("directory", 5),
+    ("index", 5),
     ("merkle", 5),
     ("shard", 6),
     ("hints", 7),
@@ -181,16 +184,18 @@ const STORE_MODULES: &[(&str, &str)] = &[
          packing_writer guard space tables raw",
     ),
     ("wal", "record_cache overlay shared_tables read_view edit read_ahead abort_reason commit_log compaction"),
+    ("index", "entries jobs sorted ranking"),
     ("merkle", "forest change_log listing recount recovery"),
     (
         "shard",
-        "view_feed dead_index state bucket_sizes rows writer adoption bucket_count idle_work writer_loop compaction",
+        "view_feed dead_index state bucket_sizes index_jobs index_updates rows writer adoption bucket_count indexing \
+         idle_work writer_loop compaction",
     ),
     ("hints", "environment shared rows writer handle reading noting scrub compaction"),
     ("scrub", "full incremental salvage"),
     (
         "api",
-        "open_snapshots compaction_schedule compactor store cluster_state disk_usage partitions sampling status tree_queries snapshot scan sweep scrub",
+        "open_snapshots compaction_schedule compactor store cluster_state disk_usage partitions sampling status tree_queries snapshot scan listing rankings sweep scrub",
     ),
 ];
 
@@ -256,7 +261,7 @@ fn modules_inside_a_layer_of_the_store_import_each_other_in_one_direction() {
     for file in repository::sources() {
         let Some(path) = file.strip_prefix("server/store/src/") else { continue };
         let names: Vec<&str> = path.trim_end_matches(".rs").split('/').collect();
-        if names == ["lib"] || matches!(names[..], [.., "tests"] | [_, _, "bugs"]) {
+        if names == ["lib"] || matches!(names[..], [.., "tests"] | [_, "tests", _] | [_, _, "bugs"]) {
             continue;
         }
         let text = repository::read(&file);

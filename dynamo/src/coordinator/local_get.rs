@@ -1,10 +1,13 @@
 //! A fast path for gets that need only this node's replica: no operation state, timers or effects. It declines everything
 //! unusual, including every error, and the driver then submits the get as an ordinary [`Input`](super::Input).
 
-use alloc::vec;
+use alloc::{boxed::Box, vec};
+
+use bytes::Bytes;
 
 use super::{Coordinator, call::Ask, consistency::ResolvedConsistency, reading, route::Route, start};
 use crate::{
+    group::{Detail, Item},
     hlc,
     layout::{ConflictRule, NodeIndex},
     operation::{Action, Address, Operation, Receipt, Reply},
@@ -52,6 +55,27 @@ impl Coordinator {
         let (me, owner_count) = (route.node(ReplicaIndex::FIRST), route.owner_count);
         let get = LocalGet { address, without_values: *without_values, rule: consistency.rule, me, owner_count };
         Some((get, route.read(address.store_key, ReplicaIndex::FIRST, Ask::Whole)))
+    }
+
+    /// Fills in an item of this node's list from its record. The result has no receipt, which is up to the client.
+    pub fn describe_item(&self, item: &mut Item, address: &Address, record: &Bytes, detail: Detail, now: u64) {
+        let Ok(summary) = record::summary(&address.store_key, record) else { return };
+        item.siblings = u16::try_from(summary.live_at(now)).unwrap_or(u16::MAX);
+        item.value_bytes = summary.value_bytes;
+        let (shared, layout) = (&self.shared, self.shared.layout());
+        let is_stable = layout.spans.of(layout.partition(&address.store_key.id())).is_stable();
+        let rule = start::bucket_properties(address, shared).conflict_rule;
+        if !is_stable || !shared.newer_views.is_empty() || layout.is_strong(address.name().bucket) {
+            return;
+        }
+        item.digest = summary.digest;
+        if detail != Detail::Digest
+            && let Some(object) = record::read_versions(address, record)
+        {
+            let context = token::seal_object(&shared.config.token_key, &address.store_key, &object);
+            let outcome = reading::show(&object, rule, now, detail == Detail::Versions, context);
+            item.result = Some(Box::new(Reply { outcome, receipt: Receipt::default() }));
+        }
     }
 
     /// The reply to a get, unless the read failed. The store must have verified the record's checksum.

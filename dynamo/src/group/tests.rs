@@ -1,11 +1,15 @@
 //! Listing against a sorted set as the oracle, and the rule that each failpoint breaks.
 
-use alloc::{collections::BTreeSet, format, sync::Arc, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, format, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 use proptest::{collection::vec, prelude::*};
 
-use super::{LIVE_ITEMS_MAX, Merge, OwnerList, Query, Selection, short_id};
+use super::{
+    Item, Merge, OwnerList, Query, Selection,
+    ranking::{Position, TopPage},
+    short_id,
+};
 use crate::{
     bug::{Bug, assert_noticed},
     ident::{OpId, StoreKey},
@@ -13,7 +17,7 @@ use crate::{
         BucketProperties, ConflictRule, Layout, NodeIndex, View,
         spans::{Span, Spans},
     },
-    operation::{Address, ErrorCode},
+    operation::{Address, Outcome, Receipt, Reply},
     peer::PartitionStatus,
     record,
     ring::Ring,
@@ -32,7 +36,7 @@ enum State {
 type Stored = (StoreKey, Vec<u8>);
 
 fn query(limit: usize) -> Query {
-    Query { bucket: "views".into(), group: "ann".into(), start: Bytes::new(), end: Bytes::new(), reverse: false, limit }
+    Query { bucket: "views".into(), group: "ann".into(), limit, ..Query::default() }
 }
 
 fn stored_at(address: &Address, state: State) -> Stored {
@@ -54,7 +58,7 @@ fn live(sort_keys: &str) -> Vec<Stored> {
 
 fn select(query: &Query, records: &[Stored]) -> OwnerList {
     let mut selection = Selection::new(query.clone(), NOW);
-    records.iter().for_each(|(key, bytes)| selection.offer(key, bytes).unwrap());
+    records.iter().for_each(|(key, bytes)| selection.offer(key, bytes));
     selection.finish()
 }
 
@@ -81,7 +85,23 @@ fn key(length: core::ops::Range<usize>) -> impl Strategy<Value = Bytes> {
     vec(prop_oneof![Just(0), Just(1), Just(0xfe), Just(0xff)], length).prop_map(Bytes::from)
 }
 
+fn score() -> impl Strategy<Value = i64> {
+    prop_oneof![Just(i64::MIN), Just(i64::MAX), -1..2_i64, any::<i64>()]
+}
+
 proptest! {
+    #[test]
+    fn encoded_positions_sort_by_descending_score_and_then_by_member(
+        one in (score(), key(1..4)),
+        other in (score(), key(1..4)),
+    ) {
+        let (encoded, rival) = (Position::new(one.0, &one.1).encode(), Position::new(other.0, &other.1).encode());
+        prop_assert_eq!(encoded.cmp(&rival), other.0.cmp(&one.0).then(one.1.cmp(&other.1)));
+        let decoded = Position::decode(&encoded);
+        prop_assert_eq!((decoded.score(), decoded.member), (one.0, &one.1[..]));
+        prop_assert!(Position::decode(&[]).encode() < encoded);
+    }
+
     #[test]
     fn pages_have_the_live_items_of_all_owners_in_the_range_once_and_in_order(
         owners in vec((1..8_usize, prop::collection::btree_map(key(1..4), 0..4_usize, 0..30)), 1..4),
@@ -115,13 +135,38 @@ fn a_list_is_cut_only_if_a_live_item_follows() {
 }
 
 #[test]
-fn one_live_item_too_many_is_refused_and_dead_ones_do_not_count() {
-    let mut selection = Selection { live: LIVE_ITEMS_MAX - 1, ..Selection::new(query(1), NOW) };
-    let mut offer = |(key, bytes): Stored| selection.offer(&key, &bytes).map_err(|failure| failure.code);
-    for state in [State::Live, State::Deleted, State::Expired] {
-        assert_eq!(offer(stored(b"a", state)), Ok(()));
+fn a_top_page_has_each_member_once_at_its_last_score_and_only_in_the_listed_range() {
+    let at = |score: i64, member: &str| Position::new(score, member.as_bytes()).encode();
+    let mut page = TopPage::new(at(8, "b"));
+    for (member, score) in [("fallen", 7), ("a", 8), ("d", 5), ("c", 5), ("b", 8), ("fallen", -1)] {
+        page.add(member.as_bytes(), score);
     }
-    assert_eq!(offer(stored(b"b", State::Live)), Err(ErrorCode::TooLarge));
+    assert_eq!(page.up_to(Some(&at(5, "c"))), [at(8, "b"), at(5, "c")]);
+    assert_eq!(page.up_to(None), [at(8, "b"), at(5, "c"), at(5, "d"), at(-1, "fallen")]);
+}
+
+#[test]
+fn a_result_that_not_all_owners_confirm_is_noticed() {
+    /// Each owner has one item with this digest, or lacks it. Only the `sender` adds the result.
+    fn keeps_result(digests: &[Option<u128>], sender: usize) -> bool {
+        let mut merge = Merge::new(&query(9));
+        for (owner, digest) in digests.iter().enumerate() {
+            let reply = Reply { outcome: Outcome::NotFound { context: Bytes::new() }, receipt: Receipt::default() };
+            let result = (owner == sender).then(|| Box::new(reply));
+            let item = digest.map(|digest| Item { digest, result, ..Item::new("a".into()) });
+            assert!(merge.add(OwnerList { items: item.into_iter().collect(), ..OwnerList::default() }));
+        }
+        merge.finish().items[0].result.is_some()
+    }
+    assert_noticed(Bug::ListTrustsOneOwner, || {
+        for sender in 0..2 {
+            assert!(keeps_result(&[Some(7), Some(7)], sender));
+            for digests in [[Some(7), Some(8)], [Some(7), None], [None, Some(7)], [Some(7), Some(0)], [Some(0); 2]] {
+                assert!(!keeps_result(&digests, sender), "{digests:?}");
+            }
+            assert!(!keeps_result(&[Some(7), Some(8), Some(7)], sender));
+        }
+    });
 }
 
 #[test]

@@ -1,16 +1,19 @@
 //! The list of a group's items on one owner.
 
 use dynamo::{
-    group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
+    group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
     ident::{BUCKET_DEFAULT, KEY_BYTES_MAX},
     operation::Failure,
 };
 
 use super::{
-    bounded_data, check_limit, decode_optional_failure, encode_failure, invalid, list_length, malformed, strict_text,
-    too_large,
+    bounded_data, check_limit, decode_optional_failure, decode_replies, encode_failure, encode_replies, invalid,
+    list_length, malformed, strict_text, too_large,
 };
 use crate::kv_capnp as wire;
+
+/// A position in a ranking has a score before its member.
+const SORT_KEY_BYTES_MAX: usize = KEY_BYTES_MAX + 8;
 
 pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Query) {
     wire.set_bucket(&query.bucket);
@@ -19,6 +22,9 @@ pub fn encode_list_query(mut wire: wire::list_request::Builder<'_>, query: &Quer
     wire.set_end(&query.end);
     wire.set_reverse(query.reverse);
     wire.set_limit(list_length(query.limit));
+    wire.set_with_results(query.detail != Detail::Digest);
+    wire.set_with_values(query.detail == Detail::Values);
+    wire.set_by_score(query.by_score);
 }
 
 pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, Failure> {
@@ -26,9 +32,15 @@ pub fn decode_list_query(wire: wire::list_request::Reader<'_>) -> Result<Query, 
     let query = Query {
         bucket: if bucket.is_empty() { BUCKET_DEFAULT.to_owned() } else { bucket },
         group: bounded_data("group", wire.get_group(), KEY_BYTES_MAX)?,
-        start: bounded_data("start", wire.get_start(), KEY_BYTES_MAX)?,
+        start: bounded_data("start", wire.get_start(), SORT_KEY_BYTES_MAX)?,
         end: bounded_data("end", wire.get_end(), KEY_BYTES_MAX)?,
         reverse: wire.get_reverse(),
+        by_score: wire.get_by_score(),
+        detail: match (wire.get_with_results(), wire.get_with_values()) {
+            (false, _) => Detail::Digest,
+            (true, false) => Detail::Versions,
+            (true, true) => Detail::Values,
+        },
         limit: match wire.get_limit() as usize {
             0 => PAGE_ITEMS_MAX,
             limit @ 1..=PAGE_ITEMS_MAX => limit,
@@ -47,12 +59,21 @@ pub fn encode_owner_list(mut wire: wire::list_reply::Builder<'_>, list: &Result<
     };
     wire.set_is_cut(list.is_cut);
     wire.set_unreadable(list.unreadable);
+    if let Some(Standing { members, ahead }) = list.standing {
+        wire.set_is_ranked(true);
+        wire.set_members(members);
+        wire.set_ahead(ahead);
+    }
+    let results = list.items.iter().map_while(|item| item.result.as_deref());
+    encode_replies(wire.reborrow().init_results(list_length(results.clone().count())), results);
     let mut items = wire.init_items(list_length(list.items.len()));
     for (at, item) in (0..).zip(&list.items) {
         let mut entry = items.reborrow().get(at);
         entry.set_sort_key(&item.sort_key);
         entry.set_siblings(item.siblings);
         entry.set_value_bytes(item.value_bytes);
+        entry.set_digest_low(item.digest as u64);
+        entry.set_digest_high((item.digest >> 64) as u64);
     }
 }
 
@@ -63,16 +84,22 @@ pub fn decode_owner_list(wire: wire::list_reply::Reader<'_>) -> Result<OwnerList
     if wire.get_is_cut() && items.is_empty() {
         return Err(invalid("items", "a list that was cut must have an item"));
     }
+    let results = wire.get_results().map_err(|error| malformed("results", error))?;
+    check_limit("results", items.len() as usize, results.len() as usize, "results")?;
+    let mut results = decode_replies(results, results.len() as usize)?.into_iter();
     let item = |item: wire::list_item::Reader<'_>| {
         Ok(Item {
-            sort_key: bounded_data("items.sortKey", item.get_sort_key(), KEY_BYTES_MAX)?,
+            sort_key: bounded_data("items.sortKey", item.get_sort_key(), SORT_KEY_BYTES_MAX)?,
             siblings: item.get_siblings(),
             value_bytes: item.get_value_bytes(),
+            digest: u128::from(item.get_digest_high()) << 64 | u128::from(item.get_digest_low()),
+            result: results.next().map(Box::new),
         })
     };
     Ok(OwnerList {
         items: items.iter().map(item).collect::<Result<_, Failure>>()?,
         is_cut: wire.get_is_cut(),
         unreadable: wire.get_unreadable(),
+        standing: wire.get_is_ranked().then(|| Standing { members: wire.get_members(), ahead: wire.get_ahead() }),
     })
 }

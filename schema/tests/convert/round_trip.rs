@@ -4,7 +4,7 @@ use bytes::Bytes;
 use capnp::message::{Builder, HeapAllocator};
 use dynamo::{
     command::{Attempt, Command},
-    group::{Item, OwnerList, PAGE_ITEMS_MAX, Query},
+    group::{Detail, Item, OwnerList, PAGE_ITEMS_MAX, Query, ranking::Standing},
     ident::{NodeId, OpId, StoreKey},
     layout::{BucketProperties, ConflictRule, Layout, Level, Member, MemberState, NodeIndex, View},
     operation::{
@@ -300,19 +300,25 @@ proptest! {
     fn lists_of_groups_survive_the_wire_up_to_their_limit(
         (bucket, group) in ("[a-z]{1,63}", "[a-z]{1,99}"),
         (start, end) in (bytes(0..40), bytes(0..40)),
-        (reverse, is_cut, unreadable) in any::<(bool, bool, u32)>(),
+        (reverse, by_score, is_cut, unreadable) in any::<(bool, bool, bool, u32)>(),
+        detail in prop_oneof![Just(Detail::Digest), Just(Detail::Versions), Just(Detail::Values)],
+        standing in option::of(any::<(u64, u64)>().prop_map(|(members, ahead)| Standing { members, ahead })),
         limit in 1..=PAGE_ITEMS_MAX,
-        items in vec((bytes(1..100), any::<(u16, u64)>()), 1..20),
+        items in vec((bytes(1..100), any::<(u16, u64, u128)>()), 1..20),
+        results in vec(reply(), 0..20),
     ) {
         let mut message = message();
-        let query = Query { bucket, group: group.into(), start, end, reverse, limit };
+        let query = Query { bucket, group: group.into(), start, end, reverse, limit, by_score, detail };
         let mut wire: kv_capnp::list_request::Builder<'_> = message.init_root();
         convert::encode_list_query(wire.reborrow(), &query);
         prop_assert_eq!(convert::decode_list_query(wire.reborrow_as_reader()), Ok(query));
         wire.set_limit(PAGE_ITEMS_MAX as u32 + 1);
         prop_assert_eq!(convert::decode_list_query(wire.into_reader()).unwrap_err().code, ErrorCode::TooLarge);
-        let item = |(sort_key, (siblings, value_bytes))| Item { sort_key, siblings, value_bytes };
-        let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable });
+        let mut results = results.into_iter().map(Box::new);
+        let item = |(sort_key, (siblings, value_bytes, digest))| {
+            Item { sort_key, siblings, value_bytes, digest, result: results.next() }
+        };
+        let list = Ok(OwnerList { items: items.into_iter().map(item).collect(), is_cut, unreadable, standing });
         let mut wire: kv_capnp::list_reply::Builder<'_> = message.init_root();
         convert::encode_owner_list(wire.reborrow(), &list);
         prop_assert_eq!(convert::decode_owner_list(wire.into_reader()), list);

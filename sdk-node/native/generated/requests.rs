@@ -72,6 +72,34 @@ fn decode(opcode: Opcode, rest: &mut Bytes, options: &CallOptions, level: Option
             let (key, count,) = (text(rest)?, count(rest)?,);
             RequestKind::from(Request::Top(key, count))
         }
+        Opcode::GroupCount => {
+            RequestKind::from(Request::Group(GroupCall::Count))
+        }
+        Opcode::GroupTrim => {
+            let (keep_last,) = (count(rest)?,);
+            RequestKind::from(Request::Group(GroupCall::Trim(keep_last as u64)))
+        }
+        Opcode::GroupClear => {
+            RequestKind::from(Request::Group(GroupCall::Clear))
+        }
+        Opcode::RankingClear => {
+            RequestKind::from(Request::Group(GroupCall::ClearMembers))
+        }
+        Opcode::RankingScore => {
+            let (member,) = (string(rest)?,);
+            RequestKind::from(Request::Group(GroupCall::Score(member)))
+        }
+        Opcode::RankingRank => {
+            let (member,) = (string(rest)?,);
+            RequestKind::from(Request::Group(GroupCall::Rank(member)))
+        }
+        Opcode::RankingCount => {
+            RequestKind::from(Request::Group(GroupCall::MemberCount))
+        }
+        Opcode::RankingTop => {
+            let (limit, after,) = (count(rest)?, string(rest)?,);
+            RequestKind::from(Request::Group(GroupCall::Top(limit, after)))
+        }
         Opcode::EnsureBucket => {
             let (conflict_rule,) = (list(rest, string)?.pop(),);
             RequestKind::from(ensure_bucket(conflict_rule, level))

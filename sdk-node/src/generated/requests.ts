@@ -21,6 +21,14 @@ export interface Arguments {
     [Opcode.Edit]: [key: Key, kind: DataType, edits: readonly Edit[], ttl: number];
     [Opcode.View]: [key: Key, kind: DataType];
     [Opcode.Top]: [key: Key, count: number];
+    [Opcode.GroupCount]: [];
+    [Opcode.GroupTrim]: [keep_last: number];
+    [Opcode.GroupClear]: [];
+    [Opcode.RankingClear]: [];
+    [Opcode.RankingScore]: [member: string];
+    [Opcode.RankingRank]: [member: string];
+    [Opcode.RankingCount]: [];
+    [Opcode.RankingTop]: [limit: number, after: Key];
     [Opcode.EnsureBucket]: [conflict_rule: string | undefined];
     [Opcode.Scan]: [range: Range, segment: string, values: boolean, all_buckets: boolean];
     [Opcode.Watch]: [prefix: Key, since: Key, segment: string, resync: boolean, all_buckets: boolean];
@@ -103,6 +111,27 @@ export const ENCODERS: { readonly [O in Opcode]: (request: RequestWriter, args: 
     [Opcode.Top](request, [key, count]) {
         request.text(key);
         request.count(count);
+    },
+    [Opcode.GroupCount]() {
+    },
+    [Opcode.GroupTrim](request, [keep_last]) {
+        request.count(keep_last);
+    },
+    [Opcode.GroupClear]() {
+    },
+    [Opcode.RankingClear]() {
+    },
+    [Opcode.RankingScore](request, [member]) {
+        request.text(member);
+    },
+    [Opcode.RankingRank](request, [member]) {
+        request.text(member);
+    },
+    [Opcode.RankingCount]() {
+    },
+    [Opcode.RankingTop](request, [limit, after]) {
+        request.count(limit);
+        request.text(after);
     },
     [Opcode.EnsureBucket](request, [conflict_rule]) {
         request.optional(conflict_rule, (rule) => request.text(rule));

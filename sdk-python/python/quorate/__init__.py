@@ -18,10 +18,12 @@ from quorate import _interpreter as _interpreter  # isort: skip (first: it raise
 from quorate import codecs, errors, resolvers, values
 from quorate._async import AsyncBucket, AsyncClient, AsyncGroup, AsyncLock, AsyncWatch
 from quorate._async_datatypes import AsyncCounter, AsyncMap, AsyncSet
+from quorate._async_ranking import AsyncRanking
 from quorate._connect import ConnectOptions, connect, connect_async, from_env, from_env_async
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored, __version__
 from quorate._sync import Bucket, Client, Group, Lock, Watch
 from quorate._sync_datatypes import Counter, Map, Set
+from quorate._sync_ranking import Ranking
 from quorate._types import AsyncMerge, ConflictRule, Data, Duration, Level, Merge, Resolver
 from quorate.codecs import Codec
 from quorate.errors import (
@@ -44,7 +46,7 @@ from quorate.errors import (
     UnauthenticatedError,
     UnavailableError,
 )
-from quorate.values import BucketInfo, Change, Explanation, Node, NodeStats, Page, Receipt, Ring, Sibling, Stats
+from quorate.values import BucketInfo, Change, Explanation, Node, NodeStats, Page, RankingPage, Receipt, Ring, Sibling, Stats
 
 __all__ = [
     "Absent",
@@ -55,6 +57,7 @@ __all__ = [
     "AsyncLock",
     "AsyncMap",
     "AsyncMerge",
+    "AsyncRanking",
     "AsyncSet",
     "AsyncWatch",
     "Bucket",
@@ -89,6 +92,8 @@ __all__ = [
     "Page",
     "QuorateError",
     "QuorumTimeoutError",
+    "Ranking",
+    "RankingPage",
     "Receipt",
     "Resolver",
     "Ring",

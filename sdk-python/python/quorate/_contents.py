@@ -11,7 +11,7 @@ from quorate._native import Scanned
 from quorate._types import T
 from quorate.values import Change
 
-__all__ = ["change", "fields", "members"]
+__all__ = ["change", "content", "fields", "members"]
 
 
 def members(texts: Sequence[bytes]) -> frozenset[str]:
@@ -30,13 +30,14 @@ def change(item: Scanned[T], has_codec: bool) -> Change[T]:
     (written,) = item.found.siblings
     if not item.bucket:
         return Change("", b"", None, 0, marker="reset" if written.value == b"reset" else "synced")
-    content = _content(written.value)
-    value = item.value if item.siblings and (content is None or not has_codec) else None
-    return Change(item.bucket, item.key, value, written.clock, written.expires, group=item.group, content=content)
+    decoded = item.content
+    value = item.value if item.siblings and (decoded is None or not has_codec) else None
+    return Change(item.bucket, item.key, value, written.clock, written.expires, group=item.group, content=decoded)
 
 
-def _content(data: bytes) -> int | frozenset[str] | dict[str, Any] | None:
-    view = _native.view(data)
+def content(values: Sequence[bytes]) -> int | frozenset[str] | dict[str, Any] | None:
+    """The counter, set or map that the values of a key hold, if any."""
+    view = _native.view(values)
     if view is None:
         return None
     kind, texts = view

@@ -12,6 +12,7 @@ from typing import Any, Generic, Literal, Self, TypeVar, Unpack, overload
 
 from quorate import _contents, _native
 from quorate._sync_datatypes import Counter, Map, Set
+from quorate._sync_ranking import Ranking
 from quorate._native import Absent, Context, Found, Scanned, Session, Stored
 from quorate._types import BucketDefaults, ConflictRule, Data, Duration, Entries, EntriesOf, Level, Merge, Resolver, T
 from quorate.codecs import Codec
@@ -514,6 +515,16 @@ class Bucket(_Keyspace[T]):
         """
         return Group(self._calls.group(name))
 
+    def ranking(self, name: Data) -> Ranking:
+        """Returns a handle to a ranking. It does not have to be created, and needs a bucket with siblings.
+
+        >>> sold = db.bucket("sales", level="all").ranking("sold")
+        >>> stored = sold.add("tea", 2)
+        >>> sold.top(10)
+        [('tea', 2)]
+        """
+        return Ranking(self._calls.group(name))
+
     def scan(
         self,
         *,
@@ -581,6 +592,23 @@ class Group(_Keyspace[T]):
         next page, repeat the call with the page's `next` as `after`. Only `next` says whether a page is the last.
         """
         return self._calls.list_page(prefix, start, end, after, limit, reverse, values, level, r, timeout)
+
+    def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Counts the items, at a cost in proportion to their number. `timeout` applies per page."""
+        (count,) = self._calls.group_count(level, timeout)
+        return int(count)
+
+    def trim(self, *, keep_last: int, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Like `clear`, but keeps the `keep_last` items with the highest sort keys. Returns how many it deleted."""
+        if isinstance(keep_last, bool):
+            raise TypeError("keep_last: expected an integer, not bool")
+        (deleted,) = self._calls.group_trim(keep_last, level, timeout)
+        return int(deleted)
+
+    def clear(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Deletes all items, and returns their number. It is not atomic, and `timeout` applies per page."""
+        (deleted,) = self._calls.group_clear(level, timeout)
+        return int(deleted)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.bucket_name!r}, {self.name!r})"

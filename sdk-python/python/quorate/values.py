@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Generic, Literal
@@ -12,7 +12,7 @@ from quorate._types import ConflictRule, Level, T
 if TYPE_CHECKING:
     from quorate._native import Scanned
 
-__all__ = ["BucketInfo", "Change", "Explanation", "Node", "NodeStats", "Page", "Receipt", "Ring", "Sibling", "Stats"]
+__all__ = ["BucketInfo", "Change", "Explanation", "Node", "NodeStats", "Page", "RankingPage", "Receipt", "Ring", "Sibling", "Stats"]
 
 _CLOCK_COUNTER_BITS = 16
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -103,9 +103,20 @@ class Page(Generic[T]):
     """Consecutive items of a group."""
 
     items: Sequence[Scanned[T]]
-    """The items. A page may be short, or even empty, without being the last."""
+    """The items. Only `next` says whether a page is the last, and the last one may be empty."""
     next: str | None
     """The token to pass as `after` for the next page, or `None` on the last page."""
+
+
+class RankingPage(list[tuple[str, int]]):
+    """Consecutive members of a ranking with their scores, the highest first."""
+
+    next: str | None
+    """The token to pass as `after` for the next page, or `None` on the last page."""
+
+    def __init__(self, entries: Iterable[tuple[str, int]] = (), next: str | None = None) -> None:
+        super().__init__(entries)
+        self.next = next
 
 
 @dataclass(frozen=True, slots=True)

@@ -293,6 +293,120 @@ macro_rules! with_calls {
                 error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
             }
 
+            #[pyo3(signature = (level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn group_count<'py>(
+                this: &Bound<'py, Self>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::Group(GroupCall::Count);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (keep_last, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn group_trim<'py>(
+                this: &Bound<'py, Self>,
+                keep_last: &Bound<'py, PyAny>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let keep_last = argument::size(keep_last, "keep_last")?;
+                let request = Request::Group(GroupCall::Trim(keep_last as u64));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn group_clear<'py>(
+                this: &Bound<'py, Self>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::Group(GroupCall::Clear);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_clear<'py>(
+                this: &Bound<'py, Self>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::Group(GroupCall::ClearMembers);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (member, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_score<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let request = Request::Group(GroupCall::Score(member));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (member, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_rank<'py>(
+                this: &Bound<'py, Self>,
+                member: &str,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let member = member.to_owned();
+                let request = Request::Group(GroupCall::Rank(member));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_count<'py>(
+                this: &Bound<'py, Self>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let request = Request::Group(GroupCall::MemberCount);
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
+            #[pyo3(signature = (limit, after, level, timeout, /))]
+            #[allow(clippy::too_many_arguments)]
+            fn ranking_top<'py>(
+                this: &Bound<'py, Self>,
+                limit: &Bound<'py, PyAny>,
+                after: Optional<'_, 'py>,
+                level: Optional<'_, 'py>,
+                timeout: Optional<'_, 'py>,
+            ) -> PyResult<Bound<'py, PyAny>> {
+                let _guard = ExitGuard::new();
+                let options = argument::options(level, None, None, None, timeout)?;
+                let limit = argument::size(limit, "limit")?;
+                let after = argument::text_or_empty(after, "after")?;
+                let request = Request::Group(GroupCall::Top(limit, after));
+                error::guarded(this.py(), || Self::call(this, request, &options, Shape::Plain))
+            }
+
             #[pyo3(signature = (conflict_rule, level, /))]
             #[allow(clippy::too_many_arguments)]
             fn ensure_bucket<'py>(

@@ -156,6 +156,11 @@ impl Bucket {
                 let list = List::with(self, call.defaults, options);
                 tasks::begin(&call, |_| async move { list.stored().await.map(Answer::from) })
             }
+            Request::Group(call) => {
+                let (asking, consistency) = (builder().of_several(Duration::MAX), options.consistency());
+                let timeout = asking.defaults.timeout;
+                tasks::begin(&asking, move |bucket| call.run(bucket.consistency(consistency.into()).timeout(timeout)))
+            }
             Request::Ready => {
                 let call = builder();
                 let deadline = call.deadline;

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::{TryFutureExt, future::BoxFuture};
 
-use super::{Answer, Ask, BucketCall, ListOptions, LockHandle, PutEntry};
+use super::{Answer, Ask, BucketCall, GroupCall, ListOptions, LockHandle, PutEntry};
 use crate::{
     Error,
     types::{Edit, Kind},
@@ -62,6 +62,8 @@ pub enum Request {
     View(Bytes, Kind),
     /// Read so many of the highest integer fields of a map: [`Answer::Values`], with names and decimal numbers in turn.
     Top(Bytes, usize),
+    /// Count, trim or clear the group that the handle belongs to, or read it as a ranking.
+    Group(GroupCall),
 }
 
 /// A call on a lock; see [`Lock`](crate::Lock).

@@ -56,6 +56,7 @@ pub(crate) struct Shared {
     pub(crate) regions: Regions,
     sequence: AtomicU64,
     admitted: AtomicUsize,
+    pub(crate) seen_clocks: Arc<dynamo::command::SeenClocks>,
     closed: AtomicBool,
     /// The longest value that every node accepts that the client has connected to.
     value_bytes_max: AtomicU32,
@@ -168,6 +169,7 @@ impl Shared {
             regions: Regions::default(),
             sequence: AtomicU64::new(1),
             admitted: AtomicUsize::new(0),
+            seen_clocks: Arc::default(),
             closed: AtomicBool::new(false),
             value_bytes_max: AtomicU32::new(u32::MAX),
             lacked_increments_at: Mutex::default(),

@@ -5,14 +5,16 @@
 //! layout. If too few remain, all start again after a pause, with the newest layout.
 
 use std::{
+    cell::Cell,
     iter,
     rc::Rc,
     time::{Duration, Instant},
 };
 
 use dynamo::{
-    group::{Merge, Merged, Query},
+    group::{Detail, Merge, Merged, OwnerList, Query, ranking::Standing},
     layout::Member,
+    operation::{ErrorCode, Failure, Outcome, Receipt, value_hash},
     range_read::{Cause, RangeRead, Required},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -27,20 +29,20 @@ use crate::{
     scan::reading::Reading,
 };
 
-/// After so long without a reply, one more owner is asked. Owners list a group of 10,000 items in a fraction of this.
+/// After so long without a reply, one more owner is asked. The longest page takes a fraction of this.
 const HEDGE_AFTER: Duration = Duration::from_millis(50);
 
 /// The first and the longest pause between two rounds.
 const PAUSE_FIRST: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
-/// Merges the lists of enough owners, or fails by the deadline.
+/// Merges the lists of enough owners, or fails by the deadline. For a ranking, also returns the counts of one of them.
 pub(super) async fn merge(
     driver: &Rc<Driver>,
     reading: &mut Reading,
     query: &Query,
     deadline: Instant,
-) -> Result<Merged, Error> {
+) -> Result<(Merged, Standing), Error> {
     let config = &reading.bucket.handle().shared.config;
     let mut attempts_left = if config.fail_fast { 1 } else { config.attempts_max.unwrap_or(u32::MAX) };
     let mut pause = PAUSE_FIRST;
@@ -74,7 +76,7 @@ async fn round<'r>(
     reading: &'r Reading,
     query: &Query,
     deadline: Instant,
-) -> Result<Merged, Vec<ScanPageError>> {
+) -> Result<(Merged, Standing), Vec<ScanPageError>> {
     let layout = &reading.layout;
     let owners = layout.owners(layout.partition(&query.any_address().store_key.id()));
     let owners = owners.filter_map(|owner| layout.member(owner));
@@ -82,20 +84,26 @@ async fn round<'r>(
     // Where fewer lists may do, the wait for the others must leave time to read the items.
     let left = deadline.saturating_duration_since(Instant::now());
     let until = if reading.required() == Required::Available { deadline - left / 2 } else { deadline };
+    let detail = Cell::new(query.detail);
     let ask = async |owner: &'r Member| {
+        // The first owner sends the results.
+        let query = Query { detail: detail.take(), ..query.clone() };
         let budget = until.saturating_duration_since(Instant::now());
-        (owner, driver.list(owner.id, layout.epoch, query, budget).await)
+        (owner, driver.list(owner.id, layout.epoch, &query, budget).await.and_then(|list| checked(&query, list)))
     };
     let mut asked: FuturesUnordered<_> = iter::from_fn(|| read.next_needed()).map(&ask).collect();
     let (mut merge, mut failures) = (Merge::new(query), Vec::new());
+    let (mut answered, mut standing) = (Vec::new(), None);
     while !read.has_quorum() {
         let can_hedge = read.spares().next().is_some();
         let reply = if can_hedge { timeout(HEDGE_AFTER, asked.next()).await } else { Ok(asked.next().await) };
         if let Ok(reply) = reply {
             let Some((owner, list)) = reply else { break };
+            standing = standing.or(list.as_ref().ok().and_then(|list| list.standing));
             let added = list.and_then(|list| if merge.add(list) { Ok(()) } else { Err(damaged(&owner.name).into()) });
             let Err(failure) = added else {
                 read.on_answer(owner);
+                answered.extend(layout.index_of(owner.id));
                 continue;
             };
             read.on_failure(owner, cause(&failure));
@@ -103,7 +111,35 @@ async fn round<'r>(
         }
         asked.extend(read.next_spare(|_| true).map(&ask));
     }
-    if read.can_complete() { Ok(merge.finish()) } else { Err(failures) }
+    if !read.can_complete() {
+        return Err(failures);
+    }
+    let (mut merged, need) = (merge.finish(), read.needed() as u8);
+    let receipt = Receipt { answered, epoch: layout.epoch, need, replicas: layout.replicas, ..Receipt::default() };
+    for item in &mut merged.items {
+        // Without a quorum, gets also read the hints.
+        item.result.take_if(|_| !read.has_quorum());
+        item.result.iter_mut().for_each(|result| result.receipt = receipt.clone());
+    }
+    Ok((merged, standing.unwrap_or_default()))
+}
+
+/// Drops the results that can't be used. Fails if the node ignored that this is a ranking.
+fn checked(query: &Query, mut list: OwnerList) -> Result<OwnerList, ScanPageError> {
+    if query.by_score && list.standing.is_none() && list.unreadable == 0 {
+        let message = "rankings need nodes of release 0.3.0 or later; upgrade the cluster";
+        return Err(Error::from_failure(Failure::new(ErrorCode::Unsupported, message)).into());
+    }
+    for item in &mut list.items {
+        item.result.take_if(|result| match &result.outcome {
+            Outcome::Found { siblings, .. } => {
+                query.detail == Detail::Values && siblings.iter().any(|it| value_hash(&it.value) != it.hash)
+            }
+            Outcome::NotFound { .. } => false,
+            Outcome::Stored { .. } | Outcome::Failed(_) => true,
+        });
+    }
+    Ok(list)
 }
 
 fn cause(failure: &ScanPageError) -> Cause {

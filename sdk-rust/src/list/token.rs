@@ -5,20 +5,18 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
-use dynamo::group::Query;
+use dynamo::group::{Item, Query};
 
 use crate::Error;
 
 const CHECK_BYTES: usize = 4;
 
-pub(super) fn to_text(query: &Query, sort_key: Bytes) -> String {
-    let address = query.address(sort_key);
-    let (_, check) = address.store_key.0.split_at(address.store_key.0.len() - CHECK_BYTES);
-    URL_SAFE_NO_PAD.encode([address.name().key, check].concat())
+pub(crate) fn to_text(query: &Query, sort_key: Bytes) -> String {
+    URL_SAFE_NO_PAD.encode([&sort_key[..], &check_of(query, &sort_key)].concat())
 }
 
 /// `None` for an empty token.
-pub(super) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
+pub(crate) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
     let text = text.trim().trim_end_matches('=');
     if text.is_empty() {
         return Ok(None);
@@ -27,8 +25,14 @@ pub(super) fn parse(query: &Query, text: &str) -> Result<Option<Bytes>, Error> {
     let bytes = URL_SAFE_NO_PAD.decode(text).map_err(|_| wrong())?;
     let (sort_key, check) = bytes.split_last_chunk::<CHECK_BYTES>().ok_or_else(wrong)?;
     let sort_key = Bytes::copy_from_slice(sort_key);
-    let address = query.address(sort_key.clone());
-    if address.check().is_ok() && address.store_key.0.ends_with(check) { Ok(Some(sort_key)) } else { Err(wrong()) }
+    let is_item = query.address_of(&Item::new(sort_key.clone())).check().is_ok();
+    if is_item && check_of(query, &sort_key) == *check { Ok(Some(sort_key)) } else { Err(wrong()) }
+}
+
+/// A ranking's is inverted, so that it differs from its group's.
+fn check_of(query: &Query, sort_key: &Bytes) -> [u8; CHECK_BYTES] {
+    let [.., a, b, c, d] = query.address(sort_key.clone()).store_key.0;
+    [a, b, c, d].map(|byte| if query.by_score { !byte } else { byte })
 }
 
 #[cfg(test)]
@@ -38,7 +42,15 @@ mod tests {
     #[test]
     fn a_token_is_valid_for_its_own_group_alone() {
         let (start, end) = (Bytes::new(), Bytes::new());
-        let query = Query { bucket: "views".into(), group: "ann".into(), start, end, reverse: false, limit: 1 };
+        let query = Query {
+            bucket: "views".into(),
+            group: "ann".into(),
+            start,
+            end,
+            reverse: false,
+            limit: 1,
+            ..Query::default()
+        };
         let sort_key = Bytes::from_static(b"\xff\0?>");
         let text = to_text(&query, sort_key.clone());
         assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte)), "{text}");

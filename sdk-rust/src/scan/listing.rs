@@ -266,6 +266,7 @@ impl OwnerList {
         self.cursor = page.cursor;
         self.pages += 1;
         let keys = page.keys.into_iter().map(|key| ListedKey {
+            result: None,
             address: Address::new(key.bucket, key.key),
             siblings: key.siblings,
             value_bytes: key.value_bytes,

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use dynamo::{
+    group::Detail,
     layout::{ConflictRule, Layout, Level},
-    operation::{Action, Address, Consistency, Operation, ReadQuorum, WriteQuorum},
+    operation::{Action, Address, Consistency, Operation, ReadQuorum, Reply, WriteQuorum},
     range_read::Required,
 };
 
@@ -25,6 +26,8 @@ pub(crate) struct ListedKey {
     pub(crate) address: Address,
     pub(crate) siblings: u16,
     pub(crate) value_bytes: u64,
+    /// What a get would return, if the lists have shown it.
+    pub(crate) result: Option<Box<Reply>>,
 }
 
 impl Reading {
@@ -71,6 +74,18 @@ impl Reading {
         }
     }
 
+    /// The results that a list can supply in place of gets.
+    pub(crate) fn detail(&self) -> Detail {
+        match self.consistency {
+            Consistency { r: ReadQuorum::Atomic | ReadQuorum::Settling, .. } | Consistency { n: 1.., .. } => {
+                Detail::Digest
+            }
+            Consistency { r: ReadQuorum::Count(r), .. } if r > self.layout.replicas => Detail::Digest,
+            _ if self.values => Detail::Values,
+            _ => Detail::Versions,
+        }
+    }
+
     fn level(&self) -> Level {
         if self.only.as_ref().is_some_and(|name| self.layout.is_strong(name)) {
             return Level::Quorum;
@@ -94,7 +109,7 @@ impl Reading {
             && self.level() == Level::One
             && matches!(self.consistency.r, ReadQuorum::OfLevel | ReadQuorum::Count(1));
         // Owners also list values that have lost to a later write or delete.
-        let needs_read = |key: &ListedKey| !trusts_lists || self.is_lww(&key.address);
+        let needs_read = |key: &ListedKey| key.result.is_none() && (!trusts_lists || self.is_lww(&key.address));
         let action = Action::Get { without_values: !self.values };
         let operations = keys.iter().filter(|key| needs_read(key)).map(|key| {
             Ok(Operation {
@@ -107,8 +122,12 @@ impl Reading {
         let mut answers =
             self.bucket.batch(operations, |reply| Lookup::from_reply(reply).map(Lookup::found)).await.into_iter();
         let mut scanned = Vec::with_capacity(keys.len());
-        for key in keys {
-            let Some(found) = needs_read(&key).then(|| answers.next()).flatten() else {
+        for mut key in keys {
+            let listed = key.result.take().map(|reply| {
+                self.bucket.handle().shared.seen_clocks.observe(&key.address, &reply.outcome, &self.layout);
+                Lookup::from_reply(*reply).map(Lookup::found)
+            });
+            let Some(found) = listed.or_else(|| needs_read(&key).then(|| answers.next()).flatten()) else {
                 scanned.extend((key.siblings > 0).then(|| Ok(key.into_scanned(None))));
                 continue;
             };

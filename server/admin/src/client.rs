@@ -24,8 +24,8 @@ use crate::{AdminError, ErrorKind};
 pub use nodes::{NodeReply, RingRequestError, clock_now, wall_ms};
 pub use quorate::{
     Bucket, Change as ChangeOfKey, Content, Context, Error, Group, Held, Hint, Inspection, List, Lock, Lookup, Marker,
-    Node, Object, Page, PeerStatus, RepairRun, RepairStatus, RepairTask, Scan, Scanned, Session as UserSession,
-    Status as StatusAnswer, Stored, Url, Version, Watch,
+    Node, Object, Page, PeerStatus, Ranking, RankingPage, RepairRun, RepairStatus, RepairTask, Scan, Scanned,
+    Session as UserSession, Status as StatusAnswer, Stored, Url, Version, Watch,
     bridge::parse_conflict_rule,
     operators::{
         Change, ClientsRequest, ClusterOverview, CommitRequest, CommitResult, ConnectedClient, Departure, HistoryEntry,

@@ -4,7 +4,7 @@ use dynamo::{ident::KeyName, operation::Sibling};
 use serde_json::{Value, json};
 
 use crate::{
-    client::{ChangeOfKey, Lookup, ReceiptText, Scanned, Stored},
+    client::{ChangeOfKey, Lookup, RankingPage, ReceiptText, Scanned, Stored},
     encoding::{insert_clock, insert_json, insert_name, insert_value},
     format,
 };
@@ -60,6 +60,11 @@ pub fn item_as_json(group: &[u8], item: &Scanned) -> Value {
     insert_json(&mut object, "group", group);
 
     object
+}
+
+/// A page of a ranking, as JSON.
+pub fn top_as_json(page: &RankingPage) -> Value {
+    json!({"top": page.entries, "next": page.next})
 }
 
 /// What a write has done, as JSON.

@@ -3,6 +3,7 @@
 mod bulk;
 mod dump;
 mod get;
+mod groups;
 mod inspect;
 mod key;
 mod list;
@@ -37,6 +38,10 @@ pub enum Kv {
     Set(types::Set),
     #[command(subcommand)]
     Map(types::Map),
+    #[command(subcommand)]
+    Group(groups::Group),
+    #[command(subcommand)]
+    Ranking(groups::Ranking),
     Scan(get::Scan),
     List(list::List),
     Watch(watch::Watch),
@@ -60,6 +65,8 @@ impl Kv {
             Self::Counter(command) => command.run(),
             Self::Set(command) => command.run(),
             Self::Map(command) => command.run(),
+            Self::Group(command) => command.run(),
+            Self::Ranking(command) => command.run(),
             Self::Scan(command) => command.run(),
             Self::List(command) => command.run(),
             Self::Watch(command) => command.run(),

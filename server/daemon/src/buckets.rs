@@ -69,6 +69,7 @@ impl BucketPages {
         let is_restricted = only.is_none() && !self.may_read("*");
         let _turn = self.turn.lock().await;
         let (layout, now) = (self.driver.node.membership.layout(), hlc::clock_of(wall_ms()));
+        let scanned = only.clone();
         let tally =
             move |buckets: &mut BTreeMap<(u32, String), Usage>, partition: u32, record: Record, stored: &Bytes| {
                 let name = String::from_utf8_lossy(bucket_of(&record.bucket));
@@ -93,7 +94,7 @@ impl BucketPages {
                 usage.clock_sum += u128::from(latest.or_else(|| record::dead_since(stored)).unwrap_or(0));
                 continue_if(buckets.len() < PAGE_BUCKETS_MAX)
             };
-        let (mut buckets, next) = self.read_page(&cursor, tally).await?;
+        let (mut buckets, next) = self.read_page(scanned, &cursor, tally).await?;
         buckets.retain(|(_, name), _| self.may_read(name));
         Ok(UsagePage { buckets: buckets.into_iter().collect(), is_restricted, next })
     }
@@ -129,7 +130,7 @@ impl BucketPages {
         // A key that a read does not find may still have a value: behind a later write, or in another region.
         let deletes_absent = is_each_quorum || layout.bucket(&bucket).conflict_rule == ConflictRule::LastWriterWins;
         let consistency = Consistency { level, w, ..Consistency::default() }.in_bucket(bucket.as_bytes(), &layout);
-        let bucket = Bytes::from(bucket);
+        let (scanned, bucket) = (Some(bucket.clone()), Bytes::from(bucket));
         let list = move |deletes: &mut Vec<Result<Operation, Failure>>, _: u32, record: Record, _: &Bytes| {
             let has_value = record.object.live().any(|version| !version.is_expired(now));
             if bucket_of(&record.bucket) == bucket && (has_value || is_each_quorum) {
@@ -139,7 +140,7 @@ impl BucketPages {
             }
             continue_if(deletes.len() < PAGE_DELETES_MAX)
         };
-        let (deletes, next) = self.read_page(&cursor, list).await?;
+        let (deletes, next) = self.read_page(scanned, &cursor, list).await?;
         let deletes = match self.admit(deletes) {
             Err(failure) if failure.code == ErrorCode::Overloaded => {
                 return Ok(DropPage {
@@ -183,15 +184,16 @@ impl BucketPages {
         self.caller.as_ref().is_none_or(|caller| caller.may(Role::Read, bucket))
     }
 
-    /// Folds the records of a page on another thread. Returns the result and where the next page begins.
+    /// Folds the records of a page on another thread, perhaps only those of `bucket`. Returns the result and where the next page begins.
     async fn read_page<T: Default + Send + 'static>(
         &self,
+        bucket: Option<String>,
         cursor: &Cursor,
         fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()> + Send + 'static,
     ) -> Result<(T, Option<Cursor>), Failure> {
         self.check_complete(cursor)?;
         let (store, start) = (Arc::clone(&self.driver.node.store), cursor.clone());
-        let page = unblocked(move || fold_page(&store, start, fold)).await?;
+        let page = unblocked(move || fold_page(&store, bucket.as_deref(), start, fold)).await?;
         // A partition may have been handed off and removed during the read.
         self.check_complete(cursor)?;
         Ok(page)
@@ -229,6 +231,7 @@ impl BucketPages {
 /// bucket.
 fn fold_page<T: Default>(
     store: &Store,
+    bucket: Option<&str>,
     mut cursor: Cursor,
     mut fold: impl FnMut(&mut T, u32, Record, &Bytes) -> ControlFlow<()>,
 ) -> Result<(T, Option<Cursor>), Failure> {
@@ -239,7 +242,7 @@ fn fold_page<T: Default>(
         }
         let damaged =
             || Failure::with_message(ErrorCode::Corrupt, format!("partition {partition} has damaged records"));
-        let chunk = store.snapshot().scan(partition, cursor.bits, cursor.after.map(StoreKey));
+        let chunk = store.snapshot().scan_bucket(bucket, (partition, cursor.bits), cursor.after.map(StoreKey));
         let chunk = chunk.map_err(|error| Failure::with_message(ErrorCode::Corrupt, error.to_string()))?;
         if !chunk.unreadable.is_empty() {
             return Err(damaged());

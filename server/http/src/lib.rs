@@ -9,6 +9,7 @@ mod changes;
 mod conditions;
 mod console;
 mod execution;
+mod groups;
 mod health;
 mod keys;
 mod listing;

@@ -37,12 +37,13 @@ pub(super) async fn list(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response<Body>, Problem> {
-    let Parameters { consistency, prefix, limit, after, timeout, segment, .. } =
-        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after", "segment"])?;
+    let Parameters { consistency, prefix, limit, after, timeout, segment, groups, .. } =
+        Parameters::of(&uri, &["level", "r", "timeout", "prefix", "limit", "after", "segment", "groups"])?;
     let name = Scope::routed(&uri)?.bucket()?;
     let session = gateway.session(&origin, &headers).await?;
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout);
     let scan = bucket.scan().consistency(consistency);
+    let scan = if groups { scan.with_groups() } else { scan };
     let limit = limit.unwrap_or(usize::MAX);
     // One more key shows whether the list goes on.
     let scan = scan.prefix(prefix).segment(segment).after(&after.unwrap_or_default()).limit(limit.saturating_add(1));

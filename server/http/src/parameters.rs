@@ -51,6 +51,9 @@ pub(super) struct Parameters {
     pub(super) end: Bytes,
     pub(super) reverse: bool,
     pub(super) values: bool,
+    pub(super) groups: bool,
+    pub(super) keep_last: Option<u64>,
+    pub(super) member: Option<String>,
     pub(super) limit: Option<usize>,
     pub(super) after: Option<String>,
     pub(super) since: Option<String>,
@@ -133,6 +136,10 @@ impl Parameters {
             "end" => self.end = bytes,
             "reverse" => self.reverse = truth(text)?,
             "values" => self.values = truth(text)?,
+            "groups" => self.groups = truth(text)?,
+            "keep_last" => self.keep_last = Some(text.trim().parse().map_err(|_| "expected a number of items")?),
+            "member" if text.is_empty() => return Err("must not be empty".to_owned()),
+            "member" => self.member = Some(text.to_owned()),
             "limit" => {
                 self.limit = Some(text.parse().ok().filter(|limit| *limit > 0).ok_or("expected a positive integer")?)
             }

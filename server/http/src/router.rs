@@ -21,7 +21,9 @@ use tokio::task::JoinSet;
 use tower_service::Service;
 
 use super::{
-    Gateway, batch, changes, console, health, keys, listing,
+    Gateway, batch, changes, console,
+    groups::{self, GroupCall},
+    health, keys, listing,
     memory::{ConnectionMemory, responses_exhausted},
     metrics,
     operators::{self, autopilot, backups, bucket_settings, load, regions, upgrade, users},
@@ -65,6 +67,13 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/buckets/{bucket}/changes", get(changes::watch)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/keys", get(listing::list_group)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/changes", get(changes::watch)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/count", get(groups::serve)),
+        ("post", "/v1/buckets/{bucket}/groups/{group}/trim", post(groups::serve)),
+        ("post", "/v1/buckets/{bucket}/groups/{group}/clear", post(groups::serve)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/top", get(groups::serve)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/score", get(groups::serve)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/rank", get(groups::serve)),
+        ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/count", get(groups::serve)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
         ("put", "/v1/buckets/{bucket}", put(operators::ensure_bucket)),
@@ -273,6 +282,10 @@ async fn dispatch(connection: &Rc<Connection>, head: &Parts, mut body: Body) -> 
         let is_whole = response.body().size_hint().exact().is_some();
         return Ok(if is_whole { response } else { response.map(|lines| relay(connection, token, bucket, lines)) });
     }
+    if let Some(call) = GroupCall::of(path) {
+        let bucket = Scope::routed(uri)?.bucket()?;
+        call.roles().iter().try_for_each(|role| caller.check(token.as_bytes(), *role, &bucket))?;
+    }
     if changes_without_body(method, path) && has_route(connection, head).await {
         keys::refuse_conditions(headers)?;
         let unexpected = || Problem::invalid("this request takes no body; nothing was done");
@@ -299,7 +312,7 @@ fn changes_without_body(method: &Method, path: &str) -> bool {
     match *method {
         Method::DELETE => true,
         Method::PUT => path == "/v1/autopilot/pause" || path.starts_with("/v1/nodes/"),
-        Method::POST => path == "/v1/upgrade/finalize",
+        Method::POST => path == "/v1/upgrade/finalize" || GroupCall::of(path).is_some_and(GroupCall::deletes),
         _ => false,
     }
 }

@@ -23,6 +23,9 @@ const OVERLAY_DIVISOR: u64 = 32;
 /// The fraction of the limit for a queue in front of a slow disk or peer: more than admission lets in at once.
 const QUEUE_DIVISOR: u64 = 8;
 
+/// The fraction of the limit for rankings. It is used only while rankings are read.
+const RANKING_DIVISOR: u64 = 8;
+
 /// Memory per default worker. Each has its own heap and connections to all peers, and a container may see many CPUs.
 const BYTES_PER_WORKER: u64 = 32 << 20;
 
@@ -69,6 +72,10 @@ impl MemoryLimit {
 
     pub fn queue_bytes(self) -> usize {
         usize::try_from(self.0 / QUEUE_DIVISOR).unwrap_or(usize::MAX)
+    }
+
+    pub fn ranking_bytes(self) -> usize {
+        usize::try_from(self.0 / RANKING_DIVISOR).unwrap_or(usize::MAX)
     }
 
     pub(super) fn workers_max(self) -> usize {

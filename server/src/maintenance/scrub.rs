@@ -103,6 +103,7 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         is_undisturbed &= !pause(driver, period.min(PAUSE_MAX)).await;
     }
     audit_pages(driver).await;
+    node.store.scrub_indexes();
     verify_hints(driver).await;
     let now = node.clock.now();
     show(&|scrub| *scrub = ScrubProgress { is_running: false, done: total, total, ended_at: Some(now), ..*scrub });

@@ -7,9 +7,9 @@ use capnp::Error;
 use control::ClusterState;
 use dynamo::{
     command::Command,
-    group::{OwnerList, Query},
+    group::{Detail, OwnerList, Query},
     ident::is_items_name,
-    operation::{ErrorCode, Failure, Reply},
+    operation::{Action, ErrorCode, Failure, Operation, Reply},
     upgrade::Feature,
 };
 use schema::{
@@ -143,7 +143,23 @@ impl Kv {
         }
         self.intake.driver.node.membership.check_enabled(Feature::DataTypes)?;
         let _admitted = self.intake.quota.admit(1)?;
-        listing::owner_list(&self.intake.driver, &header, query).await
+        let mut list = super::groups::owner_list(&self.intake.driver, &header, &query).await?;
+        let mut results: Vec<Reply> = list.items.iter_mut().map_while(|item| Some(*item.result.take()?)).collect();
+        // The results count as gets. If a limit refuses them, the client sends those, and retries as usual.
+        let get = |item| {
+            let action = Action::Get { without_values: query.detail != Detail::Values };
+            Ok(Operation { address: query.address_of(item), consistency: Default::default(), action }.into())
+        };
+        let mut gets: Vec<_> = list.items[..results.len()].iter().map(get).collect();
+        let caller = self.intake.caller.as_ref().filter(|_| !gets.is_empty());
+        if let Ok(buckets) = caller.map(|caller| caller.admit(&mut gets)).transpose()
+            && gets.iter().all(Result::is_ok)
+        {
+            self.intake.driver.node.backlog.make_room(&self.connection, &mut results).await;
+            self.intake.note_read(&buckets.unwrap_or_default(), &results);
+            list.items.iter_mut().zip(results).for_each(|(item, result)| item.result = Some(Box::new(result)));
+        }
+        Ok(list)
     }
 }
 

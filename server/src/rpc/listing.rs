@@ -1,19 +1,16 @@
-//! `Kv.scan` and `Kv.list`: the keys that this node stores of a partition, or of a group. Clients merge the replies of
-//! several owners.
+//! `Kv.scan`: the keys that this node stores of a partition. Clients merge the replies of several owners.
 
 use bytes::Bytes;
 use dynamo::{
-    group::{OwnerList, Query, Selection},
     hlc,
-    ident::{GROUP_BITS, StoreKey, is_items_name, user_key},
+    ident::{StoreKey, is_items_name, user_key},
     layout::bucket_of,
     operation::{ErrorCode, Failure},
     record,
     ring::Ring,
 };
-use schema::convert::{RequestHeader, Scan, ScanKey, ScanPage};
+use schema::convert::{Scan, ScanKey, ScanPage};
 use store::{ScanChunk, ScanError};
-use tokio::task::yield_now;
 
 use crate::{process::clock::wall_ms, worker::Driver};
 
@@ -37,7 +34,8 @@ pub(super) fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<Scan
                 .map_err(|_| Failure::new(ErrorCode::InvalidRequest, "cursor: not issued by this node"))?,
         )),
     };
-    let chunk = driver.node.store.snapshot().scan(scan.partition, layout.partition_bits, after).map_err(corrupt)?;
+    let partition = (scan.partition, layout.partition_bits);
+    let chunk = driver.node.store.snapshot().scan_bucket(scan.bucket.as_deref(), partition, after).map_err(corrupt)?;
     driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
     let mut page = ScanPage::default();
     let mut last = StoreKey([0; 32]);
@@ -73,41 +71,6 @@ pub(super) fn scan_page(driver: &Driver, epoch: u64, scan: &Scan) -> Result<Scan
     Ok(page)
 }
 
-/// The first items of a group. Other calls are served between the chunks of the walk.
-pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: Query) -> Result<OwnerList, Failure> {
-    let (deadline, any, prefix) = (driver.deadline(header.budget_ms), query.any_address().store_key, query.prefix());
-    check_owner_of(driver, header.epoch, &any)?;
-    let (mut selection, mut after) = (Selection::new(query, hlc::clock_of(wall_ms())), None);
-    loop {
-        let mut offered = Ok(());
-        let chunk = driver.node.store.snapshot().scan_summaries(prefix, GROUP_BITS, after, |summary| {
-            if offered.is_ok() {
-                offered = selection.offer_summary(summary);
-            }
-        });
-        let chunk = chunk.map_err(corrupt)?;
-        driver.counters.corrupt_records.add(chunk.unreadable.len() as u64);
-        offered?;
-        for key in chunk.unreadable {
-            selection.note_unreadable();
-            driver.node.maintenance.corrupt(key);
-        }
-        after = chunk.next;
-        if after.is_none() {
-            break;
-        }
-        if driver.now() >= deadline {
-            let message =
-                "the request timed out while the group was being read; increase the timeout, or use smaller groups";
-            return Err(Failure::new(ErrorCode::Unavailable, message));
-        }
-        yield_now().await;
-    }
-    // The partition may have been handed off and removed during the walk.
-    check_owner_of(driver, header.epoch, &any)?;
-    Ok(selection.finish())
-}
-
 /// The error for a client that would compute a wrong id for an item, and could then skip other keys.
 pub(super) fn needs_groups(what: &str) -> Failure {
     let message = format!(
@@ -117,7 +80,7 @@ pub(super) fn needs_groups(what: &str) -> Failure {
     Failure::with_message(ErrorCode::Unsupported, message)
 }
 
-fn corrupt(error: ScanError) -> Failure {
+pub(super) fn corrupt(error: ScanError) -> Failure {
     Failure::with_message(ErrorCode::Corrupt, error.to_string())
 }
 

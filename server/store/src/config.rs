@@ -50,6 +50,8 @@ pub struct StoreConfig {
     pub overlay_bytes_max: u64,
     /// Lowers the limits of the shards' write queues, so that together they stay within this. Hints get half as much.
     pub queue_bytes_max: usize,
+    /// Memory for the rankings of all shards.
+    pub ranking_bytes_max: usize,
     /// Whether a writer stays awake between groups that follow each other closely.
     pub busy_poll: bool,
     /// The longest value that is accepted.
@@ -84,6 +86,7 @@ impl StoreConfig {
             recent_bytes: RECENT_BYTES,
             overlay_bytes_max: u64::MAX,
             queue_bytes_max: usize::MAX,
+            ranking_bytes_max: usize::MAX,
             busy_poll: false,
             value_bytes_max: 1 << 20,
             compact_after: None,

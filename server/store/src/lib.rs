@@ -15,7 +15,7 @@
 //! | `api` | [`Store`] and its methods: writes, snapshots, scans, partitions, cluster state, status |
 //! | `hints`, `scrub` | hinted handoff, with its own environment and writer; finding and repairing damage in a shard |
 //! | `shard` | a shard's shared state and its writer thread |
-//! | `merkle`, `directory` | a shard's Merkle trees and their change log; creating and identifying the data directory |
+//! | `merkle`, `index`, `directory` | a shard's Merkle trees and their change log; its indexes and rankings; creating and identifying the data directory |
 //! | `wal` | the commit log, checkpoints, overlays, the record cache, consistent reads across them, and compaction |
 //! | `lmdb` | tables, the page reader, the checks before a write, space accounting |
 //! | `group_commit`, `recent_writes` | the queue in front of a writer and its replies; the log that watches read |
@@ -42,6 +42,7 @@ mod error;
 mod format;
 mod group_commit;
 mod hints;
+mod index;
 mod limits;
 mod lmdb;
 mod merkle;
@@ -53,6 +54,7 @@ mod wal;
 pub use api::{
     compactor::{CompactionScope, CompactionStatus, Compactor},
     disk_usage::DiskUsage,
+    listing::GroupWalk,
     scan::{ScanChunk, ScanError, VisitedChunk},
     snapshot::Snapshot,
     status::{ShardStatus, StoreStatus},
@@ -71,6 +73,7 @@ pub use hints::{
     handle::{HintStatus, HintSubmission, Hints},
     scrub::HintScrubReport,
 };
+pub use index::ranking::Ranked;
 pub use limits::{GROUP_BYTES_MAX, GROUP_WRITES_MAX, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SCAN_TIME_MAX};
 pub use lmdb::{raw::RawEngine, space::Pressure};
 pub use recent_writes::{RecentWrite, RecentWrites};

@@ -36,10 +36,10 @@ use crate::{
     },
 };
 
-const BITS: u8 = 6;
-const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const BITS: u8 = 6;
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn config(directory: &Path) -> StoreConfig {
+pub(crate) fn config(directory: &Path) -> StoreConfig {
     StoreConfig {
         initial_layout: Some(Vec::new()),
         shards: Some(1),
@@ -48,13 +48,13 @@ fn config(directory: &Path) -> StoreConfig {
     }
 }
 
-fn open(directory: &Path) -> Store {
+pub(crate) fn open(directory: &Path) -> Store {
     let store = Store::open(&config(directory)).unwrap();
     store.create_partitions((0..1 << BITS).map(view)).unwrap();
     store
 }
 
-fn view(prefix: u32) -> View {
+pub(crate) fn view(prefix: u32) -> View {
     View { prefix, bits: BITS, lo: 1, hi: 1 }
 }
 
@@ -141,7 +141,7 @@ fn behind(directory: &Path, change: impl FnOnce(&Tables, &mut heed::RwTxn<'_>)) 
 }
 
 /// Changes a record in the tables alone.
-fn replace_stored(store: &Store, key: &StoreKey, record: Option<&[u8]>) {
+pub(crate) fn replace_stored(store: &Store, key: &StoreKey, record: Option<&[u8]>) {
     let tables: &Tables = &store.shard(0).tables.current();
     let (mut transaction, mut records) = (tables.env.write_txn().unwrap(), RecordChanges::default());
     records.add(tables, &mut transaction, &key.0, record).unwrap();

@@ -63,6 +63,30 @@ fn items_are_written_listed_dumped_and_dropped_with_their_bucket() {
 }
 
 #[test]
+fn a_ranking_is_read_trimmed_and_cleared() {
+    let cluster = Cluster::start(1);
+    let (run, ask) = (|line: &str| cluster.run(&words(line)), |line: &str| cluster.ask(&words(line)));
+    for change in ["add sold tea 7", "add sold rum", "add sold jam -2", "add sold oil", "remove sold oil"] {
+        run(&format!("kv ranking {change}")).expect(0);
+    }
+    // A trailing space makes an empty argument.
+    for mistake in ["group trim sold", "group clear ", "ranking remove sold", "ranking remove sold "] {
+        run(&format!("kv {mistake}")).expect(2);
+    }
+    let first = ask("kv ranking top sold 2");
+    assert_eq!(first["top"], json!([["tea", 7], ["rum", 1]]));
+    let rest = ask(&format!("kv ranking top sold --after {}", first["next"].as_str().unwrap()));
+    assert_eq!(rest["top"], json!([["jam", -2]]));
+    assert_eq!(ask("kv ranking rank sold rum")["rank"], 2);
+    assert_eq!(ask("kv ranking count sold")["count"], 3);
+    assert_eq!(ask("kv group trim sold --keep-last 1")["deleted"], 2);
+    assert_eq!(run("kv ranking score sold tea").expect(0).text(), "7\n");
+    run("kv ranking score sold rum").expect(3);
+    assert_eq!(ask("kv ranking clear sold")["deleted"], 1);
+    assert_eq!(ask("kv group count sold")["count"], 0);
+}
+
+#[test]
 #[ignore = "long"]
 fn items_are_reaped_ranked_and_dumped_from_a_directory() {
     let mut cluster = Cluster::start(1);

@@ -7,7 +7,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use dynamo::group::LIVE_ITEMS_MAX;
 use futures_util::{StreamExt, TryStreamExt};
 use quorate::{
     Bucket, Client, Error, Group, Held, Level, List, Marker, NodeIndex, Page, Scanned, Session,
@@ -255,14 +254,16 @@ async fn a_quorum_makes_up_for_an_owner_that_is_behind(cluster: &mut Cluster, db
 
 #[test]
 #[ignore = "long"]
-fn a_group_with_one_item_too_many_is_not_listed_until_one_is_deleted() {
+fn a_large_group_is_counted_dumped_and_listed() {
+    // Release 0.2.0 refused to list so many.
+    const ITEMS: usize = 100_001;
     let cluster = Cluster::start(1);
     run(async {
         let group = cluster.client().await.group("large");
-        fill(&group, 0..LIVE_ITEMS_MAX + 1).await;
-        assert_eq!(group.list().limit(1).await.unwrap_err().code(), "too_large");
+        fill(&group, 0..ITEMS).await;
+        assert_eq!(group.count().await.unwrap(), ITEMS as u64);
         let dump = cluster.run(&["kv", "dump", "--bucket", "default"]).expect(0);
-        assert_eq!(dump.text().lines().count(), LIVE_ITEMS_MAX + 1);
+        assert_eq!(dump.text().lines().count(), ITEMS);
         group.delete(key(0)).await.unwrap();
         let page = group.list().limit(1_001).await.unwrap();
         assert_eq!((page.items.len(), text(&page.items[0].key), page.next.is_some()), (1_000, key(1), true));

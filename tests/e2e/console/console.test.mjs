@@ -129,6 +129,20 @@ describe('the console', { timeout: 600_000 }, () => {
     assert.equal(await page.evaluate(() => globalThis.wasRun), undefined);
   });
 
+  it('browses a bucket that has only a group, and shows the group as a ranking', async () => {
+    for (const [member, body] of [['jam', '{"add":3}'], ['tea', '{"add":9007199254740993}']]) {
+      const url = `${cluster.url('n1')}/v1/buckets/sales/groups/a%2Fb/counters/${member}?level=all&timeout=30s`;
+      assert.equal((await fetch(url, { method: 'POST', body })).status, 204);
+    }
+    await open('keys/sales');
+    await page.getByRole('link', { name: 'group a/b / jam' }).click();
+    await page.getByRole('article', { name: 'Counter' }).waitFor();
+    await page.getByText('2 keys, in key order').waitFor();
+    await button('By score').click();
+    await page.getByText('2 members, highest score first').waitFor();
+    assert.deepEqual(await page.locator('.list li').allTextContents(), ['1.tea9007199254740993', '2.jam3']);
+  });
+
   it('puts bytes back as they were, but for what was changed', async () => {
     const value = Buffer.from([0, 0xff, 0x80, 0x0d, 0x0a, 0xc3]);
     await put('files', 'binary', value);

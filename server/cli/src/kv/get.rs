@@ -157,7 +157,7 @@ pub struct Scan {
     #[arg(long, short, value_name = "NAME", value_parser = arguments::bucket)]
     bucket: Option<String>,
 
-    /// List only keys with this prefix. The nodes still walk every record, because keys are stored in hash order.
+    /// List only keys with this prefix. The nodes walk the whole bucket, because keys are stored in hash order.
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
 

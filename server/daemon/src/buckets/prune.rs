@@ -60,7 +60,7 @@ impl BucketPages {
             }
             continue_if(page.addresses.len() < PAGE_DELETES_MAX && page.bytes < PAGE_BYTES)
         };
-        let (page, next) = self.read_page(cursor, collect).await?;
+        let (page, next) = self.read_page(Some(bucket.clone()), cursor, collect).await?;
         // Under another rule, the page may have real siblings.
         if node.membership.layout().bucket(&bucket).conflict_rule != ConflictRule::LastWriterWins {
             return Err(stale());

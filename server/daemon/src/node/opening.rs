@@ -54,6 +54,7 @@ impl Node {
             cache_bytes: config.cache_bytes,
             overlay_bytes_max: config.memory.overlay_bytes(),
             queue_bytes_max: config.memory.queue_bytes(),
+            ranking_bytes_max: config.memory.ranking_bytes(),
             recent_bytes: config.watch_bytes,
             busy_poll: config.polls(),
             value_bytes_max: u64::from(config.value_bytes_max),

@@ -156,15 +156,25 @@ export function decodeKey(text) {
 /** Browsers take these for steps in a path, however they are encoded. */
 const isStep = (name) => name === '.' || name === '..';
 
+/** @typedef {{ bucket: string, group?: string }} Scope A bucket, or one of its groups by its percent-encoded name. */
+
+/** @param {Scope} scope */
+function pathOf({ bucket, group }) {
+  if (isStep(bucket) || isStep(group)) {
+    throw new Problem({ detail: 'a browser cannot list a bucket or group with this name; use the `quorate` command' });
+  }
+  return `/v1/buckets/${encodeURIComponent(bucket)}${group ? `/groups/${group}` : ''}`;
+}
+
 /** The address of a key, or null if no browser can ask for it. */
-function addressOf(bucket, key) {
+function addressOf(scope, key) {
   const name = encodeKey(key);
-  return isStep(bucket) || isStep(name) ? null : `/v1/buckets/${encodeURIComponent(bucket)}/keys/${name}`;
+  return [scope.bucket, scope.group, name].some(isStep) ? null : `${pathOf(scope)}/keys/${name}`;
 }
 
 /** Does the same for keys without an address, as a batch of one. */
-async function operate(op, bucket, key, rest = {}) {
-  const line = { op, bucket, key_base64: base64Of(key), ...rest };
+async function operate(op, { bucket, group }, key, rest = {}) {
+  const line = { op, bucket, ...(group && { group_base64: base64Of(decodeKey(group)) }), key_base64: base64Of(key), ...rest };
   const result = JSON.parse((await request('POST', '/v1/batch', { body: JSON.stringify(line) })).text);
   if (result.error) {
     throw new Problem(result.error);
@@ -172,11 +182,11 @@ async function operate(op, bucket, key, rest = {}) {
   return result;
 }
 
-/** A page of a bucket's keys, in the order of the ring, and where the next one starts. */
-export async function listKeys(bucket, { prefix, after, limit, signal }) {
-  const query = new URLSearchParams({ limit, ...(prefix && { prefix }), ...(after && { after }) });
+/** A page of a bucket's keys in ring order, or of a group's items in key order, and where the next one starts. */
+export async function listKeys(scope, { prefix, after, limit, groups, signal }) {
+  const query = new URLSearchParams({ limit, ...(prefix && { prefix }), ...(after && { after }), ...(groups && { groups }) });
   // A prefix that few keys have takes a look at all of them.
-  const { text } = await request('GET', `/v1/buckets/${encodeURIComponent(bucket)}/keys?${query}`, { timeout: 300_000, signal });
+  const { text } = await request('GET', `${pathOf(scope)}/keys?${query}`, { timeout: 300_000, signal });
   const lines = text.split('\n').filter(Boolean).map((line) => JSON.parse(line));
   const last = lines.pop();
   if (last?.error) {
@@ -185,17 +195,35 @@ export async function listKeys(bucket, { prefix, after, limit, signal }) {
   if (last?.next === undefined) {
     throw new Problem({ detail: 'the list was truncated' });
   }
-  const keys = lines.map((line) => ({ key: bytesIn(line, 'key'), siblings: line.siblings, bytes: line.value_bytes }));
+  const keys = lines.map((line) => ({
+    group: 'group' in line || 'group_base64' in line ? encodeKey(bytesIn(line, 'group')) : '',
+    key: bytesIn(line, 'key'),
+    siblings: line.siblings,
+    bytes: line.value_bytes,
+  }));
   return { keys, next: last.next };
 }
 
+/**
+ * A page of a ranking in the same form, with the scores as text: a script's numbers would round the largest.
+ * @param {Scope} scope
+ * @param {{ after?: string, limit: number, signal: AbortSignal }} options
+ */
+export async function listRanking(scope, { after, limit, signal }) {
+  // The first read of a large ranking waits until a node has built it.
+  const query = new URLSearchParams({ limit, timeout: '30s', ...(after && { after }) });
+  const { text } = await request('GET', `${pathOf(scope)}/ranking/top?${query}`, { timeout: 60_000, signal });
+  const { top, next } = JSON.parse(text, (_, value, parsed) => (typeof value === 'number' ? parsed?.source ?? String(value) : value));
+  return { keys: top.map(([member, score]) => ({ group: scope.group, key: bytesOf(member), score })), next };
+}
+
 /** All siblings of a key, with the context that a write needs to replace them. */
-export async function readKey(bucket, key) {
-  const address = addressOf(bucket, key);
+export async function readKey(scope, key) {
+  const address = addressOf(scope, key);
   let found;
   try {
     found = address === null
-      ? await operate('get', bucket, key)
+      ? await operate('get', scope, key)
       : JSON.parse((await request('GET', address, { headers: { Accept: 'application/json' } })).text);
   } catch (error) {
     if (error.code === 'not_found') {
@@ -214,10 +242,10 @@ export async function readKey(bucket, key) {
 }
 
 /** Replaces exactly what was read with this context. Returns how many siblings there are now. */
-export async function putKey(bucket, key, bytes, { context, ttl }) {
-  const address = addressOf(bucket, key);
+export async function putKey(scope, key, bytes, { context, ttl }) {
+  const address = addressOf(scope, key);
   if (address === null) {
-    return (await operate('put', bucket, key, { value_base64: base64Of(bytes), context, ...(ttl && { ttl }) })).siblings;
+    return (await operate('put', scope, key, { value_base64: base64Of(bytes), context, ...(ttl && { ttl }) })).siblings;
   }
   const headers = { 'Content-Type': 'application/octet-stream', 'Quorate-Context': context };
   const query = ttl ? `?ttl=${encodeURIComponent(ttl)}` : '';
@@ -225,10 +253,10 @@ export async function putKey(bucket, key, bytes, { context, ttl }) {
   return Number(stored.headers.get('quorate-siblings'));
 }
 
-export async function deleteKey(bucket, key, context) {
-  const address = addressOf(bucket, key);
+export async function deleteKey(scope, key, context) {
+  const address = addressOf(scope, key);
   if (address === null) {
-    return (await operate('delete', bucket, key, { context })).siblings;
+    return (await operate('delete', scope, key, { context })).siblings;
   }
   const deleted = await request('DELETE', address, { headers: { 'Quorate-Context': context } });
   return Number(deleted.headers.get('quorate-siblings'));

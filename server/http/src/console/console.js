@@ -4,8 +4,8 @@
  */
 
 import {
-  base64Of, bytesOf, decodeKey, deleteKey, encodeKey, fromBase64, fromHex, get, hexOf, listKeys, putKey, readKey,
-  request, session, textOf,
+  base64Of, bytesOf, decodeKey, deleteKey, encodeKey, fromBase64, fromHex, get, hexOf, listKeys, listRanking, putKey,
+  readKey, request, session, textOf,
 } from './api.js';
 import { autopilot } from './autopilot.js';
 import { backups } from './backups.js';
@@ -204,14 +204,16 @@ function signOut() {
 
 // The frame.
 
-/** The view, bucket and key that the address names. */
+/** The view, bucket, group and key that the address names: `#keys/BUCKET:GROUP/KEY`. */
 function place() {
-  const [view, bucket, ...key] = location.hash.slice(1).split('/');
+  const [view, scope = '', ...key] = location.hash.slice(1).split('/');
+  const [bucket, ...group] = scope.split(':');
   return {
     view: Object.hasOwn(views, view) ? view : 'overview',
     bucket: bucket && textOf(decodeKey(bucket)),
     // Typed by hand, it may be written in more than one way.
     key: encodeKey(decodeKey(key.join('/'))),
+    group: encodeKey(decodeKey(group.join(':'))),
   };
 }
 
@@ -269,10 +271,17 @@ const PAGE = 100;
 /** More of a value than this is not shown, but can be saved as a file. */
 const SHOWN_BYTES = 64 << 10;
 
-const keys = { buckets: null, bucket: null, prefix: '', list: null, key: '', found: null, editor: null, modes: {}, stop: null };
+/** What the list can show of a bucket, and of a group. */
+const BUCKET_LISTINGS = { keys: 'Plain keys', all: 'With groups' };
+const GROUP_LISTINGS = { keys: 'By key', ranking: 'By score' };
+
+const keys = {
+  buckets: null, bucket: null, group: '', listing: null, prefix: '', list: null, key: '', found: null, editor: null, modes: {}, stop: null,
+};
 
 /** The address of a view of keys on this page. */
-const link = (bucket, key) => ['#keys', encodeURIComponent(bucket), ...(key ? [encodeKey(key)] : [])].join('/');
+const link = ({ bucket, group }, key) =>
+  ['#keys', encodeURIComponent(bucket) + (group ? `:${group}` : ''), ...(key ? [encodeKey(key)] : [])].join('/');
 
 /** Asks for something once. An answer that has been overtaken by another question goes to an object that nobody shows any more. */
 async function load(slot, run, data) {
@@ -303,24 +312,30 @@ const loadBuckets = () => load('buckets', () => get('/v1/buckets'));
 function loadList(more) {
   keys.stop?.abort();
   keys.stop = new AbortController();
-  const { bucket, prefix, stop: { signal }, list } = keys;
+  const { bucket, group, listing, prefix, stop: { signal }, list } = keys;
   const before = more ? list.data : { keys: [], next: undefined };
   return load('list', async () => {
-    const page = await listKeys(bucket, { prefix, after: before.next, limit: PAGE, signal });
+    const options = { prefix, after: before.next, limit: PAGE, groups: listing === 'all', signal };
+    let page = await (listing === 'ranking' ? listRanking : listKeys)({ bucket, group }, options);
+    // Until the user chooses, a bucket without plain keys shows the items of its groups.
+    if (listing === null && !group && !more && page.keys.length === 0) {
+      keys.listing = 'all';
+      page = await listKeys({ bucket }, { ...options, groups: true });
+    }
     return { keys: [...before.keys, ...page.keys], next: page.next };
   }, more ? before : undefined);
 }
 
-const loadKey = (data) => load('found', () => readKey(keys.bucket, decodeKey(keys.key)), data);
+const loadKey = (data) => load('found', () => readKey(keys, decodeKey(keys.key)), data);
 
 /** Reads what the address names, if it has changed. */
 function openKeys() {
-  const { view, bucket, key } = place();
+  const { view, bucket, group, key } = place();
   if (view !== 'keys' || isSignedOut) {
     return;
   }
-  if (bucket !== keys.bucket) {
-    Object.assign(keys, { bucket, prefix: '', list: null, key: '', found: null, editor: null });
+  if (bucket !== keys.bucket || group !== keys.group) {
+    Object.assign(keys, { bucket, group, listing: null, prefix: '', list: null, key: '', found: null, editor: null });
     if (bucket) {
       loadList();
     }
@@ -342,9 +357,12 @@ function drawKeys() {
   if (!keys.bucket) {
     return drawBuckets();
   }
-  const here = keys.key
-    ? [el('a', { href: link(keys.bucket) }, keys.bucket), ' / ', el('span', {}, nameOf(decodeKey(keys.key)))]
-    : el('span', {}, keys.bucket);
+  const steps = [
+    [keys.bucket, link({ bucket: keys.bucket })],
+    keys.group && [groupName(keys.group), link(keys)],
+    keys.key && [nameOf(decodeKey(keys.key))],
+  ].filter(Boolean);
+  const here = steps.map(([name, href], at) => (at < steps.length - 1 ? [el('a', { href }, name), ' / '] : el('span', {}, name)));
   return [
     el('nav.path', { 'aria-label': 'Breadcrumb' }, el('a', { href: '#keys' }, 'Buckets'), ' / ', here),
     el(`div.keys${keys.key ? '.has-key' : ''}`, {},
@@ -360,6 +378,9 @@ function nameOf(key) {
   return text === null || text.trim() === '' ? [el('small', {}, 'hex '), hexOf(key)] : text;
 }
 
+/** @param {string} group */
+const groupName = (group) => ['group ', nameOf(decodeKey(group))];
+
 function drawBuckets() {
   const { data: status } = app.feeds.status;
   const records = status?.nodes.reduce((sum, node) => sum + (node.keys ?? 0), 0);
@@ -368,14 +389,14 @@ function drawBuckets() {
   }
   const open = (event) => {
     event.preventDefault();
-    location.hash = link(event.target.elements.bucket.value);
+    location.hash = link({ bucket: event.target.elements.bucket.value });
   };
   const form = el('form.inline', { onsubmit: open },
     entry({ name: 'bucket', 'aria-label': 'Bucket', placeholder: 'Bucket', required: true, pattern: '[A-Za-z0-9._\\-]{1,64}' }),
     el('button', { type: 'submit' }, 'Open'));
   const bucket = ({ bucket: name, keys: number, value_bytes: size, dead_records: dead, dead_bytes: deadSize, level, r, w, conflict_rule: rule }) => {
     const properties = [level, r > 0 && `r=${r}`, w > 0 && `w=${w}`, { lww: 'last writer wins', siblings: 'siblings are kept' }[rule] ?? rule];
-    return el('li', { 'data-key': name }, el('a', { href: link(name) }, el('b', {}, name),
+    return el('li', { 'data-key': name }, el('a', { href: link({ bucket: name }) }, el('b', {}, name),
       el('span', {}, `${several(number, 'key')}, ${bytes(size)}`),
       ...(dead > 0 ? [el('small', {}, `${several(dead, 'dead record')}, ${bytes(deadSize)}`)] : []),
       el('small', {}, properties.filter(Boolean).join(', '))));
@@ -397,33 +418,56 @@ function drawList() {
     keys.prefix = event.target.elements.prefix.value;
     loadList();
   };
-  const item = ({ key, siblings, bytes: size }) => {
-    const name = encodeKey(key);
-    return el('li', { 'data-key': name }, el('a', { href: link(keys.bucket, key), 'aria-current': name === keys.key && 'true' },
-      el('span.text', {}, nameOf(key)), siblings > 1 && badge('warning', `${siblings} siblings`), el('small', {}, bytes(size))));
+  const isRanking = keys.listing === 'ranking';
+  const choose = (listing) => {
+    Object.assign(keys, { listing }, listing === 'ranking' && { prefix: '' });
+    loadList();
+  };
+  const choices = Object.entries(keys.group ? GROUP_LISTINGS : BUCKET_LISTINGS).map(([listing, title]) =>
+    action('.small', () => choose(listing), title, { 'aria-pressed': String(listing === (keys.listing ?? 'keys')) }));
+  const empty = keys.group ? 'This group has no items.' : `This bucket has no ${keys.listing === 'all' ? '' : 'plain '}keys.`;
+  const order = isRanking ? 'highest score first' : `in ${keys.group ? 'key' : 'ring'} order`;
+  const item = ({ group, key, siblings, bytes: size, score }, at) => {
+    const [href, isHere] = [link({ bucket: keys.bucket, group }, key), group === keys.group];
+    return el('li', { 'data-key': href }, el('a', { href, 'aria-current': isHere && encodeKey(key) === keys.key && 'true' },
+      isRanking && el('small', {}, `${count(at + 1)}.`),
+      el('span.text', {}, !isHere && [groupName(group), ' / '], nameOf(key)),
+      siblings > 1 && badge('warning', `${siblings} siblings`), el('small', {}, score ?? bytes(size))));
   };
   return [
-    el('form.inline', { onsubmit: filter, 'data-key': `filter ${keys.bucket}` },
+    el('header', {}, el('div.modes', { role: 'group', 'aria-label': 'Listing' }, choices), action('.small', openGroup, 'Open group…')),
+    !isRanking && el('form.inline', { onsubmit: filter, 'data-key': `filter ${link(keys)}` },
       entry({ name: 'prefix', 'aria-label': 'Prefix', placeholder: 'Prefix' }),
       el('button', { type: 'submit' }, 'Filter'),
       action('.primary', newKey, 'New key…')),
     answered(keys.list, ({ keys: found, next }) => [
       el('ul', {}, found.map(item)),
-      found.length === 0 && el('p.quiet', {}, keys.prefix ? `No keys start with “${keys.prefix}”.` : 'This bucket has no keys.'),
+      found.length === 0 && el('p.quiet', {}, keys.prefix ? `No keys start with “${keys.prefix}”.` : empty),
       next && action('', () => loadList(true), keys.list.isBusy ? 'Loading…' : `Next ${PAGE}`, { disabled: keys.list.isBusy }),
-      found.length > 0 && el('small.quiet', {}, `${several(found.length, 'key')}${next ? ' so far' : ''}, in ring order`),
+      found.length > 0 && el('small.quiet', {}, `${several(found.length, isRanking ? 'member' : 'key')}${next ? ' so far' : ''}, ${order}`),
     ]),
   ];
+}
+
+function openGroup() {
+  ask({
+    title: `Open a group or ranking in ${keys.bucket}`,
+    content: el('label.field', {}, 'Name', entry({ name: 'group', required: true, maxlength: 1_022 })),
+    confirm: 'Open',
+    run: async ({ elements: { group } }) => {
+      location.hash = link({ bucket: keys.bucket, group: encodeKey(bytesOf(group.value)) });
+    },
+  });
 }
 
 /** A key that has a value already is shown with it, so that nothing is replaced unseen. */
 function newKey() {
   ask({
-    title: `New key in ${keys.bucket}`,
+    title: `New key in ${keys.group ? 'this group' : keys.bucket}`,
     content: el('label.field', {}, 'Key', entry({ name: 'key', required: true, maxlength: 1_024 })),
     confirm: 'Continue',
     run: async ({ elements: { key } }) => {
-      location.hash = link(keys.bucket, bytesOf(key.value));
+      location.hash = link(keys, bytesOf(key.value));
     },
   });
 }
@@ -518,13 +562,13 @@ function remove(key, siblings, context) {
   ask({
     title: 'Delete this key?',
     content: [
-      el('p', {}, el('b.text', {}, nameOf(key)), ` in ${keys.bucket}, with ${what}.`),
+      el('p', {}, el('b.text', {}, nameOf(key)), ' in ', keys.group && [groupName(keys.group), ' of '], `${keys.bucket}, with ${what}.`),
       el('p.quiet', {}, 'Values written since you read the key are kept.'),
     ],
     confirm: 'Delete',
     kind: 'danger',
     run: async () => {
-      const left = await deleteKey(keys.bucket, key, context);
+      const left = await deleteKey(keys, key, context);
       notify(left > 0 ? 'warning' : 'ok', left > 0 ? 'Deleted the values shown. Another value was written concurrently.' : 'Deleted.');
       keys.editor = null;
       loadKey();
@@ -606,7 +650,7 @@ function drawEditor(total) {
     const ttl = event.target.elements.ttl.value.trim();
     update({ isBusy: true, problem: '' });
     try {
-      const siblings = await putKey(keys.bucket, decodeKey(keys.key), editor.value, { context: editor.context, ttl });
+      const siblings = await putKey(keys, decodeKey(keys.key), editor.value, { context: editor.context, ttl });
       if (siblings > 1) {
         notify('warning', `Stored. The key now has ${siblings} siblings because of concurrent writes.`);
       } else {

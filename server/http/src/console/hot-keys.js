@@ -87,9 +87,9 @@ function keyCell(hot) {
   /** @param {Uint8Array | null} name */
   const shown = (name) => (textOf(name)?.trim() ? textOf(name) : `hex ${hexOf(name)}`);
   const [key, group] = [decode('key'), decode('group')];
-  // The Keys view does not open the items of groups.
   if (group?.length) {
-    return [el('span.text', {}, shown(key)), el('small', {}, `${hot.bucket}, group ${shown(group)}`)];
+    const href = `#keys/${encodeURIComponent(hot.bucket)}:${encodeKey(group)}/${encodeKey(key)}`;
+    return [el('a.text', { href }, shown(key)), el('small', {}, `${hot.bucket}, group ${shown(group)}`)];
   }
   return [
     el('a.text', { href: `#keys/${encodeURIComponent(hot.bucket)}/${encodeKey(key)}` }, shown(key)),

@@ -2,15 +2,22 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
 use dynamo::{
     command::Command,
-    operation::{Failure, Reply},
+    group::{Detail, Item},
+    operation::{Address, Failure, Reply},
 };
 
 use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
 use crate::{maintenance::read_all, process::clock::wall_ms};
 
 impl Driver {
+    pub(crate) fn describe_item(&self, item: &mut Item, address: &Address, record: &Bytes, detail: Detail, now: u64) {
+        let detail = if self.node.membership.regions.is_closed() { Detail::Digest } else { detail };
+        self.state.borrow().coordinator.describe_item(item, address, record, detail, now);
+    }
+
     /// The replies to a whole batch, or `None` if any operation must take the ordinary path.
     pub(super) fn answer_locally(
         &self,

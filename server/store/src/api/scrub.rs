@@ -33,6 +33,11 @@ impl Store {
         self.shards().filter_map(audit).count() == 0
     }
 
+    /// Has the writers compare all indexes with the records, and correct them. Does not wait for that.
+    pub fn scrub_indexes(&self) {
+        self.shards().for_each(|shard| shard.request(crate::index::jobs::Job::scrub()));
+    }
+
     /// Verifies the next ranges of a partition after `after`, or from its beginning: about as many records as a chunk
     /// of a scan.
     pub fn scrub_partition(&self, prefix: u32, bits: u8, after: Option<StoreKey>) -> Result<ScrubStep, ScanError> {

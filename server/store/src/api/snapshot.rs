@@ -96,6 +96,19 @@ impl<'s> Snapshot<'s> {
         }
     }
 
+    /// Reads a record under no view. The caller must check that the node has its partition.
+    pub fn record(&mut self, store_key: StoreKey) -> ReplicaReply {
+        let view = dynamo::layout::View { prefix: 0, bits: 0, lo: 0, hi: 0 };
+        let (read, mut buffer) = (ReplicaRequest { view, store_key, action: ReplicaAction::Read }, Vec::new());
+        match self.find_cached(&read).unwrap_or_else(|| self.find(&read, &mut buffer)) {
+            Lookup::Absent => ReplicaReply::Absent,
+            Lookup::Record(record) => ReplicaReply::Record(record),
+            Lookup::Copied(_) => ReplicaReply::Record(buffer.into()),
+            Lookup::Failed(failure) => ReplicaReply::Failed(failure),
+            Lookup::Corrupt | Lookup::Digest(_) | Lookup::Hints(_) => ReplicaReply::Corrupt,
+        }
+    }
+
     /// The length of a record; 0 if it is absent or unreadable. The record is neither verified nor cached.
     pub fn record_bytes(&mut self, store_key: &StoreKey) -> usize {
         let number = self.store.shard_of(store_key);

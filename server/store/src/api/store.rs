@@ -26,6 +26,7 @@ use crate::{
         queue::{Flow, Rejected, Submission},
     },
     hints::handle::{Hints, create_hints},
+    index::ranking::Rankings,
     recent_writes::RecentWrites,
     scrub::{full::verify_if_marked, salvage},
     shard::{state::Shard, view_feed::ViewFeeds, writer_loop},
@@ -92,6 +93,7 @@ impl Store {
             recent,
             directory,
         };
+        let rankings = Arc::new(Rankings::new(config.ranking_bytes_max));
         let cache_bytes = config.cache_bytes / u64::from(count);
         for (number, (tables, recovered)) in (0..).zip(store.directory.open_shards(config.map_bytes(count))?) {
             let RecoveredJournal { journal, damage, unstored } = recovered;
@@ -103,6 +105,7 @@ impl Store {
                 cache_bytes,
                 Arc::clone(&store.feeds),
                 Arc::clone(&store.recent),
+                Arc::clone(&rankings),
             )?));
         }
         store.shards().for_each(verify_if_marked);
@@ -115,6 +118,8 @@ impl Store {
             return Self::open_with(config, updates_trees, false);
         }
         store.directory.raise_format()?;
+        store.shards().for_each(Shard::find_indexes);
+        store.enable_indexes(store.prepared_at_open());
         store.recent.load(&store.directory.data(), store.shards().map(Shard::position))?;
         for (shard, journal) in store.shards.iter().zip(journals) {
             let writer =

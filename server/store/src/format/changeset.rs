@@ -51,6 +51,11 @@ impl Changeset {
         self.find(table)?.next(from)
     }
 
+    /// The last changed entry before a key.
+    pub(crate) fn previous(&self, table: &str, key: &[u8]) -> Option<(&Key, &NewValue)> {
+        self.find(table)?.previous(key)
+    }
+
     /// Adds changes that were made after these.
     pub(crate) fn extend(&mut self, later: Self) {
         for (table, entries) in later.tables {

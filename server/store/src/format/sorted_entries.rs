@@ -74,6 +74,13 @@ impl Entries {
         firsts.min_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
     }
 
+    /// The last entry before a key.
+    pub(super) fn previous(&self, key: &[u8]) -> Option<(&Key, &NewValue)> {
+        let is_before = |place: &Place| self.chunks.get(place.number).0[..] < *key;
+        let lasts = self.runs.iter().filter_map(|run| run[..run.partition_point(is_before)].last());
+        lasts.max_by(|left, right| self.chunks.order(left, right)).map(|place| self.chunks.pair(place))
+    }
+
     /// All entries, in any order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Key, &NewValue)> {
         self.chunks.0.iter().flatten().map(|(key, changed)| (key, changed))

@@ -69,6 +69,19 @@ impl<'p> Cursor<'p> {
         Ok([has_before.then_some(before), has_after.then_some(after)])
     }
 
+    /// Moves from an entry to the next or the previous one. Returns whether there is one.
+    pub(crate) fn advance(&mut self, is_forward: bool) -> Result<bool> {
+        let beside = |(leaf, at): (&Page<'_>, usize)| {
+            at.checked_add_signed(if is_forward { 1 } else { -1 }).filter(|at| *at < leaf.count)
+        };
+        if let Some(at) = self.entry().and_then(beside) {
+            self.move_to(at);
+            return Ok(true);
+        }
+        self.check_path()?;
+        self.step(is_forward)
+    }
+
     /// Visits the entries from here on, until `visit` stops. Returns whether it reached the end.
     pub(super) fn walk(self, visit: &mut Visit<'_>) -> Result<bool> {
         self.for_each(|cursor| Ok(visit(cursor.key()?.unwrap_or_default(), &cursor.value()?)))

@@ -113,7 +113,7 @@ impl Writer {
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         let need = SpaceNeeded { writes: rows_max, bytes: 0, is_delete: false, only_frees: false };
         self.log.prepare(&mut self.space, &usage, &need)?;
-        ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)
+        ShardRows::begin(shard).map_err(AbortReason::by_engine)
     }
 }
 

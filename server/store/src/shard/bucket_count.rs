@@ -82,7 +82,7 @@ impl Writer {
             let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
             let need = SpaceNeeded { writes: some.len() as u64, bytes: 0, is_delete: false, only_frees: false };
             self.log.prepare(&mut self.space, &usage, &need)?;
-            let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+            let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
             for (bucket, bytes) in some {
                 let (name, bytes) = (bucket_stamp_name(bucket), u64::try_from(*bytes).unwrap_or(0));
                 rows.put_stamp(&name, StoredSize { bytes, position }.encode(&name));

@@ -68,7 +68,7 @@ impl Writer {
             if self.shard.count_next() {
                 continue;
             }
-            if self.count_buckets() {
+            if self.build_indexes() | self.count_buckets() {
                 if self.shard.queue.waiting().0 > 0 {
                     return true;
                 }
@@ -120,7 +120,7 @@ impl Writer {
             &usage,
             &SpaceNeeded { writes: 1, bytes: 0, is_delete: true, only_frees: false },
         )?;
-        let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+        let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         let mut batch = self.replica.begin();
         if !batch.recounted(&mut rows, prefix, bits, counted).map_err(aborted_by_rows)? {
             let records = counted.records;
@@ -182,7 +182,7 @@ impl Writer {
         let need = SpaceNeeded { writes, bytes: writes * NODE_BYTES as u64, is_delete: true, only_frees: false };
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.log.prepare(&mut self.space, &usage, &need)?;
-        let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+        let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.store_nodes(&shard.forest(), NODES_AT_ONCE).map_err(|error| aborted_by_rows(error.into()))?;
         if is_last {
             rows.put_closed(position);

@@ -14,11 +14,13 @@ use dynamo::{
 use super::{
     bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
     dead_index::DeadIndex,
-    state::CommitEffects,
+    index_updates,
+    state::{CommitEffects, Shard},
 };
 use crate::{
     error::StorageErrorKind,
     format::changeset::Changeset,
+    index::entries::RecordChange,
     lmdb::{
         schema::{PARTITIONS, RECORDS, STAMP_CLOSED, STAMPS, TREES, node_key, partition_key},
         stamps::encode_stamp,
@@ -28,7 +30,7 @@ use crate::{
         change_log,
         forest::{Checkpoint, FIRST_POSITION, Forest, PartitionId},
     },
-    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError, shared_tables::SharedTables},
+    wal::{edit::Edit, read_ahead::ReadAhead, read_view::ReadError},
 };
 
 /// After this many changes, copies of tree nodes are stored. Storing several at once is cheaper, because neighbouring
@@ -38,6 +40,9 @@ pub(super) const CHECKPOINT_CHANGES: u64 = 2_048;
 /// How many nodes are stored then: one page for every 128 changes, less than a hundredth of the pages that those
 /// changes wrote.
 pub(super) const CHECKPOINT_NODES: usize = 16;
+
+/// A longer record is not kept in memory until the end of the group that replaces it.
+const KEPT_BYTES_MAX: usize = 1 << 10;
 
 /// Why a row or record can't be read. The changes must be given up.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +68,7 @@ impl RowsError {
 }
 
 pub(super) struct ShardRows<'e> {
-    tables: &'e SharedTables<Tables>,
+    shard: &'e Shard,
     edit: Edit<'e, Tables>,
     /// The rows that were written.
     changed: Vec<PartitionRow>,
@@ -77,6 +82,9 @@ pub(super) struct ShardRows<'e> {
     created: Vec<(PartitionId, MerkleTree)>,
     /// The written records that are dead or will be.
     dying: Vec<(u16, u64)>,
+    /// The changes that the indexes lack, and those that rankings will need.
+    unindexed: Vec<RecordChange>,
+    records: Vec<RecordChange>,
     updates_trees: bool,
     /// By how much buckets grow, counted for records up to a key.
     sizes: BucketSizes,
@@ -91,16 +99,18 @@ pub(super) struct ShardRows<'e> {
 }
 
 impl<'e> ShardRows<'e> {
-    pub(super) fn begin(tables: &'e SharedTables<Tables>) -> heed::Result<Self> {
+    pub(super) fn begin(shard: &'e Shard) -> heed::Result<Self> {
         Ok(Self {
-            tables,
-            edit: Edit::begin(tables)?,
+            shard,
+            edit: Edit::begin(&shard.tables)?,
             changed: Vec::new(),
             changes: Vec::new(),
             checkpoint: Checkpoint::default(),
             dropped: Vec::new(),
             created: Vec::new(),
             dying: Vec::new(),
+            unindexed: Vec::new(),
+            records: Vec::new(),
             updates_trees: true,
             sizes: BucketSizes::default(),
             counted: None,
@@ -113,7 +123,7 @@ impl<'e> ShardRows<'e> {
 
     /// Fetches records that will be read in this order, which is that of the first bits of their keys.
     pub(super) fn prefetch(&mut self, keys: &[StoreKey]) {
-        self.fetched = self.tables.overlays.prefetch(keys).into();
+        self.fetched = self.shard.tables.overlays.prefetch(keys).into();
         let mut cached = self.fetched.iter().map(|(key, _)| key).peekable();
         self.uncached = keys.iter().filter(|key| cached.next_if_eq(key).is_none()).copied().collect();
     }
@@ -123,7 +133,7 @@ impl<'e> ShardRows<'e> {
         while self.uncached.front().is_some_and(|next| next.first_bits() < key.first_bits()) {
             self.uncached.pop_front();
         }
-        let began = self.ahead.begin(self.uncached.iter().map(|key| (self.tables.for_reading(), *key)));
+        let began = self.ahead.begin(self.uncached.iter().map(|key| (self.shard.tables.for_reading(), *key)));
         let record = self.edit.get(RECORDS, &key.0);
         self.ahead.end(began);
         record
@@ -191,24 +201,38 @@ impl<'e> ShardRows<'e> {
         self.edit.put(STAMPS, name.as_bytes(), stamp);
     }
 
-    /// Counts the difference between a record and what replaces it.
-    fn resize(&mut self, key: &StoreKey, after: Option<&[u8]>) -> Result<(), RowsError> {
-        if self.counted.is_none_or(|last| *key > last) {
-            return Ok(());
-        }
+    /// To be called after the last change of a record.
+    pub(super) fn update_indexes(&mut self) -> Result<(), RowsError> {
+        index_updates::update(self.shard, &mut self.edit, &self.unindexed)?;
+        self.shard.rankings.retain_ranked(&mut self.unindexed);
+        self.records.append(&mut self.unindexed);
+        Ok(())
+    }
+
+    /// Notes the difference between a record and what replaces it.
+    fn note_change(&mut self, key: &StoreKey, after: Option<&Bytes>) -> Result<(), RowsError> {
         let before = match self.read.take() {
             Some((read, record)) if read == *key => record,
             Some(_) | None => self.record(key)?,
         };
-        self.sizes.replace(before.as_deref(), after);
+        if self.counted.is_some_and(|last| *key <= last) {
+            self.sizes.replace(before.as_deref(), after.map(|after| &after[..]));
+        }
+        if RecordChange::matters(before.as_ref(), after) {
+            let is_long = before.as_ref().is_some_and(|before| before.len() > KEPT_BYTES_MAX);
+            self.unindexed.push(RecordChange { key: *key, before, after: after.cloned() });
+            if is_long {
+                self.update_indexes()?;
+            }
+        }
         self.read = None;
         Ok(())
     }
 
     /// What is to be committed to the tables, and what that changes for readers.
     pub(super) fn finish(self) -> (Changeset, CommitEffects) {
-        let Self { edit, changed: rows, changes, checkpoint, dropped, created, dying, .. } = self;
-        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, dying })
+        let Self { edit, changed: rows, changes, checkpoint, dropped, created, dying, records, .. } = self;
+        (edit.finish(), CommitEffects { rows, changes, checkpoint, dropped, created, dying, records })
     }
 
     /// Calls `visit` for the records from one key to another, up to `most` of them.
@@ -266,14 +290,14 @@ impl Rows for ShardRows<'_> {
     }
 
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), RowsError> {
-        self.resize(key, Some(&record))?;
+        self.note_change(key, Some(&record))?;
         self.dying.extend(record::due_since(&record).map(|clock| (DeadIndex::range_of(key), clock)));
         self.edit.put(RECORDS, &key.0, record);
         Ok(())
     }
 
     fn remove_record(&mut self, key: &StoreKey) -> Result<(), RowsError> {
-        self.resize(key, None)?;
+        self.note_change(key, None)?;
         self.edit.delete(RECORDS, &key.0);
         Ok(())
     }

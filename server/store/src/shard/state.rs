@@ -25,6 +25,7 @@ use crate::{
         partitioning::{PartitionRows, partition_id},
     },
     group_commit::{latency::CommitLatency, queue::Queue},
+    index::{entries::RecordChange, jobs::Indexes, ranking::Rankings},
     lmdb::{
         packing,
         schema::{PARTITIONS, parse_partition_key},
@@ -58,6 +59,8 @@ pub(crate) struct Shard {
     pub(crate) health: SharedHealth,
     pub(crate) gauges: Gauges,
     pub(crate) dead: DeadIndex,
+    pub(crate) indexes: Indexes,
+    pub(crate) rankings: Arc<Rankings>,
     /// The committed rows. Their record counts and the position of a first copy are not kept up to date here. Readers
     /// compare the view after they have fetched their data, so it must not be older than what is acknowledged: the
     /// writer updates it between a commit and its acknowledgement.
@@ -91,6 +94,8 @@ pub(crate) struct CommitEffects {
     pub(crate) created: Vec<(PartitionId, MerkleTree)>,
     /// Entries for the [`DeadIndex`].
     pub(crate) dying: Vec<(u16, u64)>,
+    /// The changes that rankings need.
+    pub(crate) records: Vec<RecordChange>,
 }
 
 /// Measurements of a shard's writer.
@@ -141,6 +146,7 @@ impl Shard {
         cache_bytes: u64,
         feeds: Arc<ViewFeeds>,
         recent: Arc<RecentWrites>,
+        rankings: Arc<Rankings>,
     ) -> Result<Self, OpenError> {
         let health = SharedHealth::with_marker(tables.env.path().join(DAMAGE_MARKER));
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
@@ -166,6 +172,8 @@ impl Shard {
             health,
             gauges: Gauges::default(),
             dead: DeadIndex::default(),
+            indexes: Indexes::default(),
+            rankings,
             views: RwLock::new(rows),
             feeds,
             recent,
@@ -202,6 +210,10 @@ impl Shard {
         CommitGuard { shard: self }
     }
 
+    pub(crate) fn running_commit(&self) -> Option<u64> {
+        Some(self.commits.load(Ordering::Acquire)).filter(|commits| commits % 2 == 1)
+    }
+
     /// Waits until all commits that began before this call are published. Returns `false` if that takes too long.
     pub(crate) fn wait_published(&self) -> bool {
         let began = self.commits.load(Ordering::Acquire);
@@ -218,6 +230,7 @@ impl Shard {
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
     pub(crate) fn publish(&self, committed: &CommitEffects) {
         committed.dying.iter().for_each(|(range, clock)| self.dead.note(*range, *clock));
+        self.rankings.update(&committed.records);
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views();
             let differs =

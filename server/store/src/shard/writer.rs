@@ -115,7 +115,7 @@ impl Writer {
         let shard = Arc::clone(&self.shard);
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
         self.gauge(&usage);
-        self.fitting = usage.writes_max();
+        self.fitting = usage.writes_max().div_ceil(self.entries_per_write());
         let pressure = usage.pressure().max(least);
         let (admitted, refused): (Vec<_>, Vec<_>) =
             operations.iter().partition(|(_, operation)| is_admitted(pressure, operation));
@@ -126,8 +126,10 @@ impl Writer {
             return Ok(());
         }
         let is_delete = admitted.iter().all(|(_, operation)| is_admitted(Pressure::Hard, operation));
+        // Deletes must fit in their reserve.
+        let entries = if is_delete { 1 } else { self.entries_per_write() as u64 };
         let need = SpaceNeeded {
-            writes: admitted.iter().map(|(_, operation)| writes_of(operation)).sum(),
+            writes: admitted.iter().map(|(_, operation)| entries * writes_of(operation)).sum(),
             bytes: admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum::<u64>()
                 + checkpoint_bytes(admitted.len(), pressure),
             is_delete,
@@ -135,7 +137,7 @@ impl Writer {
         };
         self.log.prepare(&mut self.space, &usage, &need)?;
 
-        let mut rows = ShardRows::begin(&shard.tables).map_err(AbortReason::by_engine)?;
+        let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.update_trees(self.updates_trees);
         rows.count_up_to(self.counted.last());
         let mut batch = self.replica.begin();
@@ -146,14 +148,15 @@ impl Writer {
             }
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
+        rows.update_indexes().map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
         let sizes = rows.take_sizes();
         if matches!(self.counted, CountProgress::All) {
             let position = rows.position_after(&shard.forest());
             rows.put_bucket_sizes(&sizes, position).map_err(|error| aborted_by_rows(error.into()))?;
         }
-        replies.show_minted();
         let committing = shard.committing();
+        replies.show_minted();
         let committed = commit(rows, &shard, &mut self.log, &self.space)?;
         shard.publish(&committed);
         drop(committing);

@@ -173,7 +173,8 @@ impl Writer {
             self.ballast.restore();
             let usage = self.log.measure(&self.space);
             usage.iter().for_each(|usage| self.gauge(usage));
-            self.fitting = usage.map_or(GROUP_WRITES_MIN, |usage| usage.writes_max());
+            self.fitting =
+                usage.map_or(GROUP_WRITES_MIN, |usage| usage.writes_max()).div_ceil(self.entries_per_write());
             return;
         }
         // Neighbouring keys share pages. The sort is stable, so writes of one key stay in the order of their arrival.

@@ -472,6 +472,15 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         if self.heavy_at.elapsed() >= JOURNAL_IDLE { self.shrink(SEGMENTS_AT_ONCE) } else { Ok(()) }
     }
 
+    /// Begins a checkpoint early if it would write at most so many entries. Returns whether none is left waiting.
+    pub(crate) fn checkpoint_if_below(&mut self, entries: u64) -> bool {
+        let is_free = self.running.is_none() && !self.is_waiting() && self.tables.pause().is_none();
+        if is_free && (1..=entries).contains(&self.active.entries) {
+            self.begin_checkpoint();
+        }
+        self.active.entries == 0
+    }
+
     /// To be called after [`CommitLog::turn`]: waits while a compaction replaces the tables, if one is ready for that.
     pub(crate) fn pause_if_requested(&self, space: &mut Space) {
         let Some(pause) = self.tables.pause().take_if(|_| self.running.is_none()) else { return };

@@ -18,7 +18,7 @@ use crate::{
 };
 
 pub(crate) struct Edit<'e, T> {
-    committed: View<'e, T>,
+    pub(crate) committed: View<'e, T>,
     changes: Changeset,
 }
 

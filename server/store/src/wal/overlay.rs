@@ -180,6 +180,15 @@ impl Layers {
         };
         first_of(next(&self.active), self.frozen.as_deref().and_then(next))
     }
+
+    /// The last changed entry before a key.
+    pub(crate) fn previous(&self, table: &str, key: &[u8]) -> Option<(Key, NewValue)> {
+        let found = |(key, changed): (&Key, &NewValue)| (key.clone(), changed.clone());
+        let overlays = self.frozen.iter().chain([&self.active]);
+        let lasts = overlays.filter_map(|overlay| overlay.read(|changes| changes.previous(table, key).map(found)));
+        // Of equal keys, this takes the later.
+        lasts.max_by(|left, right| left.0.cmp(&right.0))
+    }
 }
 
 impl Overlay {

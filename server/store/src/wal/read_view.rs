@@ -19,7 +19,7 @@ use crate::{
     error::{PageError, StorageErrorKind},
     format::key::{Key, NewValue},
     lmdb::{
-        cursor::Visit,
+        cursor::{Cursor, Visit},
         packing,
         pages::{Access, Pages},
         schema::RECORDS,
@@ -160,6 +160,50 @@ impl<'t, T: Journalled> View<'t, T> {
         let next = |from: Bound<&[u8]>| first_of(next(from), self.layers.next(table, from));
         merge::<PageError>(next, Some(from), |visit| packing::walk(&self.pages, table, Some(from), visit), visit)?;
         Ok(())
+    }
+
+    /// Visits the entries from a key on, or those before it in reverse. Entries that only an overlay has removed have no
+    /// value. Returns false unless they and their neighbors on disk are sound, which proves that none is missing.
+    pub(crate) fn walk_verified(
+        &self,
+        table: &'static str,
+        from: &[u8],
+        is_forward: bool,
+        is_sound: impl Fn(&[u8], &[u8]) -> bool,
+        mut visit: impl FnMut(&[u8], Option<&[u8]>) -> ControlFlow<()>,
+    ) -> Result<bool, ReadError> {
+        let verify = |cursor: &Option<Cursor<'_>>| -> Result<bool, PageError> {
+            let Some(cursor) = cursor else { return Ok(true) };
+            let key = cursor.key()?.unwrap_or_default();
+            Ok(is_sound(key, &cursor.value()?) || self.layers.get(table, key).is_some())
+        };
+        let beyond = |key: &[u8], bound: Bound<()>| match is_forward {
+            true => self.layers.next(table, bound.map(|()| key)),
+            false => self.layers.previous(table, key),
+        };
+        let [before, after] = self.pages.seek(table, from)?.neighbours()?;
+        let mut is_intact = verify(&before)? && verify(&after)?;
+        let (mut stored, mut changed) = (if is_forward { after } else { before }, beyond(from, Bound::Included(())));
+        while is_intact {
+            let key = stored.as_ref().map(Cursor::key).transpose()?.flatten();
+            let is_next = |own: &[u8]| key.is_none_or(|key| if is_forward { own <= key } else { own >= key });
+            let (flow, has_passed) = match (changed.take_if(|(own, _)| is_next(own)), &stored) {
+                (Some((own, value)), _) => {
+                    changed = beyond(&own, Bound::Excluded(()));
+                    (visit(&own, value.as_deref()), key == Some(&own[..]))
+                }
+                (None, Some(cursor)) => (visit(key.unwrap_or_default(), Some(&cursor.value()?)), true),
+                (None, None) => break,
+            };
+            if flow.is_break() {
+                break;
+            }
+            if has_passed && let Some(mut cursor) = stored.take() {
+                stored = cursor.advance(is_forward)?.then_some(cursor);
+                is_intact = verify(&stored)?;
+            }
+        }
+        Ok(is_intact)
     }
 
     /// The first entry from a key on.

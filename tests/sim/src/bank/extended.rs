@@ -113,6 +113,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         }
         Bug::ListPassesCut
         | Bug::EmptyPageEndsList
+        | Bug::ListTrustsOneOwner
         | Bug::ListIgnoresNames
         | Bug::ListCountsUnreadable
         | Bug::ItemsHaveOwnProperties => {

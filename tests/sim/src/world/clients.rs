@@ -362,7 +362,7 @@ impl World {
                 let header = ReplyHeader { epoch, wall_ms, ..ReplyHeader::default() };
                 self.clients[client].machine.answered(now, call, &header, replies);
             }
-            Body::AnswerList { began_us, list } => self.hear_list(client, node, began_us, list),
+            Body::AnswerList { began_us, wall_ms, list } => self.hear_list(client, (node, wall_ms), began_us, list),
             Body::Closed => self.clients[client].machine.disconnected(now, identity(node)),
             Body::Layout { layout, .. } => {
                 let is_newer = self.clients[client].machine.set_layout(now, layout);

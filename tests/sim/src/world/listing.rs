@@ -1,16 +1,17 @@
 //! Clients that list groups at `quorum`, page by page. Owners select, and clients count and merge their lists, with the
-//! real code. The merged items are read through the client's engine. Only the calls to the owners are the simulator's own:
-//! it asks all of them at once, and gives up a listing that no majority answers.
+//! real code. Items on which the owners agree are judged as reads, and the others are read through the client's engine.
+//! Only the calls to the owners are the simulator's own: it asks all of them at once, and gives up a listing that no
+//! majority answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dynamo::{
-    group::{Merge, Merged, OwnerList, Query, Selection, short_id},
+    group::{Detail, Merge, Merged, OwnerList, Query, Selection, short_id},
     hlc,
     ident::GROUP_BITS,
-    layout::Level,
-    operation::{Action, Consistency, Operation, Outcome, Reply},
+    layout::{Level, NodeIndex},
+    operation::{Action, Consistency, Operation, Outcome, Receipt, Reply},
     range_read::{RangeRead, Required},
 };
 use quorate::Error;
@@ -20,7 +21,11 @@ use super::{
     queue::{Body, Party},
     ring::number,
 };
-use crate::{invariant::Invariant, oracle::KeyNumber, plan::Plan};
+use crate::{
+    invariant::Invariant,
+    oracle::{KeyNumber, Request},
+    plan::Plan,
+};
 
 /// Buckets and names of groups. The ids of the first two begin with the same 32 bits.
 const GROUPS: [(&str, &str); 4] =
@@ -37,8 +42,19 @@ pub(super) struct Listing {
 
 #[derive(Debug)]
 enum Stage {
-    Merging { merge: Merge, owners: RangeRead<usize> },
-    Reading { merged: Merged, reads: BTreeMap<u64, KeyNumber>, found: BTreeSet<KeyNumber>, has_failed: bool },
+    /// `counted` has the owner and the wall clock of each list that counts.
+    Merging {
+        merge: Merge,
+        owners: RangeRead<usize>,
+        epoch: u64,
+        counted: Vec<(usize, u64)>,
+    },
+    Reading {
+        merged: Merged,
+        reads: BTreeMap<u64, KeyNumber>,
+        found: BTreeSet<KeyNumber>,
+        has_failed: bool,
+    },
 }
 
 /// The bucket, group and sort key of a key that is an item.
@@ -78,7 +94,8 @@ impl World {
             || Bytes::from(if random.chance(200) { random.index(items).to_string() } else { String::new() });
         let (start, end) = (bound(), bound());
         let (reverse, limit) = (random.chance(500), *random.pick(&[1, 2, 3, 100]));
-        self.begin_page(client, Query { bucket: bucket.to_owned(), group: group.into(), start, end, reverse, limit });
+        let (bucket, group, detail) = (bucket.to_owned(), Bytes::from(group), Detail::Values);
+        self.begin_page(client, Query { bucket, group, start, end, reverse, limit, by_score: false, detail });
     }
 
     fn begin_page(&mut self, client: usize, query: Query) {
@@ -91,7 +108,7 @@ impl World {
         while let Some(owner) = owners.next_spare(|_| true) {
             self.send(self.plan.nodes + client, owner, 0, Body::AskList { began_us, epoch, query: query.clone() });
         }
-        let stage = Stage::Merging { merge: Merge::new(&query), owners };
+        let stage = Stage::Merging { merge: Merge::new(&query), owners, epoch, counted: Vec::new() };
         self.clients[client].listing = Some(Listing { query, began_us, stage });
     }
 
@@ -109,25 +126,43 @@ impl World {
         if !me.zip(row).is_some_and(|(me, row)| row.status().is_complete(me, &state.ring)) {
             return;
         }
-        let prefix = query.prefix();
-        let mut selection = Selection::new(query, hlc::clock_of(state.wall_ms(self.now_us)));
+        // In a real node, the checks above use the ring that the coordinator has.
+        let Some(process) = state.process.as_ref().filter(|process| !process.is_follow_due) else { return };
+        let (prefix, wall_ms) = (query.prefix(), state.wall_ms(self.now_us));
+        let mut selection = Selection::new(query.clone(), hlc::clock_of(wall_ms));
         for (store_key, record) in state.disk.records.iter().filter(|(key, _)| key.id().prefix(GROUP_BITS) == prefix) {
-            selection.offer(store_key, record).expect("groups are small");
+            selection.offer(store_key, record);
         }
-        self.send(node, client, 0, Body::AnswerList { began_us, list: selection.finish() });
+        let mut list = selection.finish();
+        for item in &mut list.items {
+            let address = query.address_of(item);
+            if let Some(record) = state.disk.records.get(&address.store_key) {
+                process.coordinator.describe_item(item, &address, record, query.detail, hlc::clock_of(wall_ms));
+            }
+        }
+        self.send(node, client, 0, Body::AnswerList { began_us, wall_ms, list });
     }
 
-    pub(super) fn hear_list(&mut self, client: usize, owner: usize, began_us: u64, list: OwnerList) {
+    pub(super) fn hear_list(&mut self, client: usize, (owner, wall_ms): (usize, u64), began_us: u64, list: OwnerList) {
         let listing = self.clients[client].listing.as_mut().filter(|listing| listing.began_us == began_us);
-        let Some(Listing { query, stage: Stage::Merging { merge, owners }, .. }) = listing else { return };
+        let Some(Listing { query, stage: Stage::Merging { merge, owners, epoch, counted }, .. }) = listing else {
+            return;
+        };
         if merge.add(list) {
             owners.on_answer(owner);
+            counted.push((owner, wall_ms));
         }
         if !owners.has_quorum() || !self.is_stormy {
             return;
         }
+        let answered: BTreeSet<usize> = counted.iter().map(|(owner, _)| *owner).collect();
+        // The oracle only counts the nodes of a receipt.
+        let nodes = (0..answered.len() as u16).map(NodeIndex).collect();
+        let receipt = Receipt { answered: nodes, epoch: *epoch, need: owners.needed() as u8, ..Receipt::default() };
+        // The merge keeps the results of the first list.
+        let Some(&(first, wall_ms)) = counted.first() else { return };
         let (merged, query) = (std::mem::replace(merge, Merge::new(query)).finish(), query.clone());
-        let (items, mut reads) = (self.items_in(&query), BTreeMap::new());
+        let (items, mut reads, mut found) = (self.items_in(&query), BTreeMap::new(), BTreeSet::new());
         // At the level `one` these would be the page, without a read.
         let mut allowed = items.iter();
         for item in &merged.items {
@@ -138,9 +173,21 @@ impl World {
             let (address, action) = (query.address(item.sort_key.clone()), Action::Get { without_values: false });
             let consistency = Consistency { level: Some(Level::Quorum), ..Consistency::default() };
             let read = Operation { address, consistency, action };
-            reads.insert(self.submit_operation(client, read, false, self.plan.timeout_ms), *key);
+            let Some(result) = &item.result else {
+                reads.insert(self.submit_operation(client, read, false, self.plan.timeout_ms), *key);
+                continue;
+            };
+            let request = Request { operation: read, arrived_us: began_us, wall_ms };
+            let reply = Reply { outcome: result.outcome.clone(), receipt: receipt.clone() };
+            self.trace.line(self.now_us, || format!("c{client} takes key {key} from the lists of {answered:?}"));
+            self.oracle.replied(first, &request, &reply, &answered);
+            self.oracle.succeeded(&request.operation, began_us, &reply);
+            if let Outcome::Found { context, .. } = &reply.outcome {
+                self.clients[client].remember(*key, context);
+                found.insert(*key);
+            }
         }
-        let stage = Stage::Reading { merged, reads, found: BTreeSet::new(), has_failed: false };
+        let stage = Stage::Reading { merged, reads, found, has_failed: false };
         self.clients[client].listing = Some(Listing { query, began_us, stage });
         self.end_page(client);
     }

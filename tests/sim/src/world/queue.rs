@@ -117,8 +117,8 @@ pub(super) enum Body {
     Bypassed,
     /// A client's request for an owner's list of a group, for the page that began then.
     AskList { began_us: u64, epoch: u64, query: Query },
-    /// The list.
-    AnswerList { began_us: u64, list: OwnerList },
+    /// The list, and the owner's clock when it made it.
+    AnswerList { began_us: u64, wall_ms: u64, list: OwnerList },
     /// A connection was closed by the other side.
     Closed,
     /// A request to another node's replica.

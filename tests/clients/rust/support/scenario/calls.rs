@@ -104,6 +104,8 @@ impl Scenario<'_> {
         match name {
             "put" | "get_value" if step.get("codec").is_some() => self.with_codec(name, step, &client, &bucket).await,
             "counter" | "set" | "map" => self.data_type(name, step, &client, &bucket).await,
+            "count" | "trim" | "clear" => self.whole_group(name, step, &bucket).await,
+            "ranking" => self.ranking(step, &client, &bucket).await,
             "touch" => self.touch(step, &bucket).await,
             "list" => self.list(step, &bucket).await,
             "ensure_bucket" | "buckets" | "empty_bucket" | "drop_bucket" => {

@@ -81,11 +81,53 @@ impl Scenario<'_> {
         Ok(list.await.map(|page| {
             let keys: Vec<Value> = page.items.iter().map(|item| show(&item.key)).collect();
             let values = page.items.iter().map(|item| Some(show(item.found.as_ref()?.value().ok()?)));
-            let shown =
-                json!({ "is": "page", "keys": keys, "values": Vec::from_iter(values), "more": page.next.is_some() });
+            let contents = page.items.iter().map(|item| item.content().map(|content| content.to_json()));
+            let shown = json!({
+                "is": "page",
+                "keys": keys,
+                "values": Vec::from_iter(values),
+                "contents": Vec::from_iter(contents),
+                "more": page.next.is_some(),
+            });
             self.save_cursor(step, page.next);
             shown
         }))
+    }
+
+    pub(super) async fn whole_group(&self, name: &str, step: &Value, bucket: &Bucket) -> Called {
+        self.check_call(step, &["keep_last"])?;
+        let group = self.with_defaults(bucket, step)?.group(bytes(&step["group"])?);
+        let number = match name {
+            "count" => group.count().await,
+            "trim" => group.trim(step["keep_last"].as_u64().ok_or("keep_last is a number")?).await,
+            _ => group.clear().await,
+        };
+        Ok(number.map(|number| json!({ "is": "number", "number": number })))
+    }
+
+    pub(super) async fn ranking(&self, step: &Value, client: &Client, bucket: &Bucket) -> Called {
+        self.check_call(step, &["key", "call", "member", "by", "limit", "after"])?;
+        let ranking = self.with_defaults(bucket, step)?.ranking(bytes(&step["key"])?);
+        let member = step["member"].as_str().unwrap_or_default();
+        let stored = |stored: Stored| results::stored(&stored, &client.ring());
+        Ok(match step["call"].as_str().unwrap_or_default() {
+            "add" => ranking.add(member, step["by"].as_i64().unwrap_or(1)).await.map(stored),
+            "remove" => ranking.remove(member).await.map(stored),
+            "score" => ranking.score(member).await.map(|score| value(json!(score))),
+            "rank" => ranking.rank(member).await.map(|rank| value(json!(rank))),
+            "count" => ranking.count().await.map(|count| value(json!(count))),
+            "clear" => ranking.clear().await.map(|count| value(json!(count))),
+            "top" => {
+                let limit = step["limit"].as_u64().ok_or("limit is a number")? as usize;
+                let after = step.get("after").map(|name| self.cursor(name)).transpose()?.unwrap_or_default();
+                ranking.top_after(limit, &after).await.map(|page| {
+                    let shown = json!({ "is": "top", "entries": page.entries, "more": page.next.is_some() });
+                    self.save_cursor(step, page.next);
+                    shown
+                })
+            }
+            unknown => return Err(format!("a ranking has no method {unknown}")),
+        })
     }
 
     pub(super) async fn manage(&self, name: &str, step: &Value, client: &Client, bucket: &Bucket) -> Called {

@@ -55,6 +55,7 @@ pub(crate) fn found(found: &Found, layout: &Layout) -> Value {
         "value_bytes": siblings.iter().map(|sibling| sibling.value_bytes).collect::<Vec<_>>(),
         "context": found.context().to_string(),
         "siblings": found.siblings().len(),
+        "content": found.content().map(|content| content.to_json()),
         "conflict": found.is_conflict(),
         "expires": found.expires_at().is_some(),
         "receipt": receipt(found.receipt(), layout),
@@ -128,6 +129,7 @@ pub(crate) fn scan(mut keys: Vec<Scanned>, layout: &Layout) -> Value {
             "key": show(&key.key),
             "siblings": key.siblings,
             "value_bytes": key.value_bytes,
+            "content": key.content().map(|content| content.to_json()),
             "values": key.found.as_ref().map(|values| found(values, layout)["values"].clone()),
         })
     };

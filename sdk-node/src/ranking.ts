@@ -1,0 +1,111 @@
+/** Rankings: groups of counters that the nodes keep in order. This file converts arguments and results. */
+
+import { inspect } from 'node:util';
+
+import { ask, type Scope } from './ask.js';
+import type { Group } from './bucket.js';
+import { pairs } from './content.js';
+import { type AsBigInt, type AsNumber, Counter, TypedKey, type ViewOptions } from './data-types.js';
+import type { Stored } from './found.js';
+import { Opcode } from './generated/codes.js';
+import { itemCount, wellFormed } from './options.js';
+import type { PutManyOptions, ReadOptions, WriteOptions } from './options.js';
+import { type Reply, readCount, readValues } from './reply.js';
+import { CALL_OPTIONS, GROUP_OPTIONS, TOP_OPTIONS, VIEW_OPTIONS } from './unknown-options.js';
+
+/** Consecutive members of a ranking with their scores, the highest first. */
+export interface RankingPage<Score = number> extends Array<[member: string, score: Score]> {
+  /** The token to pass as `after` for the next page, or `null` on the last page. It works in every language. */
+  readonly next: string | null;
+}
+
+/** Options for `ranking.top`. */
+export interface TopOptions extends ViewOptions {
+  /** The `next` of the previous page. */
+  readonly after?: string | null | undefined;
+}
+
+type Members = Pick<Group, 'name' | 'bucketName'> & Scope;
+
+/**
+ * Members ordered by their scores, created by `bucket.ranking(name)`.
+ *
+ * A ranking is the group of the same name, with one counter per member. Members are non-empty strings. `top`, `rank`
+ * and `count` fail with `InvalidRequestError` if the group has any other item, and with `TooLargeError` if it exceeds a
+ * node's memory for rankings. Reading a score beyond `Number.MAX_SAFE_INTEGER` needs the option `bigint`.
+ */
+export class Ranking {
+  readonly #group: Members;
+
+  /** @internal */
+  constructor(group: Members) {
+    this.#group = group;
+  }
+
+  /** Adds `by`, which may be negative, to a member's score. A new member starts at 0. */
+  async add(member: string, by: number | bigint = 1, options?: PutManyOptions): Promise<Stored> {
+    return await new Counter(this.#key(member)).add(by, options);
+  }
+
+  /** Removes a member. Concurrent additions survive. */
+  async remove(member: string, options?: WriteOptions): Promise<Stored> {
+    return await this.#key(member).clear(options);
+  }
+
+  /** Reads a member's score, or `null` if it is not a member. */
+  score(member: string, options?: AsNumber): Promise<number | null>;
+  /** Reads a member's score as a `bigint`. */
+  score(member: string, options: AsBigInt): Promise<bigint | null>;
+  score(member: string, options?: ViewOptions): Promise<number | bigint | null>;
+  score(member: string, options?: ViewOptions): Promise<number | bigint | null> {
+    const read = (reply: Reply): number | bigint | null => {
+      const [score] = readValues(reply);
+      return score === undefined ? null : this.#key(member).integer(score, options);
+    };
+    return ask(this.#group, Opcode.RankingScore, VIEW_OPTIONS, options, read, () => [wellFormed('member', member)]);
+  }
+
+  /** Reads up to `limit` members (1 to 1,000) with their scores, the highest first. Ties are in byte order. */
+  top(limit: number, options?: TopOptions & AsNumber): Promise<RankingPage>;
+  /** Reads the highest scores as `bigint`s. */
+  top(limit: number, options: TopOptions & AsBigInt): Promise<RankingPage<bigint>>;
+  top(limit: number, options?: TopOptions): Promise<RankingPage<number | bigint>>;
+  top(limit: number, options?: TopOptions): Promise<RankingPage<number | bigint>> {
+    const read = (reply: Reply): RankingPage<number | bigint> => {
+      const [token, ...texts] = readValues(reply);
+      const entries = pairs(texts, (score, member) => this.#key(member).integer(score, options));
+      // Not enumerable, so that a page equals a plain array of its entries.
+      Object.defineProperty(entries, 'next', { value: token?.toString() || null });
+      return entries as RankingPage<number | bigint>;
+    };
+    const wanted = (): [number, string] => [itemCount('limit', limit), wellFormed('after', options?.after ?? '')];
+    return ask(this.#group, Opcode.RankingTop, TOP_OPTIONS, options, read, wanted);
+  }
+
+  /** Reads a member's position in the order of `top`, counted from 1, or `null` if it is not a member. */
+  rank(member: string, options?: ReadOptions): Promise<number | null> {
+    const read = (reply: Reply): number | null => {
+      const [rank] = readValues(reply);
+      return rank === undefined ? null : Number(rank.toString());
+    };
+    return ask(this.#group, Opcode.RankingRank, CALL_OPTIONS, options, read, () => [wellFormed('member', member)]);
+  }
+
+  /** Reads the number of members, without listing them. */
+  count(options?: ReadOptions): Promise<number> {
+    return ask(this.#group, Opcode.RankingCount, GROUP_OPTIONS, options, readCount, () => []);
+  }
+
+  /** Removes all members, and returns their number. See {@link Group.clear}. */
+  clear(options?: WriteOptions): Promise<number> {
+    return ask(this.#group, Opcode.RankingClear, GROUP_OPTIONS, options, readCount, () => []);
+  }
+
+  [inspect.custom](): string {
+    return `Ranking(${inspect(this.#group.bucketName)}, ${inspect(this.#group.name.toString())})`;
+  }
+
+  #key(member: string): TypedKey {
+    return new TypedKey(this.#group, wellFormed('member', member), 'Counter');
+  }
+}

@@ -1,0 +1,90 @@
+"""The blocking client. Generated from `_async_ranking.py` by `tools/sync_twin.py`: change that file."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from quorate import _contents, _native
+from quorate._native import Stored
+from quorate._types import Duration, Level
+from quorate.values import RankingPage
+
+# isort: split
+from quorate._sync_datatypes import Counter
+
+
+class Ranking:
+    """Members ordered by their scores, created by `Bucket.ranking`.
+
+    A ranking is the group of the same name, with one counter per member. Members are non-empty strings. `top`, `rank`
+    and `count` raise `InvalidRequestError` if the group has any other item, and `TooLargeError` if it exceeds a node's
+    memory for rankings.
+    """
+
+    __slots__ = ("__weakref__", "_calls")
+
+    def __init__(self, calls: _native.Bucket) -> None:
+        self._calls = calls
+
+    def add(
+        self,
+        member: str,
+        by: int = 1,
+        *,
+        ttl: Duration | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> Stored:
+        """Adds `by`, which may be negative, to a member's score. A new member starts at 0."""
+        return self._counter(member).add(by, ttl=ttl, level=level, timeout=timeout)
+
+    def remove(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> Stored:
+        """Removes a member. Concurrent additions survive."""
+        return self._counter(member).delete(level=level, timeout=timeout)
+
+    def score(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
+        """Reads a member's score, or `None` if it is not a member."""
+        texts = self._calls.ranking_score(member, level, timeout)
+        return _number(texts)
+
+    def top(
+        self,
+        limit: int,
+        *,
+        after: str | None = None,
+        level: Level | None = None,
+        timeout: Duration | None = None,
+    ) -> RankingPage:
+        """Reads up to `limit` members (1 to 1,000) with their scores, the highest first. Ties are in byte order.
+
+        For the next page, repeat the call with the page's `next` as `after`.
+        """
+        token, *texts = self._calls.ranking_top(limit, after, level, timeout)
+        return RankingPage(_contents.fields(texts).items(), token.decode() or None)
+
+    def rank(self, member: str, *, level: Level | None = None, timeout: Duration | None = None) -> int | None:
+        """Reads a member's position in the order of `top`, counted from 1, or `None` if it is not a member."""
+        texts = self._calls.ranking_rank(member, level, timeout)
+        return _number(texts)
+
+    def count(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Reads the number of members, without listing them."""
+        (count,) = self._calls.ranking_count(level, timeout)
+        return int(count)
+
+    def clear(self, *, level: Level | None = None, timeout: Duration | None = None) -> int:
+        """Removes all members, and returns their number. See `Group.clear`."""
+        (deleted,) = self._calls.ranking_clear(level, timeout)
+        return int(deleted)
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self._calls.name!r}, {self._calls.group_name!r})"
+
+    def _counter(self, member: object) -> Counter:
+        if not isinstance(member, str):
+            raise TypeError(f"member: expected str, not {type(member).__name__}")
+        return Counter(self._calls, member)
+
+
+def _number(texts: Sequence[bytes]) -> int | None:
+    return int(texts[0]) if texts else None

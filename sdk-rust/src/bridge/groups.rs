@@ -1,0 +1,57 @@
+//! Calls on whole groups and rankings, on behalf of a language binding.
+
+use bytes::Bytes;
+
+use super::Answer;
+use crate::{Bucket, Error};
+
+/// A call about the group that the handle belongs to. The timeout applies to each request to a node.
+///
+/// Each is answered with [`Answer::Values`]. A number is one decimal text, and an absent number is no value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GroupCall {
+    /// [`Group::count`](crate::Group::count).
+    Count,
+    /// [`Group::trim`](crate::Group::trim), with the number of items to keep.
+    Trim(u64),
+    /// [`Group::clear`](crate::Group::clear).
+    Clear,
+    /// [`Ranking::score`](crate::Ranking::score) of a member.
+    Score(String),
+    /// [`Ranking::rank`](crate::Ranking::rank) of a member.
+    Rank(String),
+    /// [`Ranking::count`](crate::Ranking::count).
+    MemberCount,
+    /// [`Ranking::clear`](crate::Ranking::clear).
+    ClearMembers,
+    /// [`Ranking::top_after`](crate::Ranking::top_after), with its limit and token. The first value is the token of the
+    /// next page, empty on the last one. Members and scores follow in turn.
+    Top(usize, String),
+}
+
+impl GroupCall {
+    pub(super) async fn run(self, bucket: Bucket) -> Result<Answer, Error> {
+        let name = bucket.group_name().cloned().ok_or_else(|| Error::invalid("this call needs a group"))?;
+        let (group, ranking) = (bucket.group(name.clone()), bucket.ranking(name));
+        Ok(Answer::Values(match self {
+            Self::Count => vec![decimal(group.count().await?)],
+            Self::Trim(keep_last) => vec![decimal(group.trim(keep_last).await?)],
+            Self::Clear => vec![decimal(group.clear().await?)],
+            Self::Score(member) => ranking.score(&member).await?.into_iter().map(decimal).collect(),
+            Self::Rank(member) => ranking.rank(&member).await?.into_iter().map(decimal).collect(),
+            Self::MemberCount => vec![decimal(ranking.count().await?)],
+            Self::ClearMembers => vec![decimal(ranking.clear().await?)],
+            Self::Top(limit, after) => {
+                let page = ranking.top_after(limit, &after).await?;
+                let entries = page.entries.into_iter().flat_map(|(name, score)| [Bytes::from(name), decimal(score)]);
+                std::iter::once(Bytes::from(page.next.unwrap_or_default())).chain(entries).collect()
+            }
+        }))
+    }
+}
+
+fn decimal(number: impl Into<i128>) -> Bytes {
+    let number: i128 = number.into();
+    number.to_string().into()
+}

@@ -1,0 +1,208 @@
+//! `quorate kv group` and `kv ranking`: calls on a whole group, and on a group of counters in the order of their totals.
+
+use std::time::Duration;
+
+use admin::kv::{stored_as_json, top_as_json};
+use bytes::Bytes;
+use clap::{Args, Subcommand, builder::NonEmptyStringValueParser};
+use dynamo::ident::BUCKET_DEFAULT;
+use serde_json::{Value, json};
+
+use crate::{
+    arguments::{self, Cluster, Replicas},
+    client::{self, Bucket, ClusterConnection, Error, Key, Update},
+    encoding::cell,
+    exit::{CommandError, Exit},
+    output::{self, Output, Rows},
+};
+
+/// Count, trim and clear ordered groups.
+#[derive(Debug, Subcommand)]
+pub enum Group {
+    /// Print the number of items in a group. This takes time in proportion to the group's size.
+    Count(Subject),
+    /// Delete all items of a group except those with the highest sort keys.
+    #[command(after_help = "Items are deleted a page at a time, and --timeout applies to each page. If the command \
+        fails, some items may have been deleted; run it again.
+
+Example:
+  quorate kv group trim ann --bucket views --keep-last 100")]
+    Trim {
+        #[command(flatten)]
+        subject: Subject,
+
+        /// How many items to keep.
+        #[arg(long, value_name = "COUNT")]
+        keep_last: u64,
+    },
+    /// Delete all items of a group, a page at a time.
+    Clear(Subject),
+}
+
+/// Change and read rankings: groups with one counter for each member.
+#[derive(Debug, Subcommand)]
+pub enum Ranking {
+    /// Add to the score of a member.
+    #[command(after_help = "A new member starts at 0. The bucket must keep siblings.
+
+Examples:
+  quorate kv ranking add sold tea 2 --bucket shop
+  quorate kv ranking top sold 10 --bucket shop")]
+    Add {
+        #[command(flatten)]
+        entry: Entry,
+
+        /// Amount to add, which may be negative.
+        #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
+        by: i64,
+
+        /// Time to live of the member, such as 10s, 12h or 7d. Default: the member keeps its expiry.
+        #[arg(long, value_name = "TIME", value_parser = arguments::duration)]
+        ttl: Option<Duration>,
+    },
+    /// Remove a member. Concurrent additions survive.
+    Remove(Entry),
+    /// Print the score of a member. Exits with 3 if there is no such member.
+    Score(Entry),
+    /// Print the rank of a member; 1 is the best. Exits with 3 if there is no such member.
+    Rank(Entry),
+    /// Print the members with the highest scores. Ties are in byte order of the members.
+    Top {
+        #[command(flatten)]
+        subject: Subject,
+
+        /// How many members to print, from 1 to 1000.
+        #[arg(value_name = "COUNT", default_value_t = 10)]
+        limit: usize,
+
+        /// Continue after the page that printed this token.
+        #[arg(long, value_name = "TOKEN", default_value = "", allow_hyphen_values = true)]
+        after: String,
+    },
+    /// Print the number of members.
+    Count(Subject),
+    /// Delete all items of the ranking's group, a page at a time.
+    Clear(Subject),
+}
+
+#[derive(Debug, Args)]
+pub struct Subject {
+    /// The name of the group or ranking.
+    #[arg(value_name = "NAME", value_parser = arguments::group, allow_negative_numbers = true)]
+    name: String,
+
+    /// Bucket name.
+    #[arg(long, short, value_name = "NAME", default_value = BUCKET_DEFAULT, value_parser = arguments::bucket)]
+    bucket: String,
+
+    #[command(flatten)]
+    replicas: Replicas,
+
+    #[command(flatten)]
+    cluster: Cluster,
+}
+
+#[derive(Debug, Args)]
+pub struct Entry {
+    #[command(flatten)]
+    subject: Subject,
+
+    /// The member.
+    #[arg(value_name = "MEMBER", value_parser = NonEmptyStringValueParser::new(), allow_negative_numbers = true)]
+    member: String,
+}
+
+impl Group {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Count(subject) => subject.print_count(subject.with_group(async |group| group.count().await)?),
+            Self::Trim { subject, keep_last } => {
+                subject.print_deleted(subject.with_group(async |group| group.trim(keep_last).await)?)
+            }
+            Self::Clear(subject) => subject.print_deleted(subject.with_group(async |group| group.clear().await)?),
+        }
+    }
+}
+
+impl Ranking {
+    pub(super) fn run(self) -> Result<Exit, CommandError> {
+        match self {
+            Self::Add { entry: Entry { subject, member }, by, ttl } => {
+                subject.update("stored", |ranking| ttl.into_iter().fold(ranking.add(&member, by), Update::ttl))
+            }
+            Self::Remove(Entry { subject, member }) => subject.update("deleted", |ranking| ranking.remove(&member)),
+            Self::Score(Entry { subject, member }) => {
+                let score = subject.with_ranking(async |ranking| ranking.score(&member).await)?;
+                subject.print_member("score", &json!(score))
+            }
+            Self::Rank(Entry { subject, member }) => {
+                let rank = subject.with_ranking(async |ranking| ranking.rank(&member).await)?;
+                subject.print_member("rank", &json!(rank))
+            }
+            Self::Top { subject, limit, after } => subject.show_top(limit, &after),
+            Self::Count(subject) => subject.print_count(subject.with_ranking(async |ranking| ranking.count().await)?),
+            Self::Clear(subject) => subject.print_deleted(subject.with_ranking(async |ranking| ranking.clear().await)?),
+        }
+    }
+}
+
+impl Subject {
+    fn update(&self, did: &str, request: impl FnOnce(client::Ranking) -> Update) -> Result<Exit, CommandError> {
+        client::with_connection(&self.cluster, async |connection| {
+            let update = request(self.bucket(connection).ranking(self.name.clone()));
+            let written = update.n(self.replicas.consistency().n).await?;
+            let receipt = connection.describe(&written.receipt);
+            self.cluster.output.print(&stored_as_json(did, &written, &receipt), &format!("{did}: {receipt}"))
+        })
+    }
+
+    fn show_top(&self, limit: usize, after: &str) -> Result<Exit, CommandError> {
+        let page = self.with_ranking(async |ranking| ranking.top_after(limit, after).await)?;
+        if self.cluster.output == Output::Json {
+            output::print_json(&top_as_json(&page))?;
+            return Ok(Exit::Done);
+        }
+        let mut rows = Rows::new("MEMBER | >SCORE");
+        for (member, score) in &page.entries {
+            rows.push([cell(member.as_bytes()), score.to_string()]);
+        }
+        rows.print()?;
+        if let Some(next) = &page.next {
+            eprintln!("quorate: there may be more members; continue with --after {next}");
+        }
+        Ok(Exit::Done)
+    }
+
+    fn with_group<T>(&self, call: impl AsyncFnOnce(client::Group) -> Result<T, Error>) -> Result<T, CommandError> {
+        client::with_connection(&self.cluster, async |connection| {
+            Ok(call(self.bucket(connection).group(self.name.clone())).await?)
+        })
+    }
+
+    fn with_ranking<T>(&self, call: impl AsyncFnOnce(client::Ranking) -> Result<T, Error>) -> Result<T, CommandError> {
+        client::with_connection(&self.cluster, async |connection| {
+            Ok(call(self.bucket(connection).ranking(self.name.clone())).await?)
+        })
+    }
+
+    fn bucket(&self, connection: &ClusterConnection) -> Bucket {
+        connection.bucket(Key { bucket: &self.bucket, key: &Bytes::new() }, self.replicas.consistency())
+    }
+
+    fn print_count(&self, count: u64) -> Result<Exit, CommandError> {
+        self.cluster.output.print(&json!({"count": count}), &count.to_string())
+    }
+
+    fn print_deleted(&self, count: u64) -> Result<Exit, CommandError> {
+        self.cluster.output.print(&json!({"deleted": count}), &format!("deleted: {}", output::grouped(count)))
+    }
+
+    /// Prints a score or a rank, which is null if there is no such member.
+    fn print_member(&self, field: &str, number: &Value) -> Result<Exit, CommandError> {
+        if number.is_null() && self.cluster.output == Output::Table {
+            return Err(CommandError::new(Exit::NotFound, "the ranking has no such member"));
+        }
+        self.cluster.output.print(&json!({field: number}), &number.to_string())?;
+        Ok(if number.is_null() { Exit::NotFound } else { Exit::Done })
+    }
+}

@@ -1,0 +1,111 @@
+//! Calls on a whole group: `count`, `trim`, `clear`, and the reads of a ranking, whose members are written as counters.
+//!
+//! They use the caller's client, so the nodes apply its rights and limits to every page. Deleting takes a `POST` to a
+//! path of its own: a `DELETE` of the group would be one empty key away from that of an item.
+
+use std::sync::Arc;
+
+use axum::{
+    Extension,
+    body::Body,
+    extract::State,
+    http::{HeaderMap, HeaderValue, Response, Uri, header},
+};
+use bytes::Bytes;
+use dynamo::{
+    access::Role,
+    operation::{Address, Failure},
+};
+use serde_json::json;
+
+use super::{
+    Gateway,
+    keys::json_response,
+    parameters::{Parameters, Scope},
+    problem::Problem,
+    sessions::Origin,
+};
+use admin::{client::Bucket, kv::top_as_json};
+
+const TOP_DEFAULT: usize = 10;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum GroupCall {
+    Count,
+    Trim,
+    Clear,
+    Top,
+    Score,
+    Rank,
+    MemberCount,
+}
+
+impl GroupCall {
+    pub(super) fn of(path: &str) -> Option<Self> {
+        Some(match Scope::of(path).filter(|scope| scope.group().is_some())?.rest {
+            "count" => Self::Count,
+            "trim" => Self::Trim,
+            "clear" => Self::Clear,
+            "ranking/top" => Self::Top,
+            "ranking/score" => Self::Score,
+            "ranking/rank" => Self::Rank,
+            "ranking/count" => Self::MemberCount,
+            _ => return None,
+        })
+    }
+
+    pub(super) fn deletes(self) -> bool {
+        matches!(self, Self::Trim | Self::Clear)
+    }
+
+    /// The rights that it needs. Items are listed before they are deleted.
+    pub(super) fn roles(self) -> &'static [Role] {
+        if self.deletes() { &[Role::Read, Role::Write] } else { &[Role::Read] }
+    }
+
+    fn parameters(self) -> &'static [&'static str] {
+        match self {
+            Self::Count | Self::MemberCount => &["level", "r", "timeout"],
+            Self::Trim => &["level", "r", "w", "timeout", "keep_last"],
+            Self::Clear => &["level", "r", "w", "timeout"],
+            Self::Top => &["level", "r", "timeout", "limit", "after"],
+            Self::Score | Self::Rank => &["level", "r", "timeout", "member"],
+        }
+    }
+}
+
+pub(super) async fn serve(
+    State(gateway): State<Arc<Gateway>>,
+    Extension(origin): Extension<Arc<Origin>>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Result<Response<Body>, Problem> {
+    let call = required("group", GroupCall::of(uri.path()))?;
+    let Parameters { consistency, timeout, keep_last, member, limit, after, .. } =
+        Parameters::of(&uri, call.parameters())?;
+    let scope = Scope::routed(&uri)?;
+    let (bucket, name) = (scope.bucket()?, scope.group().unwrap_or_default());
+    // A group's name is valid if the group can have an item.
+    Address::named(&bucket, Some(&name[..]), Bytes::from_static(b"k")).check().map_err(Failure::from)?;
+    let session = gateway.session(&origin, &headers).await?;
+    let bucket = timeout.into_iter().fold(session.whole_bucket(&bucket), Bucket::timeout).consistency(consistency);
+    let (group, ranking) = (bucket.group(name.clone()), bucket.ranking(name));
+    let answer = match call {
+        GroupCall::Count => json!({"count": group.count().await?}),
+        GroupCall::Trim => json!({"deleted": group.trim(required("keep_last", keep_last)?).await?}),
+        GroupCall::Clear => json!({"deleted": group.clear().await?}),
+        GroupCall::Top => {
+            top_as_json(&ranking.top_after(limit.unwrap_or(TOP_DEFAULT), &after.unwrap_or_default()).await?)
+        }
+        GroupCall::Score => json!({"score": ranking.score(required("member", member.as_deref())?).await?}),
+        GroupCall::Rank => json!({"rank": ranking.rank(required("member", member.as_deref())?).await?}),
+        GroupCall::MemberCount => json!({"count": ranking.count().await?}),
+    };
+    let mut response = json_response(answer.to_string()).map(Body::from);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    Ok(response)
+}
+
+fn required<T>(name: &str, value: Option<T>) -> Result<T, Problem> {
+    value.ok_or_else(|| Problem::invalid(format!("{name}: this parameter is required; nothing was done")))
+}

@@ -1,0 +1,129 @@
+//! `Kv.list`: this node's first items of a group or a ranking. Other calls are served between the chunks of a list.
+
+use std::time::Duration;
+
+use dynamo::{
+    group::{Detail, Item, OwnerList, Query},
+    hlc,
+    ident::StoreKey,
+    layout::ConflictRule,
+    operation::{ErrorCode, Failure},
+    record,
+    replica::ReplicaReply,
+    tick::Tick,
+};
+use schema::convert::RequestHeader;
+use store::{GroupWalk, Ranked};
+use tokio::{task::yield_now, time::sleep};
+
+use super::listing::{check_owner_of, corrupt};
+use crate::{process::clock::wall_ms, worker::Driver};
+
+/// The records whose values a list includes. The client gets the others, for which a round trip is a small cost.
+const VALUES_BYTES_MAX: usize = 256 << 10;
+
+/// The bytes of records that are read without a pause.
+const CHUNK_BYTES: usize = 1 << 20;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How often a ranking polls for the end of a running commit. It would rather lag than wait for a stalled disk.
+const COMMIT_POLLS_MAX: usize = 50;
+
+pub(super) async fn owner_list(driver: &Driver, header: &RequestHeader, query: &Query) -> Result<OwnerList, Failure> {
+    let (deadline, any) = (driver.deadline(header.budget_ms), query.any_address().store_key);
+    check_owner_of(driver, header.epoch, &any)?;
+    let mut list = match query.by_score {
+        true => by_score(driver, query, &any, deadline).await?,
+        false => by_key(driver, query, deadline).await?,
+    };
+    let (mut done, mut bytes) = (0, 0);
+    while !describe(driver, query, &mut list, &mut done, &mut bytes)? {
+        check_deadline(driver, deadline)?;
+        yield_now().await;
+    }
+    // The partition may have been handed off and removed meanwhile.
+    check_owner_of(driver, header.epoch, &any)?;
+    Ok(list)
+}
+
+async fn by_key(driver: &Driver, query: &Query, deadline: Tick) -> Result<OwnerList, Failure> {
+    let mut walk = GroupWalk::new(query.clone(), now());
+    while !walk.step(&driver.node.store.snapshot(), now()).map_err(corrupt)? {
+        check_deadline(driver, deadline)?;
+        yield_now().await;
+    }
+    walk.unreadable.iter().for_each(|key| report_damage(driver, *key));
+    Ok(walk.finish())
+}
+
+async fn by_score(driver: &Driver, query: &Query, any: &StoreKey, deadline: Tick) -> Result<OwnerList, Failure> {
+    if driver.ring_snapshot().layout().bucket(&query.bucket).conflict_rule != ConflictRule::default() {
+        let message = "a ranking consists of counters, which need a bucket with the conflict rule `siblings`";
+        return Err(Failure::new(ErrorCode::InvalidRequest, message));
+    }
+    let (store, began) = (&driver.node.store, now());
+    let commit = store.running_commit(any);
+    for _ in (0..COMMIT_POLLS_MAX).take_while(|_| commit.is_some() && store.running_commit(any) == commit) {
+        sleep(POLL_INTERVAL).await;
+    }
+    let named = (!query.start.is_empty()).then(|| query.address_of(&Item::new(query.start.clone())).store_key);
+    loop {
+        let record = named.and_then(|key| match store.snapshot().record(key) {
+            ReplicaReply::Record(bytes) => record::decode(&key, &bytes).ok(),
+            _ => None,
+        });
+        match store.rank(query, record.as_ref(), began..=now())? {
+            Ranked::List(list) => return Ok(list),
+            Ranked::Unreadable(key) => {
+                report_damage(driver, key);
+                return Ok(OwnerList { unreadable: 1, ..OwnerList::default() });
+            }
+            Ranked::Pending => check_deadline(driver, deadline)?,
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads the records of the next items. Returns whether it has reached the last.
+fn describe(
+    driver: &Driver,
+    query: &Query,
+    list: &mut OwnerList,
+    done: &mut usize,
+    bytes: &mut usize,
+) -> Result<bool, Failure> {
+    let (mut snapshot, now, pause_at) = (driver.node.store.snapshot(), now(), *bytes + CHUNK_BYTES);
+    while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
+        let address = query.address_of(item);
+        match snapshot.record(address.store_key) {
+            ReplicaReply::Record(record) => {
+                *bytes += record.len();
+                let is_full = query.detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
+                driver.describe_item(item, &address, &record, if is_full { Detail::Digest } else { query.detail }, now);
+            }
+            ReplicaReply::Absent => {}
+            ReplicaReply::Failed(failure) => return Err(failure),
+            _ => {
+                list.unreadable += 1;
+                report_damage(driver, address.store_key);
+            }
+        }
+        *done += 1;
+    }
+    Ok(*done == list.items.len())
+}
+
+fn report_damage(driver: &Driver, key: StoreKey) {
+    driver.counters.corrupt_records.one();
+    driver.node.maintenance.corrupt(key);
+}
+
+fn check_deadline(driver: &Driver, deadline: Tick) -> Result<(), Failure> {
+    let message = "the request timed out while the group was being read or indexed; try again, or increase the timeout";
+    if driver.now() < deadline { Ok(()) } else { Err(Failure::new(ErrorCode::Unavailable, message)) }
+}
+
+fn now() -> u64 {
+    hlc::clock_of(wall_ms())
+}

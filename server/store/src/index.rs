@@ -1,0 +1,8 @@
+//! What a shard derives from its records to answer lists: indexes on disk, and rankings in memory (decision 79).
+
+pub(crate) mod entries;
+pub(crate) mod jobs;
+pub(crate) mod ranking;
+mod sorted;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,163 @@
+//! Local indexes of large groups and small buckets (decision 79). They are derived from the records, so they share the
+//! table `trees`, which a salvage discards. Their keys sort behind the tree nodes:
+//!
+//! | kind | key | value, followed by a checksum of both |
+//! |---|---|---|
+//! | marker | `0x80`, scope | is complete u8, pruned until u64 |
+//! | item with a value | scope (`0x81`, 32 bits of the id), hash of the names u64, sort key | store key, expiry u64, the whole sort key if it was cut |
+//! | record of a bucket | scope (`0x82`, name, `0x00`), store key | store key, 0 u64 |
+//!
+//! The writer keeps a scope's entries current whenever it has a marker. Readers use them only if that is complete.
+
+use bytes::Bytes;
+use dynamo::{
+    ident::{StoreKey, is_items_name, split_item},
+    layout::bucket_of,
+    record::{self, Summary},
+    version::EXPIRES_EMPTIED,
+};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::lmdb::schema::INDEXES;
+
+pub(crate) const MARKER: u8 = 0x80;
+const GROUP: u8 = 0x81;
+const BUCKET: u8 = 0x82;
+
+/// LMDB's keys end at 511 bytes. A sort key of this length or more is cut, and followed by its store key.
+pub(crate) const CUT_BYTES: usize = 440;
+
+/// A group with fewer records is walked instead. An index costs a write for each new item.
+pub(crate) const INDEXED_RECORDS_MIN: usize = 256;
+
+/// The records that one marker covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The items whose ids begin with these bits: nearly always one group.
+    Group(u32),
+    Bucket(Bytes),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Marker {
+    pub(crate) is_complete: bool,
+    /// Items that expire by this clock may have no entry.
+    pub(crate) pruned_until: u64,
+}
+
+/// The value of an entry.
+pub(crate) struct Entry<'e> {
+    pub(crate) store_key: StoreKey,
+    pub(crate) expires: u64,
+    /// Empty unless the key was cut.
+    pub(crate) sort_key: &'e [u8],
+}
+
+/// A record that was written or removed. `before` may be damaged.
+#[derive(Debug)]
+pub(crate) struct RecordChange {
+    pub(crate) key: StoreKey,
+    pub(crate) before: Option<Bytes>,
+    pub(crate) after: Option<Bytes>,
+}
+
+impl RecordChange {
+    /// The stored name of its bucket, unverified.
+    pub(crate) fn bucket(&self) -> Option<Bytes> {
+        let record = self.after.as_ref().or(self.before.as_ref())?;
+        Some(record.slice_ref(record::bucket(record)?))
+    }
+
+    /// Whether an index or a ranking may depend on it. Overwrites of plain keys concern neither.
+    pub(crate) fn matters(before: Option<&Bytes>, after: Option<&Bytes>) -> bool {
+        before.is_none() || after.is_none_or(|after| record::bucket(after).is_some_and(is_items_name))
+    }
+}
+
+impl Scope {
+    /// The beginning of its entries' keys.
+    pub(crate) fn prefix(&self) -> Vec<u8> {
+        match self {
+            Self::Group(bits) => [&[GROUP][..], &bits.to_be_bytes()].concat(),
+            Self::Bucket(name) => [&[BUCKET][..], name, &[0]].concat(),
+        }
+    }
+
+    pub(crate) fn marker_key(&self) -> Vec<u8> {
+        [vec![MARKER], self.prefix()].concat()
+    }
+
+    pub(crate) fn of_marker(key: &[u8]) -> Option<Self> {
+        match key {
+            [MARKER, GROUP, bits @ ..] => Some(Self::Group(u32::from_be_bytes(bits.try_into().ok()?))),
+            [MARKER, BUCKET, name @ .., 0] => Some(Self::Bucket(Bytes::copy_from_slice(name))),
+            _ => None,
+        }
+    }
+
+    /// The beginning of the keys of one group's entries.
+    pub(crate) fn group_prefix(&self, bucket: &[u8], group: &[u8]) -> Vec<u8> {
+        [&self.prefix()[..], &xxh3_64_with_seed(group, xxh3_64(bucket)).to_be_bytes()].concat()
+    }
+
+    /// The key of a record's entry, and its value if it needs one. `None` for a record of another scope.
+    pub(crate) fn entry(
+        &self,
+        store_key: &StoreKey,
+        record: &Summary<'_>,
+        marker: Marker,
+    ) -> Option<(Vec<u8>, Option<Bytes>)> {
+        if let Self::Bucket(name) = self {
+            let key = (bucket_of(record.bucket) == name).then(|| [&self.prefix()[..], &store_key.0].concat())?;
+            let value = seal(&key, &[&store_key.0, &[0; 8]]);
+            return Some((key, Some(value)));
+        }
+        let (group, sort_key) = split_item(record.bucket, record.key)?;
+        let prefix = self.group_prefix(record.bucket, group);
+        let (key, whole) = match sort_key.get(..CUT_BYTES) {
+            Some(cut) => ([&prefix, cut, &store_key.0].concat(), sort_key),
+            None => ([&prefix, sort_key].concat(), &[][..]),
+        };
+        let is_live = record.live_at(marker.pruned_until.max(EXPIRES_EMPTIED)) > 0;
+        let value = is_live.then(|| seal(&key, &[&store_key.0, &record.expires.to_le_bytes(), whole]));
+        Some((key, value))
+    }
+}
+
+impl Marker {
+    pub(crate) fn encode(self, key: &[u8]) -> Bytes {
+        seal(key, &[&[self.is_complete.into()], &self.pruned_until.to_le_bytes()])
+    }
+
+    /// A damaged marker is as good as none.
+    pub(crate) fn decode(key: &[u8], value: &[u8]) -> Option<Self> {
+        let (is_complete, rest) = value.split_first().filter(|_| is_sound(key, value))?;
+        Some(Self { is_complete: *is_complete == 1, pruned_until: u64::from_le_bytes(*rest.first_chunk()?) })
+    }
+}
+
+impl<'e> Entry<'e> {
+    pub(crate) fn decode(value: &'e [u8]) -> Option<Self> {
+        let (store_key, rest) = value.split_last_chunk::<8>()?.0.split_first_chunk()?;
+        let (expires, sort_key) = rest.split_first_chunk()?;
+        Some(Self { store_key: StoreKey(*store_key), expires: u64::from_le_bytes(*expires), sort_key })
+    }
+
+    pub(crate) fn is_expired(&self, now: u64) -> bool {
+        (1..=now).contains(&self.expires)
+    }
+}
+
+/// Tree nodes have their own checks.
+pub(crate) fn is_sound(key: &[u8], value: &[u8]) -> bool {
+    key < &[INDEXES][..] || value.split_last_chunk().is_some_and(|(content, sum)| *sum == checksum(key, content))
+}
+
+fn seal(key: &[u8], parts: &[&[u8]]) -> Bytes {
+    let content = parts.concat();
+    [&content[..], &checksum(key, &content)].concat().into()
+}
+
+fn checksum(key: &[u8], content: &[u8]) -> [u8; 8] {
+    xxh3_64_with_seed(content, xxh3_64(key)).to_le_bytes()
+}

@@ -1,0 +1,120 @@
+//! The work on indexes that is requested of a shard's writer, which does it in short steps.
+
+use std::{
+    collections::VecDeque,
+    ops::ControlFlow,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64},
+    },
+    time::{Duration, Instant},
+};
+
+use super::entries::{MARKER, Scope};
+use crate::{
+    lmdb::tables::Tables,
+    wal::read_view::{ReadError, View},
+};
+
+/// Writes wait during a step.
+pub(crate) const STEP_TIME: Duration = Duration::from_millis(2);
+
+/// What readers and the writer share about a shard's indexes.
+#[derive(Debug, Default)]
+pub(crate) struct Indexes {
+    /// Earlier releases would not keep an index current, so there is none while they can open the directory.
+    pub(crate) is_enabled: AtomicBool,
+    /// False only if there is no marker.
+    pub(crate) exists: AtomicBool,
+    /// Deleted entries that lists have skipped because no checkpoint has removed them yet.
+    pub(crate) skipped: AtomicU64,
+    pub(crate) is_damaged: AtomicBool,
+    /// Only the writer removes jobs. The first one is running.
+    jobs: Mutex<VecDeque<Job>>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Job {
+    pub(crate) scope: Scope,
+    pub(crate) purpose: Purpose,
+    pub(crate) phase: Phase,
+    /// The key at which the phase continues.
+    pub(crate) from: Vec<u8>,
+    /// The size of the records whose entries it has checked.
+    pub(crate) bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Builds or drops the index, as its size requires.
+    Review,
+    /// Builds it again, because the clock went back and pruned items are alive.
+    Restore,
+    Prune,
+    /// Compares each index with the records, and corrects it.
+    Scrub,
+    /// Drops all indexes, the markers first: a damaged entry may belong to any.
+    Reset,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Start,
+    RemoveStale,
+    AddMissing,
+    RemoveAll,
+    RemoveExpired { until: u64, last: Vec<u8> },
+    Done,
+}
+
+impl Job {
+    pub(crate) fn review(scope: Scope) -> Self {
+        Self { scope, purpose: Purpose::Review, phase: Phase::Start, from: Vec::new(), bytes: 0 }
+    }
+
+    pub(crate) fn scrub() -> Self {
+        Self { purpose: Purpose::Scrub, from: vec![MARKER], ..Self::review(Scope::Group(0)) }
+    }
+
+    pub(crate) fn restore(scope: Scope) -> Self {
+        Self { purpose: Purpose::Restore, ..Self::review(scope) }
+    }
+
+    pub(crate) fn prune(scope: Scope, [from, last]: [Vec<u8>; 2], until: u64) -> Self {
+        Self { scope, purpose: Purpose::Prune, phase: Phase::RemoveExpired { until, last }, from, bytes: 0 }
+    }
+
+    /// Two jobs on one scope could undo each other's work.
+    pub(crate) fn excludes(&self, other: &Self) -> bool {
+        let is_second_scrub = self.purpose == Purpose::Scrub && other.purpose == Purpose::Scrub;
+        self.scope == other.scope || self.purpose == Purpose::Reset || is_second_scrub
+    }
+}
+
+impl Indexes {
+    pub(crate) fn jobs(&self) -> MutexGuard<'_, VecDeque<Job>> {
+        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Visits entries for one step, as long as they are wanted. Returns the key at which to continue, if any.
+pub(crate) fn walk_briefly(
+    view: &View<'_, Tables>,
+    table: &'static str,
+    from: &[u8],
+    is_wanted: impl Fn(&[u8]) -> bool,
+    count_max: usize,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ReadError>,
+) -> Result<Option<Vec<u8>>, ReadError> {
+    let (began, mut count, mut result) = (Instant::now(), 0, Ok(None));
+    view.walk(table, from, &mut |key, value| {
+        if !is_wanted(key) {
+            return ControlFlow::Break(());
+        }
+        count += 1;
+        let is_late = count > count_max || count % 8 == 0 && began.elapsed() > STEP_TIME;
+        result = if is_late { Ok(Some(key.to_vec())) } else { visit(key, value).map(|()| None) };
+        if matches!(result, Ok(None)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result
+}

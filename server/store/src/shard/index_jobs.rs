@@ -1,0 +1,250 @@
+//! Builds, checks, prunes and drops indexes. The writer does that in short steps between its groups, so no write can
+//! come between a step's reads and its commit. A job that can't go on is dropped, and the next reader requests it again.
+
+use std::{ops::ControlFlow, sync::atomic::Ordering};
+
+use dynamo::{ident::StoreKey, record};
+
+use super::{bucket_sizes::bucket_stamp_name, state::Shard};
+use crate::{
+    format::changeset::Changeset,
+    index::{
+        entries::{Entry, INDEXED_RECORDS_MIN, Marker, Scope, is_sound},
+        jobs::{Job, Phase, Purpose, walk_briefly},
+    },
+    lmdb::{
+        schema::{INDEXES, RECORDS, TREES},
+        space::Pressure,
+        tables::Tables,
+    },
+    wal::read_view::{ReadError, View},
+};
+
+/// Bounds the size of a commit.
+const STEP_ENTRIES: usize = 4_096;
+
+/// Further requests are ignored, and come again.
+const JOBS_MAX: usize = 256;
+
+/// A bucket gets an index below this fraction of its shard's bytes, and loses it at twice that.
+const BUCKET_SHARE: u64 = 16;
+
+struct Step<'s> {
+    shard: &'s Shard,
+    view: View<'s, Tables>,
+    changes: Changeset,
+}
+
+impl Shard {
+    pub(crate) fn request(&self, job: Job) {
+        let mut jobs = self.indexes.jobs();
+        let is_enabled = self.indexes.is_enabled.load(Ordering::Acquire);
+        if is_enabled && jobs.len() < JOBS_MAX && !jobs.iter().any(|other| other.excludes(&job)) {
+            jobs.push_back(job);
+            self.queue.wake();
+        }
+    }
+
+    pub(crate) fn report_damaged_index(&self) {
+        self.indexes.is_damaged.store(true, Ordering::Relaxed);
+        self.queue.wake();
+    }
+
+    /// To be called before the first write.
+    pub(crate) fn find_indexes(&self) {
+        let is_empty = self.tables.view().is_ok_and(|view| matches!(view.first_from(TREES, &[INDEXES]), Ok(None)));
+        self.indexes.exists.store(!is_empty, Ordering::Relaxed);
+    }
+
+    /// Makes a step of the next job, and returns whether there was one. `commit` returns whether it succeeded.
+    pub(crate) fn step_indexes(&self, commit: impl FnOnce(Result<Changeset, ReadError>) -> bool) -> bool {
+        let mut jobs = self.indexes.jobs();
+        if self.indexes.is_damaged.swap(false, Ordering::Relaxed)
+            && jobs.front().is_none_or(|job| job.purpose != Purpose::Reset)
+        {
+            tracing::warn!(
+                shard = self.number,
+                "an index entry is damaged; the indexes will be rebuilt from the records"
+            );
+            *jobs =
+                [Job { purpose: Purpose::Reset, phase: Phase::RemoveAll, from: vec![INDEXES], ..Job::scrub() }].into();
+        }
+        let Some(mut job) = jobs.front().cloned() else { return false };
+        drop(jobs);
+        let changes = self.tables.view().map_err(ReadError::from).and_then(|view| {
+            let mut step = Step { shard: self, view, changes: Changeset::default() };
+            step.run(&mut job).map(|()| step.changes)
+        });
+        let goes_on = commit(changes) && (job.phase != Phase::Done || job.purpose == Purpose::Scrub);
+        let mut jobs = self.indexes.jobs();
+        jobs.pop_front();
+        jobs.extend(goes_on.then_some(job));
+        true
+    }
+}
+
+impl Step<'_> {
+    fn run(&mut self, job: &mut Job) -> Result<(), ReadError> {
+        if job.purpose == Purpose::Scrub && matches!(job.phase, Phase::Start | Phase::Done) {
+            self.choose_next_scope(job)?;
+        }
+        let key = job.scope.marker_key();
+        let before = self.view.get(TREES, &key)?.and_then(|value| Marker::decode(&key, &value));
+        let after = match (job.phase.clone(), before) {
+            (Phase::Start, _) => self.start(job, before)?,
+            (Phase::RemoveAll, _) => {
+                self.remove(job, Phase::Done, |_, _, _| Ok(true))?;
+                let after = before.filter(|_| job.phase != Phase::Done);
+                if after != before {
+                    // While there was a marker, writes added entries behind this pass.
+                    (job.phase, job.from) = (Phase::RemoveAll, job.scope.prefix());
+                }
+                after
+            }
+            (Phase::Done, _) | (_, None) => {
+                job.phase = Phase::Done;
+                before
+            }
+            (Phase::RemoveExpired { until, .. }, Some(marker)) => {
+                self.remove(job, Phase::Done, |_, _, entry| Ok(entry.is_expired(until)))?;
+                Some(Marker { pruned_until: marker.pruned_until.max(until), ..marker })
+            }
+            (Phase::RemoveStale, Some(marker)) => {
+                let (scope, mut bytes) = (job.scope.clone(), job.bytes);
+                self.remove(job, Phase::AddMissing, |view, key, Entry { store_key, .. }| {
+                    let Some(record) = view.get(RECORDS, &store_key.0)? else { return Ok(true) };
+                    bytes += record.len() as u64;
+                    let Ok(summary) = record::summary(store_key, &record) else { return Ok(false) };
+                    Ok(scope
+                        .entry(store_key, &summary, marker)
+                        .is_none_or(|(own, value)| own != key || value.is_none()))
+                })?;
+                job.bytes = bytes;
+                // If the entries account for all of a bucket's bytes, the shard need not be searched for more.
+                if let (Scope::Bucket(name), Phase::AddMissing, true) = (&scope, &job.phase, marker.is_complete)
+                    && self.shard.bucket_bytes(&bucket_stamp_name(name)) == Some(bytes)
+                {
+                    job.phase = Phase::Done;
+                }
+                before
+            }
+            (Phase::AddMissing, Some(marker)) => Some(self.add_missing(job, marker)?),
+        };
+        if after != before {
+            self.shard.indexes.exists.store(true, Ordering::Relaxed);
+            self.changes.put(TREES, key[..].into(), after.map(|marker| marker.encode(&key)));
+        }
+        Ok(())
+    }
+
+    fn choose_next_scope(&self, job: &mut Job) -> Result<(), ReadError> {
+        if job.phase == Phase::Done {
+            job.from = [job.scope.marker_key(), vec![0]].concat();
+        }
+        let next = self.view.first_from(TREES, &job.from)?;
+        if next.as_ref().is_some_and(|(key, value)| !is_sound(key, value)) {
+            self.shard.report_damaged_index();
+        }
+        let Some(scope) = next.and_then(|(key, _)| Scope::of_marker(&key)) else {
+            (job.purpose, job.phase) = (Purpose::Review, Phase::Done);
+            return Ok(());
+        };
+        let mut jobs = self.shard.indexes.jobs();
+        let is_busy = jobs.iter().skip(1).any(|other| other.scope == scope);
+        (job.scope, job.phase) = (scope, if is_busy { Phase::Done } else { Phase::Start });
+        jobs[0] = job.clone();
+        Ok(())
+    }
+
+    fn start(&self, job: &mut Job, marker: Option<Marker>) -> Result<Option<Marker>, ReadError> {
+        let after;
+        (job.phase, after) = match (self.is_worthwhile(&job.scope, marker.is_some())?, marker, job.purpose) {
+            (false, None, _) | (true, Some(Marker { is_complete: true, .. }), Purpose::Review) => (Phase::Done, marker),
+            (false, Some(_), _) => (Phase::RemoveAll, Some(Marker::default())),
+            (true, Some(_), Purpose::Scrub) => (Phase::RemoveStale, marker),
+            (true, _, _) if self.shard.gauges.pressure() != Pressure::Free => (Phase::Done, marker),
+            (true, _, _) => (Phase::RemoveStale, Some(Marker::default())),
+        };
+        (job.from, job.bytes) = (job.scope.prefix(), 0);
+        Ok(after)
+    }
+
+    fn is_worthwhile(&self, scope: &Scope, exists: bool) -> Result<bool, ReadError> {
+        match scope {
+            Scope::Group(bits) => {
+                let mut lacking = if exists { 1 } else { INDEXED_RECORDS_MIN };
+                self.view.walk(RECORDS, &bits.to_be_bytes(), &mut |key, _| {
+                    let is_own = key.starts_with(&bits.to_be_bytes());
+                    lacking -= usize::from(is_own);
+                    if is_own && lacking > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                })?;
+                Ok(lacking == 0)
+            }
+            Scope::Bucket(name) => {
+                let own = self.shard.bucket_bytes(&bucket_stamp_name(name));
+                let sizes = own.zip(self.shard.bucket_bytes_from(&bucket_stamp_name(b"")));
+                Ok(sizes.map_or(exists, |(own, all)| own * (BUCKET_SHARE >> u8::from(exists)) < all))
+            }
+        }
+    }
+
+    /// Removes some of the next entries, and goes on to another phase after the last.
+    fn remove(
+        &mut self,
+        job: &mut Job,
+        then: Phase,
+        mut is_obsolete: impl FnMut(&View<'_, Tables>, &[u8], &Entry<'_>) -> Result<bool, ReadError>,
+    ) -> Result<(), ReadError> {
+        let (Self { shard, view, changes }, is_reset) = (self, job.purpose == Purpose::Reset);
+        let prefix = if is_reset { Vec::new() } else { job.scope.prefix() };
+        let is_beyond = |key: &[u8]| matches!(&job.phase, Phase::RemoveExpired { last, .. } if key > &last[..]);
+        let is_own = |key: &[u8]| key.starts_with(&prefix) && !is_beyond(key);
+        let next = walk_briefly(view, TREES, &job.from, is_own, STEP_ENTRIES, |key, value| {
+            match Entry::decode(value).filter(|_| is_sound(key, value)) {
+                None if !is_reset => shard.report_damaged_index(),
+                Some(entry) if !is_obsolete(view, key, &entry)? => {}
+                Some(_) | None => changes.put(TREES, key.into(), None),
+            }
+            Ok(())
+        })?;
+        match next {
+            Some(next) => job.from = next,
+            None => (job.phase, job.from) = (then, Vec::new()),
+        }
+        Ok(())
+    }
+
+    fn add_missing(&mut self, job: &mut Job, marker: Marker) -> Result<Marker, ReadError> {
+        let (Self { shard, view, changes }, mut is_blocked) = (self, false);
+        let prefix = if let Scope::Group(bits) = job.scope { bits.to_be_bytes().to_vec() } else { Vec::new() };
+        let from = job.from.clone().max([&prefix[..], &[0]].concat());
+        let is_own = |key: &[u8]| key.starts_with(&prefix);
+        let next = walk_briefly(view, RECORDS, &from, is_own, STEP_ENTRIES, |key, record| {
+            let store_key = StoreKey(key.try_into().unwrap_or_default());
+            let Ok(summary) = record::summary(&store_key, record) else {
+                // It may be any item, so a new index must wait until the record is rebuilt.
+                is_blocked |= !marker.is_complete;
+                return Ok(());
+            };
+            if let Some((key, Some(value))) = job.scope.entry(&store_key, &summary, marker) {
+                match view.get(TREES, &key)? {
+                    Some(old) if *old == *value => {}
+                    Some(old) if !is_sound(&key, &old) => shard.report_damaged_index(),
+                    Some(_) | None => changes.put(TREES, key[..].into(), Some(value)),
+                }
+            }
+            Ok(())
+        })?;
+        if marker.is_complete && !changes.is_empty() {
+            tracing::warn!(shard = shard.number, entries = changes.len(), "an index lacks entries; rebuilding it");
+            // First of all, because there may be no space for them.
+            *changes = Changeset::default();
+            return Ok(Marker { is_complete: false, ..marker });
+        }
+        match next.filter(|_| !is_blocked) {
+            Some(next) => job.from = next,
+            None => job.phase = Phase::Done,
+        }
+        Ok(Marker { is_complete: marker.is_complete || job.phase == Phase::Done && !is_blocked, ..marker })
+    }
+}

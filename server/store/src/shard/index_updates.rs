@@ -1,0 +1,85 @@
+//! Changes index entries in the same commit as their records.
+
+use std::{ops::ControlFlow, sync::atomic::Ordering};
+
+use dynamo::{
+    ident::{GROUP_BITS, is_items_name},
+    layout::bucket_of,
+    record,
+};
+
+use super::state::Shard;
+use crate::{
+    index::{
+        entries::{Marker, RecordChange, Scope, is_sound},
+        jobs::Job,
+    },
+    lmdb::{schema::TREES, tables::Tables},
+    wal::{edit::Edit, read_view::ReadError},
+};
+
+/// How many markers a commit remembers.
+const REMEMBERED_MAX: usize = 16;
+
+pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[RecordChange]) -> Result<(), ReadError> {
+    let (mut markers, exists) = (Vec::new(), shard.indexes.exists.load(Ordering::Relaxed));
+    for change in changes {
+        // Sizes are checked for one new record in 256.
+        let is_sampled = change.before.is_none() && change.key.0[31] == 0;
+        let Some(bucket) = (exists || is_sampled).then(|| change.bucket()).flatten() else { continue };
+        let group = is_items_name(&bucket).then(|| Scope::Group(change.key.id().prefix(GROUP_BITS)));
+        let is_overwrite = change.before.is_some() && change.after.is_some();
+        let bucket = (!is_overwrite).then(|| Scope::Bucket(bucket.slice_ref(bucket_of(&bucket))));
+        for scope in group.into_iter().chain(bucket) {
+            let marker = marker(edit, &scope, &mut markers)?;
+            if let Some(marker) = marker
+                && !update_entry(edit, &scope, marker, change)?
+            {
+                edit.delete(TREES, &scope.marker_key());
+                shard.report_damaged_index();
+            }
+            if is_sampled && (marker.is_some() || matches!(scope, Scope::Group(_))) {
+                shard.request(Job::review(scope));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn marker(
+    edit: &Edit<'_, Tables>,
+    scope: &Scope,
+    known: &mut Vec<(Scope, Option<Marker>)>,
+) -> Result<Option<Marker>, ReadError> {
+    if let Some((_, marker)) = known.iter().find(|(of, _)| of == scope) {
+        return Ok(*marker);
+    }
+    let key = scope.marker_key();
+    let marker = edit.get(TREES, &key)?.and_then(|value| Marker::decode(&key, &value));
+    known.truncate(REMEMBERED_MAX - 1);
+    known.push((scope.clone(), marker));
+    Ok(marker)
+}
+
+/// Returns false if the entry or a neighbor is damaged. A change could hide that from the lists that it concerns.
+fn update_entry(
+    edit: &mut Edit<'_, Tables>,
+    scope: &Scope,
+    marker: Marker,
+    RecordChange { key, before, after }: &RecordChange,
+) -> Result<bool, ReadError> {
+    let [before, after] = [before, after].map(|it| it.as_ref().and_then(|it| record::summary(key, it).ok()));
+    if before.zip(after).is_some_and(|(old, new)| (old.live > 0, old.expires) == (new.live > 0, new.expires)) {
+        return Ok(true);
+    }
+    let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };
+    if !edit.committed.walk_verified(TREES, &key, true, is_sound, |_, _| ControlFlow::Break(()))? {
+        return Ok(false);
+    }
+    match value.filter(|_| after.is_some()) {
+        Some(value) => edit.put(TREES, &key, value),
+        None if edit.get(TREES, &key)?.is_some() => edit.delete(TREES, &key),
+        None => {}
+    }
+    Ok(true)
+}

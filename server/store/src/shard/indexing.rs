@@ -1,0 +1,63 @@
+//! The writer's part in building indexes and rankings.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Instant,
+};
+
+use super::writer::Writer;
+use crate::{
+    format::changeset::Changeset,
+    index::jobs::STEP_TIME,
+    lmdb::space::{Pressure, SpaceNeeded},
+    wal::{abort_reason::AbortReason, read_view::ReadError},
+};
+
+/// Skipping fewer deleted entries costs less than the flushes of a checkpoint.
+const SKIPPED_MIN: u64 = 4_096;
+
+impl Writer {
+    /// Makes a step of each kind. Returns whether there may be more.
+    pub(super) fn build_indexes(&mut self) -> bool {
+        let shard = Arc::clone(&self.shard);
+        let skipped = shard.indexes.skipped.load(Ordering::Relaxed);
+        if skipped >= SKIPPED_MIN && self.log.checkpoint_if_below(2 * skipped) {
+            shard.indexes.skipped.store(0, Ordering::Relaxed);
+        }
+        let aborted = |error: ReadError| AbortReason::by(error.kind(), &error);
+        let (began, mut has_ranked) = (Instant::now(), Ok(true));
+        while has_ranked == Ok(true) && began.elapsed() < STEP_TIME {
+            has_ranked =
+                shard.rankings.step(shard.number, &shard.tables).map_err(|error| drop(self.outcome_of(aborted(error))));
+        }
+        let has_indexed = shard.step_indexes(|changes| {
+            let committed = changes.map_err(aborted).and_then(|changes| self.commit_entries(changes));
+            committed.map_err(|aborted| drop(self.outcome_of(aborted))).is_ok()
+        });
+        has_indexed || has_ranked == Ok(true)
+    }
+
+    /// An item can be in the indexes of its group and of its bucket.
+    pub(super) fn entries_per_write(&self) -> usize {
+        if self.shard.indexes.exists.load(Ordering::Relaxed) { 3 } else { 1 }
+    }
+
+    fn commit_entries(&mut self, changes: Changeset) -> Result<(), AbortReason> {
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        // One is the marker.
+        let grows = changes.entries().filter(|(_, _, value)| value.is_some()).count() > 1;
+        if !self.shard.health.is_sound() || usage.pressure() != Pressure::Free && grows {
+            return Err(AbortReason::Full);
+        }
+        let (writes, bytes) = (changes.len() as u64, changes.bytes() as u64);
+        self.log.prepare(
+            &mut self.space,
+            &usage,
+            &SpaceNeeded { writes, bytes, is_delete: !grows, only_frees: false },
+        )?;
+        self.log.commit(changes).map_err(|error| self.log.aborted(error, &self.space))
+    }
+}
