@@ -22,12 +22,15 @@ from urllib.parse import quote
 import pytest
 from cluster import ROOT, WAIT_SECONDS, Cluster, free_port
 
+import quorate
+
 pytestmark = pytest.mark.long
 
 SHOPS = ROOT / "examples/shop"
 CLIENTS = 50
 COUPONS_PER_MINUTE = 5
 HISTORY = 100
+SCALE = float(os.environ.get("QUORATE_PROOF", "1"))
 SKUS = [f"{kind}-{number:02}" for kind in ("cup", "tea", "thé") for number in range(4)]
 
 
@@ -35,9 +38,9 @@ class Shop:
     def __init__(self, port):
         self.port = port
 
-    def request(self, method, path, body=None, token=None):
+    def request(self, method, path, body=None, token=None, timeout=WAIT_SECONDS):
         headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
-        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=WAIT_SECONDS)) as connection:
+        with closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=timeout)) as connection:
             connection.request(method, quote(path, safe="/?&="), None if body is None else json.dumps(body), headers)
             answer = connection.getresponse()
             return answer.status, answer.read()
@@ -108,6 +111,7 @@ def test_without_a_url_the_shop_starts_a_cluster_and_refuses_bad_requests(start)
         assert shop.call("GET", "/cart", token=token) == {}
         assert shop.call("GET", "/best-sellers") == shop.call("GET", "/history", token=token) == []
         assert shop.status("GET", "/products/tea") == 404
+        assert shop.call("GET", "/products/tea/rank") == {"rank": None}
         assert [shop.status("GET", "/cart", token=bad) for bad in (None, "unknown")] == [401, 401]
         assert [shop.status("POST", "/cart", {"sku": "tea", "count": n}, token) for n in (0, 1001)] == [422, 422]
         assert shop.status("GET", "/products?limit=101") == 422
@@ -125,13 +129,46 @@ def test_results_are_exact_while_nodes_are_killed(start):
             family = shop.login("family")
             customers = [Customer(shop, number, family) for number in range(CLIENTS)]
             shop_during_kills(cluster, customers)
-            check_totals(shop, family, customers)
+            check_totals(shop, family, customers, Counter())
             for customer in customers[: len(SKUS)]:
                 wait_until(lambda c=customer: other.call("GET", f"/products/{SKUS[c.number]}")["price"] == c.rounds)
             check_long_history(shop)
 
 
-def shop_during_kills(cluster, customers):
+def test_a_large_catalogue_and_history_stay_exact_while_nodes_are_killed(start):
+    sales = Counter({f"item-{number:07}": 1 + number % 97 for number in range(round(100_000 * SCALE))})
+    views = [f"item-{number:07}" for number in range(max(2 * HISTORY, round(50_000 * SCALE)))]
+    with Cluster(3) as cluster:
+        url = f"quorate://{cluster.endpoints}?timeout=30s"
+        with quorate.connect(url, level="quorum") as db:
+            catalogue = db.ensure_bucket("skus", conflict_rule="strong", codec=quorate.codecs.json).group("all")
+            history = db.bucket("views").group("collector")
+            load(catalogue.put, {sku: {"name": sku, "price": 0} for sku in [*SKUS, *sales]})
+            load(db.bucket("sales").ranking("all").add, sales)
+            # The leading zero sorts these views before the timestamps of either shop.
+            load(history.put, {f"0:{sku}": sku for sku in views})
+            with start(url) as shop:
+                family, collector = shop.login("family"), shop.login("collector")
+
+                def check_history(down):
+                    # The second node misses the trim, and is part of every quorum while the third is down.
+                    if down is cluster.nodes[1]:
+                        shop.call("POST", "/history", {"sku": SKUS[0]}, collector, timeout=5 * WAIT_SECONDS)
+                        views[:] = [*views, SKUS[0]][-HISTORY:]
+                    assert shop.call("GET", "/history", token=collector) == views[::-1][:HISTORY]
+                    assert history.count() == len(views)
+
+                customers = [Customer(shop, number, family) for number in range(CLIENTS)]
+                shop_during_kills(cluster, customers, check_history)
+                check_totals(shop, family, customers, sales)
+
+
+def load(write, entries):
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        list(pool.map(write, entries.keys(), entries.values()))
+
+
+def shop_during_kills(cluster, customers, while_down=lambda node: None):
     stop = threading.Event()
     with ThreadPoolExecutor(CLIENTS) as pool:
         futures = [pool.submit(customer.shop_until, stop) for customer in customers]
@@ -144,6 +181,7 @@ def shop_during_kills(cluster, customers):
             for node in cluster.nodes:
                 wait_for_requests()
                 node.kill()
+                while_down(node)
                 wait_for_requests()
                 node.start()
                 for each in cluster.nodes:
@@ -222,12 +260,10 @@ def list_products(shop, prefix, limit):
     return skus
 
 
-def check_totals(shop, family, customers):
+def check_totals(shop, family, customers, earlier_sales):
     bought = sum((customer.bought for customer in customers), Counter())
     assert shop.call("GET", "/cart", token=family) == bought
-    top = shop.call("GET", "/best-sellers")
-    assert [count for _, count in top] == sorted(bought.values(), reverse=True)[:10]
-    assert dict(top).items() <= bought.items() and len(dict(top)) == 10
+    check_ranking(shop, bought + earlier_sales)
 
     names = sorted(name for customer in customers for name in customer.names)
     assert names == list(range(max(customer.rounds for customer in customers)))
@@ -240,9 +276,17 @@ def check_totals(shop, family, customers):
         assert sum(surely) <= COUPONS_PER_MINUTE
         assert sum(maybe) >= min(COUPONS_PER_MINUTE, len(surely))
 
-    assert list_products(shop, "", 5) == SKUS
+    assert list_products(shop, "", 100 if earlier_sales else 5) == sorted([*SKUS, *earlier_sales])
     assert list_products(shop, "tea", 100) == [sku for sku in SKUS if sku.startswith("tea")]
     assert list_products(shop, "none", 5) == []
+
+
+def check_ranking(shop, sales):
+    """A ranking is exact only once its owners agree, so this waits for the restarted node to catch up."""
+    order = sorted(sales, key=lambda sku: (-sales[sku], sku))
+    wait_until(lambda: shop.call("GET", "/best-sellers") == [[sku, sales[sku]] for sku in order[:10]])
+    ranks = {sku: {"rank": order.index(sku) + 1} for sku in [*SKUS, *order[::-1000]]}
+    wait_until(lambda: {sku: shop.call("GET", f"/products/{sku}/rank") for sku in ranks} == ranks)
 
 
 def check_long_history(shop):

@@ -114,6 +114,10 @@ def create_app(store: Store) -> FastAPI:
     def best_sellers() -> list[tuple[str, int]]:
         return store.top()
 
+    @app.get("/products/{sku}/rank")
+    def rank(sku: str) -> dict[str, int | None]:
+        return {"rank": store.rank(sku)}
+
     @app.post("/history", status_code=204)
     def viewed(view: View, user: str = current_user) -> None:
         store.viewed(user, view.sku)

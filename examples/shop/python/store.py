@@ -8,6 +8,7 @@ from contextlib import suppress
 from quorate import ConflictError, Context, Watch, codecs, connect
 
 SESSION = 1800
+HISTORY = 100
 
 
 class Store:
@@ -16,6 +17,7 @@ class Store:
         self.sessions = self.db.bucket("sessions", codec=codecs.text)
         self.strong = self.db.ensure_bucket("strong", conflict_rule="strong", codec=codecs.json)
         self.catalogue = self.db.ensure_bucket("skus", conflict_rule="strong", codec=codecs.json).group("all")
+        self.sales = self.db.bucket("sales").ranking("all")
         self.views = self.db.bucket("views", codec=codecs.text, ttl=30 * 24 * 3600)
         self.cache: dict[str, object] = {}
         changes = self.catalogue.watch(resync=True)
@@ -55,19 +57,24 @@ class Store:
         return {item.key.decode(): item.found.value for item in page.items if item.found}
 
     def sold(self, sku: str, count: int) -> None:
-        self.db.bucket("sales").map("all").increment(sku, count)
+        self.sales.add(sku, count)
 
     def top(self) -> list[tuple[str, int]]:
-        return self.db.bucket("sales").map("all").top(10)
+        return self.sales.top(10)
+
+    def rank(self, sku: str) -> int | None:
+        return self.sales.rank(sku)
 
     def allow(self, who: str, limit: int) -> bool:
         return self.strong.increment(f"rate:{who}:{int(time.time() // 60)}", ttl=120) <= limit
 
     def viewed(self, user: str, sku: str) -> None:
         self.views.group(user).put(f"{time.time_ns()}:{sku}", sku)
+        self.views.group(user).trim(keep_last=HISTORY)
 
     def history(self, user: str) -> list[str]:
-        return [item.found.value for item in self.views.group(user).list(reverse=True, values=True).items if item.found]
+        page = self.views.group(user).list(reverse=True, limit=HISTORY, values=True)
+        return [item.found.value for item in page.items if item.found]
 
     def product(self, sku: str) -> object:
         # `setdefault` keeps a newer value that the watch has stored during the read.

@@ -77,6 +77,9 @@ export function createApp(store: Store): Express {
   app.get('/best-sellers', async (_request, response) => {
     response.json(await store.top());
   });
+  app.get('/products/:sku/rank', async ({ params }, response) => {
+    response.json({ rank: await store.rank(params.sku) });
+  });
 
   app.post('/history', async (request, response) => {
     const { user } = await authenticate(request);

@@ -2,10 +2,12 @@
 import { Client, ConflictError, Context, codecs } from 'quorate';
 
 const SESSIONS = { codec: codecs.text, ttlMs: 30 * 60_000 };
+const HISTORY = 100;
 
 export class Store {
   private cache = new Map<string, unknown>();
   private catalogue = () => this.db.bucket('skus', { codec: codecs.json<object>(), maxStalenessMs: 5000 }).group('all');
+  private sales = () => this.db.bucket('sales').ranking('all');
   private views = (user: string) => this.db.bucket('views', { ttlMs: 30 * 86_400_000 }).group(user);
   private constructor(private db: Client) {}
 
@@ -57,10 +59,13 @@ export class Store {
 
   // best sellers
   async sold(sku: string, count: number): Promise<void> {
-    await this.db.bucket('sales').map('all').increment(sku, count);
+    await this.sales().add(sku, count);
   }
   top(): Promise<[string, number][]> {
-    return this.db.bucket('sales').map('all').top(10);
+    return this.sales().top(10);
+  }
+  rank(sku: string): Promise<number | null> {
+    return this.sales().rank(sku);
   }
 
   // rate limit
@@ -72,9 +77,11 @@ export class Store {
   // history, sorted by time; hrtime orders the views within a millisecond
   async viewed(user: string, sku: string): Promise<void> {
     await this.views(user).put(`${new Date().toISOString()} ${process.hrtime.bigint()}`, sku);
+    await this.views(user).trim({ keepLast: HISTORY });
   }
   async history(user: string): Promise<string[]> {
-    return (await this.views(user).list({ reverse: true, values: true })).items.map(({ found }) => found.text());
+    const { items } = await this.views(user).list({ reverse: true, limit: HISTORY, values: true });
+    return items.map(({ found }) => found.text());
   }
 
   // local cache: the watch has every product that changed, and the client caches the others
