@@ -40,7 +40,6 @@ const DYNAMO_RANKS: &[(&str, u8)] = &[
     ("local_partitions", 4),
     ("quorum", 4),
     ("replica", 4),
-    ("index", 5),
     ("merkle", 5),
     ("reap", 5),
     ("hint", 5),
