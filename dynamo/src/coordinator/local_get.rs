@@ -63,9 +63,10 @@ impl Coordinator {
         item.siblings = u16::try_from(summary.live_at(now)).unwrap_or(u16::MAX);
         item.value_bytes = summary.value_bytes;
         let (shared, layout) = (&self.shared, self.shared.layout());
-        let is_stable = layout.spans.of(layout.partition(&address.store_key.id())).is_stable();
+        // The layout alone shows a partition as moving until the next change of the ring.
+        let view = shared.newer_views.view(layout, layout.partition(&address.store_key.id()));
         let rule = start::bucket_properties(address, shared).conflict_rule;
-        if !is_stable || !shared.newer_views.is_empty() || layout.is_strong(address.name().bucket) {
+        if view.lo != view.hi || view.hi > layout.epoch || layout.is_strong(address.name().bucket) {
             return;
         }
         item.digest = summary.digest;
