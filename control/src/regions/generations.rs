@@ -140,6 +140,8 @@ impl<H: Host> Replicator<H> {
         let is_among = |nodes: &[NodeIndex]| self.host.me().is_some_and(|me| nodes.contains(&me));
         let mut acceptors = self.host.ring().newest().electors.clone();
         let mut is_due = is_among(&acceptors);
+        // It may have been an acceptor, and have stopped before it could hand over.
+        acceptors.extend(self.host.me().filter(|_| !is_due));
         loop {
             let ring = self.host.ring();
             let layout = ring.newest();
