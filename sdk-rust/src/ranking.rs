@@ -115,11 +115,9 @@ impl Ranking {
 
     /// Removes all members, and returns how many there were. See [`Group::clear`].
     pub async fn clear(&self) -> Result<u64, Error> {
-        // A group that is no ranking must stay as it is.
-        match self.count().await {
-            Ok(_) | Err(Error::TooLarge(_)) => self.0.clear().await,
-            Err(error) => Err(error),
-        }
+        // This fails if the group is not a ranking, or is too large to tell.
+        self.count().await?;
+        self.0.clear().await
     }
 
     /// Asks one owner, because counts can't be merged. The first is preferred: it coordinates the writes.
