@@ -307,6 +307,7 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
         Metric::counter("quorate_cache_hits", "Reads served from the record cache", store.cache_hits as f64),
         Metric::counter("quorate_cache_misses", "Reads that missed the record cache", store.cache_misses as f64),
         Metric::gauge("quorate_cache_bytes", "Bytes in the record cache", store.cache_bytes as f64),
+        Metric::gauge("quorate_ranking_bytes", "Memory used by rankings", node.store.ranking_bytes() as f64),
     ]
 }
 
