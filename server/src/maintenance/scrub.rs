@@ -24,6 +24,9 @@ const PAUSE_URGENT_MAX: Duration = Duration::from_millis(500);
 /// How often to check whether damaged records have been rebuilt.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
+/// How long the writers check indexes between two pauses.
+const INDEX_STEP: Duration = Duration::from_millis(5);
+
 /// The progress of the scrub.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ScrubProgress {
@@ -103,7 +106,9 @@ async fn run(driver: &Rc<Driver>, speed: Speed) -> bool {
         is_undisturbed &= !pause(driver, period.min(PAUSE_MAX)).await;
     }
     audit_pages(driver).await;
-    node.store.scrub_indexes();
+    if !verify_indexes(driver).await {
+        return false;
+    }
     verify_hints(driver).await;
     let now = node.clock.now();
     show(&|scrub| *scrub = ScrubProgress { is_running: false, done: total, total, ended_at: Some(now), ..*scrub });
@@ -118,6 +123,20 @@ async fn audit_pages(driver: &Rc<Driver>) {
         Ok(false) => driver.node.maintenance.show(|seen| seen.scrub.failed += 1),
         Err(error) => tracing::error!(%error, "the store's page audit panicked"),
     }
+}
+
+/// Verifies the indexes; `false` if another run was requested meanwhile. It always runs to its end as fast as the throttle allows, because
+/// an index is not pruned while it is being checked.
+async fn verify_indexes(driver: &Rc<Driver>) -> bool {
+    let mut is_undisturbed = true;
+    driver.node.store.scrub_indexes();
+    while driver.node.store.continue_index_scrub(INDEX_STEP) {
+        if pause(driver, INDEX_STEP + rest(driver, Speed::Full, INDEX_STEP, 0)).await {
+            is_undisturbed = false;
+            driver.node.maintenance.show(|seen| (seen.scrub.is_running, seen.scrub.done) = (true, 0));
+        }
+    }
+    is_undisturbed
 }
 
 /// Verifies the hints, on a thread that may wait for the disk. There are hints only while nodes are down. Damaged ones are set aside, and

@@ -1,5 +1,7 @@
 //! Scrubs the store: all of it at once, or one partition step by step.
 
+use std::time::Duration;
+
 use dynamo::{ident::StoreKey, peer::TreePath};
 
 use super::{scan::ScanError, store::Store};
@@ -33,9 +35,16 @@ impl Store {
         self.shards().filter_map(audit).count() == 0
     }
 
-    /// Has the writers compare all indexes with the records, and correct them. Does not wait for that.
+    /// Has the writers compare all indexes with the records, and correct them. They do so only in the time that
+    /// [`Self::continue_index_scrub`] gives them.
     pub fn scrub_indexes(&self) {
         self.shards().for_each(|shard| shard.request(crate::index::jobs::Job::scrub()));
+    }
+
+    /// Lets each writer scrub its indexes for about this long, and returns at once. Call it until it returns false: an
+    /// index is not pruned while the scrub is paused in it.
+    pub fn continue_index_scrub(&self, budget: Duration) -> bool {
+        self.shards().filter(|shard| shard.continue_index_scrub(budget)).count() > 0
     }
 
     /// Verifies the next ranges of a partition after `after`, or from its beginning: about as many records as a chunk

@@ -108,9 +108,7 @@ impl Scope {
         marker: Marker,
     ) -> Option<(Vec<u8>, Option<Bytes>)> {
         if let Self::Bucket(name) = self {
-            let key = (bucket_of(record.bucket) == name).then(|| [&self.prefix()[..], &store_key.0].concat())?;
-            let value = seal(&key, &[&store_key.0, &[0; 8]]);
-            return Some((key, Some(value)));
+            return (bucket_of(record.bucket) == name).then(|| self.bucket_entry(store_key));
         }
         let (group, sort_key) = split_item(record.bucket, record.key)?;
         let prefix = self.group_prefix(record.bucket, group);
@@ -121,6 +119,13 @@ impl Scope {
         let is_live = record.live_at(marker.pruned_until.max(EXPIRES_EMPTIED)) > 0;
         let value = is_live.then(|| seal(&key, &[&store_key.0, &record.expires.to_le_bytes(), whole]));
         Some((key, value))
+    }
+
+    /// An entry of a bucket's index, which does not depend on the record's content.
+    pub(crate) fn bucket_entry(&self, store_key: &StoreKey) -> (Vec<u8>, Option<Bytes>) {
+        let key = [&self.prefix()[..], &store_key.0].concat();
+        let value = seal(&key, &[&store_key.0, &[0; 8]]);
+        (key, Some(value))
     }
 }
 

@@ -29,6 +29,8 @@ pub(crate) struct Indexes {
     /// Deleted entries that lists have skipped because no checkpoint has removed them yet.
     pub(crate) skipped: AtomicU64,
     pub(crate) is_damaged: AtomicBool,
+    /// How long the scrub may still run before it pauses.
+    pub(crate) scrub_budget_us: AtomicU64,
     /// Only the writer removes jobs. The first one is running.
     jobs: Mutex<VecDeque<Job>>,
 }

@@ -196,6 +196,16 @@ impl Rankings {
         }
     }
 
+    /// Makes the refusals of oversized rankings older.
+    #[cfg(test)]
+    pub(super) fn age_refusals(&self, by: Duration) {
+        for ranking in self.lock().all.values_mut() {
+            if let Progress::TooLarge(since) = &mut ranking.progress {
+                *since -= by;
+            }
+        }
+    }
+
     /// Changes a ranking, and evicts others as needed.
     fn change(&self, state: &mut State, key: StoreKey, change: impl FnOnce(&mut Ranking)) {
         let Some(ranking) = state.all.get_mut(&key) else { return };

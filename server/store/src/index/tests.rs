@@ -1,5 +1,6 @@
 //! Indexes and rankings, compared with a walk of the records. Costs are counted, never timed.
 
+mod bounds;
 mod damage;
 mod model;
 mod rankings;
@@ -115,7 +116,7 @@ impl Fixture {
     }
 
     fn settle(&self) {
-        wait_until("the jobs end", || self.is_idle());
+        wait_until("the jobs end", || !self.store.continue_index_scrub(TEST_TIMEOUT) && self.is_idle());
     }
 
     fn scan(&self, bucket: Option<&str>, range: (u32, u8)) -> Vec<Record> {

@@ -227,6 +227,24 @@ impl Space {
         if is_had { Ok(()) } else { Err(NoSpace) }
     }
 
+    /// Like [`Self::prepare`], but falls back to the space for `writes_min` writes. The commit may then fill the disk.
+    pub(crate) fn prepare_at_least(
+        &mut self,
+        usage: &SpaceUsage,
+        need: &SpaceNeeded,
+        writes_min: u64,
+    ) -> Result<(), NoSpace> {
+        let prepared = self.prepare(usage, need);
+        if prepared.is_ok() || writes_min == need.writes {
+            return prepared;
+        }
+        self.prepare(usage, &SpaceNeeded { writes: writes_min, ..*need })?;
+        if self.backing == Backing::Reserved {
+            self.backing = Backing::Pages;
+        }
+        Ok(())
+    }
+
     /// Whether a group, whose changes reach the tables later and together with others, will certainly find space there.
     /// If there are free pages enough, of which readers may still hold some, only long values need space behind the
     /// file's end, because their pages must be neighbours. Space there is reserved now. Leaves what deletes will need.
@@ -353,7 +371,7 @@ impl SpaceUsage {
 mod tests {
     use std::sync::Arc;
 
-    use super::{NoSpace, Pressure, Space, SpaceNeeded, SpaceUsage};
+    use super::{Backing, NoSpace, Pressure, Space, SpaceNeeded, SpaceUsage};
 
     fn usage(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
         SpaceUsage {
@@ -374,6 +392,19 @@ mod tests {
         assert_eq!([of(949_999), of(950_000), of(2_000_000)], [Pressure::Soft, Pressure::Hard, Pressure::Hard]);
         assert_eq!(usage(0, 0).pressure(), Pressure::Free);
         assert_eq!(usage(1, 0).pressure(), Pressure::Hard);
+    }
+
+    #[test]
+    fn deletes_without_room_for_their_index_entries_are_tried_but_not_guaranteed() {
+        let budget = 8 << 20;
+        let mut space = Space::new(Arc::new(tempfile::tempfile().unwrap()), Some(budget), 1);
+        let need = SpaceNeeded { writes: 12, bytes: 0, is_delete: true, only_frees: true };
+        // Four writes can take 36 pages, and twelve 77.
+        let with_pages = |left: u64| usage(budget - left * 4096, budget);
+        assert_eq!(space.prepare_at_least(&with_pages(35), &need, 4), Err(NoSpace));
+        assert_eq!(space.prepare_at_least(&with_pages(76), &need, 12), Err(NoSpace));
+        assert_eq!(space.prepare_at_least(&with_pages(36), &need, 4), Ok(()));
+        assert_ne!(space.backing, Backing::Reserved, "a full disk would be taken for a failing one");
     }
 
     #[test]

@@ -1,7 +1,11 @@
 //! Builds, checks, prunes and drops indexes. The writer does that in short steps between its groups, so no write can
 //! come between a step's reads and its commit. A job that can't go on is dropped, and the next reader requests it again.
 
-use std::{ops::ControlFlow, sync::atomic::Ordering};
+use std::{
+    ops::ControlFlow,
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use dynamo::{ident::StoreKey, record};
 
@@ -23,7 +27,7 @@ use crate::{
 /// Bounds the size of a commit.
 const STEP_ENTRIES: usize = 4_096;
 
-/// Further requests are ignored, and come again.
+/// Further requests are ignored, and come again. A scrub would not, so it is exempt.
 const JOBS_MAX: usize = 256;
 
 /// A bucket gets an index below this fraction of its shard's bytes, and loses it at twice that.
@@ -39,10 +43,26 @@ impl Shard {
     pub(crate) fn request(&self, job: Job) {
         let mut jobs = self.indexes.jobs();
         let is_enabled = self.indexes.is_enabled.load(Ordering::Acquire);
-        if is_enabled && jobs.len() < JOBS_MAX && !jobs.iter().any(|other| other.excludes(&job)) {
+        let has_room = jobs.len() < JOBS_MAX || job.purpose == Purpose::Scrub;
+        if is_enabled && has_room && !jobs.iter().any(|other| other.excludes(&job)) {
             jobs.push_back(job);
             self.queue.wake();
         }
+    }
+
+    /// See `Store::continue_index_scrub`.
+    pub(crate) fn continue_index_scrub(&self, budget: Duration) -> bool {
+        let jobs = self.indexes.jobs();
+        let has_work = self.indexes.is_damaged.load(Ordering::Relaxed)
+            || jobs.iter().any(|job| matches!(job.purpose, Purpose::Scrub | Purpose::Reset));
+        // The writer of a damaged or failed shard runs no jobs.
+        let is_running = has_work && self.health.is_sound();
+        let budget_us = if is_running { budget.as_micros() as u64 } else { 0 };
+        self.indexes.scrub_budget_us.store(budget_us, Ordering::Relaxed);
+        if is_running {
+            self.queue.wake();
+        }
+        is_running
     }
 
     pub(crate) fn report_damaged_index(&self) {
@@ -69,7 +89,11 @@ impl Shard {
             *jobs =
                 [Job { purpose: Purpose::Reset, phase: Phase::RemoveAll, from: vec![INDEXES], ..Job::scrub() }].into();
         }
-        let Some(mut job) = jobs.front().cloned() else { return false };
+        let budget_us = &self.indexes.scrub_budget_us;
+        let may_run = |job: &Job| job.purpose != Purpose::Scrub || budget_us.load(Ordering::Relaxed) > 0;
+        let Some(next) = jobs.iter().position(may_run) else { return false };
+        jobs.rotate_left(next);
+        let (mut job, began) = (jobs[0].clone(), Instant::now());
         drop(jobs);
         let changes = self.tables.view().map_err(ReadError::from).and_then(|view| {
             let mut step = Step { shard: self, view, changes: Changeset::default() };
@@ -77,6 +101,10 @@ impl Shard {
         });
         let goes_on = commit(changes) && (job.phase != Phase::Done || job.purpose == Purpose::Scrub);
         let mut jobs = self.indexes.jobs();
+        if job.purpose == Purpose::Scrub {
+            let took_us = began.elapsed().as_micros() as u64 + 1;
+            budget_us.store(budget_us.load(Ordering::Relaxed).saturating_sub(took_us), Ordering::Relaxed);
+        }
         jobs.pop_front();
         jobs.extend(goes_on.then_some(job));
         true
@@ -113,11 +141,10 @@ impl Step<'_> {
                 let (scope, mut bytes) = (job.scope.clone(), job.bytes);
                 self.remove(job, Phase::AddMissing, |view, key, Entry { store_key, .. }| {
                     let Some(record) = view.get(RECORDS, &store_key.0)? else { return Ok(true) };
-                    bytes += record.len() as u64;
                     let Ok(summary) = record::summary(store_key, &record) else { return Ok(false) };
-                    Ok(scope
-                        .entry(store_key, &summary, marker)
-                        .is_none_or(|(own, value)| own != key || value.is_none()))
+                    let Some((own, value)) = scope.entry(store_key, &summary, marker) else { return Ok(true) };
+                    bytes += record.len() as u64;
+                    Ok(own != key || value.is_none())
                 })?;
                 job.bytes = bytes;
                 // If the entries account for all of a bucket's bytes, the shard need not be searched for more.
@@ -221,12 +248,20 @@ impl Step<'_> {
         let is_own = |key: &[u8]| key.starts_with(&prefix);
         let next = walk_briefly(view, RECORDS, &from, is_own, STEP_ENTRIES, |key, record| {
             let store_key = StoreKey(key.try_into().unwrap_or_default());
-            let Ok(summary) = record::summary(&store_key, record) else {
-                // It may be any item, so a new index must wait until the record is rebuilt.
-                is_blocked |= !marker.is_complete;
-                return Ok(());
+            let entry = match record::summary(&store_key, record) {
+                Ok(summary) => job.scope.entry(&store_key, &summary, marker),
+                Err(_) if marker.is_complete => None,
+                // It may belong to this bucket. With an entry, scans report it, and find it once it is rebuilt.
+                Err(_) if matches!(job.scope, Scope::Bucket(_)) && view.get(RECORDS, &store_key.0)?.is_some() => {
+                    Some(job.scope.bucket_entry(&store_key))
+                }
+                // Its place in the index is unknown, so the build must wait until the record is rebuilt.
+                Err(_) => {
+                    is_blocked = true;
+                    None
+                }
             };
-            if let Some((key, Some(value))) = job.scope.entry(&store_key, &summary, marker) {
+            if let Some((key, Some(value))) = entry {
                 match view.get(TREES, &key)? {
                     Some(old) if *old == *value => {}
                     Some(old) if !is_sound(&key, &old) => shard.report_damaged_index(),

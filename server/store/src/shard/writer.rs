@@ -126,16 +126,17 @@ impl Writer {
             return Ok(());
         }
         let is_delete = admitted.iter().all(|(_, operation)| is_admitted(Pressure::Hard, operation));
-        // Deletes must fit in their reserve.
-        let entries = if is_delete { 1 } else { self.entries_per_write() as u64 };
+        let records: u64 = admitted.iter().map(|(_, operation)| writes_of(operation)).sum();
         let need = SpaceNeeded {
-            writes: admitted.iter().map(|(_, operation)| entries * writes_of(operation)).sum(),
+            writes: records * self.entries_per_write() as u64,
             bytes: admitted.iter().map(|(_, operation)| operation.payload_bytes() as u64).sum::<u64>()
                 + checkpoint_bytes(admitted.len(), pressure),
             is_delete,
             only_frees: is_delete && !admitted.iter().any(|(_, operation)| restores(operation)),
         };
-        self.log.prepare(&mut self.space, &usage, &need)?;
+        // The reserve for deletes is sized for their records, so they are tried whenever those fit.
+        let writes_min = if is_delete { records } else { need.writes };
+        self.log.prepare_at_least(&mut self.space, &usage, &need, writes_min)?;
 
         let mut rows = ShardRows::begin(&shard).map_err(AbortReason::by_engine)?;
         rows.update_trees(self.updates_trees);

@@ -373,6 +373,18 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         usage: &SpaceUsage,
         need: &SpaceNeeded,
     ) -> Result<(), AbortReason> {
+        self.prepare_at_least(space, usage, need, need.writes)
+    }
+
+    /// The same, but a group is also tried if there is space for only `writes_min` of its writes. It then goes to the
+    /// tables at once, which take all of it or nothing.
+    pub(crate) fn prepare_at_least(
+        &mut self,
+        space: &mut Space,
+        usage: &SpaceUsage,
+        need: &SpaceNeeded,
+        writes_min: u64,
+    ) -> Result<(), AbortReason> {
         self.is_direct = false;
         self.overlay_max =
             OverlayMax::of(usage.capacity_bytes, self.tables.overlays.cache_bytes_max()).within(self.memory_bytes);
@@ -399,7 +411,11 @@ impl<T: Journalled + 'static, D: Disk> CommitLog<T, D> {
         }
         let usage = self.measure(space).map_err(AbortReason::by_engine)?;
         self.is_direct = !space.is_certain(&usage, &group);
-        if self.is_direct { space.prepare(&usage, need).map_err(|NoSpace| AbortReason::Full) } else { Ok(()) }
+        if self.is_direct {
+            space.prepare_at_least(&usage, need, writes_min).map_err(|NoSpace| AbortReason::Full)
+        } else {
+            Ok(())
+        }
     }
 
     /// Makes changes durable, as prepared, and shows them to readers.

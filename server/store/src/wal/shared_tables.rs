@@ -40,11 +40,11 @@ pub(crate) struct SharedTables<T> {
 
 /// Asks the writer to stop for a moment, at a point where no checkpoint runs.
 #[derive(Debug)]
-pub(super) struct Pause {
+pub(crate) struct Pause {
     /// The writer reports here that it has stopped.
-    pub(super) paused: mpsc::Sender<()>,
+    pub(crate) paused: mpsc::Sender<()>,
     /// It resumes when the sender is dropped.
-    pub(super) resume: mpsc::Receiver<()>,
+    pub(crate) resume: mpsc::Receiver<()>,
 }
 
 impl<T: Reopen> SharedTables<T> {
@@ -77,7 +77,7 @@ impl<T: Reopen> SharedTables<T> {
     }
 
     /// The request for a pause that the writer has not taken yet.
-    pub(super) fn pause(&self) -> MutexGuard<'_, Option<Pause>> {
+    pub(crate) fn pause(&self) -> MutexGuard<'_, Option<Pause>> {
         self.pause.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

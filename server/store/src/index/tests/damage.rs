@@ -1,6 +1,9 @@
 //! Damage that leaves the keys in order. The checks of pages find any other.
 
-use dynamo::{group::Query, replica::WriteOperation};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dynamo::{group::Query, ident::StoreKey, replica::WriteOperation};
 
 use super::{Fixture, SMALL, group, item, keys, name, page, wait_until};
 use crate::{
@@ -21,6 +24,17 @@ impl Fixture {
         node.wait_for_cheap(&page());
         wait_until("the bucket has an index", || node.check_scan("small", (0, 0)) == 0);
         node
+    }
+
+    /// Damages a record on disk, and returns the original.
+    fn harm_record(&self, store_key: StoreKey) -> Bytes {
+        self.checkpoint();
+        let sound =
+            self.store.shard(0).tables.view().unwrap().get(RECORDS, &store_key.0).unwrap().unwrap().into_bytes();
+        let mut damaged = sound.to_vec();
+        *damaged.last_mut().unwrap() ^= 1;
+        replace_stored(&self.store, &store_key, Some(&damaged[..]));
+        sound
     }
 
     /// Changes an entry on disk. An empty key removes it.
@@ -99,20 +113,16 @@ fn a_scrub_restores_removed_entries() {
 }
 
 #[test]
-fn an_unreadable_record_blocks_builds_until_it_is_rebuilt() {
+fn an_unreadable_record_blocks_its_group_until_it_is_rebuilt() {
     let (node, store_key) = (Fixture::unprepared(), item(3).store_key);
     node.write((0..300).map(|number| node.add(item(number), 1, 0)));
     node.put(keys("small", 0..5), 0);
-    node.checkpoint();
-    let sound = node.store.shard(0).tables.view().unwrap().get(RECORDS, &store_key.0).unwrap().unwrap().into_bytes();
-    let mut damaged = sound.to_vec();
-    *damaged.last_mut().unwrap() ^= 1;
-    replace_stored(&node.store, &store_key, Some(&damaged[..]));
+    let sound = node.harm_record(store_key);
     let node = node.prepare().reopen(usize::MAX);
     for scope in [group(), SMALL] {
         node.store.shard(0).request(Job::review(scope.clone()));
         node.settle();
-        assert_eq!(node.is_complete(&scope), Some(false));
+        assert_eq!(node.is_complete(&scope), Some(scope == SMALL));
     }
     assert_eq!(node.walk(&page()).unreadable, [store_key]);
     assert!(matches!(node.rank(&page()), Ok(Ranked::Unreadable(key)) if key == store_key));
@@ -122,4 +132,48 @@ fn an_unreadable_record_blocks_builds_until_it_is_rebuilt() {
     node.write([WriteOperation::Rebuild { view, store_key, record: Some(sound), ballot_base: 0 }]);
     node.wait_for_cheap(&page());
     assert_eq!(node.check_ranking(&page()).len(), 301);
+}
+
+#[test]
+fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
+    let node = Fixture::unprepared();
+    node.put(keys("default", 0..300).chain(keys("small", 0..5)), 0);
+    let mut damaged: Vec<StoreKey> = keys("default", 0..1).chain(keys("small", 0..1)).map(|it| it.store_key).collect();
+    damaged.sort();
+    let sound: Vec<Bytes> = damaged.iter().map(|key| node.harm_record(*key)).collect();
+    let node = node.prepare().reopen(usize::MAX);
+    wait_until("the bucket has an index", || node.check_scan("small", (0, 0)) == 0);
+    node.settle();
+    node.store.scrub_indexes();
+    node.settle();
+    let chunk = node.store.snapshot().scan_bucket(Some("small"), (0, 0), None).unwrap();
+    assert_eq!((chunk.records.len(), &chunk.unreadable), (4, &damaged));
+    for (store_key, record) in damaged.into_iter().zip(sound) {
+        let view = view(store_key.id().prefix(BITS));
+        node.write([WriteOperation::Rebuild { view, store_key, record: Some(record), ballot_base: 0 }]);
+    }
+    assert_eq!(node.check_scan("small", (0, 0)), 1);
+    node.store.scrub_indexes();
+    node.settle();
+    assert_eq!((node.check_scan("small", (0, 0)), node.entries(&SMALL.prefix()).len()), (0, 5));
+}
+
+#[test]
+fn a_scrub_runs_only_within_its_budget_and_reports_its_end() {
+    let node = Fixture::indexed();
+    let sound = node.entries(&[]);
+    node.harm(&group().prefix(), 2, |key, _| key.clear());
+    node.store.scrub_indexes();
+    node.store.shard(0).request(Job::review(SMALL));
+    wait_until("another job overtakes the scrub", || node.store.shard(0).indexes.jobs().len() == 1);
+    let mut budgets = 0;
+    wait_until("the scrub ends", || {
+        budgets += 1;
+        !node.store.continue_index_scrub(Duration::from_micros(1))
+    });
+    assert!(budgets > 6, "{budgets} budgets of one step each were enough");
+    assert_eq!(node.entries(&[]), sound);
+    node.store.scrub_indexes();
+    node.store.shard(0).damaged("a test says so");
+    assert!(!node.store.continue_index_scrub(Duration::ZERO), "a damaged shard would never finish");
 }

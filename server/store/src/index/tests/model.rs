@@ -14,7 +14,7 @@ use dynamo::{
 use super::{Fixture, SMALL, group, item, keys, name, page, value};
 use crate::{
     index::{entries::CUT_BYTES, jobs::Job},
-    tests::{BITS, view},
+    tests::{BITS, TEST_TIMEOUT, view},
 };
 
 /// Many are prefixes of others, or differ only around the cut.
@@ -78,7 +78,10 @@ fn lists_scans_and_rankings_equal_a_walk_of_the_records() {
                 0 => node.checkpoint(),
                 1 => node = node.reopen(usize::MAX),
                 2 => reap_or_strip(&node, random),
-                3 => node.store.scrub_indexes(),
+                3 => {
+                    node.store.scrub_indexes();
+                    node.store.continue_index_scrub(TEST_TIMEOUT);
+                }
                 _ => {}
             }
             check(&node, random);
