@@ -158,7 +158,7 @@ impl Route {
         self.owners = self.owners.union(replicas);
     }
 
-    /// Reorders the other owners of a [`Route::stable`] route, the closest first. Among equals, an owner prefers the next
+    /// Reorders the other owners of a stable partition, the closest first. Among equals, an owner prefers the next
     /// by node index: reads of different partitions then share a call, and each owner still serves one other.
     pub(super) fn prefer_close(&mut self, distance: impl Fn(NodeIndex) -> u32) {
         let me = self.is_local.then_some(self.nodes[0]);

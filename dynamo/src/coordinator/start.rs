@@ -164,9 +164,7 @@ fn find_route(state: &mut OperationState, shared: &mut Shared) -> Result<RouteSt
     if span.is_stable() && state.reported_view.is_none() && shared.newer_views.is_empty() {
         let (ring, me) = (&shared.config.ring, shared.config.me);
         state.route = Route::stable(ring, me, partition, span.since, state.consistency.owners);
-        if !state.writes() && !state.consistency.is_strong {
-            state.route.prefer_close(|node| shared.distances.to(node));
-        }
+        order_readers(state, shared);
         return Ok(RouteStatus::Found);
     }
     find_route_while_moving(state, shared)
@@ -180,6 +178,9 @@ fn find_route_while_moving(state: &mut OperationState, shared: &mut Shared) -> R
     match route {
         Ok(route) => {
             state.route = route;
+            if route.view.lo == route.view.hi {
+                order_readers(state, shared);
+            }
             Ok(RouteStatus::Found)
         }
         Err(LookupError::MissingLayout { epoch }) => {
@@ -188,6 +189,13 @@ fn find_route_while_moving(state: &mut OperationState, shared: &mut Shared) -> R
             Ok(RouteStatus::LayoutMissing)
         }
         Err(LookupError::UnknownConfiguration) => Err(failure::unexplained(state)),
+    }
+}
+
+/// Makes a read of a stable partition ask the closest owners first.
+fn order_readers(state: &mut OperationState, shared: &Shared) {
+    if !state.writes() && !state.consistency.is_strong {
+        state.route.prefer_close(|node| shared.distances.to(node));
     }
 }
 

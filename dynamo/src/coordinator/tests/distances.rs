@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     bug::{Bug, assert_noticed},
+    layout::{View, spans::Span},
     operation::Receipt,
 };
 
@@ -150,6 +151,20 @@ fn a_get_goes_to_the_closest_owner() {
     desk.step(Input::Distance { node: NodeIndex(1), round_trip_ms: 80 });
     desk.get(Level::Quorum);
     desk.read_at(1);
+}
+
+#[test]
+fn gets_share_a_peer_before_and_after_a_move() {
+    for span in [Span::stable(4), Span { since: 4, oldest: 3 }] {
+        for slots in [vec![0, 1, 2], vec![0, 2, 1], vec![2, 1, 0]] {
+            let ring = ring_of(Layout { slots, spans: Spans::uniform(span), ..layout(3, 3) });
+            let mut desk = TestCoordinator::with(3, 3, |config| config.ring = ring);
+            desk.step(Input::View { view: View { prefix: 0, bits: 0, lo: 4, hi: 4 } });
+            desk.get(Level::Quorum);
+            desk.peer(1);
+            assert!(!desk.effects.iter().any(|effect| matches!(effect, Effect::Peer { .. })));
+        }
+    }
 }
 
 #[test]
