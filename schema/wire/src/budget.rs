@@ -38,6 +38,11 @@ impl Budget {
         self.capacity_bytes - self.bytes.available_permits()
     }
 
+    /// Always true while a claim waits, because the first in the queue takes all free bytes.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.bytes.available_permits() == 0
+    }
+
     /// A claim for a message of `bytes`, or `None` if it has to wait. `Some(None)` means that the message is too small
     /// to be charged.
     pub(crate) fn try_claim(&self, bytes: usize) -> Option<Option<Permit>> {

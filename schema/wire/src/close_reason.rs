@@ -51,7 +51,7 @@ pub enum CloseReason {
         detail: String,
     },
     /// A frame was not complete in time.
-    #[error("a frame was still incomplete {limit:?} after its first byte")]
+    #[error("an incomplete frame made too little progress in {limit:?}")]
     FrameTimeout {
         /// The limit.
         limit: Duration,

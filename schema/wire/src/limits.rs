@@ -76,7 +76,7 @@ pub struct Limits {
     pub outgoing_pause_bytes: usize,
     /// While bytes wait to be written, the peer must take a fair amount of them (64 KiB, or all) in this time.
     pub outgoing_stall: Duration,
-    /// From the first byte of a frame to its last.
+    /// From the first byte of a frame to its last. It restarts after every 64 KiB, unless the budget is exhausted.
     pub frame_timeout: Duration,
     /// From the start of the connection to [`crate::ConnectionHandle::admit`]; `None` where peers are not admitted.
     pub hello_timeout: Option<Duration>,

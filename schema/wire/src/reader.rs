@@ -30,6 +30,10 @@ use crate::pool::{BUFFER_BYTES, Pool, READING};
 /// the sender nothing, and must not take memory from others.
 const EVIDENCE_BYTES: usize = 32 * 1024;
 
+/// A frame's timeout restarts each time this much more of it has arrived, so that large frames pass slow links. It does
+/// not while the budget is exhausted, or slow senders could keep others waiting for memory.
+const PROGRESS_BYTES: usize = 64 * 1024;
+
 /// A large body starts with this much memory and doubles when it is full.
 const BODY_START_WORDS: usize = 16 * 1024;
 
@@ -270,6 +274,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 }
                 Poll::Ready(Ok(())) => {
                     let bytes = room.filled().len();
+                    let has_progressed = body.filled_bytes % PROGRESS_BYTES + bytes >= PROGRESS_BYTES;
+                    if has_progressed && !self.link.budget().is_exhausted() {
+                        self.clock.restart();
+                    }
                     body.filled_bytes += bytes;
                     self.count(bytes);
                 }

@@ -99,6 +99,40 @@ fn dripping_bytes_do_not_extend_the_time_of_a_frame() {
 }
 
 #[test]
+fn a_large_frame_may_outlast_its_timeout_while_it_makes_progress() {
+    on_one_thread(async {
+        let server = EchoServer::start(Limits { frame_timeout: AMPLE, ..admitted() });
+        let mut socket = TcpStream::connect(server.address).await.unwrap();
+        let mut body = bootstrap(0).split_off(8);
+        body.resize(MIB, 0);
+        socket.write_all(&table(&[MIB as u32 / 8])).await.unwrap();
+        for part in body.chunks(MIB / 16) {
+            sleep(AMPLE / 12).await;
+            socket.write_all(part).await.unwrap();
+        }
+        socket.read_exact(&mut [0; 8]).await.unwrap();
+        assert_eq!(*server.reasons.borrow(), []);
+    });
+}
+
+#[test]
+fn progress_does_not_extend_a_frame_while_another_waits_for_its_memory() {
+    on_one_thread(async {
+        let server = EchoServer::start_with(Limits { frame_timeout: SOON, ..admitted() }, Budget::new(6 * MIB));
+        let head = [table(&[4 * MIB as u32 / 8]), vec![0; 40_000]].concat();
+        let mut slow = TcpStream::connect(server.address).await.unwrap();
+        slow.write_all(&head).await.unwrap();
+        let mut waiting = TcpStream::connect(server.address).await.unwrap();
+        waiting.write_all(&head).await.unwrap();
+        let part = vec![0; MIB / 16];
+        while slow.write_all(&part).await.is_ok() && server.reasons.borrow().is_empty() {
+            sleep(SOON / 10).await;
+        }
+        assert_eq!(server.reasons(1).await[0], CloseReason::FrameTimeout { limit: SOON });
+    });
+}
+
+#[test]
 fn an_idle_connection_and_slow_whole_frames_are_not_cut() {
     on_one_thread(async {
         let frame_timeout = AMPLE;
