@@ -503,3 +503,20 @@ async fn monitor(driver: &Rc<Driver>, to: NodeIndex, connection: &PeerConnection
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Instant, Links, NodeIndex, SLOWDOWN_LIFETIME};
+
+    #[test]
+    fn the_timeouts_of_one_link_double_up_to_a_limit_and_recover() {
+        let (mut links, slow) = (Links::default(), NodeIndex(1));
+        links.grow(2);
+        for factor in [2, 4, 8, 8] {
+            links.extend_timeouts(slow);
+            assert_eq!((links.slowdown(NodeIndex(0)), links.slowdown(slow)), (1, factor));
+        }
+        links.links[1].slowdown = Some((8, Instant::now() - SLOWDOWN_LIFETIME));
+        assert_eq!(links.slowdown(slow), 1);
+    }
+}

@@ -3,6 +3,7 @@
 use std::{io, path::PathBuf};
 
 use dynamo::{operation::Failure, planner::PlanError};
+use rustix::io::Errno;
 use server::config::MemoryError;
 use store::OpenError;
 use wire::TlsError;
@@ -99,6 +100,10 @@ fn listening_advice(error: &io::Error) -> &'static str {
              them, and set `join.address` if other hosts reach the node at a different address"
         }
         io::ErrorKind::PermissionDenied => "Ports below 1024 require privileges; set `listen` to a higher port",
+        // Errors that name their address have lost their number.
+        _ if error.to_string().contains(&io::Error::from(Errno::MFILE).to_string()) => {
+            "Raise the open file limit (ulimit -n, LimitNOFILE=)"
+        }
         _ => "Check the `listen` setting",
     }
 }
