@@ -99,7 +99,8 @@ exemptions! {
         reason: "Consensus needs a majority. The run skips its convergence checks if the acceptors are lost.",
         manual: "A ring that has lost a majority of its acceptors, or of a partition's owners, needs an operator.";
     RevivedLostNode: Choice,
-        reason: "A node that is down may rejoin beside a majority. If that fails too, the run accepts the loss.",
+        reason: "A node that is down may rejoin beside a majority, as released scripts expect of `ring abort`. If \
+            that majority fails too, the run accepts the loss.",
         manual: "If you revert the replacement of a destroyed node, the ring waits for it until you accept the loss.";
     StackedChanges: Choice,
         reason: "Every active configuration adds a quorum to each request, so their number is bounded.",
