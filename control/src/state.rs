@@ -11,11 +11,13 @@ use std::{
 };
 
 use dynamo::{
+    bug::{self, Bug},
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{Layout, Member, MemberState},
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
+    rebalance_progress::RebalanceReport,
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
@@ -304,6 +306,22 @@ pub trait ClusterState: TableStore + Sized {
 
     fn counts(&self, member: &Member) -> bool {
         is_present(member.state) && self.departure_of(member.id).is_none()
+    }
+
+    /// Reads the durable partition statuses, because the report counts as confirmation.
+    fn rebalance_report(&self) -> RebalanceReport {
+        let known = self.members();
+        let is_leaving =
+            known.me.and_then(|me| known.layout().member(me)).is_some_and(|me| me.state == MemberState::Leaving);
+        let has_leftovers = self.has_hints() || is_leaving && self.must_hand_over_settings();
+        RebalanceReport::new(known.me, known.layout(), &self.partition_statuses(), has_leftovers)
+    }
+
+    /// Until its departure is recorded, a node may be the only one with its region's latest generations.
+    fn must_hand_over_settings(&self) -> bool {
+        self.region_role().is_linked
+            && !matches!(self.departure_of(self.id()), Some(Departure::Left | Departure::Rejected))
+            && !bug::is_on(Bug::LeavesWithGeneration)
     }
 
     /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes need.

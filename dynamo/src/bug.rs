@@ -453,6 +453,8 @@ bugs! {
     OldRegionReplicates,
     /// Tombstones are reaped before the regions have recorded each other's generations.
     ReapKeepsGeneration,
+    /// A node leaves the ring before the acceptors have its region's generations.
+    LeavesWithGeneration,
     /// A replaced node is locked out after one missed audit.
     EarlyLockOut,
     /// A node joins an audit without storing the departures that come with it.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
-    layout::NodeIndex,
+    layout::{MemberState, NodeIndex},
     operation::{ErrorCode, Failure},
     quorum::majority,
     settings::Settings,
@@ -185,7 +185,12 @@ impl<H: Host> Replicator<H> {
         let (latest, _) = self.merge_on_acceptors(series, &Generation::default()).await?;
         let next = Generation { number: latest.number + 1, ..Generation::default() };
         let (_, holders) = self.merge_on_acceptors(series, &next).await?;
-        self.ask_witness(series, Generation { holders, ..next }).await.map(drop)
+        let witnessed = self.ask_witness(series, Generation { holders, ..next }).await?;
+        if witnessed.number > latest.number + 1 {
+            // Its holders may have died before they could hand it over.
+            self.merge_on_acceptors(series, &Generation { number: witnessed.number, ..Generation::default() }).await?;
+        }
+        Ok(())
     }
 
     /// This region's series for another one, and the reverse.
@@ -254,6 +259,12 @@ impl<H: Host> Replicator<H> {
             let mut settings = Settings::default();
             settings.set_versioned(&series.setting(), generation.encode(), generation.number);
             self.host.merge_settings(settings).await?;
+        }
+        // A caller with an older layout must not rely on a node that may have handed over already.
+        let ring = self.host.ring();
+        let me = self.host.me().and_then(|me| ring.newest().member(me));
+        if generation.number > 0 && me.is_none_or(|me| me.state != MemberState::Active) {
+            return Err(unavailable("this node is no longer an acceptor"));
         }
         Ok(Reply::Generation(self.generation(series)))
     }

@@ -13,7 +13,6 @@ use dynamo::{
     ident::NodeId,
     operation::{ErrorCode, Failure},
     peer::PartitionStatus,
-    rebalance_progress::RebalanceReport,
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
@@ -92,14 +91,10 @@ impl ClusterState for Membership {
 
     fn stage_reply(&self, staged: &StagedChanges) -> StageReply {
         let store = self.store.status();
-        let known = self.ring_snapshot();
-        let has_hints = self.has_hints();
-        // From the durable partition statuses, not from the maintenance thread's copy of them: this report counts as confirmation.
-        let report = RebalanceReport::new(known.me, known.layout(), &self.partition_statuses(), has_hints);
         let disk = self.store.disk_usage();
         StageReply {
             changes: Bytes::from(staged.encode()),
-            rebalance_report: report,
+            rebalance_report: self.rebalance_report(),
             unstable: self.moving_partitions(),
             records: store.records(),
             bytes: self.store.record_bytes(),

@@ -42,6 +42,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
         Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 3_000)]),
         Bug::OldRegionReplicates | Bug::ReapKeepsGeneration => (old_copies, &[]),
+        Bug::LeavesWithGeneration => (only_acceptor, &[]),
         _ => return None,
     };
     let mut faults = Faults::NONE;
@@ -118,6 +119,11 @@ fn old_copies(plan: &mut Plan, regions: &mut Regions) {
     plan.reaping.after_ms = Some(3_600_000);
     (plan.keys, regions.script, regions.config.tick_ms) = (1, Some(Script::OldCopies), 20_000);
     (regions.rings, regions.linked) = (vec![RING, RING, SINGLE_NODE], 3);
+}
+
+fn only_acceptor(plan: &mut Plan, regions: &mut Regions) {
+    (plan.keys, regions.script) = (1, Some(Script::OnlyAcceptorLeaves));
+    regions.rings = vec![SINGLE_NODE, RingShape { founders: 2, ..SINGLE_NODE }];
 }
 
 fn hurried(plan: &mut Plan, regions: &mut Regions) {

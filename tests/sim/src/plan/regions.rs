@@ -49,6 +49,7 @@ pub enum Script {
     LosePrimaryDuringRemoval,
     MissTouch,
     CallDepartedGateway,
+    OnlyAcceptorLeaves,
 }
 
 #[derive(Clone, Copy, Debug)]

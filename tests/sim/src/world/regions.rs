@@ -94,6 +94,7 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
             Some(Script::LosePrimaryDuringRemoval) => globe.lose_primary_during_removal().await,
             Some(Script::MissTouch) => globe.miss_touch().await,
             Some(Script::CallDepartedGateway) => globe.call_departed_gateway().await,
+            Some(Script::OnlyAcceptorLeaves) => globe.remove_only_acceptor().await,
             None => globe.run_clients().await,
         }
         globe.converge().await;

@@ -334,6 +334,13 @@ fn a_node_that_has_left_is_no_gateway() {
 }
 
 #[test]
+fn a_region_keeps_replicating_after_its_only_acceptor_has_left() {
+    let mut plan = scripted(0, Script::OnlyAcceptorLeaves, &[1, 2]);
+    plan.regions.as_mut().expect("the plan has regions").rings[1].replicas = 1;
+    sound(plan);
+}
+
+#[test]
 fn a_primary_can_be_lost_while_a_running_secondary_is_being_removed() {
     let seen = sound(scripted(0, Script::LosePrimaryDuringRemoval, &[1, 1, 1])).figures.sometimes;
     assert_eq!((seen.region_takeovers, seen.region_losses), (1, 2));

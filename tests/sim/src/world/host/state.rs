@@ -19,7 +19,6 @@ use dynamo::{
     ident::NodeId,
     operation::Failure,
     peer::PartitionStatus,
-    rebalance_progress::RebalanceReport,
     region_role::RegionRole,
     ring::Ring,
     settings::Settings,
@@ -146,10 +145,9 @@ impl ClusterState for Control {
     }
 
     fn stage_reply(&self, staged: &StagedChanges) -> StageReply {
-        let (known, rows) = (self.members(), self.partition_statuses());
         StageReply {
             changes: staged.encode().into(),
-            rebalance_report: RebalanceReport::new(known.me, known.layout(), &rows, self.has_hints()),
+            rebalance_report: self.rebalance_report(),
             departures: self.departures(),
             ..StageReply::default()
         }

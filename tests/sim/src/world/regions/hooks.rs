@@ -13,7 +13,6 @@ use dynamo::{
     peer::MoveAnswer,
     reap::{RegionAsk, Reply},
     region_role::RegionRole,
-    settings::Settings,
 };
 
 use crate::{
@@ -40,7 +39,6 @@ pub(super) struct Stored {
     pub(super) votes: Bytes,
     /// Stands for the shared tables: a set of users, as bits.
     pub(super) users: u64,
-    pub(super) settings: Settings,
     /// Whether the directory was replaced by an old copy.
     pub(super) is_old_copy: bool,
 }

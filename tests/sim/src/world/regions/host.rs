@@ -67,9 +67,10 @@ pub(super) async fn gossip(replicator: Rc<Replicator<SimHost>>) {
         if globe.replicator(peer).is_none() || globe.is_cut(peer, *place) {
             continue;
         }
-        let Stored { membership, users, settings, .. } = host.world().region.stored[peer.node].clone();
+        let Stored { membership, users, .. } = host.world().region.stored[peer.node].clone();
         host.stored().users |= users;
-        host.stored().settings.join(&settings);
+        let settings = host.world().nodes[peer.node].tables.settings();
+        host.world().edit_settings(place.node, |own| own.join(&settings));
         if membership.is_some_and(|known| host.store(&known)) {
             replicator.on_list_changed();
         }
@@ -234,14 +235,14 @@ impl Host for SimHost {
     }
 
     fn settings(&self) -> Settings {
-        self.stored().settings.clone()
+        self.world().nodes[self.place.node].tables.settings()
     }
 
     async fn merge_settings(&self, settings: Settings) -> Result<(), Failure> {
         if self.world().nodes[self.place.node].is_full {
             return Err(Failure::new(ErrorCode::StorageFull, "no space"));
         }
-        self.stored().settings.join(&settings);
+        self.world().edit_settings(self.place.node, |own| own.join(&settings));
         Ok(())
     }
 

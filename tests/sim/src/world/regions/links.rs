@@ -61,6 +61,11 @@ impl Globe {
         episodes.push(episode);
     }
 
+    pub(super) fn cut_replicator(&self, place: Place) {
+        let episode = Episode { fault: Fault::ReplicatorCut, place, other: place.ring, until_us: u64::MAX };
+        self.links.borrow_mut().episodes.push(episode);
+    }
+
     pub(super) fn is_cut(&self, from: Place, to: Place) -> bool {
         self.suffers(from, to, |fault| fault != Fault::SlowLink)
             || from.ring == to.ring && self.ring(from.ring).network.is_cut(from.node, to.node)

@@ -27,7 +27,8 @@ impl Globe {
         let ring = self.below(self.rings.len() as u64) as usize;
         let all = (0..self.rings.len()).flat_map(|ring| self.members(ring));
         let (restored, healthy): (Vec<Place>, Vec<Place>) = all.partition(|place| place.ring == ring);
-        let disks: Vec<_> = self.ring(ring).nodes.iter().map(|node| node.disk.clone()).collect();
+        let disks: Vec<_> =
+            self.ring(ring).nodes.iter().map(|node| (node.disk.clone(), node.tables.settings())).collect();
         let stored = self.ring(ring).region.stored.clone();
         write(Action::Delete { basis: Basis::Local, op_id: op_id(2), seen_clock: 0 }).await;
         self.sleep(AUDIT_MS).await;
@@ -41,8 +42,9 @@ impl Globe {
         let stop = |places: &[Place]| places.iter().for_each(|place| self.ring(place.ring).stop(place.node));
         let start = |places: &[Place]| places.iter().for_each(|place| self.ring(place.ring).start(place.node));
         stop(&restored);
-        for (node, (disk, stored)) in disks.into_iter().zip(stored).enumerate() {
+        for (node, ((disk, settings), stored)) in disks.into_iter().zip(stored).enumerate() {
             self.ring(ring).nodes[node].disk = disk;
+            self.ring(ring).edit_settings(node, |own| *own = settings);
             self.ring(ring).region.stored[node] = Stored { is_old_copy: true, ..stored };
         }
         for _ in 0..self.below(3) {

@@ -107,6 +107,32 @@ impl Globe {
         self.attempt(0, 0, Consistency::EACH_QUORUM, delete).await;
     }
 
+    /// The only acceptor of a two-node region starts a generation and leaves, while its replicator can't reach the other
+    /// node. That one then restarts.
+    pub(super) async fn remove_only_acceptor(&self) {
+        self.link_and_put(0).await;
+        let acceptor = usize::from(self.ring(1).newest().electors[0].0);
+        let successor = 1 - acceptor;
+        let restart = |node| {
+            self.ring(1).stop(node);
+            self.ring(1).start(node);
+        };
+        let settings = |node: usize| self.ring(1).nodes[node].tables.settings();
+        self.cut_replicator(Place { ring: 1, node: successor });
+        restart(acceptor);
+        self.sleep(2 * CHANGE_MS).await;
+        assert_ne!(settings(acceptor), settings(successor));
+        self.ring(1).operate(successor, vec![Change::Leave(identity(acceptor))], operators::Intent::Commit);
+        self.sleep(10 * CHANGE_MS).await;
+        assert_eq!(self.ring(1).departure(successor, acceptor), Some(Departure::Left));
+        self.ring(1).switch_off(acceptor);
+        restart(successor);
+        self.links.borrow_mut().episodes.clear();
+        self.sleep(5 * CHANGE_MS).await;
+        let delete = Action::Delete { basis: Basis::Local, op_id: OpId { client: 1, sequence: 2 }, seen_clock: 0 };
+        self.attempt(0, 0, Consistency::EACH_QUORUM, delete).await;
+    }
+
     /// Waits until all regions have joined, and writes the first key to all of them.
     async fn link_and_put(&self, ttl_ms: u64) {
         self.sleep(4 * CHANGE_MS).await;
