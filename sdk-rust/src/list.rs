@@ -39,6 +39,8 @@ pub struct List {
     bucket: Bucket,
     defaults: Defaults,
     options: ListOptions,
+    /// Whether to get the values that the owners' lists lack.
+    gets_values: bool,
 }
 
 /// Which items of a group to list. See the methods of [`List`] with the same names.
@@ -65,7 +67,8 @@ pub struct ListOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The items, with their sort keys in [`Scanned::key`]. Only the last page is short, and it may be empty.
+    /// The items, with their sort keys in [`Scanned::key`]. A page is short, or empty, only if it is the last or was
+    /// [interrupted](List::timeout).
     pub items: Vec<Scanned>,
     /// The token for [`List::after`], or `None` on the last page. It is URL-safe, and works in every language and over
     /// HTTP.
@@ -86,7 +89,7 @@ impl List {
     }
 
     pub(crate) fn with(bucket: &Bucket, defaults: Defaults, options: ListOptions) -> Self {
-        Self { bucket: bucket.outside(), defaults, options }
+        Self { bucket: bucket.outside(), defaults, options, gets_values: true }
     }
 
     /// Lists only sort keys with this prefix.
@@ -132,6 +135,14 @@ impl List {
         self
     }
 
+    /// Includes only the values that arrive with the first list, whose size the owner limits. For the HTTP server, which
+    /// streams the others.
+    #[doc(hidden)]
+    pub fn listed_values(mut self) -> Self {
+        self.gets_values = false;
+        self.values()
+    }
+
     /// Sets the consistency level, which determines how many owners list their items and how each item is read. See
     /// [`Scan::level`](crate::Scan::level).
     pub fn level(mut self, level: Level) -> Self {
@@ -159,26 +170,39 @@ impl List {
     }
 
     /// Sets the timeout for the whole call, including retries.
+    ///
+    /// A list that skips deleted items can take several rounds. If a timeout or another retryable error interrupts it after
+    /// the first, it returns a short page whose [`Page::next`] continues from there.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.defaults.timeout = timeout;
         self
     }
 
     /// The page, with the stored names of its items.
-    pub(crate) async fn stored(self) -> Result<Page, Error> {
+    pub(crate) async fn stored(mut self) -> Result<Page, Error> {
         let (mut query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
         let (limit, mut items) = (query.limit, Vec::new());
+        let mut last: Option<Bytes> = None;
         loop {
-            let Part { items: more, mut last, .. } = self.part(&mut query, deadline).await?;
-            items.extend(more);
+            let part = match self.part(&mut query, deadline).await {
+                Ok(part) => part,
+                // Without a token, a retry might skip the same deleted items and time out again.
+                Err(error) if error.retryable() && last.is_some() => break,
+                Err(error) => return Err(error),
+            };
+            items.extend(part.items);
+            last = part.last;
             if items.len() > limit {
                 items.truncate(limit);
                 last = items.last().map(|item| item.key.slice_ref(item.name().key));
             }
             if items.len() == limit || last.is_none() {
-                return Ok(Page { items, next: last.map(|last| token::to_text(&query, last)) });
+                break;
             }
+            // The listed values of many rounds would add up.
+            self.options.values &= self.gets_values;
         }
+        Ok(Page { items, next: last.map(|last| token::to_text(&query, last)) })
     }
 
     /// Asks the owners once, and moves the query past their lists.
@@ -188,7 +212,7 @@ impl List {
         shared.ready(deadline).await?;
         let (asked, client) = (self.defaults.consistency, shared.config.level);
         let consistency = client_level::of_read(asked, client, &shared.layout(), self.bucket.name_bytes());
-        let mut reading = Reading::new(self.bucket.clone(), only, self.options.values, consistency)?;
+        let mut reading = Reading::new(self.bucket.clone(), only.clone(), self.options.values, consistency)?;
         let asked = Query { detail: reading.detail(), ..query.clone() };
         let merge = move |driver| async move {
             let merged = owners::merge(&driver, &mut reading, &asked, deadline).await?;
@@ -201,9 +225,15 @@ impl List {
             value_bytes: item.value_bytes,
             result: item.result,
         };
-        let keys = merged.items.drain(..).map(listed).collect();
+        let (keys, without_values): (Vec<ListedKey>, Vec<ListedKey>) =
+            merged.items.drain(..).map(listed).partition(|key| self.gets_values || key.result.is_some());
         reading.bucket = self.bucket.clone().timeout(deadline.saturating_duration_since(Instant::now()));
-        let items = reading.read(keys).await?;
+        let mut items = reading.read(keys).await?;
+        if !without_values.is_empty() {
+            let reading = Reading::new(reading.bucket.clone(), only, false, consistency)?;
+            items.extend(reading.read(without_values).await?);
+            items.sort_by(|one, other| if query.reverse { other.key.cmp(&one.key) } else { one.key.cmp(&other.key) });
+        }
         let last = merged.next(items.len());
         last.iter().for_each(|last| query.resume_after(last));
         // An owner that has missed some deletes may have missed many.

@@ -5,6 +5,7 @@ mod batching;
 mod bridge;
 mod close;
 mod endpoints;
+mod groups;
 mod lazy;
 mod operations;
 mod retries;

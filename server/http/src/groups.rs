@@ -1,4 +1,4 @@
-//! Calls on a whole group: `count`, `trim`, `clear`, and the reads of a ranking, whose members are written as counters.
+//! Calls on a whole group: `count`, `trim`, `clear`, and those of a ranking, whose members are written as counters.
 //!
 //! They use the caller's client, so the nodes apply its rights and limits to every page. Deleting takes a `POST` to a
 //! path of its own: a `DELETE` of the group would be one empty key away from that of an item.
@@ -38,6 +38,7 @@ pub(super) enum GroupCall {
     Score,
     Rank,
     MemberCount,
+    ClearMembers,
 }
 
 impl GroupCall {
@@ -50,12 +51,13 @@ impl GroupCall {
             "ranking/score" => Self::Score,
             "ranking/rank" => Self::Rank,
             "ranking/count" => Self::MemberCount,
+            "ranking/clear" => Self::ClearMembers,
             _ => return None,
         })
     }
 
     pub(super) fn deletes(self) -> bool {
-        matches!(self, Self::Trim | Self::Clear)
+        matches!(self, Self::Trim | Self::Clear | Self::ClearMembers)
     }
 
     /// The rights that it needs. Items are listed before they are deleted.
@@ -67,7 +69,7 @@ impl GroupCall {
         match self {
             Self::Count | Self::MemberCount => &["level", "r", "timeout"],
             Self::Trim => &["level", "r", "w", "timeout", "keep_last"],
-            Self::Clear => &["level", "r", "w", "timeout"],
+            Self::Clear | Self::ClearMembers => &["level", "r", "w", "timeout"],
             Self::Top => &["level", "r", "timeout", "limit", "after"],
             Self::Score | Self::Rank => &["level", "r", "timeout", "member"],
         }
@@ -100,6 +102,7 @@ pub(super) async fn serve(
         GroupCall::Score => json!({"score": ranking.score(required("member", member.as_deref())?).await?}),
         GroupCall::Rank => json!({"rank": ranking.rank(required("member", member.as_deref())?).await?}),
         GroupCall::MemberCount => json!({"count": ranking.count().await?}),
+        GroupCall::ClearMembers => json!({"deleted": ranking.clear().await?}),
     };
     let mut response = json_response(answer.to_string()).map(Body::from);
     response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

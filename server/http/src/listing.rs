@@ -73,6 +73,7 @@ pub(super) async fn list_group(
     let bucket = timeout.into_iter().fold(session.whole_bucket(&name), Bucket::timeout).consistency(consistency);
     let group = bucket.group(scope.group().unwrap_or_default());
     let list = group.list().prefix(prefix).start(start).end(end).after(&after.unwrap_or_default());
+    let list = if values { list.listed_values() } else { list };
     let Page { items, next, .. } =
         limit.into_iter().fold(if reverse { list.reverse() } else { list }, List::limit).await?;
     let lines = stream::iter(runs(items)).then(move |items| item_lines(group.clone(), items, values));
@@ -97,8 +98,10 @@ fn runs(items: Vec<Scanned>) -> Vec<Vec<Scanned>> {
 
 async fn item_lines(group: Group, mut items: Vec<Scanned>, with_values: bool) -> Result<String, Error> {
     if with_values {
-        let read = group.get_many(items.iter().map(|item| item.key.clone())).await;
-        for (item, found) in items.iter_mut().zip(read) {
+        let unread: Vec<Bytes> =
+            items.iter().filter(|item| item.found.is_none()).map(|item| item.key.clone()).collect();
+        let read = group.get_many(unread).await;
+        for (item, found) in items.iter_mut().filter(|item| item.found.is_none()).zip(read) {
             item.found = found?;
             let siblings = item.found.as_ref().map_or(&[][..], |found| found.siblings());
             item.siblings = siblings.len();

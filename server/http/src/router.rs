@@ -74,6 +74,7 @@ fn routes() -> Vec<Route> {
         ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/score", get(groups::serve)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/rank", get(groups::serve)),
         ("get", "/v1/buckets/{bucket}/groups/{group}/ranking/count", get(groups::serve)),
+        ("post", "/v1/buckets/{bucket}/groups/{group}/ranking/clear", post(groups::serve)),
         ("get", "/v1/buckets", get(operators::buckets)),
         ("get", "/v1/buckets/{bucket}", get(operators::one_bucket)),
         ("put", "/v1/buckets/{bucket}", put(operators::ensure_bucket)),

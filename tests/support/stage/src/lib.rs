@@ -15,6 +15,7 @@ use std::{
 };
 
 use dynamo::{
+    group::{OwnerList, Query},
     ident::{BUCKET_DEFAULT, Id},
     layout::{Layout, NodeIndex, spans::Spans},
     operation::{Failure, Operation, Reply},
@@ -59,6 +60,9 @@ pub struct Seen {
 /// Chooses how each call is handled.
 pub type Script = Box<dyn FnMut(&[Operation]) -> Act + Send>;
 
+/// Answers each request for the items of a group.
+pub type ListScript = fn(&Query) -> Result<OwnerList, Failure>;
+
 /// The state shared by a test and a node.
 pub struct Control {
     pub script: Mutex<Script>,
@@ -70,6 +74,8 @@ pub struct Control {
     pub scan_fails: Mutex<bool>,
     /// Scripted scan pages, by the cursor that requests them.
     pub scan_pages: Mutex<BTreeMap<Vec<u8>, ScanPage>>,
+    /// Without one, it does not support groups.
+    pub list_script: Mutex<Option<ListScript>>,
     /// Whether it reports that its ring is one of two regions.
     pub is_linked: Mutex<bool>,
     /// Whether it never answers pings and requests for the keys of a partition.

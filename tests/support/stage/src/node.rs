@@ -45,6 +45,7 @@ impl Node {
             scan_calls: Mutex::default(),
             scan_fails: Mutex::default(),
             scan_pages: Mutex::default(),
+            list_script: Mutex::default(),
             is_linked: Mutex::default(),
             silent: Mutex::default(),
             map,
@@ -289,6 +290,16 @@ impl kv::Server for Service {
         let mut reply = results.get().init_reply();
         self.header().encode(reply.reborrow().init_header());
         convert::encode_scan_page(reply, &page);
+        Ok(())
+    }
+
+    async fn list(self: Rc<Self>, params: kv::ListParams, mut results: kv::ListResults) -> capnp::Result<()> {
+        let script = *self.control.list_script.lock().unwrap();
+        let script = script.ok_or_else(|| capnp::Error::unimplemented("no list is scripted".to_owned()))?;
+        let query = convert::decode_list_query(params.get()?.get_request()?).unwrap();
+        let mut reply = results.get().init_reply();
+        self.header().encode(reply.reborrow().init_header());
+        convert::encode_owner_list(reply, &script(&query));
         Ok(())
     }
 
