@@ -67,8 +67,7 @@ pub struct ListOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Page {
-    /// The items, with their sort keys in [`Scanned::key`]. A page is short, or empty, only if it is the last or was
-    /// [interrupted](List::timeout).
+    /// The items, with their sort keys in [`Scanned::key`]. Only the last page is short, and it may be empty.
     pub items: Vec<Scanned>,
     /// The token for [`List::after`], or `None` on the last page. It is URL-safe, and works in every language and over
     /// HTTP.
@@ -170,9 +169,6 @@ impl List {
     }
 
     /// Sets the timeout for the whole call, including retries.
-    ///
-    /// A list that skips deleted items can take several rounds. If a timeout or another retryable error interrupts it after
-    /// the first, it returns a short page whose [`Page::next`] continues from there.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.defaults.timeout = timeout;
         self
@@ -182,27 +178,19 @@ impl List {
     pub(crate) async fn stored(mut self) -> Result<Page, Error> {
         let (mut query, deadline) = (self.query()?, deadline::after(self.defaults.timeout));
         let (limit, mut items) = (query.limit, Vec::new());
-        let mut last: Option<Bytes> = None;
         loop {
-            let part = match self.part(&mut query, deadline).await {
-                Ok(part) => part,
-                // Without a token, a retry might skip the same deleted items and time out again.
-                Err(error) if error.retryable() && last.is_some() => break,
-                Err(error) => return Err(error),
-            };
-            items.extend(part.items);
-            last = part.last;
+            let Part { items: more, mut last, .. } = self.part(&mut query, deadline).await?;
+            items.extend(more);
             if items.len() > limit {
                 items.truncate(limit);
                 last = items.last().map(|item| item.key.slice_ref(item.name().key));
             }
             if items.len() == limit || last.is_none() {
-                break;
+                return Ok(Page { items, next: last.map(|last| token::to_text(&query, last)) });
             }
             // The listed values of many rounds would add up.
             self.options.values &= self.gets_values;
         }
-        Ok(Page { items, next: last.map(|last| token::to_text(&query, last)) })
     }
 
     /// Asks the owners once, and moves the query past their lists.

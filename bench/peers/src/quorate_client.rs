@@ -37,7 +37,7 @@ impl Store for Quorate {
 
     async fn scan(&self, _slot: Slot, start: Item, limit: u32, mut found: impl FnMut(&[u8])) -> Outcome<()> {
         let (group, mut left, mut after) = (self.client.group(start.group), limit as usize, Some(String::new()));
-        // One list returns the whole page with its values. It is short only at the end, or if it was interrupted.
+        // One list usually returns the whole page with its values.
         while let Some(token) = after.filter(|_| left > 0) {
             let page =
                 group.list().level(self.read_level).start(&start.sort_key).after(&token).limit(left).values().await?;

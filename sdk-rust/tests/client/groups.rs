@@ -28,34 +28,15 @@ fn keys(page: &Page) -> Vec<&str> {
 }
 
 #[test]
-fn a_list_that_times_out_behind_deleted_items_returns_a_token() {
+fn a_list_that_times_out_behind_deleted_items_returns_no_short_page() {
     let cluster = start(|query| Ok(six_items(query)));
     run(async {
         let group = cluster.client().await.group("g");
         group.put("f", "v").await.unwrap();
         // The first round skips `a`, and the second never ends.
         cluster.node(0).script(|gets| if gets[0].address.name().key == b"a" { Act::Serve } else { Act::Hang });
-        let mut timeout = Duration::from_millis(200);
-        let page = loop {
-            match group.list().limit(1).timeout(timeout).await {
-                Ok(page) => break page,
-                // On a busy machine, even the first round may time out.
-                Err(error) => assert!(timeout < Duration::from_secs(20), "{error}"),
-            }
-            timeout *= 2;
-        };
-        assert!(page.items.is_empty());
-        let next = page.next.unwrap();
-        let without_progress = group.list().after(&next).timeout(timeout).await;
-        assert!(without_progress.unwrap_err().retryable());
-
-        // A new client has no calls that hang.
-        cluster.node(0).script(|_| Act::Serve);
-        let gets_of_a = || cluster.seen().iter().filter(|seen| seen.operation.address.name().key == b"a").count();
-        let (group, before) = (cluster.client().await.group("g"), gets_of_a());
-        let page = group.list().limit(1).after(&next).await.unwrap();
-        assert_eq!(keys(&page), ["f"]);
-        assert_eq!((page.next, gets_of_a()), (None, before));
+        let error = group.list().limit(1).timeout(Duration::from_millis(500)).await.unwrap_err();
+        assert!(error.retryable(), "{error}");
     });
 }
 
