@@ -320,6 +320,7 @@ pub trait ClusterState: TableStore + Sized {
     /// Until its departure is recorded, a node may be the only one with its region's latest generations.
     fn must_hand_over_settings(&self) -> bool {
         self.region_role().is_linked
+            && self.own_versions().prepared >= Feature::Fences.since()
             && !matches!(self.departure_of(self.id()), Some(Departure::Left | Departure::Rejected))
             && !bug::is_on(Bug::LeavesWithGeneration)
     }

@@ -186,9 +186,14 @@ impl<H: Host> Replicator<H> {
         let next = Generation { number: latest.number + 1, ..Generation::default() };
         let (_, holders) = self.merge_on_acceptors(series, &next).await?;
         let witnessed = self.ask_witness(series, Generation { holders, ..next }).await?;
-        if witnessed.number > latest.number + 1 {
-            // Its holders may have died before they could hand it over.
+        if witnessed.number > latest.number + 1
+            && witnessed.number > self.merge_on_acceptors(series, &Generation::default()).await?.0.number
+        {
+            tracing::warn!(
+                "this region's acceptors lack a generation that was witnessed; its holders may have been lost"
+            );
             self.merge_on_acceptors(series, &Generation { number: witnessed.number, ..Generation::default() }).await?;
+            return Err(unavailable("the region had to catch up with its witness"));
         }
         Ok(())
     }

@@ -77,7 +77,7 @@ fn departure_under(node: NodeId, layout: &Layout) -> Departures {
 /// records.
 async fn report_departure(host: &impl Host, departure: Departures) -> Result<(), Failure> {
     if host.must_hand_over_settings() {
-        hand_over_settings(host).await?;
+        hand_over_settings(host).await.inspect_err(|failure| tracing::info!(target: LOG, "{}", failure.message))?;
     }
     host.offload(move |host| host.join_departures(&departure)).await?;
     let survey = collect_reports(host).await?;
@@ -96,7 +96,9 @@ async fn hand_over_settings(host: &impl Host) -> Result<(), Failure> {
     let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
     let replies =
         join_all(acceptors.map(|member| host.timeout(ANSWER_TIMEOUT, exchange_settings(host, member, None)))).await;
-    (replies.iter().flatten().flatten().count() >= majority(layout.electors.len(), 0)).then_some(()).ok_or_else(|| {
+    let is_stored = replies.iter().flatten().flatten().count() >= majority(layout.electors.len(), 0);
+    // Under a newer layout, those acceptors may have left too.
+    (is_stored && collect_reports(host).await?.epoch() <= layout.epoch).then_some(()).ok_or_else(|| {
         Failure::new(ErrorCode::Unavailable, "too few acceptors have stored this node's settings; retrying")
     })
 }
