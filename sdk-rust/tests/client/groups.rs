@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use dynamo::{
     group::{Item, OwnerList, Query},
-    operation::{ErrorCode, Failure},
+    operation::{Action, ErrorCode, Failure},
 };
-use quorate::{Action, Page};
+use quorate::Page;
 
 use crate::support::{Act, Cluster, run};
 
