@@ -16,6 +16,7 @@ from typing import Any
 
 import pytest
 from cluster import WAIT_SECONDS, Cluster, binary
+from group_model import has_built_index
 
 import quorate
 
@@ -32,6 +33,7 @@ def test_both_regions_are_complete_before_and_after_finalization() -> None:
     with serving():
         wait_for_data(model)
         assert formats() == {"6"}
+        check_large_group(model, indexes=0)
         assert run(EU, "upgrade status")["state"] == "pending"
         run(US, "upgrade finalize")
         assert formats() == {"7"}
@@ -43,6 +45,7 @@ def test_both_regions_are_complete_before_and_after_finalization() -> None:
             assert (settings["reap.after"], settings["reap.lock_out_after"]) == (6 * 3_600_000, 72 * 3_600_000)
         policy = run(EU, "autopilot status")
         assert (policy["min_nodes"], policy["join_delay_ms"], policy["maintenance"]) == (5, 45_000, ["e5"])
+        converge(lambda: check_large_group(model, indexes=6))
         use_saved_tokens(model)
         change_old_records(EU, model)
         wait_for_data(model)
@@ -74,6 +77,15 @@ def check_data(address: str, model: Model) -> None:
             # Only the primary region lists strong keys.
             if (address, bucket) != (US, "strong"):
                 assert (listed(handle) if group else sorted(item.key for item in handle.scan())) == live(rows)
+
+
+def check_large_group(model: Model, indexes: int) -> None:
+    """Lists request the index from the three owners in each region."""
+    keys = live(model["views", "big"])
+    for address in (EU, US):
+        with connect(address) as db:
+            assert listed(keyspace(db, "views", "big")) == keys
+    assert sum(has_built_index(Path(name), keys[len(keys) // 2]) for name in NODES) == indexes
 
 
 def check_access(address: str) -> None:
