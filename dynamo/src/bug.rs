@@ -455,6 +455,8 @@ bugs! {
     ReapKeepsGeneration,
     /// A node leaves the ring before the acceptors have its region's generations.
     LeavesWithGeneration,
+    /// A gateway asks only a partition's former owners for its view, even if they are gone.
+    GatewayAsksFormerOwners,
     /// A replaced node is locked out after one missed audit.
     EarlyLockOut,
     /// A node joins an audit without storing the departures that come with it.

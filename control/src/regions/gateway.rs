@@ -39,6 +39,8 @@ struct Tally {
     view: View,
     /// The owners of each active configuration, and how many more of them must answer.
     quorums: Vec<(Vec<NodeIndex>, usize)>,
+    /// The owners that the view does not include yet. Only they can report a newer view once the earlier ones are gone.
+    successors: Vec<NodeIndex>,
     merged: Option<Answer>,
     failure: Option<Failure>,
 }
@@ -124,7 +126,8 @@ impl<H: Host> Replicator<H> {
             }
         }
         let mut calls = Pending::new(by_owner.into_iter().map(|(node, places)| {
-            let queries = places.iter().map(|at| (tallies[at].view, queries[*at].clone())).collect();
+            let queries =
+                places.iter().map(|at| (tallies[at].view, tallies[at].query_for(node, &queries[*at]))).collect();
             let (this, request) = (Rc::clone(self), Request::Replica { sender: self.host.sender(), queries });
             async move { (node, places, this.ask_node(node, request).await) }
         }));
@@ -167,6 +170,11 @@ impl<H: Host> Replicator<H> {
         let partition = layout.partition(&id);
         let view = views.get(&partition).copied().unwrap_or_else(|| layout.view(partition));
         let Some(configurations) = ring.configurations(&id, &view) else { return Err(self.behind(view.hi)) };
+        let is_new = |node: &NodeIndex| configurations.iter().all(|it| !it.owners.contains(node));
+        let successors = layout
+            .owners(partition)
+            .filter(|node| is_new(node) && !ring.is_force_removed(*node) && !bug::is_on(Bug::GatewayAsksFormerOwners))
+            .collect();
         let quorums = configurations.into_iter().map(|mut configuration| {
             let all = configuration.owners.len();
             configuration.owners.retain(|node| !ring.is_force_removed(*node));
@@ -178,7 +186,7 @@ impl<H: Host> Replicator<H> {
             };
             (configuration.owners, need)
         });
-        Ok(Tally { view, quorums: quorums.collect(), merged: None, failure: None })
+        Ok(Tally { view, quorums: quorums.collect(), successors, merged: None, failure: None })
     }
 
     fn conclude(&self, ring: &Ring, view: View, query: &Query, answer: Answer) -> Answer {
@@ -209,7 +217,7 @@ impl<H: Host> Replicator<H> {
 impl Tally {
     /// The owners to ask. Those that seem to be down are asked only if there is no quorum without them.
     fn owners(&self, is_up: impl Fn(NodeIndex) -> bool) -> impl Iterator<Item = NodeIndex> {
-        let mut nodes = Vec::new();
+        let mut nodes: Vec<_> = self.successors.iter().copied().filter(|node| is_up(*node)).collect();
         for (owners, need) in &self.quorums {
             let has_quorum = owners.iter().filter(|node| is_up(**node)).count() >= *need;
             nodes.extend(owners.iter().filter(|node| !has_quorum || is_up(**node)));
@@ -219,9 +227,15 @@ impl Tally {
         nodes.into_iter()
     }
 
+    /// A successor only checks the view, so it gets a read with a short answer.
+    fn query_for(&self, node: NodeIndex, query: &Query) -> Query {
+        if self.successors.contains(&node) { Query::Expired(query.key(), 0) } else { query.clone() }
+    }
+
     /// Counts an owner's answer. Returns the result of the attempt, once there is one.
     fn count(&mut self, node: NodeIndex, answer: Answer) -> Option<Answer> {
         match answer {
+            _ if self.successors.contains(&node) && !matches!(answer, Answer::Stale(_)) => {}
             Answer::Failed(failure) => self.failure = Some(failure),
             Answer::Stale(view) if view.bits == self.view.bits && self.view.covers(&view) => {}
             Answer::Stale(_) | Answer::Split | Answer::Deferred => return Some(answer),

@@ -190,6 +190,7 @@ impl<H: Host> Replicator<H> {
             && witnessed.number > self.merge_on_acceptors(series, &Generation::default()).await?.0.number
         {
             tracing::warn!(
+                target: "server::regions",
                 "this region's acceptors lack a generation that was witnessed; its holders may have been lost"
             );
             self.merge_on_acceptors(series, &Generation { number: witnessed.number, ..Generation::default() }).await?;

@@ -42,7 +42,7 @@ pub(super) fn plan(bug: Bug, seed: u64) -> Option<Plan> {
         Bug::RemovedRegionAccepted => (reaping, &[(Fault::LateCall, 100), (Fault::LoseRegion, 5_000)]),
         Bug::FrameLimitOfOneRing => (large_values, &[(Fault::RegionCut, 3_000)]),
         Bug::OldRegionReplicates | Bug::ReapKeepsGeneration => (old_copies, &[]),
-        Bug::LeavesWithGeneration => (only_acceptor, &[]),
+        Bug::LeavesWithGeneration | Bug::GatewayAsksFormerOwners => (only_acceptor, &[]),
         _ => return None,
     };
     let mut faults = Faults::NONE;
@@ -123,7 +123,7 @@ fn old_copies(plan: &mut Plan, regions: &mut Regions) {
 
 fn only_acceptor(plan: &mut Plan, regions: &mut Regions) {
     (plan.keys, regions.script) = (1, Some(Script::OnlyAcceptorLeaves));
-    regions.rings = vec![SINGLE_NODE, RingShape { founders: 2, ..SINGLE_NODE }];
+    regions.rings = vec![SINGLE_NODE, RingShape { founders: 2, replicas: 1, ..RING }];
 }
 
 fn hurried(plan: &mut Plan, regions: &mut Regions) {

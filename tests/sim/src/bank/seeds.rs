@@ -183,6 +183,7 @@ const SEEDS: &[(Bug, u64)] = &[
     (Bug::OldRegionReplicates, 0),
     (Bug::ReapKeepsGeneration, 1),
     (Bug::LeavesWithGeneration, 0),
+    (Bug::GatewayAsksFormerOwners, 0),
     (Bug::FenceNotMerged, 2),
     (Bug::ChangedPlanCommitted, 0),
     (Bug::DepartureSkipped, 1),
