@@ -158,7 +158,7 @@ fn gets_share_a_peer_before_and_after_a_move() {
     for span in [Span::stable(4), Span { since: 4, oldest: 3 }] {
         for slots in [vec![0, 1, 2], vec![0, 2, 1], vec![2, 1, 0]] {
             let ring = ring_of(Layout { slots, spans: Spans::uniform(span), ..layout(3, 3) });
-            let mut desk = TestCoordinator::with(3, 3, |config| config.ring = ring);
+            let mut desk = TestCoordinator::with(3, 3, |config| (config.ring, config.repair_burst) = (ring, 0));
             desk.step(Input::View { view: View { prefix: 0, bits: 0, lo: 4, hi: 4 } });
             desk.get(Level::Quorum);
             desk.peer(1);
