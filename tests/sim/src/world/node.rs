@@ -398,9 +398,10 @@ impl World {
     /// Reads from the durable state; an unreadable record must be reported as such.
     pub(super) fn read(&mut self, node: usize, operation: &ReplicaRequest) -> ReplicaReply {
         let result = self.nodes[node].disk.read(operation);
-        let key = self.oracle.number(&operation.store_key);
+        // A gateway may check a view with a key that no client uses.
+        let is_read = |key: &usize| self.oracle.address(*key).store_key == operation.store_key;
         let is_served = matches!(&result, ReplicaReply::Record(_) | ReplicaReply::Digest(_) | ReplicaReply::Absent);
-        if self.nodes[node].unreadable.contains(&key) {
+        if let Some(key) = self.nodes[node].unreadable.iter().copied().find(is_read) {
             self.figures.sometimes.unreadable += 1;
             if is_served {
                 self.oracle
