@@ -100,8 +100,10 @@ impl PartitionStatus {
                 None => sets.iter().all(|set| set.owners.contains(&me) && set.owners.len() <= newest),
             }
         };
-        let (id, is_full) = (self.view.first_key().id(), self.full_epoch >= self.view.hi);
-        !self.is_moved && (is_full || ring.configurations(&id, &self.view).is_some_and(is_kept))
+        let (id, layout) = (self.view.first_key().id(), ring.newest());
+        // Clients count the newest owners, even before a fence has added them to this view.
+        let view = View { hi: self.view.hi.max(layout.settled_view(layout.partition(&id)).hi), ..self.view };
+        !self.is_moved && (self.full_epoch >= view.hi || ring.configurations(&id, &view).is_some_and(is_kept))
     }
 }
 

@@ -213,7 +213,11 @@ fn a_list_by_a_minority_of_an_earlier_configuration_is_noticed() {
             let spans = Spans::from_partitions([Span { since: epoch, oldest: 1 }]);
             ring.push(Arc::new(Layout { epoch, parent_hash: ring.newest().hash(), spans, ..layout(slots) })).unwrap();
         }
-        PartitionStatus::new(View { prefix: 0, bits: 0, lo: 1, hi: ring.epoch() }).is_complete(NodeIndex(1), &ring)
+        let status =
+            |hi| PartitionStatus { full_epoch: 1, ..PartitionStatus::new(View { prefix: 0, bits: 0, lo: 1, hi }) };
+        let [unfenced, fenced] = [1, ring.epoch()].map(|hi| status(hi).is_complete(NodeIndex(1), &ring));
+        assert_eq!(unfenced, fenced);
+        fenced
     }
     assert_noticed(Bug::ListTrustsFormerMinority, || {
         assert!(may_list(&[&[0, 1, 2], &[0, 1, 3]]) && may_list(&[&[0, 1, 2], &[0, 1, 2, 3, 4]]));
