@@ -9,7 +9,7 @@ use super::{Coordinator, call::Ask, consistency::ResolvedConsistency, reading, r
 use crate::{
     group::{Detail, Item},
     hlc,
-    layout::{ConflictRule, NodeIndex},
+    layout::{ConflictRule, NodeIndex, View},
     operation::{Action, Address, Operation, Receipt, Reply},
     quorum::ReplicaIndex,
     record,
@@ -58,15 +58,23 @@ impl Coordinator {
     }
 
     /// Fills in an item of this node's list from its record. The result has no receipt, which is up to the client.
-    pub fn describe_item(&self, item: &mut Item, address: &Address, record: &Bytes, detail: Detail, now: u64) {
+    /// `view` is the replica's. Until its move is finished, the item gets no digest, and clients read it with a get.
+    pub fn describe_item(
+        &self,
+        item: &mut Item,
+        address: &Address,
+        record: &Bytes,
+        view: Option<View>,
+        detail: Detail,
+        now: u64,
+    ) {
         let Ok(summary) = record::summary(&address.store_key, record) else { return };
         item.siblings = u16::try_from(summary.live_at(now)).unwrap_or(u16::MAX);
         item.value_bytes = summary.value_bytes;
         let (shared, layout) = (&self.shared, self.shared.layout());
-        // The layout alone shows a partition as moving until the next change of the ring.
-        let view = shared.newer_views.view(layout, layout.partition(&address.store_key.id()));
+        let settled = layout.settled_view(layout.partition(&address.store_key.id()));
         let rule = start::bucket_properties(address, shared).conflict_rule;
-        if view.lo != view.hi || view.hi > layout.epoch || layout.is_strong(address.name().bucket) {
+        if view != Some(settled) || layout.is_strong(address.name().bucket) {
             return;
         }
         item.digest = summary.digest;

@@ -93,6 +93,9 @@ fn describe(
     done: &mut usize,
     bytes: &mut usize,
 ) -> Result<bool, Failure> {
+    let bits = driver.ring_snapshot().layout().partition_bits;
+    let status = driver.node.store.partition_status(bits, query.any_address().store_key.id().prefix(bits));
+    let view = status.map(|status| status.view);
     let (mut snapshot, now, pause_at) = (driver.node.store.snapshot(), now(), *bytes + CHUNK_BYTES);
     while let Some(item) = list.items.get_mut(*done).filter(|_| *bytes < pause_at) {
         let address = query.address_of(item);
@@ -100,7 +103,14 @@ fn describe(
             ReplicaReply::Record(record) => {
                 *bytes += record.len();
                 let is_full = query.detail == Detail::Values && *bytes > VALUES_BYTES_MAX;
-                driver.describe_item(item, &address, &record, if is_full { Detail::Digest } else { query.detail }, now);
+                driver.describe_item(
+                    item,
+                    &address,
+                    &record,
+                    view,
+                    if is_full { Detail::Digest } else { query.detail },
+                    now,
+                );
             }
             ReplicaReply::Absent => {}
             ReplicaReply::Failed(failure) => return Err(failure),

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     bug::{Bug, assert_noticed},
+    group::{Detail, Item},
     layout::{View, spans::Span},
     operation::Receipt,
 };
@@ -164,6 +165,18 @@ fn gets_share_a_peer_before_and_after_a_move() {
             desk.peer(1);
             assert!(!desk.effects.iter().any(|effect| matches!(effect, Effect::Peer { .. })));
         }
+    }
+}
+
+#[test]
+fn a_list_has_results_only_once_the_replica_has_finished_its_move() {
+    let ring = ring_of(Layout { spans: Spans::uniform(Span { since: 4, oldest: 3 }), ..layout(3, 3) });
+    let desk = TestCoordinator::with(3, 3, |config| config.ring = ring);
+    let record = record_of(&written(1, "v"));
+    for (lo, hi) in [(3, 3), (3, 4), (4, 4), (5, 5)] {
+        let (mut item, view) = (Item::new(Bytes::new()), View { prefix: 0, bits: 0, lo, hi });
+        desk.coordinator.describe_item(&mut item, &address(), &record, Some(view), Detail::Values, 0);
+        assert_eq!((item.digest != 0, item.result.is_some()), (lo == 4, lo == 4), "{view:?}");
     }
 }
 

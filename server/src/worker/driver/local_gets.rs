@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dynamo::{
     command::Command,
     group::{Detail, Item},
+    layout::View,
     operation::{Address, Failure, Reply},
 };
 
@@ -13,9 +14,17 @@ use super::{Client, Driver, Terms, features::needed_feature, slow::LateAnswer};
 use crate::{maintenance::read_all, process::clock::wall_ms};
 
 impl Driver {
-    pub(crate) fn describe_item(&self, item: &mut Item, address: &Address, record: &Bytes, detail: Detail, now: u64) {
+    pub(crate) fn describe_item(
+        &self,
+        item: &mut Item,
+        address: &Address,
+        record: &Bytes,
+        view: Option<View>,
+        detail: Detail,
+        now: u64,
+    ) {
         let detail = if self.node.membership.regions.is_closed() { Detail::Digest } else { detail };
-        self.state.borrow().coordinator.describe_item(item, address, record, detail, now);
+        self.state.borrow().coordinator.describe_item(item, address, record, view, detail, now);
     }
 
     /// The replies to a whole batch, or `None` if any operation must take the ordinary path.

@@ -120,6 +120,7 @@ impl World {
         let me = self.position(node, node).filter(|me| layout.owners(partition).any(|owner| owner == *me));
         let row =
             state.disk.row_of(&store_key, layout.partition_bits).filter(|row| row.view.bits == layout.partition_bits);
+        let view = row.as_ref().map(|row| row.view);
         if !layout.has_same_owners_at(partition, epoch) {
             return self.serve_client_layout(node, client);
         }
@@ -137,7 +138,7 @@ impl World {
         for item in &mut list.items {
             let address = query.address_of(item);
             if let Some(record) = state.disk.records.get(&address.store_key) {
-                process.coordinator.describe_item(item, &address, record, query.detail, hlc::clock_of(wall_ms));
+                process.coordinator.describe_item(item, &address, record, view, query.detail, hlc::clock_of(wall_ms));
             }
         }
         self.send(node, client, 0, Body::AnswerList { began_us, wall_ms, list });
