@@ -148,7 +148,15 @@ impl World {
             self.note_for_watches(node, &pending.request, &reply);
         }
         if !is_relayed && !self.is_region() {
-            let answered = reply.receipt.answered.iter().filter_map(|index| self.number_at(node, *index)).collect();
+            // The node may have learned a layout without a member that has answered.
+            let former =
+                |index| self.decided.get(&reply.receipt.epoch)?.member(index).map(|it| super::ring::number(it.id));
+            let answered = reply
+                .receipt
+                .answered
+                .iter()
+                .filter_map(|index| self.number_at(node, *index).or_else(|| former(*index)))
+                .collect();
             self.oracle.replied(node, &pending.request, &reply, &answered);
             let key = self.oracle.number(&pending.request.operation.address.store_key);
             self.part(key, reply.receipt.epoch);
