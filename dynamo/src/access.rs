@@ -12,6 +12,7 @@ mod account;
 mod codec;
 #[cfg(test)]
 mod merge_tests;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -19,7 +20,11 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use self::account::{Account, Grant, GrantState};
+pub use self::storage::{Storage, StorageChange};
+use self::{
+    account::{Account, Grant, GrantState},
+    storage::Options,
+};
 use crate::{
     bug::{self, Bug},
     hlc,
@@ -138,6 +143,8 @@ pub enum AccessError {
     SharedTooMuch(String),
     /// A token-only user without a token could not connect.
     NoToken(String),
+    /// A bucket without a quota is never full, so it would never evict.
+    NoQuota(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,7 +157,9 @@ struct Entry<T> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessTable {
     accounts: BTreeMap<String, Account>,
+    /// The limits that operators have set.
     buckets: BTreeMap<String, Entry<Limits>>,
+    options: Options,
     /// Who committed the layouts of the last epochs, which are written so that their order is that of numbers.
     commits: BTreeMap<String, Entry<String>>,
     /// The users as their accounts say.
@@ -342,12 +351,16 @@ impl AccessTable {
         self.users.iter().map(|(name, user)| (name.as_str(), user))
     }
 
+    /// The quota is the lower of an operator's and the bucket's own [`StorageChange::max_bytes`].
     pub fn bucket_limits(&self, bucket: &str) -> Limits {
-        self.buckets.get(bucket).and_then(|entry| entry.value).unwrap_or_default()
+        let limits = value_of(&self.buckets, bucket).unwrap_or_default();
+        let own = value_of(&self.options.max_bytes, bucket);
+        let lower = own.filter(|own| limits.stored_bytes == 0 || *own < limits.stored_bytes);
+        Limits { stored_bytes: lower.unwrap_or(limits.stored_bytes), ..limits }
     }
 
     pub fn limited_buckets(&self) -> impl Iterator<Item = (&str, Limits)> {
-        self.buckets.iter().filter_map(|(name, entry)| Some((name.as_str(), entry.value?)))
+        present_in_either(&self.buckets, &self.options.max_bytes).map(|name| (name, self.bucket_limits(name)))
     }
 
     /// Changes a user with all that the cluster version allows. A user that is created with a token is token-only.
@@ -463,7 +476,7 @@ impl AccessTable {
         if is_beyond { Err(AccessError::SharedTooMuch(name.clone())) } else { Ok(()) }
     }
 
-    /// Limits a bucket; limits of 0 remove them.
+    /// Replaces all limits of a bucket, including its own `max_bytes`; 0 removes one. Eviction ends with the quota.
     pub fn limit_bucket(
         &mut self,
         bucket: String,
@@ -478,6 +491,10 @@ impl AccessTable {
             return Err(AccessError::TooMany);
         }
         let (stamp, value) = (self.next_stamp(wall_ms, node), (limits != Limits::default()).then_some(limits));
+        if limits.stored_bytes == 0 || !self.bucket_storage(&bucket).evicts {
+            clear(&mut self.options.evicting, &bucket, stamp);
+        }
+        clear(&mut self.options.max_bytes, &bucket, stamp);
         self.buckets.insert(bucket, Entry { stamp, value });
         Ok(())
     }
@@ -505,6 +522,7 @@ impl AccessTable {
             }
         }
         join(&mut self.buckets, &other.buckets);
+        self.options.join(&other.options);
         join(&mut self.commits, &other.commits);
         self.forget_old_commits();
         self.list_users();
@@ -516,8 +534,8 @@ impl AccessTable {
         Self { commits: BTreeMap::new(), ..self.clone() }
     }
 
-    /// Creates the users and bucket limits of a backup, except those that exist here. They count as new changes, so no
-    /// earlier removal hides them.
+    /// Creates the users, bucket limits and options of a backup, except those that exist here. They count as new
+    /// changes, so no earlier removal hides them.
     pub fn restore(&mut self, backup: &Self, wall_ms: u64, node: NodeId) -> Result<(), AccessError> {
         let (stamp, mut table) = (self.next_stamp(wall_ms, node), self.clone());
         table.keep_rescued(stamp);
@@ -531,9 +549,13 @@ impl AccessTable {
                 if backup.is_causal { backup.accounts[name].grants_after(stamp) } else { user.grants(stamp).collect() };
             table.accounts.insert(name.into(), Account { since: stamp, limits, grants });
         }
-        for (name, limits) in backup.limited_buckets().filter(|(name, _)| self.bucket_limits(name) == Limits::default())
-        {
-            table.buckets.insert(name.into(), Entry { stamp, value: Some(limits) });
+        for (name, _) in backup.limited_buckets().filter(|(name, _)| self.bucket_limits(name) == Limits::default()) {
+            copy(&mut table.buckets, &backup.buckets, name, stamp);
+            copy(&mut table.options.max_bytes, &backup.options.max_bytes, name, stamp);
+            copy(&mut table.options.evicting, &backup.options.evicting, name, stamp);
+        }
+        for (name, _) in backup.bucket_storages().filter(|(_, storage)| storage.compresses) {
+            copy(&mut table.options.compressed, &backup.options.compressed, name, stamp);
         }
         if table.accounts.len().max(table.buckets.len()) > ENTRIES_MAX {
             return Err(AccessError::TooMany);
@@ -585,7 +607,7 @@ impl AccessTable {
 
     fn next_stamp(&self, wall_ms: u64, node: NodeId) -> Stamp {
         let users = self.accounts.values().map(Account::newest);
-        let buckets = self.buckets.values().map(|entry| entry.stamp.clock);
+        let buckets = self.buckets.values().map(|entry| entry.stamp.clock).chain(self.options.clocks());
         let opening = self.opening.map(|(stamp, _)| stamp.clock);
         let highest =
             users.chain(buckets).chain(opening).chain(self.commits.values().map(|entry| entry.stamp.clock)).max();
@@ -602,6 +624,34 @@ fn join<K: Clone + Ord, T: Clone>(ours: &mut BTreeMap<K, Entry<T>>, theirs: &BTr
         if ours.get(key).is_none_or(|known| known.stamp < entry.stamp) {
             ours.insert(key.clone(), entry.clone());
         }
+    }
+}
+
+fn value_of<T: Copy>(entries: &BTreeMap<String, Entry<T>>, name: &str) -> Option<T> {
+    entries.get(name)?.value
+}
+
+/// The names that have a value in one of two maps, each once.
+fn present_in_either<'t, A: Copy, B>(
+    first: &'t BTreeMap<String, Entry<A>>,
+    second: &'t BTreeMap<String, Entry<B>>,
+) -> impl Iterator<Item = &'t str> {
+    let rest = second.iter().filter(move |(name, entry)| entry.value.is_some() && value_of(first, name).is_none());
+    let names = first.iter().filter(|(_, entry)| entry.value.is_some()).map(|(name, _)| name.as_str());
+    names.chain(rest.map(|(name, _)| name.as_str()))
+}
+
+/// Deletes a value without adding an entry, which the cluster version may not allow.
+fn clear<T>(entries: &mut BTreeMap<String, Entry<T>>, name: &str, stamp: Stamp) {
+    if let Some(entry) = entries.get_mut(name) {
+        *entry = Entry { stamp, value: None };
+    }
+}
+
+fn copy<T: Copy>(to: &mut BTreeMap<String, Entry<T>>, from: &BTreeMap<String, Entry<T>>, name: &str, stamp: Stamp) {
+    match value_of(from, name) {
+        None => clear(to, name, stamp),
+        value => _ = to.insert(name.into(), Entry { stamp, value }),
     }
 }
 
@@ -646,6 +696,9 @@ impl core::fmt::Display for AccessError {
                     formatter,
                     "{name} has no token and would be unable to connect; run `quorate auth token {name}` first"
                 )
+            }
+            Self::NoQuota(name) => {
+                write!(formatter, "bucket {name} needs a quota to evict entries; set its maximum size (max_bytes) too")
             }
             Self::LastOperator => formatter
                 .write_str("the cluster would have users but no operator to manage them; create an operator first"),

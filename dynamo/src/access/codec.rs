@@ -21,12 +21,21 @@
 //! grant     revocations u64, count u32, { node u128, clock u64 }, ascending by node
 //! table     opened u8, then stamp, fingerprint u128
 //! ```
+//!
+//! From cluster version 4 on, the storage options of buckets follow, if there are any. They do not change the version,
+//! which decides how users are merged.
+//!
+//! ```text
+//! max bytes   count u32, { name text, stamp, present u8, then u64 }, ascending by name
+//! evicting    count u32, { name text, stamp, present u8 }, ascending by name
+//! compressed  the same
+//! ```
 
 mod first;
 
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 
-use super::{AccessTable, Account, Entry, Grant, GrantState, Limits, Right, Role};
+use super::{AccessTable, Account, Entry, Grant, GrantState, Limits, Options, Right, Role};
 use crate::{
     ident::NodeId,
     layout::codec::{DecodeError, Reader, Writer},
@@ -86,6 +95,11 @@ impl AccessTable {
             stamp.write(&mut writer);
             writer.bytes(&fingerprint.to_be_bytes());
         }
+        if self.options != Options::default() {
+            write_entries(&mut writer, &self.options.max_bytes, |writer, bytes| writer.bytes(&bytes.to_be_bytes()));
+            write_entries(&mut writer, &self.options.evicting, |_, ()| ());
+            write_entries(&mut writer, &self.options.compressed, |_, ()| ());
+        }
         writer.0
     }
 
@@ -105,6 +119,13 @@ impl AccessTable {
         };
         if table.is_causal && reader.flag()? {
             table.opening = Some((Stamp::read(&mut reader)?, u128::from_be_bytes(reader.array()?)));
+        }
+        if !reader.0.is_empty() {
+            table.options = Options {
+                max_bytes: read_entries(&mut reader, read_u64)?,
+                evicting: read_entries(&mut reader, |_| Ok(()))?,
+                compressed: read_entries(&mut reader, |_| Ok(()))?,
+            };
         }
         if !reader.0.is_empty() {
             return Err(DecodeError::Trailing(reader.0.len()));

@@ -1,0 +1,188 @@
+//! The storage options of buckets: a quota of their own, eviction and compression.
+//!
+//! Eviction destroys data, so only a change that names it turns it on. Each option therefore has its own stamp: a change
+//! of another option or of the limits, on a node with an outdated table, does not carry it along.
+
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    string::String,
+};
+
+use super::{AccessError, AccessTable, ENTRIES_MAX, Entry, clear, is_name, join, present_in_either, value_of};
+use crate::ident::NodeId;
+
+/// How a bucket is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Storage {
+    /// Whether nodes delete entries to keep it within its quota. Never without a quota.
+    pub evicts: bool,
+    pub compresses: bool,
+}
+
+/// The options to set; `None` leaves one as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StorageChange {
+    /// The bucket's own quota on each node; 0 for none. It is kept apart from an operator's, which it can't raise.
+    pub max_bytes: Option<u64>,
+    pub evicts: Option<bool>,
+    pub compresses: Option<bool>,
+}
+
+/// Each option by bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Options {
+    pub(super) max_bytes: BTreeMap<String, Entry<u64>>,
+    pub(super) evicting: BTreeMap<String, Entry<()>>,
+    pub(super) compressed: BTreeMap<String, Entry<()>>,
+}
+
+impl AccessTable {
+    pub fn bucket_storage(&self, bucket: &str) -> Storage {
+        Storage {
+            evicts: value_of(&self.options.evicting, bucket).is_some() && self.bucket_limits(bucket).stored_bytes > 0,
+            compresses: value_of(&self.options.compressed, bucket).is_some(),
+        }
+    }
+
+    /// The buckets that evict or compress.
+    pub fn bucket_storages(&self) -> impl Iterator<Item = (&str, Storage)> {
+        let names = present_in_either(&self.options.evicting, &self.options.compressed);
+        names.map(|name| (name, self.bucket_storage(name))).filter(|(_, storage)| *storage != Storage::default())
+    }
+
+    /// The buckets that have or had options, each of which takes space in the table.
+    pub fn buckets_with_options(&self) -> BTreeSet<&str> {
+        let Options { max_bytes, evicting, compressed } = &self.options;
+        max_bytes.keys().chain(evicting.keys()).chain(compressed.keys()).map(String::as_str).collect()
+    }
+
+    /// Whether a bucket already is as a change would leave it.
+    pub fn has_storage(&self, bucket: &str, change: StorageChange) -> bool {
+        let (storage, quota) = (self.bucket_storage(bucket), self.bucket_limits(bucket).stored_bytes);
+        let has_quota = |wanted: u64| match value_of(&self.options.max_bytes, bucket) {
+            Some(own) => own == wanted,
+            None => wanted == 0 || (1..=wanted).contains(&quota),
+        };
+        change.max_bytes.is_none_or(has_quota)
+            && change.evicts.is_none_or(|evicts| evicts == storage.evicts)
+            && change.compresses.is_none_or(|compresses| compresses == storage.compresses)
+    }
+
+    /// Sets the options that a change names. Afterward, only nodes of cluster version 4 can read the table.
+    pub fn set_storage(
+        &mut self,
+        bucket: &str,
+        change: StorageChange,
+        wall_ms: u64,
+        node: NodeId,
+    ) -> Result<(), AccessError> {
+        if !is_name(bucket) {
+            return Err(AccessError::Name(bucket.into()));
+        }
+        let known = self.buckets_with_options();
+        if known.len() >= ENTRIES_MAX && !known.contains(bucket) {
+            return Err(AccessError::TooMany);
+        }
+        let own = change.max_bytes.or(value_of(&self.options.max_bytes, bucket)).filter(|bytes| *bytes > 0);
+        let has_quota = own.is_some() || value_of(&self.buckets, bucket).is_some_and(|limits| limits.stored_bytes > 0);
+        let evicts = change.evicts.unwrap_or(self.bucket_storage(bucket).evicts);
+        if evicts && !has_quota {
+            return Err(AccessError::NoQuota(bucket.into()));
+        }
+        let stamp = self.next_stamp(wall_ms, node);
+        if change.max_bytes.is_some() {
+            self.options.max_bytes.insert(bucket.into(), Entry { stamp, value: own });
+        }
+        if change.evicts.is_some() {
+            self.options.evicting.insert(bucket.into(), Entry { stamp, value: evicts.then_some(()) });
+        } else if !evicts && change.max_bytes.is_some() {
+            // A merge may have left the option without a quota, and the new quota must not activate it.
+            clear(&mut self.options.evicting, bucket, stamp);
+        }
+        if let Some(compresses) = change.compresses {
+            self.options.compressed.insert(bucket.into(), Entry { stamp, value: compresses.then_some(()) });
+        }
+        Ok(())
+    }
+}
+
+impl Options {
+    pub(super) fn join(&mut self, other: &Self) {
+        join(&mut self.max_bytes, &other.max_bytes);
+        join(&mut self.evicting, &other.evicting);
+        join(&mut self.compressed, &other.compressed);
+    }
+
+    pub(super) fn clocks(&self) -> impl Iterator<Item = u64> {
+        let flags = self.evicting.values().chain(self.compressed.values()).map(|entry| entry.stamp.clock);
+        flags.chain(self.max_bytes.values().map(|entry| entry.stamp.clock))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{AccessError, AccessTable, NodeId, Storage, StorageChange};
+    use crate::access::Limits;
+
+    const NOTHING: StorageChange = StorageChange { max_bytes: None, evicts: None, compresses: None };
+    const CACHE: StorageChange = StorageChange { max_bytes: Some(100), evicts: Some(true), compresses: Some(true) };
+
+    fn set(mut table: AccessTable, change: StorageChange, wall_ms: u64) -> AccessTable {
+        table.set_storage("pages", change, wall_ms, NodeId(1)).unwrap();
+        table
+    }
+
+    fn limit(mut table: AccessTable, stored_bytes: u64, wall_ms: u64) -> AccessTable {
+        table.limit_bucket("pages".into(), Limits { stored_bytes, ..Limits::default() }, wall_ms, NodeId(2)).unwrap();
+        table
+    }
+
+    fn merged(mut table: AccessTable, other: &AccessTable) -> AccessTable {
+        table.join(other);
+        table
+    }
+
+    #[test]
+    fn options_survive_encoding_and_a_restore_and_leave_the_cluster_open() {
+        let table = set(AccessTable::default(), CACHE, 1);
+        assert_eq!(AccessTable::decode(&table.shared().encode()).unwrap(), table);
+        let mut restored = AccessTable::default();
+        restored.restore(&table, 2, NodeId(1)).unwrap();
+        assert!(restored.bucket_storages().eq([("pages", Storage { evicts: true, compresses: true })]));
+        assert!(restored.has_storage("pages", CACHE) && restored.is_open());
+    }
+
+    #[test]
+    fn only_a_change_that_names_eviction_turns_it_on() {
+        let evicts = |table: AccessTable| table.bucket_storage("pages").evicts;
+        let cache = || set(AccessTable::default(), CACHE, 1);
+        let resize = StorageChange { evicts: None, ..CACHE };
+        assert!(evicts(limit(cache(), 200, 2)));
+        assert!(!evicts(limit(limit(cache(), 0, 2), 200, 3)));
+
+        let stopped = set(cache(), StorageChange { evicts: Some(false), ..NOTHING }, 2);
+        assert!(!evicts(merged(limit(cache(), 200, 3), &stopped)));
+        assert!(!evicts(merged(set(cache(), resize, 3), &stopped)));
+
+        let limited = || limit(AccessTable::default(), 100, 1);
+        let started = set(limited(), StorageChange { evicts: Some(true), ..NOTHING }, 2);
+        let without_quota = || merged(limit(limited(), 0, 3), &started);
+        assert!(!evicts(limit(without_quota(), 200, 4)) && !evicts(set(without_quota(), resize, 4)));
+    }
+
+    #[test]
+    fn eviction_needs_a_quota() {
+        let change = StorageChange { max_bytes: None, ..CACHE };
+        let refused = AccessTable::default().set_storage("pages", change, 1, NodeId(1));
+        assert_eq!(refused, Err(AccessError::NoQuota("pages".into())));
+    }
+
+    #[test]
+    fn max_bytes_never_raises_or_lifts_the_quota_of_an_operator() {
+        let limited = limit(AccessTable::default(), 50, 1);
+        for (max_bytes, quota) in [(10, 10), (100, 50), (0, 50)] {
+            let later = set(AccessTable::default(), StorageChange { max_bytes: Some(max_bytes), ..NOTHING }, 2);
+            assert_eq!(merged(later, &limited).bucket_limits("pages").stored_bytes, quota);
+        }
+    }
+}
