@@ -46,6 +46,7 @@ pub struct Exchange {
     peer: NodeIndex,
     confirm_after_ms: u64,
     direction: Direction,
+    verifies: bool,
     /// Ranges still to be compared, the next one last.
     ranges: Vec<Range>,
     differing: Vec<StoreKey>,
@@ -117,6 +118,7 @@ impl Exchange {
             peer,
             confirm_after_ms,
             direction: Direction::Both,
+            verifies: false,
             ranges: alloc::vec![Range::whole(&view)],
             differing: Vec::new(),
             floor_clock: None,
@@ -141,6 +143,13 @@ impl Exchange {
     #[must_use]
     pub fn with_floor(self, clock: u64) -> Self {
         Self { floor_clock: (!is_on(Bug::FloorNotHandedOver)).then_some(clock), ..self }
+    }
+
+    /// Has both sides list their keys even where the sums are equal. A sum describes the records as they were written,
+    /// whereas a listing verifies their checksums.
+    #[must_use]
+    pub fn verifying(self) -> Self {
+        Self { verifies: true, ..self }
     }
 
     pub fn report(&self) -> &ExchangeReport {
@@ -189,7 +198,8 @@ impl Exchange {
             if is_unfit(&here) || is_unfit(&there) {
                 return TaskStep::End(TaskResult::NeedsOperator);
             }
-            let mut comparison = Comparison { ranges: &mut self.ranges, differing: &mut self.differing };
+            let mut comparison =
+                Comparison { ranges: &mut self.ranges, differing: &mut self.differing, verifies: self.verifies };
             if comparison.compare(&self.view, range, here, there).is_err() {
                 return TaskStep::End(TaskResult::Failed);
             }

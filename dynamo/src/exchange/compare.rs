@@ -31,6 +31,8 @@ pub(super) struct Range {
 pub(super) struct Comparison<'e> {
     pub(super) ranges: &'e mut Vec<Range>,
     pub(super) differing: &'e mut Vec<StoreKey>,
+    /// Whether ranges with equal sums are compared by their keys too.
+    pub(super) verifies: bool,
 }
 
 /// An answer is missing, or does not match its query.
@@ -66,7 +68,7 @@ impl Comparison<'_> {
     ) -> Result<(), NoComparison> {
         match (here, there) {
             (TreeAnswer::Sum(here), TreeAnswer::Sum(there)) if range.ask == TreeQuery::Sum => {
-                if differ(here, there) {
+                if self.descends(here, there) {
                     self.ranges.push(Range::closer(range.path, here.count.max(there.count)));
                 }
                 Ok(())
@@ -76,7 +78,7 @@ impl Comparison<'_> {
             {
                 let parts = (0..=u8::MAX).filter_map(|part| range.path.child(part));
                 for (path, (here, there)) in parts.zip(here.into_iter().zip(there)) {
-                    if differ(here, there) && !is_skipped(view, path.prefix) {
+                    if self.descends(here, there) && !is_skipped(view, path.prefix) {
                         self.ranges.push(Range::closer(path, here.count.max(there.count)));
                     }
                 }
@@ -88,6 +90,10 @@ impl Comparison<'_> {
             }
             _ => Err(NoComparison),
         }
+    }
+
+    fn descends(&self, here: TreeSum, there: TreeSum) -> bool {
+        differ(here, there) || (self.verifies && here.count > 0)
     }
 
     fn keys(&mut self, view: &View, range: Range, here: &[(StoreKey, u128)], there: &[(StoreKey, u128)], more: bool) {
@@ -147,7 +153,7 @@ mod tests {
         there: TreeAnswer,
     ) -> Result<(Vec<Range>, Vec<StoreKey>), NoComparison> {
         let (mut ranges, mut differing) = (Vec::new(), Vec::new());
-        let mut comparison = Comparison { ranges: &mut ranges, differing: &mut differing };
+        let mut comparison = Comparison { ranges: &mut ranges, differing: &mut differing, verifies: false };
         comparison.compare(&VIEW, Range { path, ask }, here, there)?;
         Ok((ranges, differing))
     }

@@ -3,6 +3,9 @@
 //! that a majority acknowledged; but they may lack a write that only this node took.
 //!
 //! A majority of the new owners must have merged all of it; those that can't be reached get it from them by sync.
+//!
+//! A sole owner has no peer to rebuild a record from, so it must also verify its copies. If one is corrupt, this node
+//! keeps the partition until an operator discards that record, and then sends its own.
 
 use alloc::{boxed::Box, vec::Vec};
 use core::mem;
@@ -103,7 +106,9 @@ impl HandOverStep {
             return self.delete();
         }
         if let Some(peer) = self.waiting.pop() {
-            return self.go_on(now, Box::new(Exchange::push(self.active.view, peer)), Vec::new());
+            let push = Exchange::push(self.active.view, peer);
+            let push = if self.active.newest().len() == 1 { push.verifying() } else { push };
+            return self.go_on(now, Box::new(push), Vec::new());
         }
         if self.active.are_majority_of_newest(&self.given) {
             return self.delete();

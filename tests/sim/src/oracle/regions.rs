@@ -392,15 +392,6 @@ impl RegionOracle {
         };
     }
 
-    /// An operator gives up the last copy of a key, which is corrupt.
-    pub fn accept_loss(&mut self, key: KeyNumber) {
-        Exemption::LastCopyCorrupt.fire();
-        let history = &mut self.keys[key];
-        history.writes.clear();
-        let acknowledged = history.updates.iter_mut().filter(|it| matches!(it, UpdateStatus::Acknowledged(_)));
-        acknowledged.for_each(|update| *update = UpdateStatus::Unknown);
-    }
-
     /// Checks the record on which all regions have converged.
     pub fn judge_record(&mut self, key: KeyNumber, record: Option<&Bytes>) {
         let history = &self.keys[key];

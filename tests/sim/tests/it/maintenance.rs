@@ -193,6 +193,39 @@ fn what_moves_to_a_full_node_waits_there_and_is_not_sent_again() {
     assert_eq!(world.figures().copied, 800, "each record was sent once");
 }
 
+#[test]
+fn a_former_owner_keeps_its_records_while_the_sole_owner_has_a_corrupt_one() {
+    for is_corrupt_everywhere in [false, true] {
+        let plan = Plan::quiet((3, 2), 1, 400);
+        let limits = Limits { page_bytes_max: 1_500, ..plan.limits };
+        let mut world = Simulation::scripted(Plan { replicas: 1, limits, ..plan });
+        let (former, owner) = (world.owners(0)[0], 2);
+        let keys: Vec<usize> = (0..400).filter(|key| world.partition(*key) == world.partition(0)).collect();
+        let count = keys.len();
+        world.put_at(&[former], keys, 0);
+        world.replace(former);
+        let is_copied = (0..10_000).any(|_| {
+            world.pass(1);
+            world.records(owner) == count
+        });
+        assert!(is_copied);
+        world.damage(owner, 0);
+        if is_corrupt_everywhere {
+            world.damage(former, 0);
+        }
+        world.pass(20_000);
+        assert_eq!((world.records(former), world.maintenance(owner).status().unreadable), (count, 1));
+        let transfers = world.maintenance(former).transfers();
+        let mut reasons = transfers.iter().filter_map(|transfer| transfer.reason.as_ref());
+        assert!(reasons.any(|reason| reason.contains("--allow-data-loss")), "{transfers:?}");
+
+        world.step_maintenance(owner, Input::AcceptLoss);
+        world.pass(20_000);
+        assert!(world.is_stable() && world.differences() == 0);
+        assert_eq!((world.records(former), world.records(owner)), (0, count - usize::from(is_corrupt_everywhere)));
+    }
+}
+
 /// Its copy is there, and it has to merge the last writes of the other owners.
 #[test]
 fn a_node_without_space_for_the_last_writes_says_so_and_blames_no_other() {

@@ -128,24 +128,14 @@ impl Globe {
         }
     }
 
-    /// A key's only owner can't rebuild a corrupt record. Once an operator gives it up, the other regions restore it,
-    /// if there are any.
+    /// A key's only owner can't rebuild a corrupt record. Once an operator gives it up, a former owner restores it: a
+    /// record is damaged only while a second owner has it, which is before that owner's hand-over.
     fn accept_losses(&self) {
         let listed = self.oracle().listed();
-        for mut world in listed.iter().map(|ring| self.ring(*ring)) {
-            if world.newest().owners(0).count() > 1 {
-                continue;
+        for mut world in listed.into_iter().map(|ring| self.ring(ring)) {
+            if world.newest().owners(0).count() == 1 {
+                world.accept_losses(0);
             }
-            let is_corrupt =
-                |key: &usize| world.oracle.owners(*key).iter().all(|node| world.nodes[*node].unreadable.contains(key));
-            for key in (0..self.plan.keys).filter(is_corrupt) {
-                let store_key = self.regions.address(key).store_key;
-                let copies = world.nodes.iter().filter(|node| node.disk.records.contains_key(&store_key));
-                if listed.len() == 1 && copies.count() == 1 {
-                    self.oracle().accept_loss(key);
-                }
-            }
-            world.accept_losses(0);
         }
     }
 
