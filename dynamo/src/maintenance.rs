@@ -27,7 +27,7 @@ use crate::{
     layout::{NodeIndex, View},
     local_partitions::LocalPartitions,
     peer::PartitionStatus,
-    rebuild::Rebuild,
+    rebuild::{REBUILD_DELAY_MS, Rebuild},
     ring::Ring,
     round::{ROUND_ASKS_MAX, RoundAnswer, RoundRequest, TaskResult, TaskStep},
     tick::Tick,
@@ -373,8 +373,8 @@ impl MaintenanceScheduler {
             Input::Ring { me, ring, rows } => self.follow(now, me, ring, rows),
             Input::View { view } => self.note_view(now, view),
             Input::Corrupt { store_key } => {
-                if self.owns(&store_key) && self.backlog.add_unreadable(now, store_key) {
-                    self.rebuild.begin(1);
+                if self.owns(&store_key) {
+                    self.schedule_rebuild(now, store_key);
                 }
             }
             Input::Missing { partition } => self.exchange.begin(self.sync_peers.request_partition(partition)),
@@ -449,11 +449,12 @@ impl MaintenanceScheduler {
         };
         let is_exchange = |task: &Task| matches!(task, Task::Exchange(_));
         let is_handoff = |task: &Task| matches!(task, Task::Handoff(_));
-        let is_rebuild = |task: &Task| matches!(task, Task::Rebuild(_));
+        // The delay counts as running, so that `repair run --wait` waits for the first attempt.
+        let rebuilds = runs(|task| matches!(task, Task::Rebuild(_))) || self.backlog.has_delayed_rebuild(self.now);
         MaintenanceStatus {
             exchange: self.exchange.seen(state(runs(is_exchange), self.sync_peers.has_requests())),
             hints: self.hints.seen(state(runs(is_handoff), self.backlog.has_hints())),
-            rebuild: self.rebuild.seen(state(runs(is_rebuild), self.backlog.unreadable() > 0)),
+            rebuild: self.rebuild.seen(state(rebuilds, self.backlog.unreadable() > 0)),
             unreadable: self.backlog.unreadable() as u64,
             unreadable_forgotten: self.backlog.forgotten(),
             share_permille: self.pace.share(),
@@ -572,11 +573,7 @@ impl MaintenanceScheduler {
         match task {
             Task::Survey | Task::Learn { .. } | Task::FetchLayout { .. } => {}
             Task::Move(step) => {
-                for store_key in step.corrupt() {
-                    if self.backlog.add_unreadable(now, *store_key) {
-                        self.rebuild.begin(1);
-                    }
-                }
+                step.corrupt().iter().for_each(|store_key| self.schedule_rebuild(now, *store_key));
                 self.moves.ended(now, &self.holdings, &step, end);
             }
             Task::Exchange(exchange) => self.exchange_ended(now, &exchange, end),
@@ -607,11 +604,7 @@ impl MaintenanceScheduler {
 
     fn exchange_ended(&mut self, now: Tick, exchange: &Exchange, end: TaskResult) {
         let (report, partition, peer) = (exchange.report(), exchange.view().prefix, exchange.peer());
-        for store_key in &report.corrupt {
-            if self.backlog.add_unreadable(now, *store_key) {
-                self.rebuild.begin(1);
-            }
-        }
+        report.corrupt.iter().for_each(|store_key| self.schedule_rebuild(now, *store_key));
         self.exchange.repaired += report.pulled + report.pushed;
         self.exchange.failed += report.refused;
         self.sync_peers.exchange_ended(now, partition, peer, end);
@@ -630,6 +623,16 @@ impl MaintenanceScheduler {
                     self.exchange.finish(now, 1);
                 }
             }
+        }
+    }
+
+    fn schedule_rebuild(&mut self, now: Tick, store_key: StoreKey) {
+        let view = self.holdings.view(self.holdings.layout().partition(&store_key.id()));
+        // A sole owner's record is replaced only if an operator accepts the loss.
+        let is_sole_owner = self.holdings.me().is_some_and(|me| self.holdings.oldest_owners(&view) == [me]);
+        let due = if is_sole_owner { now } else { now.after(REBUILD_DELAY_MS) };
+        if self.backlog.add_unreadable(due, store_key) {
+            self.rebuild.begin(1);
         }
     }
 

@@ -22,6 +22,11 @@ use crate::{
 /// into a `u32`.
 pub const OPERATION_REPLICAS_MAX: usize = 32;
 
+/// How long after an operation began its coordinator trusts that the copies it has counted still exist. A slower write
+/// is sent once more, and a rebuild waits for longer than this. It is the default timeout of a request, so only writes
+/// with a longer one pay for the second round.
+pub const ACK_LEASE_MS: u64 = 2_000;
+
 /// The majority of a configuration of which `present` owners remain and `lost` were force-removed: more than half of
 /// the remaining owners, and enough to meet every majority of all owners that included a remaining one. What only
 /// force-removed owners had is lost; what one remaining owner had as well must be found by asking such a majority.

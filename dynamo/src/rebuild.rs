@@ -9,6 +9,9 @@
 //! at `quorum` is at a majority of them. The owners of newer configurations are also asked, and their records are
 //! merged, but nothing relies on them.
 //!
+//! The record may have held a write that its coordinator has counted, and that has yet to reach the others. So the
+//! scheduler waits for [`REBUILD_DELAY_MS`] first. Draining the coordinators instead would need all of them to respond.
+//!
 //! A register may have held a vote that its proposer still counts. So the other owners first promise a higher ballot:
 //! each has then accepted that proposal already, or never will.
 //!
@@ -28,11 +31,16 @@ use crate::{
     layout::{NodeIndex, View},
     local_partitions::LocalPartitions,
     operation::Address,
+    quorum::ACK_LEASE_MS,
     record,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest, WriteOperation},
     round::{MergeResult, RoundAnswer, RoundRequest, TaskResult, TaskStep, merge_result},
     version::Object,
 };
+
+/// The time between finding a record unreadable and reading the other owners. The margin allows each node's monotonic
+/// clock to run 10% fast or slow.
+pub const REBUILD_DELAY_MS: u64 = ACK_LEASE_MS + ACK_LEASE_MS / 4;
 
 #[derive(Debug)]
 pub struct Rebuild {

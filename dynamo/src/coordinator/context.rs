@@ -24,7 +24,7 @@ use crate::{
     ident::NodeId,
     layout::{Layout, NodeIndex, View},
     operation::{Address, Operation, Outcome, Receipt, Reply},
-    quorum::{ReplicaIndex, ReplicaSet},
+    quorum::{ACK_LEASE_MS, ReplicaIndex, ReplicaSet},
     region_role::RegionRole,
     replica::Write,
     ring::{LookupError, Ring},
@@ -105,6 +105,8 @@ pub(super) struct OperationState {
     /// The newest view that a replica reported; the operation restarts under it.
     pub(super) reported_view: Option<View>,
     pub(super) restarts: u8,
+    /// Whether it has reached its quorum too late, and is sending its record once more.
+    pub(super) is_confirming: bool,
     /// Whether something may have been written before its last restart.
     pub(super) maybe_applied: bool,
     /// Bytes of records that were counted for it when it began to wait for late answers.
@@ -133,7 +135,7 @@ pub(super) enum Transition {
     /// Also begins a write again that has to catch up first.
     Coordinate,
     /// A replica reported a newer view: restarts under it, or waits for the layouts that the view refers to.
-    /// Also resends a write that its witness did not confirm.
+    /// Also resends a write that its witness did not confirm, or that reached its quorum too late.
     Restart,
     /// The input did not match any call of the operation.
     Unmatched,
@@ -334,6 +336,12 @@ impl Shared {
 }
 
 impl OperationState {
+    /// Whether a copy that was counted may have been damaged since, and rebuilt from owners that did not have the write
+    /// yet. The second round needs no time limit: a rebuild that follows it finds the other copies of the first.
+    pub(super) fn must_confirm(&self, now: Tick) -> bool {
+        now.since(self.begun) > ACK_LEASE_MS && !self.is_confirming
+    }
+
     pub(super) fn reply(&mut self, outcome: Outcome, receipt: Receipt, shared: &mut Shared) {
         debug_assert!(!self.is_answered, "one reply for each request");
         self.is_answered = true;

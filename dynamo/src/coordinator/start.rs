@@ -110,6 +110,7 @@ pub(super) fn begin(
         is_unrouted,
         reported_view: None,
         restarts: 0,
+        is_confirming: false,
         maybe_applied: false,
         late_replies_bytes: 0,
         has_new_calls: false,

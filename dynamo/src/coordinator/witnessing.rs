@@ -144,6 +144,9 @@ impl Witnessing {
         if !self.is_in(&object, &state.operation.action) && !bug::is_on(Bug::WitnessHasAnyRecord) {
             return Transition::Wait;
         }
+        if state.must_confirm(shared.now) && state.route.writes_to_majority(&state.consistency) {
+            return Transition::Restart;
+        }
         shared.counters.witnessed += 1;
         self.reply.receipt.answered.push(state.route.node(self.witness));
         self.reply.receipt.durable += 1;

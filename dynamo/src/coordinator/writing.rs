@@ -391,6 +391,14 @@ impl Writing {
         if state.is_answered {
             return if self.pending.is_empty() { Transition::End } else { Transition::Wait };
         }
+        if state.must_confirm(shared.now)
+            && self.tally.is_durable()
+            && self.tally.durable().len() > 1
+            && state.route.writes_to_majority(&state.consistency)
+        {
+            state.is_confirming = true;
+            return Transition::Restart;
+        }
         match self.tally.verdict() {
             Verdict::Reached => self.succeed(state, shared),
             Verdict::Pending => Transition::Wait,

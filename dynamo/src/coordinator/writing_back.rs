@@ -1,6 +1,8 @@
 //! The end of a read at the level `atomic` whose owners had different records: their merge is on a majority before the
 //! reply. Otherwise a later read might meet only owners without it, and return something older.
 
+use alloc::boxed::Box;
+
 use bytes::Bytes;
 
 use super::{
@@ -29,10 +31,8 @@ pub(super) struct ReadResult {
 
 #[derive(Debug)]
 pub(super) struct WritingBack {
-    /// The reply, until it is sent.
-    reply: Option<(Outcome, Receipt)>,
-    /// The record of a touch at `each_quorum`, which the other regions must confirm before the reply.
-    for_regions: Option<Bytes>,
+    /// The reply and its record, until the reply is sent.
+    reply: Option<(Outcome, Receipt, Bytes)>,
     quorums: Quorums,
     holders: ReplicaSet,
     failed: ReplicaSet,
@@ -47,8 +47,7 @@ impl WritingBack {
         let (quorums, failed) = (state.route.majorities()?, shared.unreachable(&state.route).without(holders));
         let lacking = quorums.replicas().without(holders).without(failed);
         let writing_back = Self {
-            reply: Some((outcome, receipt)),
-            for_regions: state.writes_at_each_quorum().then(|| record.clone()),
+            reply: Some((outcome, receipt, record.clone())),
             quorums,
             holders,
             failed,
@@ -60,7 +59,7 @@ impl WritingBack {
         }
         // From here on, a touch may take effect even if it fails.
         state.maybe_applied |= state.writes() && !bug::is_on(Bug::TouchHidesDoubt);
-        if state.writes() && writing_back.for_regions.is_none() {
+        if state.writes() && !state.writes_at_each_quorum() {
             shared.stream(state, &record);
         }
         let (view, store_key) = (state.route.view, state.operation.address.store_key);
@@ -128,10 +127,16 @@ impl WritingBack {
                 Transition::End
             }
             Verdict::Reached => {
-                if let Some((outcome, receipt)) = self.reply.take() {
-                    match self.for_regions.take() {
-                        Some(record) => state.acknowledge(Reply { outcome, receipt }, Some(&record), shared),
-                        None => state.reply(outcome, receipt, shared),
+                if let Some((outcome, receipt, record)) = self.reply.take() {
+                    if state.must_confirm(shared.now) && self.holders.len() > 1 {
+                        state.is_confirming = true;
+                        let read = ReadResult { outcome, receipt, record, holders: ReplicaSet::NONE };
+                        return Transition::WriteBack(Box::new(read));
+                    }
+                    if state.writes_at_each_quorum() {
+                        state.acknowledge(Reply { outcome, receipt }, Some(&record), shared);
+                    } else {
+                        state.reply(outcome, receipt, shared);
                     }
                 }
                 let may_wait = !self.pending.is_empty() && shared.may_await_late_replies();

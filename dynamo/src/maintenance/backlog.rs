@@ -22,6 +22,8 @@ pub(super) struct Backlog {
     unreadable: BTreeMap<StoreKey, Unreadable>,
     /// When each of them is to be tried; a record that is being rebuilt is not listed.
     rebuilds: BTreeSet<(Tick, StoreKey)>,
+    /// When the last first attempt is due.
+    delayed_until: Tick,
     forgotten: u64,
     targets: BTreeMap<NodeId, Target>,
     /// When to look for hints again; `None` while a task does so.
@@ -49,6 +51,7 @@ impl Backlog {
         Self {
             unreadable: BTreeMap::new(),
             rebuilds: BTreeSet::new(),
+            delayed_until: now,
             forgotten: 0,
             targets: BTreeMap::new(),
             look_at: Some(now),
@@ -65,8 +68,8 @@ impl Backlog {
         self.forgotten
     }
 
-    /// Remembers an unreadable record; `false` if it is known already.
-    pub(super) fn add_unreadable(&mut self, now: Tick, store_key: StoreKey) -> bool {
+    /// Remembers an unreadable record, to be rebuilt no earlier than `due`; `false` if it is known already.
+    pub(super) fn add_unreadable(&mut self, due: Tick, store_key: StoreKey) -> bool {
         if self.unreadable.contains_key(&store_key) {
             return false;
         }
@@ -75,7 +78,13 @@ impl Backlog {
             return false;
         }
         self.unreadable.insert(store_key, Unreadable::default());
-        self.rebuilds.insert((now, store_key))
+        self.delayed_until = self.delayed_until.max(due);
+        self.rebuilds.insert((due, store_key))
+    }
+
+    /// Whether a record's first attempt is not due yet.
+    pub(super) fn has_delayed_rebuild(&self, now: Tick) -> bool {
+        now < self.delayed_until
     }
 
     pub(super) fn next_rebuild(&self) -> Option<Tick> {
@@ -108,10 +117,13 @@ impl Backlog {
         self.rebuilds.insert((now.after(wait_ms), store_key));
     }
 
-    /// A node came back: what failed may succeed.
+    /// A node came back: what failed may succeed. First attempts keep their delay.
     pub(super) fn retry_now(&mut self, now: Tick) {
         let waiting = core::mem::take(&mut self.rebuilds);
-        self.rebuilds = waiting.into_iter().map(|(due, store_key)| (due.min(now), store_key)).collect();
+        for (due, store_key) in waiting {
+            let has_failed = self.unreadable.get(&store_key).is_some_and(|record| record.failures > 0);
+            self.rebuilds.insert((if has_failed { due.min(now) } else { due }, store_key));
+        }
         self.look_now(now);
     }
 

@@ -2,14 +2,16 @@
 
 use std::{sync::Arc, vec, vec::Vec};
 
-use super::{Effect, Input, MaintenanceConfig, MaintenanceScheduler, SyncPeers};
+use super::{Effect, Input, MaintenanceConfig, MaintenanceScheduler, SyncPeers, TaskState};
 use crate::{
     bug::{Bug, assert_noticed},
-    ident::NodeId,
+    ident::{NodeId, StoreKey},
     layout::{Layout, MemberState, NodeIndex, View, round_robin::one_partition, spans::Span},
     local_partitions::LocalPartitions,
     peer::PartitionStatus,
+    quorum::ACK_LEASE_MS,
     rebalance::{RebalanceStep, next_step},
+    rebuild::REBUILD_DELAY_MS,
     ring::Ring,
     round::{HintTarget, RoundAnswer, RoundRequest, TaskResult},
     tick::Tick,
@@ -144,6 +146,22 @@ fn a_new_node_is_not_taken_for_the_one_whose_index_it_got() {
     maintenance.step(Tick(2), Input::Answer { call: looks.call, answer }, &mut effects);
     let is_scan = |effect: &Effect| matches!(effect.ask, RoundRequest::HintScan { target: NodeId(9), .. });
     assert!(effects.iter().any(is_scan), "{effects:?}");
+}
+
+#[test]
+fn a_rebuild_reads_no_owner_until_the_lease_of_a_write_in_flight_has_ended() {
+    let ring = ring_of([one_partition(1, None, &[0, 1, 2], &[], Span::stable(1))]);
+    let config = MaintenanceConfig::new(Some(NodeIndex(0)), ring, vec![PartitionStatus::new(view(1, 1))], 7);
+    let (mut maintenance, mut effects) = (MaintenanceScheduler::new(config, Tick(0)), Vec::new());
+    let reads = |effects: &[Effect]| effects.iter().filter(|it| matches!(it.ask, RoundRequest::Peer { .. })).count();
+    maintenance.step(Tick(0), Input::Corrupt { store_key: StoreKey([7; 32]) }, &mut effects);
+    for reachable in [false, true] {
+        maintenance.step(Tick(1), Input::PeerState { node: NodeIndex(1), reachable }, &mut effects);
+    }
+    maintenance.step(Tick(ACK_LEASE_MS), Input::AcceptLoss, &mut effects);
+    assert_eq!((reads(&effects), maintenance.status().rebuild.state), (0, TaskState::Running));
+    maintenance.step(Tick(REBUILD_DELAY_MS), Input::Deadline, &mut effects);
+    assert_eq!(reads(&effects), 2);
 }
 
 #[test]

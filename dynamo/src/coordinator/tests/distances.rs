@@ -6,6 +6,7 @@ use crate::{
     group::{Detail, Item},
     layout::{View, spans::Span},
     operation::Receipt,
+    quorum::ACK_LEASE_MS,
 };
 
 /// Node `me` of five, where nodes 0 and 1 are 220 ms away. The owners are nodes 0, 1 and 2.
@@ -93,6 +94,20 @@ fn a_coordinator_that_cannot_reach_the_witness_waits_for_the_second_copy_itself(
         desk.store_at(3 - cut);
         assert_eq!(desk.reply().receipt.durable, copies);
     }
+}
+
+#[test]
+fn a_witnessed_put_that_outlasts_its_lease_is_retried_with_its_real_w() {
+    let mut desk = distant(2);
+    let (call, w) = submit(&mut desk, Level::Quorum, put_of("v", Basis::Beside));
+    assert_eq!(w, 1);
+    let receipt = Receipt { answered: vec![NodeIndex(0)], epoch: 4, need: 1, durable: 1, ..Receipt::default() };
+    let outcome = Outcome::Stored { context: None, siblings: 1, clock: 1 };
+    desk.now = desk.now.after(ACK_LEASE_MS + 1);
+    desk.step(Input::Forwarded { call, result: Ok(Reply { outcome, receipt }) });
+    let read = desk.local_read();
+    desk.answer(read, ReplicaReply::Record(record_of(&written(1, "v"))));
+    assert_eq!((desk.has_reply(), forwarded(&mut desk).1), (false, 0));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Puts and deletes.
 
 use super::*;
-use crate::{layout::View, replica::MintBasis};
+use crate::{layout::View, quorum::ACK_LEASE_MS, replica::MintBasis};
 
 #[test]
 fn section_4_5_a_put_sends_to_the_others_while_it_commits_and_is_answered_at_w() {
@@ -56,6 +56,49 @@ fn a_put_that_w_others_have_succeeds_although_its_own_commit_failed_or_hangs() {
         assert_eq!((reply.receipt.answered, reply.receipt.durable), (vec![NodeIndex(1), NodeIndex(2)], 2));
         assert!(desk.is_done());
     }
+}
+
+/// Commits the merge that was sent to this node's replica.
+fn store_here(desk: &mut TestCoordinator) {
+    let call = desk.take(|effect| match effect {
+        Effect::LocalWrite { call, operation: WriteOperation::Merge { .. } } => *call,
+        _ => None,
+    });
+    desk.step(Input::LocalWrite { call, outcome: ReplicaReply::Stored });
+}
+
+#[test]
+fn a_put_that_outlasts_its_lease_is_stored_once_more() {
+    for is_late in [false, true] {
+        let mut desk = TestCoordinator::new(3, 3);
+        let local = desk.put_and_mint(Level::Quorum);
+        desk.commit(local, minted(&written(1, "v"), true));
+        desk.pass(ACK_LEASE_MS + u64::from(is_late));
+        desk.store_at(1);
+        if is_late {
+            desk.store_at(1);
+            assert!(!desk.has_reply(), "the first copy may have been rebuilt without the write");
+            desk.pass(ACK_LEASE_MS + 1);
+            store_here(&mut desk);
+        }
+        assert_eq!(context_of(&desk.reply().outcome), written(1, "v").seen());
+    }
+}
+
+#[test]
+fn a_write_back_that_outlasts_its_lease_is_stored_once_more() {
+    let mut desk = TestCoordinator::new(2, 2);
+    desk.ask_with_hops(0, Consistency::ATOMIC, Action::Get { without_values: false });
+    let local = desk.local_read();
+    desk.answer_local(local, ReplicaReply::Record(record_of(&written(1, "v"))));
+    let (peer, _) = desk.peer(1);
+    desk.answer(peer, ReplicaReply::Absent);
+    desk.pass(ACK_LEASE_MS + 1);
+    desk.store_at(1);
+    store_here(&mut desk);
+    assert!(!desk.has_reply());
+    desk.store_at(1);
+    assert_eq!(values(&desk.reply().outcome), ["v"]);
 }
 
 #[test]
