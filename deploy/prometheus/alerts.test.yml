@@ -233,6 +233,8 @@ tests:
   - name: a disk that is nearly full
     interval: 1m
     input_series:
+      - { series: 'quorate_store_low_on_space{job="quorate", instance="n1"}', values: '0x30' }
+      - { series: 'quorate_store_low_on_space{job="quorate", instance="n4"}', values: '1x30' }
       - { series: 'quorate_store_used_bytes{job="quorate", instance="n1"}', values: '74x30' }
       - { series: 'quorate_store_used_bytes{job="quorate", instance="n2"}', values: '76x30' }
       - { series: 'quorate_store_used_bytes{job="quorate", instance="n3"}', values: '0x30' }
@@ -246,6 +248,7 @@ tests:
         eval_time: 16m
         exp_samples:
           - { labels: '{alertname="QuorateDiskNearlyFull", instance="n2"}', value: 1 }
+          - { labels: '{alertname="QuorateDiskNearlyFull", instance="n4"}', value: 1 }
 
   # n2 comes back in time.
   - name: reaping waits for a node

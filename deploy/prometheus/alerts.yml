@@ -163,16 +163,17 @@ groups:
             Run `quorate status` for the cause. If the store is full, free disk space, raise `max_bytes`, or delete
             keys. If it has failed, check the disk and restart the node.
 
-      # A node rejects writes at 85%.
+      # The ratio covers 0.2.0 and earlier, which lack the first metric.
       - alert: QuorateDiskNearlyFull
-        expr: quorate_store_used_bytes / quorate_store_capacity_bytes > 0.75
+        expr: quorate_store_low_on_space == 1 or quorate_store_used_bytes / quorate_store_capacity_bytes > 0.75
         for: 15m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its disk capacity"
+          summary: "{{ $labels.instance }} is running out of disk space"
           description: >-
-            The node rejects writes at 85%. Its capacity is `max_bytes`, or the disk space not taken by other files.
+            Its disk is low on free space or inodes, or a shard is using 75% of its capacity and will reject writes at
+            85%.
           action: >-
             Free disk space, raise `max_bytes`, or add a node with `quorate serve --join HOST:PORT`. `quorate status`
             shows whether reaping is waiting for a node.

@@ -43,6 +43,7 @@ mod faults {
     pub(crate) mod clocks;
     mod detection;
     mod failures;
+    mod full_disk;
     mod hostile;
     mod latency;
     mod losses;

@@ -3,6 +3,7 @@
 
 pub mod autopilot;
 pub mod backup;
+pub mod capacity;
 pub mod compact;
 pub mod load;
 pub mod names;

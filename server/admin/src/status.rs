@@ -15,7 +15,7 @@ use dynamo::{
 use futures_util::future::join3;
 use health::OwnerCoverage;
 use isolation::Isolation;
-use reports::{release, upgrade::UpgradeState, warnings::WarningCode};
+use reports::{capacity::Capacity, release, upgrade::UpgradeState, warnings::WarningCode};
 use serde_json::{Value, json};
 
 use crate::{
@@ -143,6 +143,11 @@ pub fn is_serving(node: &NodeStatus) -> bool {
     node.answer.as_ref().is_ok_and(|answer| answer.state == "serving")
 }
 
+/// `None` if the node did not answer, or its release does not report it.
+pub fn capacity(node: &NodeStatus) -> Option<Capacity> {
+    Capacity::from_counters(&node.answer.as_ref().ok()?.counters)
+}
+
 /// The names of the nodes that reaping is waiting for, according to any node.
 pub fn reaping_waits_for(nodes: &[NodeStatus]) -> Vec<String> {
     let blocked = nodes.iter().flat_map(|node| &node.warnings).filter(|it| it.code == WarningCode::ReapingBlocked);
@@ -199,6 +204,7 @@ fn node_as_json(node: &NodeStatus) -> Value {
             "keys": answer.keys,
             "disk_bytes": answer.disk_bytes,
             "disk_bytes_max": answer.disk_bytes_max,
+            "storage": capacity(node),
             "resident_bytes": answer.resident_bytes,
             "connections": answer.connections,
             "warnings": answer.warnings,

@@ -62,7 +62,10 @@ pub use api::{
     sweep::SweepPage,
 };
 pub use config::{BUDGET_BYTES_MIN, StoreConfig, StoreIdentity};
-pub use disk::{filesystem::is_in_container, health::Health};
+pub use disk::{
+    filesystem::{SpaceLevel, is_in_container},
+    health::Health,
+};
 pub use error::OpenError;
 pub use group_commit::{
     completion::{Completion, CompletionQueue, Progress},

@@ -13,7 +13,7 @@ use dynamo::{
 use reports::{backup::RESTORING, names::list, warnings::WarningCode};
 use serde_json::{Value, json};
 
-use super::isolation::Isolation;
+use super::{capacity, isolation::Isolation};
 use crate::{
     client::{ClusterConnection, NodeStatus, QuorumCoverage},
     format,
@@ -183,6 +183,13 @@ impl Missing<'_> {
             let who = list(&without_writes);
             return Some(format!("{who} can't accept writes; the other owners still do. {}", self.remedy()));
         }
+        let full = names(self.nodes.iter().filter(|node| capacity(node).is_some_and(|it| it.full)));
+        if !full.is_empty() {
+            return Some(format!(
+                "storage is full on {}, so writes there may be refused at any time. Free up space or add nodes",
+                list(&full)
+            ));
+        }
         let is_damaged = |node: &&NodeStatus| node.repair.as_ref().is_some_and(|repair| repair.unreadable > 0);
         let unreadable = names(self.nodes.iter().filter(is_damaged));
         if !unreadable.is_empty() {
@@ -261,7 +268,7 @@ impl Health {
         let missing = Missing { layout, nodes, losses, apart, staged };
         let outage = missing.outage().map(|text| (Risk::Outage, text));
         let risk = outage.or_else(|| missing.risk().map(|text| (Risk::Degraded, text)));
-        let (risk, text) = risk.unwrap_or_else(|| (Risk::Nothing, describe_healthy(layout)));
+        let (risk, text) = risk.unwrap_or_else(|| (Risk::Nothing, describe_healthy(layout, nodes)));
         let (away, apart) = (names(missing.away().into_iter()), apart.map_or(0, |apart| apart.partitions));
         Self { risk, text, partitions: layout.partitions(), losses: *losses, away, apart }
     }
@@ -311,7 +318,7 @@ impl fmt::Display for Health {
 }
 
 /// The first line if nothing is wrong.
-fn describe_healthy(layout: &Layout) -> String {
+fn describe_healthy(layout: &Layout, statuses: &[NodeStatus]) -> String {
     let nodes = layout.members.iter().filter(|member| member.state == MemberState::Active).count();
     let copies = nodes.min(usize::from(layout.replicas));
     let (nodes_word, partitions) = (if nodes == 1 { "node" } else { "nodes" }, format::grouped(layout.partitions()));
@@ -319,6 +326,10 @@ fn describe_healthy(layout: &Layout) -> String {
         format!("{} {nodes_word}, {partitions} partitions, all owners are up", format::grouped(nodes as u64));
     if copies < usize::from(layout.replicas) {
         text.push_str(&format!("; each key has {copies} of {} copies until more nodes join", layout.replicas));
+    }
+    let low = names(statuses.iter().filter(|node| capacity(node).is_some_and(|it| it.low)));
+    if !low.is_empty() {
+        text.push_str(&format!("; storage is nearly full on {}", list(&low)));
     }
     text
 }

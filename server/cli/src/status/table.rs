@@ -1,5 +1,6 @@
 //! The status of each node, as tables.
 
+use admin::status;
 use dynamo::layout::Layout;
 
 use crate::{
@@ -9,10 +10,17 @@ use crate::{
 
 pub(super) fn nodes(nodes: &[NodeStatus]) -> Rows {
     let mut rows = Rows::new(
-        "NODE | ADDRESS | STATE | VERSION | >UP | >EPOCH | >KEYS | >DISK | >MEMORY | >CONNECTIONS | PEERS | GOSSIP",
+        "NODE | ADDRESS | STATE | VERSION | >UP | >EPOCH | >KEYS | >DISK | >CAPACITY | >USED | >FREE | >MEMORY | \
+         >CONNECTIONS | PEERS | GOSSIP",
     );
     for node in nodes {
         let (name, address) = (node.name.clone(), node.address.clone());
+        let [capacity, used, free] = match status::capacity(node) {
+            Some(it) => {
+                [output::bytes(it.capacity_bytes), format!("{}%", it.used_percent), output::bytes(it.disk_free_bytes)]
+            }
+            None => ["-"; 3].map(str::to_owned),
+        };
         match &node.answer {
             Ok(answer) => rows.push([
                 name,
@@ -23,13 +31,16 @@ pub(super) fn nodes(nodes: &[NodeStatus]) -> Rows {
                 answer.epoch.to_string(),
                 output::grouped(answer.keys),
                 output::bytes(answer.disk_bytes),
+                capacity,
+                used,
+                free,
                 output::bytes(answer.resident_bytes),
                 output::grouped(answer.connections),
                 tally(peers(node).map(|(state, _, count)| (state, count)), "up"),
                 tally(peers(node).map(|(_, gossip, count)| (gossip, count)), "alive"),
             ]),
             Err(_) => {
-                let mut cells = [const { String::new() }; 12].map(|_| "-".to_owned());
+                let mut cells = ["-"; 15].map(str::to_owned);
                 cells[..3].clone_from_slice(&[name, address, "unreachable".to_owned()]);
                 rows.push(cells);
             }

@@ -7,11 +7,13 @@ use dynamo::{
     coordinator::is_disk_slower,
     departures::Departure,
     layout::{Member, MemberState, NodeIndex},
+    replica::SOFT_PERCENT,
     ring::topology::LISTED_PEERS_MAX,
     upgrade::{ClusterVersion, NodeVersions},
 };
 use reports::{
     backup::RESTORING,
+    capacity::Capacity,
     names::list,
     release,
     units::duration,
@@ -27,7 +29,7 @@ use server::{
     process::counters::Counters,
     worker::NodeParts,
 };
-use store::{self, Health, HintStatus, Pressure};
+use store::{self, Health, HintStatus, SpaceLevel};
 
 use super::peer_report::{PeerReport, PeerView};
 use crate::certificates;
@@ -37,6 +39,7 @@ pub(super) fn encode(node: &NodeParts, header: ReplyHeader, mut wire: status_rep
     let mut counters =
         Vec::from_iter(Counters::sum(&node.counters).into_iter().map(|(name, value, help)| counter(name, value, help)));
     counters.extend(store_counters(&store));
+    counters.extend(capacity(&store).counters());
     let hints = node.store.hints().status();
     let peers = PeerReport::new(node, &known, &hints);
     counters.extend(hint_counters(&hints));
@@ -75,15 +78,58 @@ pub(crate) fn state(node: &NodeParts, store: &store::StoreStatus) -> &'static st
         "draining"
     } else if !store.is_sound() {
         "failed"
-    } else if is_read_only(store) {
+    } else if store.space_level() == SpaceLevel::ReadOnly {
         "read-only"
     } else {
         "serving"
     }
 }
 
-fn is_read_only(store: &store::StoreStatus) -> bool {
-    store.shards.iter().any(|shard| shard.pressure != Pressure::Free)
+fn capacity(store: &store::StoreStatus) -> Capacity {
+    Capacity {
+        used_bytes: store.shards.iter().map(|shard| shard.live_bytes).sum(),
+        capacity_bytes: store.shards.iter().map(|shard| shard.capacity_bytes).fold(0, u64::saturating_add),
+        used_percent: store.shards.iter().map(|shard| shard.used_percent).max().unwrap_or(0),
+        disk_free_bytes: store.disk_free_bytes,
+        low: store.space_level() >= SpaceLevel::Low,
+        full: store.space_level() >= SpaceLevel::Full,
+    }
+}
+
+/// These contain no measurements, so that `status` can list a warning once for all nodes that share it.
+fn space_warnings(node: &NodeParts, store: &store::StoreStatus, hints: &HintStatus) -> Vec<String> {
+    let shards = store.shards.iter().map(|shard| shard.space_level).max().unwrap_or_default();
+    let problem = match (shards, store.disk_level) {
+        (SpaceLevel::ReadOnly, _) => {
+            Some("storage is (nearly) full: writes are refused, but reads and deletes still work".to_owned())
+        }
+        (SpaceLevel::Full, _) => Some("storage is too full for some writes, which were refused".to_owned()),
+        (_, SpaceLevel::Full | SpaceLevel::ReadOnly) => {
+            Some("the disk is full: writes may be refused at any time".to_owned())
+        }
+        (SpaceLevel::Low, _) => Some(format!("storage is nearly full: writes will be refused at {SOFT_PERCENT}%")),
+        (SpaceLevel::Ample, SpaceLevel::Low) => Some("the disk is nearly full".to_owned()),
+        (SpaceLevel::Ample, SpaceLevel::Ample) => None,
+    };
+    let is_at_limit = node.config.max_bytes > 0 && capacity(store).capacity_bytes >= node.config.max_bytes;
+    let remedy =
+        if is_at_limit && store.disk_level == SpaceLevel::Ample { "raise max_bytes" } else { "free disk space" };
+    let advise = |problem: String| format!("{problem}; {remedy}, delete keys or add nodes. {}", node.reaping.outlook());
+    let mut warnings = Vec::from_iter(problem.map(advise));
+    if store.inode_level != SpaceLevel::Ample {
+        warnings.push(
+            "the disk has few or no free inodes, which journals and compaction need; delete other programs' files"
+                .to_owned(),
+        );
+    }
+    if hints.is_low_on_space {
+        warnings.push(
+            "hint storage is (nearly) full, so this node may refuse to act as a fallback; bring back the nodes that \
+             its hints are for"
+                .to_owned(),
+        );
+    }
+    warnings
 }
 
 /// Warnings about secrets, certificates and users.
@@ -194,13 +240,7 @@ fn warnings(
             ))),
         }
     }
-    if is_read_only(store) {
-        warnings.push(other(format!(
-            "storage is (nearly) full: writes are refused, but reads and deletes still work; free disk space or \
-             delete keys. {}",
-            node.reaping.outlook()
-        )));
-    }
+    warnings.extend(space_warnings(node, store, hints).into_iter().map(other));
     warnings.extend(slow_disk(node.store.disk_wait_ms(), known).map(|text| coded(WarningCode::SlowDisk, "", text)));
     match &hints.health {
         Health::Sound => {}

@@ -208,10 +208,12 @@ function nodesTable({ feeds }) {
   const names = members.map((member) => member.name);
   const memberOf = ({ name }) => members.find((member) => member.name === name && member.state !== 'gone');
   const ifAnswers = (draw) => (node) => (node.peers ? draw(node) : '–');
-  const disk = (node) => [
-    node.disk_bytes_max > 0 && bar(node.disk_bytes / node.disk_bytes_max, node.disk_bytes > 0.8 * node.disk_bytes_max ? 'warning' : ''),
-    bytes(node.disk_bytes), node.disk_bytes_max > 0 && el('small', {}, ` of ${bytes(node.disk_bytes_max)}`),
+  const disk = ({ disk_bytes: size, disk_bytes_max: limit, storage }) => [
+    bytes(size),
+    storage ? el('small', {}, ` ${bytes(storage.disk_free_bytes)} free`) : limit > 0 && el('small', {}, ` of ${bytes(limit)}`),
   ];
+  const capacity = ({ used_percent: used, capacity_bytes: total, low }) =>
+    [bar(used / 100, low ? 'warning' : ''), `${used} %`, el('small', {}, ` of ${bytes(total)}`)];
   return table('Nodes', [
     ['Node', (node) => [el('b', {}, node.name), el('small', {}, memberOf(node)?.zone ?? node.address)], 'name'],
     ['State', (node) => nodeBadge(node.state)],
@@ -219,6 +221,7 @@ function nodesTable({ feeds }) {
     ['Operations', (node) => (latest.get(node.name) ? perSecond(operations(latest.get(node.name))) : '–'), 'number'],
     ['Records', ifAnswers((node) => count(node.keys)), 'number'],
     ['Disk', ifAnswers(disk), 'number'],
+    ['Capacity', (node) => (node.storage ? capacity(node.storage) : '–'), 'number'],
     ['Memory', ifAnswers((node) => bytes(node.resident_bytes)), 'number'],
     ['Version', ifAnswers((node) => [node.version, node.commit && el('small', {}, ` ${node.commit}`)])],
     ['Uptime', ifAnswers((node) => duration(node.uptime_seconds)), 'number'],

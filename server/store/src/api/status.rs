@@ -1,10 +1,16 @@
 //! The store's status, for `quorate status`, metrics and tests.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{
+    sync::atomic::Ordering,
+    time::{Duration, Instant},
+};
 
 use super::store::Store;
 use crate::{
-    disk::{filesystem, health::Health},
+    disk::{
+        filesystem::{self, SpaceLevel},
+        health::Health,
+    },
     lmdb::space::Pressure,
     shard::state::Shard,
 };
@@ -22,12 +28,19 @@ pub struct StoreStatus {
     pub cache_misses: u64,
     /// Bytes of the cached records.
     pub cache_bytes: u64,
+    /// The free space of the file system, which journals, hints and other programs use too.
+    pub disk_free_bytes: u64,
+    pub disk_level: SpaceLevel,
+    pub inode_level: SpaceLevel,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardStatus {
     pub health: Health,
     pub pressure: Pressure,
+    pub space_level: SpaceLevel,
+    /// How full it is. It refuses values at [`dynamo::replica::SOFT_PERCENT`].
+    pub used_percent: u64,
     /// Records, tombstones included.
     pub records: u64,
     /// Partitions that have a row here.
@@ -60,6 +73,11 @@ impl Store {
     pub fn status(&self) -> StoreStatus {
         StoreStatus::of(self)
     }
+
+    /// Whether a shard, the disk or the hint store is low on space, or worse.
+    pub fn is_short_of_space(&self) -> bool {
+        self.status().space_level() >= SpaceLevel::Low || self.hints().status().is_low_on_space
+    }
 }
 
 impl StoreStatus {
@@ -72,8 +90,18 @@ impl StoreStatus {
         self.shards.iter().all(|shard| shard.health == Health::Sound)
     }
 
+    /// The worst level of any shard and of the disk.
+    pub fn space_level(&self) -> SpaceLevel {
+        self.shards.iter().map(|shard| shard.space_level).fold(self.disk_level.max(self.inode_level), Ord::max)
+    }
+
     pub(super) fn of(store: &Store) -> Self {
         let (snapshots, oldest_snapshot) = store.oldest_reader();
+        let disks = store.shards().map(|shard| {
+            let tables = shard.tables.current();
+            (filesystem::available_bytes(&tables.file), filesystem::space_levels(&tables.file))
+        });
+        let (disk_free_bytes, (disk_level, inode_level)) = disks.min().unwrap_or_default();
         Self {
             shards: store.shards().map(ShardStatus::of).collect(),
             snapshots,
@@ -81,6 +109,9 @@ impl StoreStatus {
             cache_hits: store.cache_counts.hits.load(Ordering::Relaxed),
             cache_misses: store.cache_counts.misses.load(Ordering::Relaxed),
             cache_bytes: store.shards().map(|shard| shard.tables.overlays.cached_bytes()).sum(),
+            disk_free_bytes,
+            disk_level,
+            inode_level,
         }
     }
 }
@@ -88,14 +119,17 @@ impl StoreStatus {
 impl ShardStatus {
     fn of(shard: &Shard) -> Self {
         let gauges = &shard.gauges;
+        let space = *gauges.space();
         let (waiting_writes, waiting_bytes) = shard.queue.waiting();
         Self {
             health: shard.health.read(),
-            pressure: gauges.pressure(),
+            pressure: space.usage.pressure(),
+            space_level: space.level(Instant::now()),
+            used_percent: space.usage.used_percent(),
             records: shard.forest().records(),
             partitions: shard.views().len(),
-            live_bytes: gauges.live_bytes.load(Ordering::Relaxed),
-            capacity_bytes: gauges.capacity_bytes.load(Ordering::Relaxed),
+            live_bytes: space.usage.live_bytes,
+            capacity_bytes: space.usage.capacity_bytes,
             disk_bytes: filesystem::occupied_bytes(&shard.tables.current().file),
             waiting_writes,
             waiting_bytes,

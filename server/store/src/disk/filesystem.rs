@@ -10,6 +10,13 @@ use crate::error::{OpenError, PageError};
 
 const OVERLAY: u64 = 0x794c_7630;
 
+/// The free space below which a disk is low, and full. These are absolute, because a large disk that is mostly used still
+/// has plenty of room. The second exceeds the ballast, so that releasing it does not hide a full disk.
+const FREE_BYTES_MIN: (u64, u64) = (2 << 30, 64 << 20);
+
+/// The same for inodes: busy journals create hundreds of segments, and a compaction a few files.
+const FREE_INODES_MIN: (u64, u64) = (1_024, 16);
+
 /// File systems on which LMDB must not be used (its documentation excludes remote ones, because their locks and maps
 /// are not coherent) or on which a mapped file may change under its reader (a copy-up of an overlay).
 const UNSAFE: &[(u64, &str)] = &[
@@ -92,6 +99,35 @@ pub(crate) fn ask_for_writing_in_place(_directory: &Path) {}
 /// system does not say.
 pub(crate) fn available_bytes(file: &File) -> u64 {
     rustix::fs::fstatvfs(file).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+/// How short of space a store or its disk is. It is only reported, and does not decide which writes are admitted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceLevel {
+    #[default]
+    Ample,
+    Low,
+    /// Some writes still fit into space that the store already holds, but any may be refused.
+    Full,
+    ReadOnly,
+}
+
+/// The levels of a file system's blocks and of its inodes.
+pub(crate) fn space_levels(file: &File) -> (SpaceLevel, SpaceLevel) {
+    let Ok(found) = rustix::fs::fstatvfs(file) else { return Default::default() };
+    let [free, total] = [found.f_bavail, found.f_blocks].map(|blocks| blocks.saturating_mul(found.f_frsize));
+    (space_level(free, total, FREE_BYTES_MIN), space_level(found.f_favail, found.f_files, FREE_INODES_MIN))
+}
+
+/// The thresholds scale down on small file systems. Those without a fixed total report 0, and are never short.
+fn space_level(free: u64, total: u64, (low, full): (u64, u64)) -> SpaceLevel {
+    if free < full.min(total / 16) {
+        SpaceLevel::Full
+    } else if free < low.min(total / 8) {
+        SpaceLevel::Low
+    } else {
+        SpaceLevel::Ample
+    }
 }
 
 /// Bytes that this process may still take: some are reserved for root.
@@ -200,6 +236,26 @@ impl OpenError {
                 }
             }
             error => Self::engine(path, action)(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{FREE_BYTES_MIN, SpaceLevel, space_level};
+
+    #[test]
+    fn a_disk_is_low_only_if_both_its_free_share_and_its_free_bytes_are_small() {
+        for (free, total, level) in [
+            (20 << 30, 4 << 40, SpaceLevel::Ample),
+            (1 << 30, 4 << 40, SpaceLevel::Low),
+            (32 << 20, 4 << 40, SpaceLevel::Full),
+            (30 << 20, 200 << 20, SpaceLevel::Ample),
+            (20 << 20, 200 << 20, SpaceLevel::Low),
+            (0, 200 << 20, SpaceLevel::Full),
+            (0, 0, SpaceLevel::Ample),
+        ] {
+            assert_eq!(space_level(free, total, FREE_BYTES_MIN), level, "{free} of {total}");
         }
     }
 }

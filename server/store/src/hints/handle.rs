@@ -28,7 +28,7 @@ use crate::{
         queue::{Flow, Rejected, Submission},
     },
     limits::{MAP_BYTES, mappable_bytes},
-    lmdb::space::Space,
+    lmdb::space::{LOW_PERCENT, Space},
     recent_writes::RecentWrites,
     wal::commit_log::CommitLog,
 };
@@ -50,6 +50,8 @@ pub struct HintStatus {
     pub health: Health,
     /// The most that may be kept.
     pub bounds: HintBounds,
+    /// Whether the hints are near one of their bounds, or their file is nearly full.
+    pub is_low_on_space: bool,
     /// The hints of each node that has any.
     pub backlog: Vec<(NodeId, HintUsage)>,
     /// Hints that could not be verified and were set aside, since the data directory was created.
@@ -132,10 +134,17 @@ impl Hints {
     pub fn status(&self) -> HintStatus {
         let shared = &*self.shared;
         let read = |gauge: &std::sync::atomic::AtomicU64| gauge.load(Ordering::Relaxed);
+        let backlog = shared.backlog();
+        let sizes = || backlog.iter().map(|(_, usage)| usage.bytes);
+        let is_near = |bytes: u64, bytes_max: u64| bytes > bytes_max / 100 * LOW_PERCENT;
+        let is_low_on_space = is_near(sizes().sum(), shared.bounds.total_bytes_max)
+            || sizes().any(|bytes| is_near(bytes, shared.bounds.target_bytes_max))
+            || !backlog.is_empty() && read(&shared.gauges.used_percent) >= LOW_PERCENT;
         HintStatus {
             health: shared.health.read(),
             bounds: shared.bounds,
-            backlog: shared.backlog(),
+            is_low_on_space,
+            backlog,
             aside: shared.aside_count(),
             kept: read(&shared.gauges.kept),
             refused: self.refused(),

@@ -51,6 +51,8 @@ pub(super) struct Gauges {
     pub(super) delivered: AtomicU64,
     pub(super) commits: AtomicU64,
     pub(super) commit_us: AtomicU64,
+    /// How full the file was before the last group.
+    pub(super) used_percent: AtomicU64,
 }
 
 impl SharedHints {

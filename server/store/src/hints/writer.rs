@@ -112,6 +112,9 @@ impl HintWriter {
         }
         if operations.is_empty() {
             self.ballast.restore();
+            if let Ok(usage) = self.log.measure(&self.space) {
+                self.shared.gauges.used_percent.store(usage.used_percent(), Ordering::Relaxed);
+            }
             return;
         }
         // Neighbouring names share pages. The sort is stable, so operations on one name stay in the order of their
@@ -168,6 +171,7 @@ impl HintWriter {
     fn commit(&mut self, replies: &mut GroupReplies, operations: &[NumberedOperation]) -> Result<(), AbortReason> {
         let shared = Arc::clone(&self.shared);
         let usage = self.log.measure(&self.space).map_err(AbortReason::by_engine)?;
+        shared.gauges.used_percent.store(usage.used_percent(), Ordering::Relaxed);
         let is_delete = operations.iter().all(|(_, operation)| is_drop(operation));
         let need = SpaceNeeded {
             writes: operations.len() as u64,

@@ -14,11 +14,17 @@ use std::{
     time::{Duration, Instant},
 };
 
-use dynamo::replica::{HARD_PERCENT, SOFT_PERCENT};
+use dynamo::{
+    merkle::NODE_BYTES,
+    replica::{HARD_PERCENT, SOFT_PERCENT},
+};
 use rustix::io::Errno;
 
 use super::{pages::Pages, schema::BLOCKS, traits::Journalled};
-use crate::{disk::filesystem, error::is_out_of_space};
+use crate::{
+    disk::filesystem::{self, SpaceLevel},
+    error::is_out_of_space,
+};
 
 /// Space is reserved in steps of this size, so that few commits pay for it.
 const STEP_BYTES_MAX: u64 = 64 << 20;
@@ -42,6 +48,15 @@ pub(crate) const DELETES_AT_ONCE: usize = 4;
 /// Every other write leaves space for this many transactions of deletes: pages that one of them frees can be used by
 /// the third after it.
 const DELETES_AHEAD: u64 = 3;
+
+/// Even the smallest group of values needs space for the tree nodes that its commit may store.
+const GROUP_BYTES_MIN: u64 = 16 * NODE_BYTES as u64;
+
+/// A store that is this full is low on space, which leaves time to act before [`SOFT_PERCENT`].
+pub(crate) const LOW_PERCENT: u64 = 75;
+
+/// How long a refused group is reported unless space is freed: longer than clients and hint delivery wait to retry.
+const REFUSAL_REPORTED_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
@@ -67,6 +82,22 @@ pub(crate) struct SpaceUsage {
     blocks: u64,
     /// What the file may have at most. If the size limit was lowered below what is stored, that is more than the limit.
     map_bytes: u64,
+}
+
+/// What a writer last saw of its space. Usage alone does not tell whether writes fit: free pages may be scattered or held
+/// by readers, a group may need more than is left, and disk quotas do not show in the free space.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SpaceGauge {
+    pub(crate) usage: SpaceUsage,
+    refusal: Option<Refusal>,
+}
+
+/// The last group that did not fit.
+#[derive(Clone, Copy, Debug)]
+struct Refusal {
+    at: Instant,
+    spare_bytes: u64,
+    has_stored_since: bool,
 }
 
 /// The space that a group needs.
@@ -198,7 +229,7 @@ impl Space {
     /// Makes sure that a group of this size can't run out of space, neither on disk nor within the size limit, where
     /// LMDB's map ends. A group with other writes than deletes must leave the space that deletes will need.
     pub(crate) fn prepare(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> Result<(), NoSpace> {
-        let reserve = if need.is_delete { 0 } else { DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0) };
+        let reserve = if need.is_delete { 0 } else { usage.delete_reserve_bytes() };
         let worst = usage.worst_bytes(need.writes, need.bytes) + reserve;
         self.worst_bytes = worst;
         // LMDB may use free pages before it appends new ones.
@@ -249,7 +280,7 @@ impl Space {
     /// If there are free pages enough, of which readers may still hold some, only long values need space behind the
     /// file's end, because their pages must be neighbours. Space there is reserved now. Leaves what deletes will need.
     pub(crate) fn is_certain(&mut self, usage: &SpaceUsage, need: &SpaceNeeded) -> bool {
-        let worst = usage.checkpoint_bytes(need) + DELETES_AHEAD * usage.worst_bytes(DELETES_AT_ONCE as u64, 0);
+        let worst = usage.checkpoint_bytes(need) + usage.delete_reserve_bytes();
         let is_within = usage.end_bytes.saturating_sub(usage.live_bytes) >= 2 * worst;
         let end = usage.end_bytes + if is_within { 2 * need.bytes } else { worst };
         let limit = self.limit(usage, need);
@@ -321,6 +352,33 @@ impl Space {
     }
 }
 
+impl SpaceGauge {
+    /// Records that values were refused for lack of space.
+    pub(crate) fn refused(&mut self, at: Instant) {
+        self.refusal = Some(Refusal { at, spare_bytes: self.usage.spare_bytes(), has_stored_since: false });
+    }
+
+    /// Records that values were stored.
+    pub(crate) fn stored(&mut self) {
+        if let Some(refusal) = &mut self.refusal {
+            refusal.has_stored_since = true;
+        }
+    }
+
+    pub(crate) fn level(&self, now: Instant) -> SpaceLevel {
+        // Every checkpoint changes the spare space a little, so only twice as much counts as recovery.
+        let refusal = self.refusal.filter(|refusal| {
+            now < refusal.at + REFUSAL_REPORTED_FOR && self.usage.spare_bytes() / 2 <= refusal.spare_bytes
+        });
+        match (self.usage.used_percent(), refusal) {
+            (SOFT_PERCENT.., _) | (_, Some(Refusal { has_stored_since: false, .. })) => SpaceLevel::ReadOnly,
+            (_, Some(_)) => SpaceLevel::Full,
+            (LOW_PERCENT.., None) => SpaceLevel::Low,
+            (_, None) => SpaceLevel::Ample,
+        }
+    }
+}
+
 impl SpaceUsage {
     /// Counts what the tables do not have yet.
     pub(crate) fn with_pending(self, bytes: u64) -> Self {
@@ -336,9 +394,26 @@ impl SpaceUsage {
         }
     }
 
+    /// How full it is, on a scale where values are refused at [`SOFT_PERCENT`]. In a store of a few megabytes, the
+    /// reserve for deletes is the tighter limit.
+    pub(crate) fn used_percent(&self) -> u64 {
+        let usable =
+            self.capacity_bytes.saturating_sub(self.delete_reserve_bytes() + self.worst_bytes(1, GROUP_BYTES_MIN));
+        let share = |percent: u64, of: u64| self.live_bytes.saturating_mul(percent) / of.max(1);
+        share(100, self.capacity_bytes).max(share(SOFT_PERCENT, usable)).min(100)
+    }
+
+    fn spare_bytes(&self) -> u64 {
+        self.capacity_bytes.saturating_sub(self.live_bytes)
+    }
+
+    fn delete_reserve_bytes(&self) -> u64 {
+        DELETES_AHEAD * self.worst_bytes(DELETES_AT_ONCE as u64, 0)
+    }
+
     /// How many writes may share a transaction, so that it needs at most half of the space that is left.
     pub(crate) fn writes_max(&self) -> usize {
-        let spare = self.capacity_bytes.saturating_sub(self.live_bytes) / self.page_bytes.max(1);
+        let spare = self.spare_bytes() / self.page_bytes.max(1);
         usize::try_from(spare / 2 / (self.depth + 2)).unwrap_or(usize::MAX).max(1)
     }
 
@@ -369,9 +444,11 @@ impl SpaceUsage {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::{sync::Arc, time::Instant};
 
-    use super::{Backing, NoSpace, Pressure, Space, SpaceNeeded, SpaceUsage};
+    use super::{
+        Backing, NoSpace, Pressure, REFUSAL_REPORTED_FOR, Space, SpaceGauge, SpaceLevel, SpaceNeeded, SpaceUsage,
+    };
 
     fn usage(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
         SpaceUsage {
@@ -392,6 +469,32 @@ mod tests {
         assert_eq!([of(949_999), of(950_000), of(2_000_000)], [Pressure::Soft, Pressure::Hard, Pressure::Hard]);
         assert_eq!(usage(0, 0).pressure(), Pressure::Free);
         assert_eq!(usage(1, 0).pressure(), Pressure::Hard);
+    }
+
+    #[test]
+    fn a_store_of_any_size_is_low_before_it_refuses_and_read_only_when_it_does() {
+        let need = SpaceNeeded { writes: 1, bytes: GROUP_BYTES_MIN, is_delete: false, only_frees: false };
+        for budget in [2 << 20, 4 << 20, 16 << 20] {
+            let mut space = Space::new(Arc::new(tempfile::tempfile().unwrap()), Some(budget), 1);
+            let at = |percent: u64| usage(budget * percent / 100, budget);
+            let level = |percent| SpaceGauge { usage: at(percent), refusal: None }.level(Instant::now());
+            let refused =
+                (0..100).find(|&it| at(it).pressure() != Pressure::Free || space.prepare(&at(it), &need).is_err());
+            let levels = [15, 5, 1, 0].map(|before| level(refused.unwrap() - before));
+            assert_eq!(levels, [SpaceLevel::Ample, SpaceLevel::Low, SpaceLevel::Low, SpaceLevel::ReadOnly], "{budget}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_reported_until_space_is_freed_or_it_is_old() {
+        let (now, mut gauge) = (Instant::now(), SpaceGauge { usage: usage(1 << 20, 4 << 20), refusal: None });
+        gauge.refused(now);
+        assert_eq!(gauge.level(now), SpaceLevel::ReadOnly);
+        assert_eq!(gauge.level(now + REFUSAL_REPORTED_FOR), SpaceLevel::Ample);
+        gauge.stored();
+        assert_eq!(gauge.level(now), SpaceLevel::Full);
+        gauge.usage = usage(1 << 20, 8 << 20);
+        assert_eq!(gauge.level(now), SpaceLevel::Ample);
     }
 
     #[test]

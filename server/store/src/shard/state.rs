@@ -3,7 +3,7 @@
 use std::{
     ops::ControlFlow,
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -29,7 +29,7 @@ use crate::{
     lmdb::{
         packing,
         schema::{PARTITIONS, parse_partition_key},
-        space::Pressure,
+        space::{Pressure, SpaceGauge},
         tables::Tables,
     },
     merkle::{
@@ -105,22 +105,16 @@ pub(crate) struct Gauges {
     pub(crate) writes: AtomicU64,
     pub(crate) commit_us: AtomicU64,
     pub(crate) commit_latency: CommitLatency,
-    pub(crate) live_bytes: AtomicU64,
-    pub(crate) capacity_bytes: AtomicU64,
-    pressure: AtomicU64,
+    space: Mutex<SpaceGauge>,
 }
 
 impl Gauges {
-    pub(crate) fn set_pressure(&self, pressure: Pressure) {
-        self.pressure.store(pressure as u64, Ordering::Relaxed);
+    pub(crate) fn space(&self) -> MutexGuard<'_, SpaceGauge> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn pressure(&self) -> Pressure {
-        match self.pressure.load(Ordering::Relaxed) {
-            0 => Pressure::Free,
-            1 => Pressure::Soft,
-            _ => Pressure::Hard,
-        }
+        self.space().usage.pressure()
     }
 }
 

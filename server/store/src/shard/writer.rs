@@ -72,6 +72,9 @@ impl Writer {
         let (deletes, others): (Vec<_>, Vec<_>) =
             operations.into_iter().partition(|(_, operation)| is_admitted(Pressure::Hard, operation));
         let refused = if replies.has_shown() { error::full_after_sending() } else { error::full() };
+        if !others.is_empty() {
+            self.shard.gauges.space().refused(Instant::now());
+        }
         for (number, _) in others {
             replies.end(number, ReplicaReply::Failed(refused.clone()));
         }
@@ -161,6 +164,9 @@ impl Writer {
         let committed = commit(rows, &shard, &mut self.log, &self.space)?;
         shard.publish(&committed);
         drop(committing);
+        if !is_delete {
+            shard.gauges.space().stored();
+        }
         shard.gauges.writes.fetch_add(admitted.len() as u64, Ordering::Relaxed);
         let mut written = Vec::with_capacity(admitted.len());
         for ((number, operation), outcome) in admitted.into_iter().zip(staged.committed()) {
@@ -174,10 +180,7 @@ impl Writer {
     }
 
     pub(super) fn gauge(&self, usage: &SpaceUsage) {
-        let gauges = &self.shard.gauges;
-        gauges.live_bytes.store(usage.live_bytes, Ordering::Relaxed);
-        gauges.capacity_bytes.store(usage.capacity_bytes, Ordering::Relaxed);
-        gauges.set_pressure(usage.pressure());
+        self.shard.gauges.space().usage = *usage;
     }
 
     /// Takes note of what a commit has changed, if the sums are not stored yet.
