@@ -447,7 +447,8 @@ mod tests {
     use std::{sync::Arc, time::Instant};
 
     use super::{
-        Backing, NoSpace, Pressure, REFUSAL_REPORTED_FOR, Space, SpaceGauge, SpaceLevel, SpaceNeeded, SpaceUsage,
+        Backing, GROUP_BYTES_MIN, NoSpace, Pressure, REFUSAL_REPORTED_FOR, Space, SpaceGauge, SpaceLevel, SpaceNeeded,
+        SpaceUsage,
     };
 
     fn usage(live_bytes: u64, capacity_bytes: u64) -> SpaceUsage {
