@@ -1,30 +1,33 @@
 //! The store's part in reaping ([`dynamo::reap`]): finding dead records, and waiting for queued writes.
 
-use std::{
-    ops::{ControlFlow, RangeInclusive},
-    time::{Duration, Instant},
-};
+use std::{ops::ControlFlow, time::Instant};
 
 use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::Failure,
-    reap::{Candidate, Filter, PAGE_RECORDS_MAX, Scope},
+    reap::{Candidate, Filter, Horizon, PAGE_RECORDS_MAX, Purpose, Scope},
     record,
 };
 
 use super::store::Store;
 use crate::{
+    bug::{self, Bug},
     error,
-    format::partitioning::{first_key, last_key, shard_of},
+    format::partitioning::{first_key, last_key, last_key_of},
     limits::SCAN_TIME_MAX,
     lmdb::schema::RECORDS,
-    shard::{dead_index::DeadIndex, state::Shard},
+    shard::{
+        dead_index::{Due, DueChange, Plan},
+        state::Shard,
+    },
 };
 
-/// A scan prefers to stop between two ranges of the index, because a range that it leaves early must be read again by
-/// the next sweep. This bounds its snapshot if one range is very large.
-const RANGE_TIME_MAX: Duration = Duration::from_millis(250);
+/// A walked page becomes a span of the index. Longer spans need fewer seeks, but are read whole for one due record.
+const SPAN_RECORDS_MAX: usize = 4_096;
+
+/// How often a sweep checks the time.
+const RECORDS_PER_CLOCK_CHECK: usize = 64;
 
 /// A part of a partition's dead records.
 #[derive(Debug, Default)]
@@ -35,46 +38,46 @@ pub struct SweepPage {
     pub next: Option<StoreKey>,
 }
 
-struct Scan<'f> {
-    filter: &'f Filter,
-    /// The keys that may be selected.
-    keys: RangeInclusive<StoreKey>,
-    after: Option<StoreKey>,
+struct Scan<'s> {
+    shard: &'s Shard,
+    filter: &'s Filter,
+    plan: &'s Plan,
     began: Instant,
-    page: SweepPage,
+    /// The plan has been read up to this key.
+    reached: StoreKey,
+    read: Vec<DueChange>,
+    candidates: Vec<Candidate>,
 }
 
 impl Store {
-    /// The next records of a partition that `filter` selects. Reads only key ranges that may have one. Only one thread
-    /// may sweep at a time.
+    /// The next records of a partition that `filter` selects. Reads only those that the dead index nominates. Only one
+    /// thread may sweep for a purpose at a time.
     pub fn sweep(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<SweepPage, Failure> {
-        let keys = match filter.scope {
-            Scope::Key(only) => only..=only,
-            Scope::All | Scope::Bucket(_) => first_key(view.prefix, view.bits)..=last_key(view.prefix, view.bits),
+        // No key is all zeros.
+        let before = view.prefix.checked_sub(1).map_or(first_key(0, 0), |prefix| last_key(prefix, view.bits));
+        let (after, end) = (after.unwrap_or(before), last_key(view.prefix, view.bits));
+        let (shard, plan, end) = match filter.scope {
+            Scope::Key(only) if after < only => {
+                (self.shard(self.shard_of(&only)), Plan { keys: Some(vec![only]), last: only, clock: 0 }, only)
+            }
+            Scope::All | Scope::Bucket(_) if after < end => {
+                let shard = self.shard(self.shard_of(&after.successor()));
+                let last = end.min(last_key_of(shard.number, self.identity().shards));
+                (shard, shard.dead.plan(filter, after, last), end)
+            }
+            Scope::Key(_) | Scope::All | Scope::Bucket(_) => return Ok(SweepPage::default()),
         };
-        let first = DeadIndex::range_of(after.as_ref().unwrap_or(keys.start()));
-        let last = DeadIndex::range_of(keys.end());
-        let mut scan = Scan { filter, keys, after, began: Instant::now(), page: SweepPage::default() };
-        let shard = |range: u16| self.shard(shard_of(&first_key(range.into(), 16), self.identity().shards));
-        let mut due =
-            (first..=last).filter(|range| shard(*range).dead.is_due(*range, filter.horizon.latest())).peekable();
-        let mut has_read = false;
-        while scan.page.next.is_none()
-            && let Some(start) = due.next()
-        {
-            if has_read && (scan.page.candidates.len() >= PAGE_RECORDS_MAX || scan.began.elapsed() > SCAN_TIME_MAX) {
-                scan.page.next = Some(first_key(start.into(), 16));
-                break;
-            }
-            has_read = true;
-            // Ranges with the same first byte are in one shard.
-            let mut end = start;
-            while let Some(range) = due.next_if(|range| *range - 1 == end && range % 256 != 0) {
-                end = range;
-            }
-            scan.read(shard(start), start..=end).map_err(|what| error::unreadable(&what))?;
-        }
-        Ok(scan.page)
+        let (began, read, candidates) = (Instant::now(), Vec::new(), Vec::new());
+        let mut scan = Scan { shard, filter, plan: &plan, began, reached: after, read, candidates };
+        let is_complete = match &plan.keys {
+            Some(keys) if keys.is_empty() => Ok(true),
+            Some(keys) => scan.look_up(keys),
+            None => scan.walk(),
+        };
+        let reached = if is_complete == Ok(true) { plan.last } else { scan.reached };
+        shard.dead.finish(filter.purpose, &plan, reached, &scan.read);
+        is_complete.map_err(|what| error::unreadable(&what))?;
+        Ok(SweepPage { candidates: scan.candidates, next: (reached < end).then_some(reached) })
     }
 
     /// Waits until every write that was submitted to a shard before this call has its result. Blocks.
@@ -84,58 +87,56 @@ impl Store {
 }
 
 impl Scan<'_> {
-    /// Reads consecutive ranges, and renews their entries in the index.
-    fn read(&mut self, shard: &Shard, ranges: RangeInclusive<u16>) -> Result<(), String> {
-        let (start, end) = ranges.clone().into_inner();
-        let resumed = self.after.filter(|after| DeadIndex::range_of(after) == start);
-        shard.dead.clear(ranges);
-        if resumed.is_some_and(|after| after != first_key(start.into(), 16)) {
-            shard.dead.note(start, 0);
+    /// Returns whether it has read the whole plan.
+    fn look_up(&mut self, keys: &[StoreKey]) -> Result<bool, String> {
+        let shard = self.shard;
+        let view = shard.tables.view().map_err(|error| error.to_string())?;
+        for &store_key in keys {
+            let stored = view.get(RECORDS, &store_key.0).map_err(|error| shard.damaged(error.to_string()))?;
+            let bytes: &[u8] = stored.as_deref().unwrap_or_default();
+            if bug::is_on(Bug::TrustDeadEntry)
+                && let Ok(digest) = record::verify(&store_key, bytes)
+            {
+                self.candidates.push(Candidate { store_key, digest, bytes: 0, is_live: false });
+            } else if self.visit(store_key, bytes).is_break() {
+                return Ok(false);
+            }
         }
-        let from = resumed.unwrap_or(first_key(start.into(), 16));
-        let walked = self.walk(shard, from, end);
-        // What was not read is unknown again.
-        let unread = if walked.is_ok() { self.page.next.as_ref().map(DeadIndex::range_of) } else { Some(start) };
-        unread.into_iter().flat_map(|unread| unread..=end).for_each(|range| shard.dead.note(range, 0));
-        walked
+        Ok(true)
     }
 
-    fn walk(&mut self, shard: &Shard, from: StoreKey, end: u16) -> Result<(), String> {
+    /// The same for a plan without keys.
+    fn walk(&mut self) -> Result<bool, String> {
+        let (shard, first, mut result) = (self.shard, self.reached.successor(), Ok(true));
         let pages = shard.tables.pages().map_err(|error| error.to_string())?;
-        let (mut previous, mut is_malformed): (Option<StoreKey>, _) = (None, false);
-        let walked = pages.walk(RECORDS, Some(&from.0), &mut |key, bytes| {
-            let Ok(key) = <[u8; 32]>::try_from(key).map(StoreKey) else {
-                is_malformed = true;
-                return ControlFlow::Break(());
+        let walked = pages.walk(RECORDS, Some(&first.0), &mut |key, bytes| {
+            result = match <[u8; 32]>::try_from(key).map(StoreKey) {
+                Ok(key) if key > self.plan.last => return ControlFlow::Break(()),
+                Ok(key) => Ok(self.visit(key, bytes).is_continue()),
+                Err(_) => Err(shard.damaged("a key has an invalid length")),
             };
-            let range = DeadIndex::range_of(&key);
-            if range > end {
-                return ControlFlow::Break(());
-            }
-            if let Some(previous) = previous.filter(|previous| Some(*previous) != self.after) {
-                let is_new_range = DeadIndex::range_of(&previous) != range;
-                let time_max = if is_new_range { SCAN_TIME_MAX } else { RANGE_TIME_MAX };
-                // The last byte of a key is a hash, so the time is checked once in 64 records.
-                let is_late = (is_new_range || key.0[31] % 64 == 0) && self.began.elapsed() > time_max;
-                if is_late || self.page.candidates.len() >= PAGE_RECORDS_MAX {
-                    // No key has only zeros after its first two bytes.
-                    self.page.next = Some(if is_new_range { first_key(range.into(), 16) } else { previous });
-                    return ControlFlow::Break(());
-                }
-            }
-            previous = Some(key);
-            if let Some(clock) = record::due_since(bytes) {
-                shard.dead.note(range, clock);
-                if self.keys.contains(&key) && self.after != Some(key) {
-                    self.page.candidates.extend(self.filter.select(&key, bytes));
-                }
-            }
-            ControlFlow::Continue(())
+            if result == Ok(true) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
-        match walked {
-            Ok(_) if !is_malformed => Ok(()),
-            Ok(_) => Err(shard.damaged("a key has an invalid length")),
-            Err(error) => Err(shard.damaged(error.to_string())),
+        walked.map_err(|error| shard.damaged(error.to_string()))?;
+        result
+    }
+
+    /// Judges a record, which is empty if it was removed. Breaks at the end of the page.
+    fn visit(&mut self, key: StoreKey, bytes: &[u8]) -> ControlFlow<()> {
+        let purpose = self.filter.purpose;
+        let mut after = Due::of(bytes).filter(|due| due.concerns(purpose));
+        if let Some(candidate) = after.and_then(|_| self.filter.select(&key, bytes)) {
+            self.candidates.push(candidate);
+            after.take_if(|_| bug::is_on(Bug::ForgetSelected));
+        } else if purpose != Purpose::Remove {
+            // A value that this purpose never frees, such as a counter, is not read again until it changes.
+            let ever = Filter { scope: Scope::All, horizon: Horizon { expired: u64::MAX, written: u64::MAX }, purpose };
+            after.take_if(|due| due.is_reached(self.plan.clock) && ever.select(&key, bytes).is_none());
         }
+        self.read.push(DueChange { key, before: None, after });
+        self.reached = self.reached.max(key);
+        let is_late = self.read.len().is_multiple_of(RECORDS_PER_CLOCK_CHECK) && self.began.elapsed() > SCAN_TIME_MAX;
+        let is_full = self.candidates.len() >= PAGE_RECORDS_MAX || self.read.len() >= SPAN_RECORDS_MAX;
+        if is_late || is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 }

@@ -13,7 +13,7 @@ use dynamo::{
 
 use super::{
     bucket_sizes::{BucketSizes, StoredSize, UNKNOWN, bucket_stamp_name},
-    dead_index::DeadIndex,
+    dead_index::{Due, DueChange},
     index_updates,
     state::{CommitEffects, Shard},
 };
@@ -80,8 +80,8 @@ pub(super) struct ShardRows<'e> {
     dropped: Vec<PartitionId>,
     /// The trees of new partitions.
     created: Vec<(PartitionId, MerkleTree)>,
-    /// The written records that are dead or will be.
-    dying: Vec<(u16, u64)>,
+    /// The changes of records that are dead or will be.
+    dying: Vec<DueChange>,
     /// The changes that the indexes lack, and those that rankings will need.
     unindexed: Vec<RecordChange>,
     records: Vec<RecordChange>,
@@ -209,6 +209,18 @@ impl<'e> ShardRows<'e> {
         Ok(())
     }
 
+    /// The failpoints for a group that has a merge.
+    #[cfg(test)]
+    pub(super) fn inject_merge_bugs(&mut self) {
+        use crate::bug::{self, Bug};
+        if bug::is_on(Bug::MergeSkipsIndex) {
+            self.records.append(&mut self.unindexed);
+        } else if bug::is_on(Bug::RepairSkipsRanking) {
+            self.update_indexes().unwrap();
+            self.records.clear();
+        }
+    }
+
     /// Notes the difference between a record and what replaces it.
     fn note_change(&mut self, key: &StoreKey, after: Option<&Bytes>) -> Result<(), RowsError> {
         let before = match self.read.take() {
@@ -217,6 +229,11 @@ impl<'e> ShardRows<'e> {
         };
         if self.counted.is_some_and(|last| *key <= last) {
             self.sizes.replace(before.as_deref(), after.map(|after| &after[..]));
+        }
+        // A plain put does not look for an entry to remove.
+        let due = after.and_then(|after| Due::of(after));
+        if due.is_some() || after.is_none() {
+            self.dying.push(DueChange { key: *key, before: before.as_deref().and_then(record::due_since), after: due });
         }
         if RecordChange::matters(before.as_ref(), after) {
             let is_long = before.as_ref().is_some_and(|before| before.len() > KEPT_BYTES_MAX);
@@ -291,7 +308,6 @@ impl Rows for ShardRows<'_> {
 
     fn put_record(&mut self, key: &StoreKey, record: Bytes) -> Result<(), RowsError> {
         self.note_change(key, Some(&record))?;
-        self.dying.extend(record::due_since(&record).map(|clock| (DeadIndex::range_of(key), clock)));
         self.edit.put(RECORDS, &key.0, record);
         Ok(())
     }
