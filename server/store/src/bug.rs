@@ -1,21 +1,67 @@
-//! The bug bank of the storage engine: mistakes that one with a journal, overlays and a cache can make, each behind a
-//! failpoint where it would be made. Only the tests of this crate switch them on (`commit_log/bugs.rs`), to show that
-//! they notice every one.
+//! The bug bank of the storage engine: mistakes that one with a journal, overlays, a cache and indexes can make, each
+//! behind a failpoint where it would be made. Only the tests of this crate switch them on (`wal/commit_log/bugs.rs`,
+//! `index/tests/bugs.rs`), to show that they notice every one.
 
-/// Defines the mistakes, one line each: what goes wrong, its name.
+/// Defines the mistakes, one line each: what goes wrong, its name. Each list has its own test.
 macro_rules! bugs {
-    ($($(#[doc = $what:literal])+ $name:ident,)+) => {
+    ($([$list:ident] $($(#[doc = $what:literal])+ $name:ident,)+)+) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[cfg_attr(not(test), allow(dead_code, reason = "some failpoints are compiled only for tests"))]
         pub(crate) enum Bug {
-            $($(#[doc = $what])+ $name,)+
+            $($($(#[doc = $what])+ $name,)+)+
         }
 
-        #[cfg(test)]
-        pub(crate) const ALL: &[Bug] = &[$(Bug::$name,)+];
+        $(
+            #[cfg(test)]
+            pub(crate) const $list: &[Bug] = &[$(Bug::$name,)+];
+        )+
     };
 }
 
 bugs! {
+    [INDEXES]
+    /// A merge does not update the indexes.
+    MergeSkipsIndex,
+    /// A write that changes only an item's expiry does not update its entry.
+    TouchSkipsIndex,
+    /// Readers use an index that is not complete.
+    ServePartialIndex,
+    /// Writes leave an incomplete index to its build, also those behind the build's cursor.
+    MissBehindBuild,
+    /// Only a list that completes has expired entries pruned.
+    PruneOnlyAtEnd,
+    /// The entries of reaped records and dropped partitions stay.
+    DropKeepsEntries,
+    /// A scrub keeps the marker of a group whose partition was dropped.
+    KeepEmptyMarker,
+    /// A list takes sort keys that were cut in the order of their entries.
+    MisorderCutKeys,
+    /// A bucket's index omits the items of its groups.
+    BucketOmitsItems,
+    /// A build skips an unreadable record.
+    BuildSkipsUnreadable,
+    /// A scan through an index does not report an unreadable record.
+    ScanSkipsUnreadable,
+    /// A member's old score stays in the ranking.
+    KeepOldScore,
+    /// A ranking does not join siblings.
+    ScoreOneSibling,
+    /// A merge does not update the rankings.
+    RepairSkipsRanking,
+    /// A ranking keeps its expired members.
+    RankExpired,
+    /// A sweep selects every record that the dead index nominates.
+    TrustDeadEntry,
+    /// The dead index evicts an entry without lowering its span's bound.
+    ForgetEvicted,
+    /// A span counts as walked although the page ended within it.
+    ForgetUnwalked,
+    /// A selected record loses its entry, although the audit may keep it.
+    ForgetSelected,
+    /// A scrub does not have the dead index rebuilt.
+    ScrubKeepsDeadIndex,
+
+    [COMMIT_LOG]
     /// A group is acknowledged before its record is flushed.
     AcknowledgeBeforeFlush,
     /// Readers see a group before its record is flushed.
@@ -63,7 +109,7 @@ pub(crate) fn is_on(_: Bug) -> bool {
 pub(crate) fn meanwhile() {}
 
 #[cfg(test)]
-pub(crate) use switch::{current, is_on, meanwhile, set_meanwhile, switch_on};
+pub(crate) use switch::{current, inherit, is_on, meanwhile, set_meanwhile, switch_on};
 
 #[cfg(test)]
 mod switch {
@@ -85,6 +131,15 @@ mod switch {
 
     pub(crate) fn switch_on(bug: Option<Bug>) {
         CURRENT.set(bug);
+    }
+
+    /// Wraps the body of a new thread, so that it makes the same mistake as this one.
+    pub(crate) fn inherit(run: impl FnOnce() + Send) -> impl FnOnce() + Send {
+        let bug = current();
+        move || {
+            switch_on(bug);
+            run();
+        }
     }
 
     pub(crate) fn is_on(bug: Bug) -> bool {

@@ -18,7 +18,10 @@ use dynamo::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::lmdb::schema::INDEXES;
+use crate::{
+    bug::{self, Bug},
+    lmdb::schema::INDEXES,
+};
 
 pub(crate) const MARKER: u8 = 0x80;
 const GROUP: u8 = 0x81;
@@ -108,7 +111,8 @@ impl Scope {
         marker: Marker,
     ) -> Option<(Vec<u8>, Option<Bytes>)> {
         if let Self::Bucket(name) = self {
-            return (bucket_of(record.bucket) == name).then(|| self.bucket_entry(store_key));
+            let bucket = if bug::is_on(Bug::BucketOmitsItems) { record.bucket } else { bucket_of(record.bucket) };
+            return (bucket == name).then(|| self.bucket_entry(store_key));
         }
         let (group, sort_key) = split_item(record.bucket, record.key)?;
         let prefix = self.group_prefix(record.bucket, group);

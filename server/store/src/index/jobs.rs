@@ -31,6 +31,9 @@ pub(crate) struct Indexes {
     pub(crate) is_damaged: AtomicBool,
     /// How long the scrub may still run before it pauses.
     pub(crate) scrub_budget_us: AtomicU64,
+    /// Lets a test stop the jobs after this many steps.
+    #[cfg(test)]
+    pub(crate) steps_left: Mutex<Option<usize>>,
     /// Only the writer removes jobs. The first one is running.
     jobs: Mutex<VecDeque<Job>>,
 }

@@ -1,7 +1,10 @@
 //! Indexes and rankings, compared with a walk of the records. Costs are counted, never timed.
 
 mod bounds;
+mod bugs;
 mod damage;
+mod dead;
+mod interruptions;
 mod model;
 mod rankings;
 
@@ -267,4 +270,14 @@ fn no_index_is_built_before_the_directory_is_prepared() {
     node.settle();
     assert!(node.entries(&[]).is_empty());
     node.prepare().reopen(usize::MAX).wait_for_cheap(&page());
+}
+
+#[test]
+fn a_list_follows_merges_and_changes_of_expiry() {
+    let mut node = Fixture::indexed();
+    node.write([node.merge(&item(300), 7, 1, 0)]);
+    node.put([item(301)], 1_000);
+    node.put([item(301)], 60_000);
+    node.now_ms += 1_000;
+    assert!(node.check_list(&Query { reverse: true, ..page() }) <= PAGE_COST);
 }

@@ -11,6 +11,7 @@ use dynamo::{ident::StoreKey, record};
 
 use super::{bucket_sizes::bucket_stamp_name, state::Shard};
 use crate::{
+    bug::{self, Bug},
     format::changeset::Changeset,
     index::{
         entries::{Entry, INDEXED_RECORDS_MIN, Marker, Scope, is_sound},
@@ -78,6 +79,12 @@ impl Shard {
 
     /// Makes a step of the next job, and returns whether there was one. `commit` returns whether it succeeded.
     pub(crate) fn step_indexes(&self, commit: impl FnOnce(Result<Changeset, ReadError>) -> bool) -> bool {
+        #[cfg(test)]
+        let mut steps_left = self.indexes.steps_left.lock().unwrap();
+        #[cfg(test)]
+        if *steps_left == Some(0) {
+            return false;
+        }
         let mut jobs = self.indexes.jobs();
         if self.indexes.is_damaged.swap(false, Ordering::Relaxed)
             && jobs.front().is_none_or(|job| job.purpose != Purpose::Reset)
@@ -107,6 +114,10 @@ impl Shard {
         }
         jobs.pop_front();
         jobs.extend(goes_on.then_some(job));
+        #[cfg(test)]
+        if let Some(steps) = &mut *steps_left {
+            *steps -= 1;
+        }
         true
     }
 }
@@ -205,7 +216,7 @@ impl Step<'_> {
                     lacking -= usize::from(is_own);
                     if is_own && lacking > 0 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
                 })?;
-                Ok(lacking == 0)
+                Ok(lacking == 0 || exists && bug::is_on(Bug::KeepEmptyMarker))
             }
             Scope::Bucket(name) => {
                 let own = self.shard.bucket_bytes(&bucket_stamp_name(name));
@@ -250,7 +261,7 @@ impl Step<'_> {
             let store_key = StoreKey(key.try_into().unwrap_or_default());
             let entry = match record::summary(&store_key, record) {
                 Ok(summary) => job.scope.entry(&store_key, &summary, marker),
-                Err(_) if marker.is_complete => None,
+                Err(_) if marker.is_complete || bug::is_on(Bug::BuildSkipsUnreadable) => None,
                 // It may belong to this bucket. With an entry, scans report it, and find it once it is rebuilt.
                 Err(_) if matches!(job.scope, Scope::Bucket(_)) && view.get(RECORDS, &store_key.0)?.is_some() => {
                     Some(job.scope.bucket_entry(&store_key))

@@ -10,6 +10,7 @@ use dynamo::{
 
 use super::state::Shard;
 use crate::{
+    bug::{self, Bug},
     index::{
         entries::{Marker, RecordChange, Scope, is_sound},
         jobs::Job,
@@ -33,6 +34,7 @@ pub(crate) fn update(shard: &Shard, edit: &mut Edit<'_, Tables>, changes: &[Reco
         for scope in group.into_iter().chain(bucket) {
             let marker = marker(edit, &scope, &mut markers)?;
             if let Some(marker) = marker
+                && (marker.is_complete || !bug::is_on(Bug::MissBehindBuild))
                 && !update_entry(edit, &scope, marker, change)?
             {
                 edit.delete(TREES, &scope.marker_key());
@@ -69,7 +71,10 @@ fn update_entry(
     RecordChange { key, before, after }: &RecordChange,
 ) -> Result<bool, ReadError> {
     let [before, after] = [before, after].map(|it| it.as_ref().and_then(|it| record::summary(key, it).ok()));
-    if before.zip(after).is_some_and(|(old, new)| (old.live > 0, old.expires) == (new.live > 0, new.expires)) {
+    let is_unchanged = before.zip(after).is_some_and(|(old, new)| {
+        (old.live > 0) == (new.live > 0) && (old.expires == new.expires || bug::is_on(Bug::TouchSkipsIndex))
+    });
+    if is_unchanged || after.is_none() && bug::is_on(Bug::DropKeepsEntries) {
         return Ok(true);
     }
     let Some((key, value)) = after.or(before).and_then(|it| scope.entry(key, &it, marker)) else { return Ok(true) };

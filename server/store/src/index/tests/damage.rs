@@ -18,7 +18,7 @@ const FLIP_KEY: Harm = |key, _| *key.last_mut().unwrap() ^= 1;
 const FLIP_VALUE: Harm = |_, value| value[0] ^= 1;
 
 impl Fixture {
-    fn indexed() -> Self {
+    pub(super) fn indexed() -> Self {
         let node = Self::new();
         node.put((0..300).map(item).chain(keys("small", 0..5)), 0);
         node.wait_for_cheap(&page());
@@ -38,7 +38,7 @@ impl Fixture {
     }
 
     /// Changes an entry on disk. An empty key removes it.
-    fn harm(&self, prefix: &[u8], at: usize, harm: Harm) {
+    pub(super) fn harm(&self, prefix: &[u8], at: usize, harm: Harm) {
         self.settle();
         self.checkpoint();
         let (mut key, mut value) = self.entries(prefix).remove(at);
@@ -135,7 +135,7 @@ fn an_unreadable_record_blocks_its_group_until_it_is_rebuilt() {
 }
 
 #[test]
-fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
+pub(super) fn a_new_bucket_index_reports_unreadable_records_and_hides_none() {
     let node = Fixture::unprepared();
     node.put(keys("default", 0..300).chain(keys("small", 0..5)), 0);
     let mut damaged: Vec<StoreKey> = keys("default", 0..1).chain(keys("small", 0..1)).map(|it| it.store_key).collect();

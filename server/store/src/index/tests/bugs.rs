@@ -1,0 +1,46 @@
+//! Each mistake that an index can make fails one of the ordinary tests.
+
+use std::panic;
+
+use super::{damage, dead, interruptions, model, rankings};
+use crate::bug::{self, Bug, INDEXES};
+
+fn test_of(bug: Bug) -> fn() {
+    match bug {
+        Bug::MergeSkipsIndex | Bug::TouchSkipsIndex => super::a_list_follows_merges_and_changes_of_expiry,
+        Bug::ServePartialIndex | Bug::MissBehindBuild => {
+            interruptions::a_half_built_index_is_not_served_and_misses_no_write_with_or_without_a_crash
+        }
+        Bug::PruneOnlyAtEnd => interruptions::retries_of_a_list_that_times_out_get_further_until_one_succeeds,
+        Bug::DropKeepsEntries | Bug::KeepEmptyMarker | Bug::MisorderCutKeys => {
+            model::lists_scans_and_rankings_equal_a_walk_of_the_records
+        }
+        Bug::BucketOmitsItems => super::a_bucket_has_an_index_only_while_it_is_small,
+        Bug::BuildSkipsUnreadable | Bug::ScanSkipsUnreadable => {
+            damage::a_new_bucket_index_reports_unreadable_records_and_hides_none
+        }
+        Bug::KeepOldScore | Bug::ScoreOneSibling | Bug::RepairSkipsRanking | Bug::RankExpired => {
+            rankings::a_warm_ranking_follows_adds_siblings_wrong_types_and_the_clock
+        }
+        Bug::TrustDeadEntry => dead::a_stale_entry_is_read_once_and_does_not_select_its_renewed_key,
+        Bug::ForgetEvicted | Bug::ForgetUnwalked | Bug::ForgetSelected => {
+            dead::every_sweep_finds_all_dead_records_also_past_the_limit_of_entries
+        }
+        Bug::ScrubKeepsDeadIndex => dead::a_record_whose_entry_was_lost_is_found_after_a_scrub,
+        other => panic!("{other:?} has no test"),
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn every_index_bug_fails_its_test() {
+    let is_missed = |made: &Bug| {
+        println!("{made:?}:");
+        bug::switch_on(Some(*made));
+        let has_passed = panic::catch_unwind(test_of(*made)).is_ok();
+        bug::switch_on(None);
+        has_passed
+    };
+    let missed: Vec<Bug> = INDEXES.iter().copied().filter(is_missed).collect();
+    assert!(missed.is_empty(), "{missed:?} are not noticed");
+}
