@@ -153,7 +153,7 @@ fn report(answer: &StageReply, own: NodeReport) -> Report {
 
 async fn commit(host: &impl Host, layout: Arc<Layout>, commit: &Commit) -> Result<(), Failure> {
     host.observe(Event::AutopilotCommit(commit));
-    let decided = commit::decide(host, layout, &commit.plan).await?;
+    let decided = commit::decide(host, layout, &commit.plan.layout).await?;
     if !decided.is_conflict {
         let (epoch, action) = (decided.epoch, commit.action.code());
         tracing::info!(target: "audit", user = "autopilot", epoch, action, "audit: commit: {}", decided.changes.join("; "));

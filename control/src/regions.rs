@@ -37,7 +37,7 @@ use std::{
 pub use self::{
     changes::{Command, Progress},
     codec::Codec,
-    generations::{Generation, Series},
+    generations::{Generation, Series, seal, sealed_epoch},
     host::{Host, LocalState, Sender, Target},
     list::{Change, Membership, OWNERS_MAX, Phase, Region, RegionId, RegionList, RingInfo},
     message::{Answer, Call, Query, Reply, Request, Response},

@@ -4,6 +4,7 @@ pub mod buckets;
 pub mod commit;
 pub mod decommission;
 pub mod descriptions;
+pub mod handover;
 mod newcomers;
 pub mod overview;
 pub mod own_changes;

@@ -11,7 +11,6 @@ use std::{
 };
 
 use dynamo::{
-    bug::{self, Bug},
     departures::{Departure, Departures},
     ident::NodeId,
     layout::{Layout, Member, MemberState},
@@ -311,18 +310,7 @@ pub trait ClusterState: TableStore + Sized {
     /// Reads the durable partition statuses, because the report counts as confirmation.
     fn rebalance_report(&self) -> RebalanceReport {
         let known = self.members();
-        let is_leaving =
-            known.me.and_then(|me| known.layout().member(me)).is_some_and(|me| me.state == MemberState::Leaving);
-        let has_leftovers = self.has_hints() || is_leaving && self.must_hand_over_settings();
-        RebalanceReport::new(known.me, known.layout(), &self.partition_statuses(), has_leftovers)
-    }
-
-    /// Until its departure is recorded, a node may be the only one with its region's latest generations.
-    fn must_hand_over_settings(&self) -> bool {
-        self.region_role().is_linked
-            && self.own_versions().prepared >= Feature::Fences.since()
-            && !matches!(self.departure_of(self.id()), Some(Departure::Left | Departure::Rejected))
-            && !bug::is_on(Bug::LeavesWithGeneration)
+        RebalanceReport::new(known.me, known.layout(), &self.partition_statuses(), self.has_hints())
     }
 
     /// Whether this node owns no partition any more, and also has no partition data and no hints left that other nodes need.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
-    layout::{MemberState, NodeIndex},
+    layout::NodeIndex,
     operation::{ErrorCode, Failure},
     quorum::majority,
     settings::Settings,
@@ -29,6 +29,11 @@ const STARTS_PER_TICK: u64 = 2;
 
 /// How long an old copy keeps answering the other nodes of its ring, so that they reach the same verdict.
 const EXIT_DELAY_TICKS: u64 = 4;
+
+const SEAL_SETTING: &str = "regions.sealed";
+
+/// Passes every seal, for reads that rely on no majority.
+const ANY_EPOCH: u64 = u64::MAX;
 
 /// Names the generations of one region for one witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,6 +60,16 @@ impl Series {
     fn setting(self) -> String {
         format!("regions.{:x}.{:x}.{:x}", self.lineage, self.region.0, self.witness.0)
     }
+}
+
+/// Makes a node refuse generations under this epoch and earlier ones, because their acceptors are being replaced.
+pub fn seal(settings: &mut Settings, epoch: u64) {
+    settings.set_versioned(SEAL_SETTING, epoch.to_le_bytes().to_vec(), epoch);
+}
+
+/// 0 if none is sealed.
+pub fn sealed_epoch(settings: &Settings) -> u64 {
+    settings.get(SEAL_SETTING).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes)
 }
 
 impl<H: Host> Replicator<H> {
@@ -96,7 +111,7 @@ impl<H: Host> Replicator<H> {
         nodes.extend(&ring.newest().electors);
         nodes.sort_unstable();
         nodes.dedup();
-        let (found, mut lacking) = self.merge_on(&nodes, series, &Generation::default()).await;
+        let (found, mut lacking) = self.merge_on(&nodes, ANY_EPOCH, series, &Generation::default()).await;
         if found.number >= witnessed.number {
             return Ok(());
         }
@@ -140,13 +155,11 @@ impl<H: Host> Replicator<H> {
         let is_among = |nodes: &[NodeIndex]| self.host.me().is_some_and(|me| nodes.contains(&me));
         let mut acceptors = self.host.ring().newest().electors.clone();
         let mut is_due = is_among(&acceptors);
-        // It may have been an acceptor, and have stopped before it could hand over.
-        acceptors.extend(self.host.me().filter(|_| !is_due));
         loop {
             let ring = self.host.ring();
             let layout = ring.newest();
             if self.has_generations() {
-                if acceptors != layout.electors && (!is_among(&acceptors) || self.hand_over(link).await.is_ok()) {
+                if acceptors != layout.electors {
                     acceptors.clone_from(&layout.electors);
                     is_due |= is_among(&acceptors);
                 }
@@ -161,14 +174,6 @@ impl<H: Host> Replicator<H> {
             let reconnected = link.ready.until(|| was_down && link.error.borrow().is_none());
             race(reconnected, self.host.sleep(self.config.tick_ms)).await;
         }
-    }
-
-    /// Gives a former acceptor's generations to the current ones, even while the other region is unreachable.
-    async fn hand_over(self: &Rc<Self>, link: &Link) -> Result<(), Failure> {
-        for series in <[Series; 2]>::from(self.series(link.region)?) {
-            self.merge_on_acceptors(series, &self.generation(series)).await?;
-        }
-        Ok(())
     }
 
     /// Makes every other region detect the copies of this one that were taken until now.
@@ -227,11 +232,13 @@ impl<H: Host> Replicator<H> {
     ) -> Result<(Generation, Vec<NodeId>), Failure> {
         let ring = self.host.ring();
         let acceptors = &ring.newest().electors;
-        let (latest, responders) = self.merge_on(acceptors, series, generation).await;
+        let (latest, responders) = self.merge_on(acceptors, ring.epoch(), series, generation).await;
         // Before finalization, acceptors may run a release that does not know the request.
         let needs_majority = self.has_generations() || generation.number > 0;
         if needs_majority && responders.len() < majority(acceptors.len(), 0) {
-            return Err(unavailable("a majority of a region's acceptors did not respond; see `quorate status` there"));
+            return Err(unavailable(
+                "a region's acceptors are changing, or no majority responded; see `quorate status` there",
+            ));
         }
         Ok((latest, responders))
     }
@@ -240,10 +247,12 @@ impl<H: Host> Replicator<H> {
     async fn merge_on(
         self: &Rc<Self>,
         nodes: &[NodeIndex],
+        epoch: u64,
         series: Series,
         generation: &Generation,
     ) -> (Generation, Vec<NodeId>) {
-        let ask = async |node| (node, self.ask_node(node, Request::Generation(series, generation.clone())).await);
+        let ask =
+            async |node| (node, self.ask_node(node, Request::Generation(series, generation.clone(), epoch)).await);
         let (mut calls, mut waiting) = (Pending::new(nodes.iter().copied().map(ask)), nodes.to_vec());
         let (mut latest, mut responders) = (self.generation(series), Vec::new());
         while (responders.len() < majority(nodes.len(), 0) || waiting.iter().any(|node| self.is_up(*node)))
@@ -260,17 +269,21 @@ impl<H: Host> Replicator<H> {
     }
 
     /// Serves [`Request::Generation`].
-    pub(super) async fn merge_generation(&self, series: Series, generation: Generation) -> Result<Reply, Failure> {
-        if generation > self.generation(series) {
+    pub(super) async fn merge_generation(
+        &self,
+        series: Series,
+        generation: Generation,
+        epoch: u64,
+    ) -> Result<Reply, Failure> {
+        let is_sealed = || epoch <= sealed_epoch(&self.host.settings());
+        if generation > self.generation(series) && !is_sealed() {
             let mut settings = Settings::default();
             settings.set_versioned(&series.setting(), generation.encode(), generation.number);
             self.host.merge_settings(settings).await?;
         }
-        // A caller with an older layout must not rely on a node that may have handed over already.
-        let ring = self.host.ring();
-        let me = self.host.me().and_then(|me| ring.newest().member(me));
-        if generation.number > 0 && me.is_none_or(|me| me.state != MemberState::Active) {
-            return Err(unavailable("this node is no longer an acceptor"));
+        // After the write, because a handover that has overtaken it lacks the generation.
+        if is_sealed() {
+            return Err(unavailable("the acceptors are changing"));
         }
         Ok(Reply::Generation(self.generation(series)))
     }

@@ -65,6 +65,8 @@ pub enum Request {
     MakeStrong { name: String, properties: BucketProperties },
     /// Starts or polls the barrier audit with this random id: [`Reply::Barrier`].
     Barrier { id: u64, salt: u64, bits: u8 },
+    /// To the primary: [`Reply::Done`]. See [`dynamo::reap::Request::Hurry`].
+    Hurry { has_expired: bool },
     /// To an acceptor: whether audits still wait for this node. [`Reply::Done`].
     Vouch(NodeId),
     /// To the primary: [`Reply::Done`].
@@ -75,8 +77,8 @@ pub enum Request {
     Vote { version: u64, ballot: Ballot, value: Option<RegionList> },
     /// To a gateway: merge a generation on a majority of the acceptors. [`Reply::Generation`].
     Witness(Series, Generation),
-    /// Merge a generation on this node: [`Reply::Generation`].
-    Generation(Series, Generation),
+    /// Merge a generation on this node, unless the caller's epoch is sealed: [`Reply::Generation`].
+    Generation(Series, Generation, u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -157,7 +159,7 @@ variants!(Request {
     4 Report, 5 Survey, 6 Shared { tables, buckets }, 7 SetBucket { name, before, after },
     8 MakeStrong { name, properties }, 9 Barrier { id, salt, bits }, 10 Command(command), 11 TakeOver(list),
     12 Vote { version, ballot, value }, 13 Vouch(node), 14 Witness(series, generation),
-    15 Generation(series, generation),
+    15 Generation(series, generation, epoch), 16 Hurry { has_expired },
 });
 variants!(Reply {
     0 NeedsList, 1 NeedsToken, 2 Done, 3 Answers { answers, epoch, floor_clock }, 4 Executed(replies), 5 Report(report),
@@ -191,6 +193,7 @@ impl Request {
             Self::Ping
             | Self::Replica { .. }
             | Self::Barrier { .. }
+            | Self::Hurry { .. }
             | Self::Shared { .. }
             | Self::Survey
             | Self::Witness(..) => 5_000,

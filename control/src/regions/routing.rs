@@ -156,7 +156,13 @@ impl<H: Host> Replicator<H> {
             Request::MakeStrong { name, properties } => Box::pin(self.overwrite_bucket(name, properties)),
             Request::Barrier { id, salt, bits } => Box::pin(self.poll_barrier(id, salt, bits)),
             Request::Witness(series, generation) => Box::pin(self.witness(series, generation)),
-            Request::Generation(series, generation) => Box::pin(self.merge_generation(series, generation)),
+            Request::Generation(series, generation, epoch) => {
+                Box::pin(self.merge_generation(series, generation, epoch))
+            }
+            Request::Hurry { has_expired } => {
+                self.host.hurry(has_expired);
+                Box::pin(async { Ok(Reply::Done) })
+            }
             Request::Vouch(node) => Box::pin(async move { self.check_audited(&[node]).map(|()| Reply::Done) }),
             Request::Command(command) => Box::pin(async { self.command(command).await.map(|()| Reply::Done) }),
             Request::TakeOver(list) => Box::pin(async { self.take_over(list).await.map(|()| Reply::Done) }),

@@ -94,7 +94,7 @@ async fn commit(host: &impl Host, request: &Arc<BucketRequest>) -> Result<Commit
         host.blocking(move |host| host.stage_changes(undo)).await?;
         // Beforehand, because this call may be cancelled.
         let were_in_doubt: Vec<bool> = batch.iter().map(|one| one.is_in_doubt.swap(true, Ordering::Relaxed)).collect();
-        let decided = decide(host, Arc::clone(layout), &plan).await;
+        let decided = decide(host, Arc::clone(layout), &plan.layout).await;
         for (one, was_in_doubt) in batch.iter().zip(were_in_doubt) {
             let is_in_doubt = was_in_doubt || decided.as_ref().is_err_and(|failure| failure.maybe_applied);
             one.is_in_doubt.store(is_in_doubt, Ordering::Relaxed);

@@ -18,6 +18,7 @@ use schema::convert::{CommitRequest, CommitResult};
 
 use super::{
     descriptions,
+    handover::hand_over,
     plan::{no_plan, plan_with, planned},
     proposal::propose,
 };
@@ -62,7 +63,7 @@ pub async fn commit(host: &impl Host, commit: CommitRequest) -> Result<CommitRes
     if !commit.accept_loss {
         check_rejoining(host, &survey, &layout, &plan.layout).await?;
     }
-    let decided = decide(host, layout, &plan).await?;
+    let decided = decide(host, layout, &plan.layout).await?;
     if !host.members().is_large() {
         announce(host).await;
     }
@@ -106,17 +107,18 @@ pub async fn announce(host: &impl Host) {
     }
 }
 
-/// Proposes a plan as the successor of `layout`.
-pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, plan: &Plan) -> Result<CommitResult, Failure> {
-    if plan.layout.buckets.keys().any(|name| plan.layout.is_strong(name) && !layout.is_strong(name)) {
+/// Proposes `next` as the successor of `layout`.
+pub(crate) async fn decide(host: &impl Host, layout: Arc<Layout>, next: &Layout) -> Result<CommitResult, Failure> {
+    if next.buckets.keys().any(|name| next.is_strong(name) && !layout.is_strong(name)) {
         upgrade::require(host, Feature::StrongBuckets, layout.has_strong_bucket()).await?;
     }
-    match propose(host, Arc::clone(&layout), &plan.layout).await? {
+    hand_over(host, &layout, next).await?;
+    match propose(host, Arc::clone(&layout), next).await? {
         ProposalOutcome::Decided(decided) => Ok(conclude(host, &decided, false).await),
         // The same plan may have been decided with other bytes, because another node knew of more or fewer partitions that have become
         // stable.
         ProposalOutcome::Conflict(decided) => {
-            let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, &plan.layout);
+            let is_other = plan_hash(&layout, &decided) != plan_hash(&layout, next);
             Ok(conclude(host, &decided, is_other).await)
         }
         unknown @ ProposalOutcome::Unknown => Err(Failure {

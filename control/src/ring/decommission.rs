@@ -8,15 +8,9 @@ use dynamo::{
     ident::NodeId,
     layout::{Layout, MemberState},
     operation::{ErrorCode, Failure},
-    quorum::majority,
 };
-use futures_util::future::join_all;
 
-use crate::{
-    ClusterState, Host,
-    survey::{ANSWER_TIMEOUT, collect_reports},
-    upgrade::exchange_settings,
-};
+use crate::{ClusterState, Host, survey::collect_reports};
 
 const LOG: &str = "server::membership::decommission";
 
@@ -76,9 +70,6 @@ fn departure_under(node: NodeId, layout: &Layout) -> Departures {
 /// Records that this node has left, and reports it to the other nodes. One that remembers it is enough, because they exchange their
 /// records.
 async fn report_departure(host: &impl Host, departure: Departures) -> Result<(), Failure> {
-    if host.must_hand_over_settings() {
-        hand_over_settings(host).await.inspect_err(|failure| tracing::info!(target: LOG, "{}", failure.message))?;
-    }
     host.offload(move |host| host.join_departures(&departure)).await?;
     let survey = collect_reports(host).await?;
     let mut others = survey.answers.iter().filter(|(id, _)| *id != host.id()).map(|(_, answer)| &answer.departures);
@@ -89,18 +80,6 @@ async fn report_departure(host: &impl Host, departure: Departures) -> Result<(),
     (is_confirmed || is_answered && !can_remember)
         .then_some(())
         .ok_or_else(|| Failure::new(ErrorCode::Unavailable, "no member confirmed the departure; retrying"))
-}
-
-async fn hand_over_settings(host: &impl Host) -> Result<(), Failure> {
-    let layout = host.layout();
-    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
-    let replies =
-        join_all(acceptors.map(|member| host.timeout(ANSWER_TIMEOUT, exchange_settings(host, member, None)))).await;
-    let is_stored = replies.iter().flatten().flatten().count() >= majority(layout.electors.len(), 0);
-    // Under a newer layout, those acceptors may have left too.
-    (is_stored && collect_reports(host).await?.epoch() <= layout.epoch).then_some(()).ok_or_else(|| {
-        Failure::new(ErrorCode::Unavailable, "too few acceptors have stored this node's settings; retrying")
-    })
 }
 
 #[cfg(test)]

@@ -8,7 +8,10 @@ pub(crate) mod tables;
 
 use std::sync::Arc;
 
-use control::{autopilot, reaper, ring::decommission};
+use control::{
+    autopilot, reaper,
+    ring::{decommission, handover},
+};
 use dynamo::autopilot::Autopilot;
 use server::{maintenance, process::lifecycle::NodePhase, worker::NodeParts};
 
@@ -17,13 +20,14 @@ use crate::host::NodeHost;
 pub(crate) async fn maintain(node: &Arc<NodeParts>, parts: Arc<maintenance::NodeParts>) {
     let (mut tasks, open_connections) = maintenance::start(parts);
     let fetcher = NodeHost::reusing(node, open_connections);
-    let [announcer, spreader, leaver, pilot] = [node; 4].map(NodeHost::new);
+    let [announcer, spreader, leaver, unsealer, pilot] = [node; 5].map(NodeHost::new);
     tasks.spawn_local(async move { layouts::fetch_missing_layouts(&fetcher).await });
     tasks.spawn_local(async move { own_changes::announce(&announcer).await });
     tasks.spawn_local(discovery::discover_peers(Arc::clone(&node.connector)));
     tasks.spawn_local(secrets::follow(Arc::clone(&node.membership)));
     tasks.spawn_local(async move { tables::spread(&spreader).await });
     tasks.spawn_local(async move { decommission::run(&leaver).await });
+    tasks.spawn_local(async move { handover::run(&unsealer).await });
     tasks.spawn_local(async move { autopilot::run(&pilot, Autopilot::default()).await });
     while_serving(node, tasks.join_next()).await;
 }

@@ -49,6 +49,10 @@ pub enum Script {
     LosePrimaryDuringRemoval,
     MissTouch,
     CallDepartedGateway,
+    LoseReplacedAcceptor,
+    AbsentAcceptor,
+    AbandonSeal,
+    LoseGenerations,
     OnlyAcceptorLeaves,
 }
 

@@ -27,6 +27,7 @@ use crate::{
 
 mod checks;
 mod clients;
+mod generations;
 mod hooks;
 mod host;
 mod links;
@@ -95,6 +96,10 @@ pub fn run(plan: &Plan, regions: &Regions, is_shown: bool) -> Run {
             Some(Script::MissTouch) => globe.miss_touch().await,
             Some(Script::CallDepartedGateway) => globe.call_departed_gateway().await,
             Some(Script::OnlyAcceptorLeaves) => globe.remove_only_acceptor().await,
+            Some(Script::LoseReplacedAcceptor) => globe.lose_replaced_acceptor().await,
+            Some(Script::AbsentAcceptor) => globe.hand_over_to_absent_acceptor().await,
+            Some(Script::AbandonSeal) => globe.abandon_seal().await,
+            Some(Script::LoseGenerations) => globe.lose_generations().await,
             None => globe.run_clients().await,
         }
         globe.converge().await;

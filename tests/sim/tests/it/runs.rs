@@ -341,6 +341,30 @@ fn a_region_keeps_replicating_after_its_only_acceptor_has_left() {
 }
 
 #[test]
+fn a_region_keeps_replicating_if_its_acceptor_dies_as_soon_as_it_is_replaced() {
+    let mut plan = scripted(0, Script::LoseReplacedAcceptor, &[1, 2]);
+    plan.regions.as_mut().expect("the plan has regions").rings[1].replicas = 1;
+    sound(plan);
+}
+
+#[test]
+fn a_region_keeps_its_acceptors_unless_a_majority_of_the_new_ones_responds() {
+    let mut plan = scripted(0, Script::AbsentAcceptor, &[1, 2]);
+    plan.regions.as_mut().expect("the plan has regions").rings[1].replicas = 1;
+    sound(plan);
+}
+
+#[test]
+fn a_seal_stops_generations_until_an_acceptor_ends_it() {
+    sound(scripted(0, Script::AbandonSeal, &[1, 1]));
+}
+
+#[test]
+fn a_verified_node_adopts_the_generation_of_its_witness() {
+    sound(scripted(0, Script::LoseGenerations, &[1, 1]));
+}
+
+#[test]
 fn a_primary_can_be_lost_while_a_running_secondary_is_being_removed() {
     let seen = sound(scripted(0, Script::LosePrimaryDuringRemoval, &[1, 1, 1])).figures.sometimes;
     assert_eq!((seen.region_takeovers, seen.region_losses), (1, 2));

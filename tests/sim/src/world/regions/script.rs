@@ -134,7 +134,7 @@ impl Globe {
     }
 
     /// Waits until all regions have joined, and writes the first key to all of them.
-    async fn link_and_put(&self, ttl_ms: u64) {
+    pub(super) async fn link_and_put(&self, ttl_ms: u64) {
         self.sleep(4 * CHANGE_MS).await;
         assert!((0..self.rings.len()).all(|ring| self.oracle().is_open(ring)));
         let value = vec![b'.'; self.regions.value_bytes].into();

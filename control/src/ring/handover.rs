@@ -1,0 +1,78 @@
+//! Gives a region's generations to its next acceptors before the layout that names them is proposed (decision 71).
+//!
+//! The proposer *seals* the epoch on a majority of its acceptors, so no generation is stored under it afterward. Their
+//! replies have all earlier ones. Only the next layout ends a seal, because a failed proposal may still be decided.
+
+use std::time::Duration;
+
+use dynamo::{
+    bug::{self, Bug},
+    layout::Layout,
+    operation::{ErrorCode, Failure},
+    quorum::majority,
+    upgrade::Feature,
+};
+use futures_util::{StreamExt, future::ready, stream::FuturesUnordered};
+
+use super::commit::decide;
+use crate::{
+    ClusterState, Host,
+    regions::{seal, sealed_epoch},
+    upgrade::exchange_settings,
+};
+
+const LOG: &str = "server::membership::handover";
+
+/// Only reaping and the replication of restarted nodes wait for an abandoned seal.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Twice as long as a proposal may take.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
+
+/// Ends abandoned seals by proposing an unchanged layout, which also completes a proposal in doubt. Never returns.
+pub async fn run(host: &impl Host) {
+    loop {
+        host.sleep(POLL_INTERVAL).await;
+        let layout = host.layout();
+        if sealed_epoch(&host.state().settings.get()) != layout.epoch || !host.members().is_acceptor(host.id()) {
+            continue;
+        }
+        host.sleep(ABANDONED_AFTER).await;
+        if host.ring().epoch() == layout.epoch {
+            tracing::info!(target: LOG, "a change of the acceptors was interrupted; proposing an unchanged layout");
+            let next = Layout { epoch: layout.epoch + 1, parent_hash: layout.hash(), ..Layout::clone(&layout) };
+            if let Err(failure) = decide(host, layout, &next).await {
+                tracing::warn!(target: LOG, why = %failure.message, "the unchanged layout was not committed; retrying");
+            }
+            host.disconnect();
+        }
+    }
+}
+
+/// Must succeed before `new` is proposed.
+pub(super) async fn hand_over(host: &impl Host, old: &Layout, new: &Layout) -> Result<(), Failure> {
+    let has_generations = host.region_role().is_linked && host.own_versions().prepared >= Feature::Fences.since();
+    if !has_generations || old.electors == new.electors || bug::is_on(Bug::LeavesWithGeneration) {
+        return Ok(());
+    }
+    // Avoids a seal for a change that can't succeed.
+    exchange_with_majority(host, new, "new").await?;
+    let epoch = old.epoch;
+    host.blocking(move |host| host.edit_settings(None, |settings| seal(settings, epoch))).await?;
+    exchange_with_majority(host, old, "current").await?;
+    exchange_with_majority(host, new, "new").await
+}
+
+async fn exchange_with_majority(host: &impl Host, layout: &Layout, which: &str) -> Result<(), Failure> {
+    let acceptors = layout.electors.iter().filter_map(|index| layout.member(*index));
+    let exchanges: FuturesUnordered<_> = acceptors.map(|member| exchange_settings(host, member, None)).collect();
+    let need = majority(layout.electors.len(), 0);
+    if exchanges.filter(|exchanged| ready(exchanged.is_ok())).take(need).count().await == need {
+        return Ok(());
+    }
+    let message = format!(
+        "a region can change its acceptors only while a majority of the {which} ones responds; nothing was committed. \
+         Check that they are running and reachable, then plan again"
+    );
+    Err(Failure::with_message(ErrorCode::Unavailable, message))
+}
