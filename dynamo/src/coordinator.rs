@@ -488,7 +488,7 @@ impl Coordinator {
 
     /// Starts an operation, or replies with an error at once.
     fn begin(&mut self, request: Request) {
-        if self.shared.is_decided_elsewhere(&request.operation) {
+        if self.shared.needs_other_regions(&request.operation) {
             let Request { id, operation, deadline, .. } = request;
             let work = RegionWork::Forward { request: id, operation: Box::new(operation.operation), deadline };
             return self.shared.effects.push(Effect::Regions(work));

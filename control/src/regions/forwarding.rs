@@ -1,18 +1,23 @@
-//! The only client operations that wait for another region: those on strong keys, and writes at `each_quorum`.
+//! The only client operations that wait for another region: those on strong keys, writes at `each_quorum`, and the reads
+//! of a session that is ahead of this region.
 
 use std::rc::Rc;
 
 use dynamo::{
     bug::{self, Bug},
     coordinator::LocalWrite,
-    operation::{self, ErrorCode, Failure, Operation, Outcome, SUM_BYTES_MAX},
+    ident::StoreKey,
+    layout::Level,
+    operation::{self, Consistency, ErrorCode, Failure, Operation, Outcome, SUM_BYTES_MAX},
     tick::Tick,
 };
+use futures_util::FutureExt;
 use schema::convert::refusal;
 
 use super::{
     Answer, Host, Link, Phase, Query, Replicator, Reply, Request,
     message::Budget,
+    sync::Direction,
     tasks::{join_all, race},
     unavailable, unexpected,
 };
@@ -21,8 +26,67 @@ use super::{
 const RETRY_MS: u64 = 20;
 
 impl<H: Host> Replicator<H> {
-    /// Has the primary region execute operations on strong keys. During a handover they wait.
+    /// Carries out [`dynamo::coordinator::RegionWork::Forward`].
     pub async fn forward(self: &Rc<Self>, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply> {
+        let kind = |operation: &Operation| operation.reads_all_regions().then_some(operation.consistency);
+        let runs = operations.chunk_by(|one, next| kind(one) == kind(next)).map(|run| async move {
+            match kind(&run[0]) {
+                Some(asked) => self.read_all_regions(run, asked.level, deadline).await,
+                None => self.forward_strong(run, deadline).await,
+            }
+        });
+        join_all(runs).await.concat()
+    }
+
+    /// Copies the keys from every other region, and then reads them here. A version that the result does not cover is
+    /// on none of the owners that were read.
+    async fn read_all_regions(
+        self: &Rc<Self>,
+        gets: &[Operation],
+        level: Option<Level>,
+        deadline: Tick,
+    ) -> Vec<operation::Reply> {
+        let keys: Vec<_> = gets.iter().map(|get| get.address.store_key).collect();
+        let this = Rc::clone(self);
+        let pulled = async move { this.pull_keys(&keys, level == Some(Level::All)).await }.boxed_local().shared();
+        // A task of its own, because a drain must wait for its imports even after the deadline.
+        self.spawn(pulled.clone().map(drop));
+        // The client needs time to turn to this region's other owners, and should do so instead of retrying.
+        let halfway = self.host.now().after(deadline.since(self.host.now()) / 2);
+        if let Err(failure) = self.before(halfway, pulled).await {
+            return vec![refusal(Failure { retryable: false, ..unavailable(failure.message) }); gets.len()];
+        }
+        let consistency = Consistency { level, ..Consistency::ATOMIC };
+        let local = gets.iter().map(|get| Operation { consistency, ..get.clone() }).collect();
+        let mut replies = self.host.execute(local, deadline).await;
+        replies.resize_with(gets.len(), || refusal(unavailable("the node has stopped")));
+        replies
+    }
+
+    async fn pull_keys(self: &Rc<Self>, keys: &[StoreKey], needs_all: bool) -> Result<(), Failure> {
+        // This node may have missed a new region, but no majority of owners has. Their responses bring the list.
+        let sink = self.membership()?.me;
+        if let Some(Answer::Failed(failure)) =
+            self.query(sink, &[Query::Expired(keys[0], 0)], false).await?.answers.pop()
+        {
+            return Err(failure);
+        }
+        let links = self.links();
+        if let Some(error) = links.iter().find_map(|link| link.error.borrow().clone()) {
+            return Err(unavailable(error));
+        }
+        let pulls =
+            links.iter().map(|link| self.transfer(link, Direction { source: link.region, sink, needs_all }, keys));
+        for failures in join_all(pulls).await {
+            if let Some((_, failure)) = failures?.pop() {
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the primary region execute operations on strong keys. During a handover they wait.
+    async fn forward_strong(self: &Rc<Self>, operations: &[Operation], deadline: Tick) -> Vec<operation::Reply> {
         let mut budget = Budget::default();
         let batches = operations.chunk_by(|_, next| {
             budget.take(size_of::<Operation>() + next.address.key.len() + next.action.payload().len()) || {

@@ -45,6 +45,11 @@ impl Shared {
         !may_decide && self.role.is_open && str::from_utf8(&operation.address.bucket).is_ok_and(is_strong)
     }
 
+    /// Whether an operation starts in the replicator instead of the coordinator.
+    pub(super) fn needs_other_regions(&self, operation: &Operation) -> bool {
+        self.is_decided_elsewhere(operation) || operation.reads_all_regions() && self.role.term > 0 && self.role.is_open
+    }
+
     fn latest_term(&self) -> u64 {
         self.role.term.max(if bug::is_on(Bug::PromoteBeforeFence) { 0 } else { self.reported_term })
     }

@@ -1,5 +1,6 @@
 //! The consistency that a caller asks for. The coordinator resolves it to numbers of replicas.
 
+use super::Operation;
 use crate::layout::{Layout, Level};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,6 +42,13 @@ pub enum WriteQuorum {
 /// a higher one their level is `all`: they also wait for every owner in the local region.
 const COUNT_IN_MAJORITY_MAX: u8 = 2;
 
+impl Operation {
+    /// See [`Consistency::in_all_regions`].
+    pub fn reads_all_regions(&self) -> bool {
+        self.consistency.is_settling() && self.consistency.is_each_quorum() && !self.action.is_write()
+    }
+}
+
 impl Consistency {
     /// The highest `r` or `w` that the wire can carry. It exceeds every N, so nodes refuse it.
     pub const COUNT_MAX: u8 = 253;
@@ -55,6 +63,12 @@ impl Consistency {
     /// A settling read of a strong key.
     pub const SETTLING: Self =
         Self { level: Some(Level::Quorum), r: ReadQuorum::Settling, w: WriteQuorum::OfLevel, n: 0 };
+
+    /// A get that first fetches its key from the other regions, at `quorum` or `all`. For sessions. Nodes before
+    /// version 0.3 refuse it.
+    pub fn in_all_regions(level: Level) -> Self {
+        Self { level: Some(level), r: ReadQuorum::Settling, w: WriteQuorum::EachQuorum, n: 0 }
+    }
 
     pub fn is_settling(&self) -> bool {
         self.r == ReadQuorum::Settling

@@ -45,10 +45,13 @@ impl Engine {
     }
 
     /// Why an operation must not be sent to the current region. Strong keys are decided in one region wherever they are
-    /// sent, so they always may.
+    /// sent, so they always may, as may reads of all regions.
     pub(super) fn region_refusal(&self, entry: &Entry) -> Option<Error> {
         let operation = &entry.submission.operation;
-        if !(self.region.refuses_quorum || entry.has_moved) || self.is_strong(operation) {
+        if !(self.region.refuses_quorum || entry.has_moved)
+            || self.is_strong(operation)
+            || operation.reads_all_regions()
+        {
             return None;
         }
         if entry.has_moved && entry.maybe_applied && operation.action.is_update() {
@@ -65,6 +68,7 @@ impl Engine {
     pub(super) fn is_remote(&self, entry: &Entry) -> bool {
         let operation = &entry.submission.operation;
         entry.kind == Kind::Write && operation.consistency.is_each_quorum()
+            || operation.reads_all_regions()
             || self.region.is_linked && self.is_strong(operation)
     }
 

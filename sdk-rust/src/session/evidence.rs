@@ -9,6 +9,8 @@ use dynamo::operation::Receipt;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Evidence {
     pub(super) holders: Holders,
+    /// The holders may be in another region, so only a read of all regions must reach one.
+    pub(super) is_remote: bool,
     /// None of the versions is live.
     pub(super) is_absent: bool,
     /// The context is that of a stored record, not a union of several. A union may mix dots from before and after a reap.
@@ -26,27 +28,37 @@ pub(super) enum Holders {
 }
 
 impl Evidence {
-    /// The size of [`Self::to_bits`].
+    /// The size of [`Self::to_bits`] without its highest bit, which tokens store separately.
     pub(super) const BITS: usize = 4;
 
     /// What holds for the versions of both.
     pub(super) fn union(self, other: Self) -> Self {
         let holders = self.holders.min(other.holders);
-        Self { holders, is_absent: self.is_absent && other.is_absent, is_one_record: false }
+        let is_absent = self.is_absent && other.is_absent;
+        Self { holders, is_remote: self.is_remote || other.is_remote, is_absent, is_one_record: false }
     }
 
+    /// Whether a read of all regions can prove more than a local one.
+    pub(super) fn has_remote_holders(self) -> bool {
+        self.is_remote && self.holders != Holders::Unknown
+    }
+
+    /// Remote holders are 3, which 0.2.0 reads as unknown. The highest bit says whether they are a majority.
     pub(super) fn to_bits(self) -> u64 {
-        self.holders as u64 | (u64::from(self.is_absent) << 2) | (u64::from(self.is_one_record) << 3)
+        let holders = match self.has_remote_holders() {
+            true => 3 | (u64::from(self.holders == Holders::Majority) << Self::BITS),
+            false => self.holders as u64,
+        };
+        holders | (u64::from(self.is_absent) << 2) | (u64::from(self.is_one_record) << 3)
     }
 
-    /// Reads the lowest [`Self::BITS`] bits.
     pub(super) fn from_bits(bits: u64) -> Self {
-        let holders = match bits & 3 {
-            1 => Holders::Owner,
-            2 => Holders::Majority,
-            _ => Holders::Unknown,
+        let holders = match (bits & 3, (bits >> Self::BITS) & 1) {
+            (0, _) => Holders::Unknown,
+            (1, _) | (3, 0) => Holders::Owner,
+            _ => Holders::Majority,
         };
-        Self { holders, is_absent: bits & 4 != 0, is_one_record: bits & 8 != 0 }
+        Self { holders, is_remote: bits & 3 == 3, is_absent: bits & 4 != 0, is_one_record: bits & 8 != 0 }
     }
 }
 

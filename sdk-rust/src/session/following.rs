@@ -17,7 +17,7 @@ use dynamo::{
 use super::{
     Session,
     evidence::{Evidence, Holders},
-    seen::{Answer, Asked, Seen, SeenKey, ShortId, Verdict},
+    seen::{Answer, Asked, Reach, Seen, SeenKey, ShortId, Verdict},
 };
 use crate::{Completer, Error, outlet::Outlet, trace::Trace};
 
@@ -30,6 +30,7 @@ struct Following {
     until: (Instant, Option<Trace>),
     address: Address,
     what: What,
+    reach: Reach,
     /// The ring that the client used when the operation was submitted.
     ring: u128,
     /// For a read of a majority or all: the key's entry when it was sent. Only of that can the answer prove a reap.
@@ -53,7 +54,12 @@ enum What {
 /// What becomes of a read.
 enum Next {
     Answer(Result<Reply, Error>),
-    Again { asked: Asked, is_behind: bool },
+    Again {
+        asked: Asked,
+        is_behind: bool,
+    },
+    /// The same after an answer that was behind, with another reach.
+    Elsewhere(Asked, Reach),
 }
 
 impl Session {
@@ -99,7 +105,8 @@ impl Session {
             }
         };
         drop(seen);
-        Following { session: self.clone(), outlet, completer, until, address, what, ring: layout.cluster, before: None }
+        let (reach, ring) = (Reach::Local, layout.cluster);
+        Following { session: self.clone(), outlet, completer, until, address, what, reach, ring, before: None }
             .submit(operation, token)
     }
 }
@@ -138,7 +145,8 @@ impl Following {
         let receipt = &reply.receipt;
         let (mut seen, has_moved) = self.seen();
         let evidence = Evidence {
-            holders: holders(receipt, asked == Asked::Majority, has_moved),
+            holders: holders(receipt, asked == Asked::Majority),
+            is_remote: has_moved,
             is_absent: matches!(reply.outcome, Outcome::NotFound { .. }),
             is_one_record: !receipt.repaired,
         };
@@ -148,24 +156,41 @@ impl Following {
                 && receipt.answered.len() >= layout.members.len()
                 && self.outlet.shared.regions.linked_rings().iter().all(|ring| *ring == layout.cluster)
         };
-        let answer = Answer { context, clocks, now_s, evidence, is_from_every_node };
+        let answer = Answer { context, clocks, now_s, evidence, is_from_every_node, reach: self.reach };
         match seen.read(ShortId::of(&self.address), answer, asked, self.before.as_ref().filter(|_| !has_moved)) {
             Verdict::Shown => Next::Answer(Ok(reply)),
             Verdict::Unsettled => Next::Again { asked: Asked::Majority, is_behind },
-            Verdict::Behind if asked == Asked::All => Next::Answer(Err(Error::session_behind(""))),
-            Verdict::Behind if asked == Asked::Majority => Next::Again { asked: Asked::All, is_behind: true },
-            Verdict::Behind => Next::Again { asked: Asked::Majority, is_behind: true },
+            Verdict::Behind if asked == Asked::Some => Next::Again { asked: Asked::Majority, is_behind: true },
+            Verdict::Behind => self.ask_regions(&seen, asked).unwrap_or_else(|| match asked {
+                Asked::All => Next::Answer(Err(Error::session_behind(""))),
+                Asked::Some | Asked::Majority => Next::Again { asked: Asked::All, is_behind: true },
+            }),
         }
     }
 
+    /// A read of all regions, if it can help and has not been tried.
+    fn ask_regions(&self, seen: &Seen, asked: Asked) -> Option<Next> {
+        let needed = seen.remote_quorum(ShortId::of(&self.address)).filter(|_| self.reach == Reach::Local)?;
+        Some(Next::Elsewhere(needed.max(asked), Reach::AllRegions))
+    }
+
     /// Reads again. Returns the error if that can't be sent.
-    fn again(&self, without_values: bool, asked: Asked, is_behind: bool, token: u64) -> Result<OpId, Error> {
-        let consistency = match asked {
-            Asked::All => Consistency { level: Some(Level::All), ..Consistency::default() },
-            Asked::Some | Asked::Majority => Consistency::ATOMIC,
+    fn again(
+        &self,
+        without_values: bool,
+        asked: Asked,
+        is_behind: bool,
+        reach: Reach,
+        token: u64,
+    ) -> Result<OpId, Error> {
+        let consistency = match (asked, reach == Reach::AllRegions) {
+            (Asked::All, true) => Consistency::in_all_regions(Level::All),
+            (Asked::All, false) => Consistency { level: Some(Level::All), ..Consistency::default() },
+            (Asked::Some | Asked::Majority, true) => Consistency::in_all_regions(Level::Quorum),
+            (Asked::Some | Asked::Majority, false) => Consistency::ATOMIC,
         };
         let (address, action) = (self.address.clone(), Action::Get { without_values });
-        let following = Self { what: What::Read { without_values, asked, is_behind }, ..self.clone() };
+        let following = Self { what: What::Read { without_values, asked, is_behind }, reach, ..self.clone() };
         following.submit(Operation { address, consistency, action }, token)
     }
 
@@ -173,8 +198,9 @@ impl Following {
         if let Outcome::Stored { context, clock, siblings } = &reply.outcome {
             let context = context.as_ref().and_then(|context| covered(context).ok());
             let (mut seen, has_moved) = self.seen();
-            let holders = holders(&reply.receipt, is_safe, has_moved);
-            let evidence = Evidence { holders, is_absent: is_delete || *siblings == 0, is_one_record: true };
+            let holders = holders(&reply.receipt, is_safe);
+            let evidence =
+                Evidence { holders, is_remote: has_moved, is_absent: is_delete || *siblings == 0, is_one_record: true };
             seen.wrote(ShortId::of(&self.address), context, *clock, is_safe, evidence);
         }
     }
@@ -190,18 +216,20 @@ impl Completer for Following {
             What::Read { without_values, asked, is_behind } => {
                 let next = match result {
                     Ok(reply) => self.judge(reply, asked, is_behind),
-                    Err(error) if is_behind => {
+                    Err(_) if self.reach == Reach::AllRegions => Next::Elsewhere(Asked::All, Reach::LocalAgain),
+                    // A client that has failed over may refuse a local quorum.
+                    Err(error) if is_behind => self.ask_regions(&self.seen().0, asked).unwrap_or_else(|| {
                         Next::Answer(Err(Error::session_behind(&format!(" ({})", error.message()))))
-                    }
+                    }),
                     failed => Next::Answer(failed),
                 };
-                match next {
-                    Next::Answer(result) => result,
-                    Next::Again { asked, is_behind } => match self.again(without_values, asked, is_behind, token) {
-                        Ok(_) => return,
-                        Err(error) => Err(error),
-                    },
-                }
+                let sent = match next {
+                    Next::Answer(result) => return self.completer.complete(token, result),
+                    Next::Again { asked, is_behind } => self.again(without_values, asked, is_behind, self.reach, token),
+                    Next::Elsewhere(asked, reach) => self.again(without_values, asked, true, reach, token),
+                };
+                let Err(error) = sent else { return };
+                Err(error)
             }
         };
         self.completer.complete(token, result);
@@ -216,12 +244,8 @@ impl Completer for Following {
     }
 }
 
-fn holders(receipt: &Receipt, is_majority: bool, has_moved: bool) -> Holders {
-    match (has_moved, is_majority) {
-        (true, _) => Holders::Unknown,
-        (false, true) => Holders::Majority,
-        (false, false) => Holders::of(receipt),
-    }
+fn holders(receipt: &Receipt, is_majority: bool) -> Holders {
+    if is_majority { Holders::Majority } else { Holders::of(receipt) }
 }
 
 /// What the context of an answer covers.

@@ -55,6 +55,17 @@ pub(super) struct Answer {
     pub(super) evidence: Evidence,
     /// Every node of the cluster replied, so there is no fallback that could have more.
     pub(super) is_from_every_node: bool,
+    pub(super) reach: Reach,
+}
+
+/// In which regions the owners were asked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reach {
+    #[default]
+    Local,
+    AllRegions,
+    /// Reading all regions has not helped.
+    LocalAgain,
 }
 
 /// Who was asked for a key.
@@ -102,12 +113,19 @@ impl Seen {
     }
 
     /// Moves the session to `ring` if it was last used in one of the `linked` rings. What it saw there may not have
-    /// arrived here, so a majority that lacks it no longer proves a reap.
+    /// arrived here, so only a read of all regions can prove a reap.
     pub(super) fn change_region(&mut self, ring: u128, linked: &[u128]) {
         if self.cluster != half_of(ring) && linked.iter().any(|other| half_of(*other) == self.cluster) {
             self.cluster = half_of(ring);
-            self.keys.values_mut().for_each(|key| key.evidence.holders = Holders::Unknown);
+            self.keys.values_mut().for_each(|key| key.evidence.is_remote = true);
         }
+    }
+
+    /// Whom to ask in every region, if what the session has seen of a key may be only in another.
+    pub(super) fn remote_quorum(&self, key: ShortId) -> Option<Asked> {
+        let evidence = self.keys.get(&key)?.evidence;
+        let asked = if evidence.holders == Holders::Majority { Asked::Majority } else { Asked::All };
+        evidence.has_remote_holders().then_some(asked)
     }
 
     /// Whether a majority must be asked for a key, because the session no longer knows what it has seen of it.
@@ -123,7 +141,7 @@ impl Seen {
     /// Judges the answer to a read, and remembers it. `before` is the key's entry from when the read was sent.
     pub(super) fn read(&mut self, key: ShortId, answer: Answer, asked: Asked, before: Option<&SeenKey>) -> Verdict {
         let was_reaped = before.is_some_and(|before| before.was_reaped(&answer, asked));
-        let Answer { context, clocks, now_s, mut evidence, .. } = answer;
+        let Answer { context, clocks, now_s, mut evidence, reach, .. } = answer;
         if asked == Asked::Some && self.needs_majority(key) {
             return Verdict::Unsettled;
         }
@@ -160,13 +178,16 @@ impl Seen {
             // All owners have nothing, or only later writes. What was seen may be a hint, lost, or reaped: after a while
             // the session gives it up, and says so once.
             let is_settled = known.newest_s + UNDER_WAY_S < now_s;
-            if is_settled && asked == Asked::All && clocks.iter().all(|clock| seconds(*clock) >= known.newest_s) {
+            let is_last = asked == Asked::All && !(reach == Reach::Local && known.evidence.has_remote_holders());
+            if is_settled && is_last && clocks.iter().all(|clock| seconds(*clock) >= known.newest_s) {
                 self.forget(key);
             }
             return Verdict::Behind;
         }
-        if context == known.context {
-            evidence.holders = evidence.holders.max(known.evidence.holders);
+        // A local holder is cheaper to reach than any remote ones.
+        let is_useful = !known.evidence.is_remote || evidence.holders == Holders::Unknown;
+        if context == known.context && is_useful && known.evidence.holders > evidence.holders {
+            (evidence.holders, evidence.is_remote) = (known.evidence.holders, known.evidence.is_remote);
         }
         if self.size >= SIZE_MAX && asked == Asked::Majority {
             self.forget(key);
@@ -202,6 +223,7 @@ impl Seen {
                     now.evidence.holders = Holders::Majority;
                 }
                 now.evidence.holders = now.evidence.holders.min(evidence.holders);
+                now.evidence.is_remote |= evidence.is_remote;
                 if is_safe {
                     now.is_partial = true;
                 } else {
@@ -237,7 +259,9 @@ fn seconds(clock: u64) -> u64 {
 impl SeenKey {
     /// Whether anything of this entry that a later answer lacks must have been reaped.
     fn was_reaped(&self, answer: &Answer, asked: Asked) -> bool {
-        let has_reached_holder = match self.evidence.holders {
+        let is_in_reach = !self.evidence.is_remote || answer.reach == Reach::AllRegions;
+        let holders = if is_in_reach { self.evidence.holders } else { Holders::Unknown };
+        let has_reached_holder = match holders {
             Holders::Majority => asked >= Asked::Majority,
             Holders::Owner => asked == Asked::All,
             Holders::Unknown => asked == Asked::All && answer.is_from_every_node,

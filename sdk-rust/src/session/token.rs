@@ -7,7 +7,8 @@
 //!
 //! The keys' [`Evidence`] follows the last actor and counts toward `n`: four bits a key, in the keys' order, lowest bits
 //! first. No key refers to these entries, so a client that does not know them accepts the token and drops them when it
-//! writes the next. Evidence therefore never outlives a change that such a client makes.
+//! writes the next. Evidence therefore never outlives a change that such a client makes. Each key's fifth bit follows in
+//! further entries, without trailing zeros.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,9 @@ use crate::Error;
 
 const FORMAT: u8 = 1;
 const CHECKSUM_BYTES: usize = 4;
-const EVIDENCE_PER_WORD: usize = u64::BITS as usize / Evidence::BITS;
+const WORD_BITS: usize = u64::BITS as usize;
+const EVIDENCE_MASK: u64 = (1 << Evidence::BITS) - 1;
+const EVIDENCE_PER_WORD: usize = WORD_BITS / Evidence::BITS;
 
 /// The beginning of 2024 in seconds since 1970.
 const EPOCH_S: u64 = 1_704_067_200;
@@ -42,9 +45,15 @@ pub(super) fn to_text(seen: &Seen) -> String {
     numbers.extend(seen.keys.values().flat_map(|key| key.context.iter()).map(|(actor, _)| (actor.0, 0)));
     let mut bytes = vec![FORMAT, u8::from(seen.has_forgotten)];
     bytes.put_u64_le(seen.cluster);
-    let mut words = vec![0_u64; seen.keys.len().div_ceil(EVIDENCE_PER_WORD)];
+    let low_words = seen.keys.len().div_ceil(EVIDENCE_PER_WORD);
+    let mut words = vec![0_u64; low_words];
     for (at, key) in seen.keys.values().enumerate() {
-        words[at / EVIDENCE_PER_WORD] |= key.evidence.to_bits() << (at % EVIDENCE_PER_WORD * Evidence::BITS);
+        let bits = key.evidence.to_bits();
+        words[at / EVIDENCE_PER_WORD] |= (bits & EVIDENCE_MASK) << (at % EVIDENCE_PER_WORD * Evidence::BITS);
+        if bits > EVIDENCE_MASK {
+            words.resize(low_words + at / WORD_BITS + 1, 0);
+            words[low_words + at / WORD_BITS] |= 1 << (at % WORD_BITS);
+        }
     }
     put_number(&mut bytes, (numbers.len() + words.len()) as u64);
     for (at, (actor, number)) in (0..).zip(&mut numbers) {
@@ -107,9 +116,12 @@ fn read(mut bytes: &[u8]) -> Option<Seen> {
         let context = CausalContext::from_entries((0..count).map(entry).collect::<Option<Vec<_>>>()?)?;
         keys.insert(id, SeenKey { context, clocks, newest_s, is_partial: flagged % 2 == 1, ..SeenKey::default() });
     }
+    let word = |at: usize| actors.get(actors_used + at).copied().unwrap_or(0);
+    let low_words = keys.len().div_ceil(EVIDENCE_PER_WORD);
     for (at, key) in keys.values_mut().enumerate() {
-        let word = actors.get(actors_used + at / EVIDENCE_PER_WORD).copied().unwrap_or(0);
-        key.evidence = Evidence::from_bits(word >> (at % EVIDENCE_PER_WORD * Evidence::BITS));
+        let low = word(at / EVIDENCE_PER_WORD) >> (at % EVIDENCE_PER_WORD * Evidence::BITS);
+        let high = word(low_words + at / WORD_BITS) >> (at % WORD_BITS);
+        key.evidence = Evidence::from_bits((low & EVIDENCE_MASK) | (high << Evidence::BITS));
     }
     Some(Seen::new(cluster, has_forgotten, keys))
 }
@@ -166,7 +178,7 @@ mod tests {
 
     #[test]
     fn a_session_that_has_seen_one_key_is_a_short_text() {
-        let text = to_text(&seen(&[(0xffff_ffff_ffff, vec![], vec![(u64::MAX, 1_000)])]));
+        let text = to_text(&seen(&[(0xffff_ffff_fffd, vec![], vec![(u64::MAX, 1_000)])]));
         assert!(text.len() <= 64, "{text}");
         assert_eq!(to_text(&Seen::default()), "");
         assert_eq!(parse(" \n").unwrap(), Seen::default());
@@ -207,7 +219,7 @@ mod tests {
 
         #[test]
         fn a_session_survives_its_text(
-            keys in vec((0..1_u64 << 48, vec(any::<u64>(), 0..3), vec((any::<u64>(), 1..u64::MAX), 0..5)), 0..30),
+            keys in vec((0..1_u64 << 48, vec(any::<u64>(), 0..3), vec((any::<u64>(), 1..u64::MAX), 0..5)), 0..80),
         ) {
             let seen = seen(&keys);
             prop_assert_eq!(&parse(&to_text(&seen)).unwrap(), &seen);

@@ -47,6 +47,43 @@ def test_a_session_is_behind_in_another_region_until_its_writes_arrive(world: Re
     assert resumed.get_value("cart") == b"new"
 
 
+def test_a_session_survives_reaped_keys_in_every_region(world: Regions) -> None:
+    eu, us = world.linked(eu=3, us=1)
+    session = quorate.Session()
+    levels = ("one", "available", "quorum", "each_quorum")
+    for level in levels:
+        bucket = eu.db.bucket("default", session=session, level=level)
+        bucket.put(f"expired-{level}", "old", ttl=1)
+        for key in (f"deleted-{level}", f"rewritten-{level}"):
+            bucket.put(key, "old")
+            eu.db.delete(key, level="all")
+    wait_for_replication(eu)
+    eu.run("settings set reap.after 2s --force")
+    wait_for(lambda: eu.metric("store_records") == us.metric("store_records") == 0)
+    # The token has been abroad before it returns to eu.
+    assert us.db.bucket("default", session=session).get("other") is None
+    for level in levels:
+        us.db.put(f"rewritten-{level}", "new", level="each_quorum")
+        for region in (us, eu):
+            bucket = region.db.bucket("default", session=quorate.Session(session.token))
+            assert bucket.get(f"expired-{level}") is bucket.get(f"deleted-{level}") is None
+            assert bucket.get_value(f"rewritten-{level}") == b"new"
+
+
+def test_a_session_does_not_take_a_write_in_transit_for_reaped(world: Regions) -> None:
+    eu, us = world.apart(400).linked(eu=1, us=1)
+    wait_for_replication(eu)
+    session = quorate.Session()
+    here, there = (region.db.bucket("default", session=session) for region in (eu, us))
+    here.put("slow", "v")
+    assert there.get_value("slow") == b"v"
+    with us.cut_off():
+        here.put("stuck", "v")
+        with pytest.raises(quorate.UnavailableError) as failure:
+            there.get("stuck", timeout=4)
+        assert failure.value.code == "session_behind"
+
+
 def test_a_session_reads_its_writes_while_its_region_is_removed(world: Regions) -> None:
     eu, us = world.apart().linked(eu=1, us=1)
     db = us.connect(f"failover={eu.cluster.endpoints}", level="available")

@@ -70,7 +70,7 @@ fn answer(context: &CausalContext, clocks: &[u64]) -> Answer {
 
 fn evidence(is_on_majority: bool) -> Evidence {
     let holders = if is_on_majority { Holders::Majority } else { Holders::Owner };
-    Evidence { holders, is_absent: false, is_one_record: true }
+    Evidence { holders, is_remote: false, is_absent: false, is_one_record: true }
 }
 
 /// Judges a read that overlaps no other operation.

@@ -125,6 +125,31 @@ fn a_write_that_may_be_only_on_fallbacks_is_not_taken_for_reaped() {
 }
 
 #[test]
+fn only_a_read_of_all_regions_proves_a_reap_of_what_was_seen_in_another() {
+    for (holders, level, nodes) in [(MAJORITY, Level::Quorum, MAJORITY), (ONE, Level::All, ALL)] {
+        let bench = Bench::after(put(), stored(&[(1, 5)]), holders);
+        let home = bench.shared.layout().cluster;
+        bench.session.lock().change_region(home ^ 2, &[home]);
+        bench.session.lock().change_region(home, &[home ^ 2]);
+        let session = Session::from_token(&bench.session.token()).unwrap();
+        let bench = Bench { bucket: bench.bucket.session(&session), session, ..bench };
+        let read = |of_regions| {
+            bench.begin(GET);
+            bench.reply(Ok(reply(not_found(&[]), ONE)));
+            bench.reply(Ok(reply(not_found(&[]), MAJORITY)));
+            assert_eq!(bench.reply(of_regions).consistency, Consistency::in_all_regions(level));
+        };
+        read(Err(Error::timeout("a region is down")));
+        bench.reply(Ok(reply(not_found(&[]), ALL)));
+        assert_eq!(bench.ended().unwrap().unwrap_err().code(), "session_behind");
+
+        read(Ok(reply(not_found(&[]), nodes)));
+        assert!(bench.ended().unwrap().is_ok());
+        assert_eq!(bench.owners_asked(&not_found(&[])), Some(1));
+    }
+}
+
+#[test]
 fn a_cluster_without_fallbacks_needs_no_evidence() {
     let bench = Bench::with_nodes(3);
     bench.complete(put(), stored(&[(1, 5)]), (0, 0));
