@@ -11,7 +11,7 @@ use dynamo::{
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
     layout::{Layout, Member, View},
-    operation::Failure,
+    operation::{Failure, Operation, Outcome},
     reap::{self, Answer, AuditPlan, Blocked, Filter, Notes, RegionAsk, Tally},
     replica::{ReplicaReply, ReplicaRequest, WriteOperation},
     staging::Change,
@@ -121,6 +121,13 @@ pub trait Peers {
     fn disconnect(&self);
 }
 
+/// A bucket that evicts, with its size and quota on this node.
+pub struct Cache {
+    pub name: String,
+    pub bytes: u64,
+    pub bytes_max: u64,
+}
+
 /// A host's records, hints and replication, for the reaper.
 pub trait Replica {
     fn reaping(&self) -> &ReapState;
@@ -129,8 +136,22 @@ pub trait Replica {
     /// Returns an [`Answer::Page`].
     fn scan(&self, view: &View, after: Option<StoreKey>, filter: &Filter) -> Result<Answer, Failure>;
     async fn write_all(&self, operations: Vec<WriteOperation>) -> Vec<Result<ReplicaReply, Failure>>;
-    /// Whether the store, or a bucket or user with a storage limit, is nearly full.
+    /// Visits the next records of a bucket in a partition, and perhaps others. Returns where to continue, if anywhere.
+    fn scan_bucket(
+        &self,
+        bucket: &str,
+        view: &View,
+        after: Option<StoreKey>,
+        visit: impl FnMut(&StoreKey, &Bytes),
+    ) -> Option<StoreKey>;
+    /// Executes operations as a client would, with ids and retries. Returns their outcomes in order.
+    async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome>;
+    /// Whether the store, the disk, the hints or a quota is nearly full. The quotas of caches do not count.
     fn is_short_of_space(&self) -> bool;
+    /// Whether records nearly fill the store, so that fewer of them would help.
+    fn is_store_crowded(&self) -> bool;
+    /// In the order of their names.
+    fn caches(&self) -> Vec<Cache>;
     /// Schedules anti-entropy.
     fn sync_partitions(&self, partitions: &[u32]);
     /// Fails while the node shuts down.

@@ -18,5 +18,5 @@ mod sync;
 pub mod tables;
 pub mod upgrade;
 
-pub use host::{Event, Host, Peers, Replica, Tuning};
+pub use host::{Cache, Event, Host, Peers, Replica, Tuning};
 pub use state::ClusterState;

@@ -1,14 +1,16 @@
-//! Drives [`dynamo::reap`]: runs this node's jobs in audits, leads audits if it is the leader, and strips expired
-//! values while audits can't complete.
+//! Drives [`dynamo::reap`]: runs this node's jobs in audits, leads audits if it is the leader, strips expired
+//! values while audits can't complete, and evicts from cache buckets.
 
+mod eviction;
 mod hints;
 mod jobs;
 mod leader;
 mod leftovers;
+mod registers;
 mod requests;
 mod tasks;
 
-use futures_util::future::join4;
+use futures_util::future::{join, join5};
 
 use crate::Host;
 
@@ -16,6 +18,7 @@ pub use self::requests::{answer, poll_run, request_run, scope};
 
 /// Never returns. Scans may block on the disk, so this needs a thread of its own.
 pub async fn run(host: &impl Host) {
-    join4(jobs::run_jobs(host), jobs::strip_when_needed(host), leader::lead(host), leftovers::sync_leftovers(host))
+    let leftovers = join(leftovers::sync_leftovers(host), registers::settle_after_audits(host));
+    join5(jobs::run_jobs(host), jobs::strip_when_needed(host), leader::lead(host), leftovers, eviction::evict(host))
         .await;
 }

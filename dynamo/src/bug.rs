@@ -323,6 +323,16 @@ bugs! {
     OneClockDecides,
     /// A node strips values by its own clock alone.
     StripByOwnClock,
+    /// A strong value is stripped because the reaper's copy had expired, although it was touched or replaced since.
+    StripTrustsStaleCopy,
+    /// A record whose live values are all hidden is removed at once. An owner that misses the removal can reveal them.
+    ReapHiddenAtOnce,
+    /// An audit under space pressure also removes recent deletes outside cache buckets.
+    PressureReapsDeletes,
+    /// Eviction takes the keys of other buckets too.
+    EvictOtherBuckets,
+    /// Eviction deletes an entry that was replaced after it was sampled.
+    EvictReplacedEntry,
     /// Stripping drops an expired version, which may hide an older value.
     StripLeavesNoTombstone,
     /// A stripped version gets a new clock, and hides a later write.

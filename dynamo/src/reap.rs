@@ -20,6 +20,7 @@ use crate::{
 
 mod audit;
 mod codec;
+mod eviction;
 mod filter;
 mod notes;
 mod participant;
@@ -29,6 +30,7 @@ mod sweep;
 
 pub use audit::{Audit, AuditPlan, Blocked};
 pub use codec::MESSAGE_BYTES_MAX;
+pub use eviction::{Entry, Sample, needs_eviction};
 pub use filter::{Candidate, FENCE_AHEAD_MAX, Filter, Horizon, Purpose, Scope, confirms};
 pub use notes::Notes;
 pub use participant::{Job, JobResult, NodeState, Participant};
@@ -67,6 +69,8 @@ pub enum Request {
     Confirm { view: View, records: Vec<(StoreKey, u128)> },
     /// Remove the records that are unchanged and dead at `clock`: [`Reply::Records`], after the commit.
     Remove { view: View, clock: u64, records: Vec<(StoreKey, u128)> },
+    /// To the leader: run an audit with [`Scope::Pressure`] soon. [`Reply::Working`].
+    Hurry { has_expired: bool },
 }
 
 /// The steps of an audit, in order. Each ends on every node before the next one starts on any. The leader holds a
@@ -122,7 +126,7 @@ pub struct Tally {
     pub moving: u64,
     /// A sweep stopped at its limit, so another audit will find more.
     pub has_more: bool,
-    /// A sweep has listed pins to release. Their records count in no other field.
+    /// A sweep has listed pins to release or hidden records. These count in no other field.
     pub has_pins: bool,
 }
 
@@ -166,6 +170,8 @@ pub enum RegionAsk {
     Expired { clock: u64, store_keys: Vec<StoreKey> },
     /// Run an [`Audit::barrier`]: [`Reply::Fenced`].
     Barrier { salt: u64 },
+    /// Like [`Request::Hurry`], to the primary region alone.
+    Hurry { has_expired: bool },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -35,11 +35,12 @@ mod encode;
 mod packed;
 
 pub use decode::{
-    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, newest_clock, outline, summary, verify,
+    bucket, claimed_key, dead_since, decode, due_since, has_overflowed, is_settled, newest_clock, outline, summary,
+    verify,
 };
 pub(crate) use decode::{read, read_versions};
 pub use encode::encode;
-pub use packed::{pack, unpack, unpacked};
+pub use packed::{Split, pack, split, unpack, unpack_joined, unpacked};
 
 pub const FORMAT: u8 = 1;
 

@@ -122,7 +122,8 @@ impl Consistency {
 /// Refuses a caller's context that would select another operation. No read returns one.
 pub fn check_context(context: &[u8]) -> Result<(), Failure> {
     let message = "invalid context; nothing was done. Send the context returned by a read of this key";
-    reserved(context).map_or(Ok(()), |_| Err(Failure::new(ErrorCode::InvalidRequest, message)))
+    let is_reserved = reserved(context).is_some() || token::expiry_of(context).is_some();
+    if is_reserved { Err(Failure::new(ErrorCode::InvalidRequest, message)) } else { Ok(()) }
 }
 
 /// The kind and the arguments of a reserved context.

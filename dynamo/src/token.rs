@@ -28,6 +28,9 @@ use crate::{
 /// begins with zero.
 pub const ABSENT: [u8; 1] = [0];
 
+/// Precedes the clock in [`expired_at`]. The lower kinds belong to [`crate::released`].
+const EXPIRED: [u8; 2] = [0, 6];
+
 /// Precedes a [`GuardSummary`].
 const GUARD_MARK: u64 = u64::from_le_bytes(*b"guarded:");
 
@@ -66,6 +69,17 @@ impl Action {
         let (Self::Put { basis, .. } | Self::Delete { basis, .. }) = self else { return self.is_conditional() };
         of(basis) == ABSENT || covered(of(basis)).is_ok_and(|covered| covered.is_empty())
     }
+}
+
+/// The context of the reaper's deletes in strong buckets. Such a delete only strips a value that has expired at `clock`,
+/// and conflicts with any other. With clock 0, it also outbids the promises of all owners, so that the key can be reaped.
+pub fn expired_at(clock: u64) -> Basis {
+    Basis::Context([&EXPIRED[..], &clock.to_be_bytes()].concat().into())
+}
+
+/// The clock of [`expired_at`].
+pub fn expiry_of(token: &[u8]) -> Option<u64> {
+    token.strip_prefix(&EXPIRED)?.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// The token of a basis; empty if it has none.

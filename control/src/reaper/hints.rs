@@ -18,7 +18,7 @@ use crate::{ClusterState, Host};
 pub(super) async fn strip_hints(host: &impl Host, horizon: Horizon) -> Result<(), Failure> {
     let horizon =
         if bug::is_on(Bug::HintStrippedByOwnClock) { Horizon::agreed(vec![host.wall_ms()], 0) } else { horizon };
-    let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Strip };
+    let filter = Filter::new(Scope::All, horizon, Purpose::Strip);
     for target in host.hint_targets() {
         let mut after = None;
         loop {

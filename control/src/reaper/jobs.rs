@@ -3,12 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use dynamo::{
+    layout::Layout,
     operation::Failure,
     reap::{Job, JobResult, Strip, Ticket},
 };
 use reports::reap::ReapStatus;
 
-use super::{hints::strip_hints, requests::with_state, tasks};
+use super::{hints::strip_hints, registers, requests::with_state, tasks};
 use crate::{ClusterState, Host, state::reaping::FULL_STRIP_INTERVAL_MS};
 
 /// The pause after a pass of stripping is at least this many times its duration. A pass reads the tombstones too.
@@ -38,7 +39,9 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
     let layout = host.layout();
     match job {
         Job::Sweep(sweep) => {
-            let mut sweep = sweep.with_limit(host.tuning().listed_max);
+            let rules = tasks::is_upgraded(host).then(|| Arc::clone(&layout));
+            let mut sweep = sweep.with_limit(host.tuning().listed_max).with_rules(rules);
+            host.reaping().progress().swept = Some(sweep.filter().clone());
             tasks::run(host, &layout, &mut sweep, || host.reaping().participant().is_current(ticket))
                 .await?
                 .map(JobResult::Swept)
@@ -49,6 +52,7 @@ async fn run_job(host: &impl Host, ticket: Ticket, job: Job) -> Result<JobResult
         Job::Release(mut release) => {
             // The proof holds even if another audit has begun.
             let tally = tasks::run(host, &layout, &mut release, || true).await??;
+            host.reaping().audited.notify_one();
             let mut progress = host.reaping().progress();
             progress.audited_at = host.uptime();
             progress.totals.audits += 1;
@@ -68,6 +72,10 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         host.sleep(Duration::from_millis(check_ms)).await;
         let Some(policy) = policy else { continue };
         let is_full = host.is_short_of_space();
+        if is_full {
+            // Only an audit frees counters, sets, maps and short values.
+            host.reaping().hurry(true);
+        }
         let pause =
             Duration::from_millis(if is_full { 0 } else { policy.interval_ms() }).max(took * STRIP_PAUSE_FACTOR);
         let ReapStatus { since_audit_ms, waiting_for, .. } = host.reaping().status(host.uptime());
@@ -77,18 +85,21 @@ pub(super) async fn strip_when_needed(host: &impl Host) {
         let Some(grace_ms) = grace_ms.filter(|_| host.elapsed(last_pass) >= pause) else { continue };
         host.reaping().progress().overdue_ms = None;
         let began = host.uptime();
-        if let Err(failure) = strip(host, grace_ms).await {
+        let (mut task, layout) = with_state(host, |state, layout| (Strip::new(state, grace_ms), Arc::clone(layout)));
+        task = task.in_region(host.region_role());
+        if let Err(failure) = strip(host, &layout, &mut task).await {
             tracing::debug!(target: "server::reaper::jobs", why = %failure.message, "expired values were not stripped");
         }
         (last_pass, took) = (host.uptime(), host.elapsed(began));
+        if let Some(horizon) = task.horizon() {
+            registers::strip(host, horizon).await;
+        }
     }
 }
 
-async fn strip(host: &impl Host, grace_ms: u64) -> Result<(), Failure> {
+async fn strip(host: &impl Host, layout: &Layout, strip: &mut Strip) -> Result<(), Failure> {
     let role = host.region_role();
-    let (mut strip, layout) =
-        with_state(host, |state, layout| (Strip::new(state, grace_ms).in_region(role), Arc::clone(layout)));
-    let tally = tasks::run(host, &layout, &mut strip, || true).await??;
+    let tally = tasks::run(host, layout, strip, || true).await??;
     {
         let totals = &mut host.reaping().progress().totals;
         totals.stripped += tally.removed;

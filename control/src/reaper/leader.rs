@@ -1,5 +1,5 @@
-//! Starts audits on the node that leads them: periodically, and when an operator asks. On every node, it also follows the
-//! reaping settings and which nodes audits have to wait for.
+//! Starts audits on the node that leads them: periodically, under space pressure, and when an operator asks. On every
+//! node, it also follows the reaping settings and which nodes audits have to wait for.
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
@@ -7,10 +7,10 @@ use dynamo::{
     bug::{self, Bug},
     ident::NodeId,
     layout::{Layout, NodeIndex},
-    reap::{self, Audit, AuditPlan, Blocked, Policy, Scope, Tally},
+    reap::{self, Audit, AuditPlan, Blocked, Policy, RegionAsk, Request, Scope, Tally},
     ring::topology::LISTED_PEERS_MAX,
 };
-use futures_util::future::join;
+use futures_util::future::join3;
 use reports::{names::list, reap::ReapRun};
 
 use super::tasks;
@@ -21,6 +21,13 @@ const LOG: &str = "server::reaper::leading";
 /// A failed audit is repeated sooner than usual: most failures are a restart or a ring change.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
+/// The shortest pause between audits under pressure. It doubles, up to the longest, while they remove nothing.
+const PRESSURE_PAUSE_MIN: Duration = Duration::from_millis(250);
+const PRESSURE_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// After such an audit, the pause is also at least this many times its duration.
+const FRUITLESS_PAUSE_FACTOR: u32 = 4;
+
 /// What the leader remembers between audits.
 struct Leader<'b> {
     /// The nodes that made the last audit fail.
@@ -28,6 +35,8 @@ struct Leader<'b> {
     /// The replaced node that alone blocks audits, and since when.
     silent: Option<(NodeId, Duration)>,
     has_more: bool,
+    /// When the next audit under pressure may start, and the pause before it.
+    pressure_due: (Duration, Duration),
 }
 
 pub(super) async fn lead(host: &impl Host) {
@@ -38,11 +47,12 @@ pub(super) async fn lead(host: &impl Host) {
             host.sleep(host.tuning().reaper_poll).await;
         }
     };
-    join(following, start_audits(host, &blocked_by)).await;
+    join3(following, start_audits(host, &blocked_by), forward_pressure(host)).await;
 }
 
 async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
-    let (mut leader, mut last_audit) = (Leader { blocked_by, silent: None, has_more: false }, host.uptime());
+    let mut leader = Leader { blocked_by, silent: None, has_more: false, pressure_due: Default::default() };
+    let mut last_audit = host.uptime();
     loop {
         let known = host.members();
         let is_leader = known.me.is_some() && reap::leader(known.layout()) == known.me;
@@ -63,8 +73,36 @@ async fn start_audits(host: &impl Host, blocked_by: &RefCell<Vec<String>>) {
         {
             last_audit = host.uptime();
             leader.run_scheduled(host, policy).await;
+        } else if let Some(policy) = policy.filter(|_| is_leader && host.region_role().is_primary)
+            && host.uptime() >= leader.pressure_due.0
+            && let Some(has_expired) = take_pressure(host)
+        {
+            leader.run_under_pressure(host, policy, has_expired).await;
         } else {
             let _ = host.timeout(host.tuning().reaper_poll, host.reaping().run_requested.notified()).await;
+        }
+    }
+}
+
+fn take_pressure(host: &impl Host) -> Option<bool> {
+    let pressure = host.reaping().progress().pressure.take();
+    pressure.filter(|_| tasks::is_upgraded(host))
+}
+
+/// Passes requests for an audit on to the leader, and from there to the primary region. A request that is lost is made
+/// again while the pressure lasts.
+async fn forward_pressure(host: &impl Host) {
+    loop {
+        host.sleep(2 * host.tuning().reaper_poll).await;
+        let known = host.members();
+        let leader = reap::leader(known.layout()).filter(|leader| Some(*leader) != known.me);
+        if (leader.is_some() || !host.region_role().is_primary)
+            && let Some(has_expired) = take_pressure(host).filter(|_| host.reaping().can_audit())
+        {
+            let _ = match leader.and_then(|leader| known.layout().member(leader)) {
+                Some(leader) => host.fork().reap(leader, &Request::Hurry { has_expired }).await,
+                None => host.ask_regions(RegionAsk::Hurry { has_expired }).await,
+            };
         }
     }
 }
@@ -131,9 +169,27 @@ impl Leader<'_> {
         }
     }
 
+    async fn run_under_pressure(&mut self, host: &impl Host, policy: Policy, has_expired: bool) {
+        let (caches, began) = (host.caches().into_iter().map(|cache| cache.name).collect(), host.uptime());
+        let scope = Scope::Pressure { caches, has_expired };
+        let result = self.audit(host, scope, policy.pressure_grace_ms(has_expired), false).await;
+        let pause = match result {
+            Ok(tally) if tally.removed > 0 => PRESSURE_PAUSE_MIN,
+            _ => (2 * self.pressure_due.1).clamp(PRESSURE_PAUSE_MIN, PRESSURE_PAUSE_MAX),
+        };
+        let rest = if pause > PRESSURE_PAUSE_MIN { host.elapsed(began) * FRUITLESS_PAUSE_FACTOR } else { pause };
+        self.pressure_due = (host.uptime() + rest.clamp(pause, RETRY_INTERVAL), pause);
+    }
+
     /// Runs one audit of an operator's request, which is done unless there is more to remove.
     async fn run_for_operator(&mut self, host: &impl Host, mut run: ReapRun, scope: Scope) {
-        match self.audit(host, scope, 0, run.dry_run).await {
+        let mut result = self.audit(host, scope.clone(), 0, run.dry_run).await;
+        // It may have collapsed hidden records, which the next one removes.
+        if let Some(tally) = result.as_ref().ok().filter(|tally| tally.has_pins && !run.dry_run) {
+            run.count(tally);
+            result = self.audit(host, scope, 0, false).await;
+        }
+        match result {
             Ok(tally) => {
                 run.count(&tally);
                 run.is_done = !tally.has_more || tally.removed == 0;

@@ -43,7 +43,7 @@ pub(super) async fn sync_leftovers(host: &impl Host) {
         let (mut search, layout) = with_state(host, |state, layout| {
             let horizon = Horizon::agreed(vec![state.wall_ms], overdue_ms);
             let views = state.rows.iter().filter(|row| !row.is_moved).map(|row| row.view).collect();
-            let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Remove };
+            let filter = Filter::new(Scope::All, horizon, Purpose::Remove);
             (Search { filter, views, found: Vec::new() }, Arc::clone(layout))
         });
         let partitions = tasks::run(host, &layout, &mut search, || true).await.unwrap_or_default();

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use dynamo::{
-    layout::Layout,
+    layout::{Layout, NodeIndex},
     operation::{ErrorCode, Failure},
     reap::{Answer, Ask, Next, Request, Task},
     replica::WriteOperation,
+    upgrade::Feature,
 };
 use futures_util::{StreamExt, stream};
 
@@ -16,8 +17,12 @@ use crate::{ClusterState, Event, Host};
 /// Most nodes that are asked at the same time.
 const CALLS_MAX: usize = 32;
 
+/// The reaper's own operations that are in flight together, and the bytes of their records. They share commits.
+pub(super) const BATCH_OPERATIONS_MAX: usize = 256;
+pub(super) const BATCH_BYTES_MAX: u64 = 2 << 20;
+
 /// Timers have this resolution, so shorter pauses are added up.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(2);
 
 /// Runs a task that was created under `layout`, unless `is_wanted` says that its audit was abandoned. After scans and
 /// writes it pauses for as long as they took, which leaves the CPU and the store's writers to clients half of the time.
@@ -49,6 +54,20 @@ pub(super) async fn run<T: Task>(
         }
     }
     Err(Failure::new(ErrorCode::Unavailable, "the audit was abandoned"))
+}
+
+/// Whether all nodes know audits under pressure, hidden records and the stripping of strong values.
+pub(super) fn is_upgraded(host: &impl Host) -> bool {
+    host.own_versions().cluster >= Feature::Fences.since()
+}
+
+/// Whether this node is the first running owner of a partition. Any owner may free a key, and each starts with these.
+pub(super) fn is_first(host: &impl Host, partition: u32) -> bool {
+    let known = host.members();
+    let is_up = |owner: &NodeIndex| {
+        Some(*owner) == known.me || known.layout().member(*owner).is_some_and(|member| !host.is_down(member.id))
+    };
+    partition < known.layout().partitions() && known.layout().owners(partition).find(is_up) == known.me
 }
 
 fn is_heavy(ask: &Ask) -> bool {

@@ -76,6 +76,8 @@ pub trait Host: 'static {
     async fn execute(&self, operations: Vec<Operation>, deadline: Tick) -> Vec<operation::Reply>;
     /// Waits until the operations that this node coordinates have ended.
     async fn drain_operations(&self);
+    /// Requests an [audit under pressure](dynamo::reap::Scope::Pressure).
+    fn hurry(&self, has_expired: bool);
     /// Leads a [barrier audit](dynamo::reap::Audit::barrier), and returns its notes for `bits` partition bits.
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure>;
 

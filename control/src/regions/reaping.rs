@@ -92,6 +92,10 @@ impl<H: Host> Replicator<H> {
             RegionAsk::Expired { clock, store_keys } => {
                 store_keys.iter().map(|it| Query::Expired(*it, clock)).collect()
             }
+            RegionAsk::Hurry { has_expired } => {
+                let primary = known.list.decider().ok_or_else(unexpected)?;
+                return self.ask_region(primary, Request::Hurry { has_expired }).await.map(|_| reap::Reply::Working);
+            }
             RegionAsk::Barrier { salt } => {
                 let mut notes = Notes::new(salt);
                 for result in join_all(links.iter().map(|link| self.run_barrier(link.region, salt))).await {

@@ -2,14 +2,14 @@
 //! progress.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
     time::Duration,
 };
 
 use dynamo::{
     operation::{ErrorCode, Failure},
-    reap::{Job, Notes, Participant, Policy, Scope, Ticket},
+    reap::{Filter, Job, Notes, Participant, Policy, Scope, Ticket},
 };
 use reports::{
     names::list,
@@ -23,7 +23,7 @@ use crate::sync::{Notify, lock};
 const RUNS_MAX: usize = 64;
 
 /// How often a node that is short of space strips expired values, unless a pass takes long.
-pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 2_000;
+pub(crate) const FULL_STRIP_INTERVAL_MS: u64 = 1_000;
 
 pub struct ReapState {
     participant: RwLock<Participant>,
@@ -32,6 +32,8 @@ pub struct ReapState {
     job_given: Notify,
     progress: Mutex<Progress>,
     pub(crate) run_requested: Notify,
+    pub(crate) audited: Notify,
+    pub(crate) cache_filled: Notify,
 }
 
 #[derive(Default)]
@@ -52,6 +54,26 @@ pub struct Progress {
     /// Operators' audits, the oldest first.
     pub(crate) runs: VecDeque<(ReapRun, Scope)>,
     pub(crate) barrier: Option<BarrierRequest>,
+    /// What the last audit has looked for.
+    pub(crate) swept: Option<Filter>,
+    /// A request for an audit with [`Scope::Pressure`], as its `has_expired`.
+    pub(crate) pressure: Option<bool>,
+    pub caches: BTreeMap<String, CacheProgress>,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct CacheProgress {
+    /// The live entries that this node has evicted, and the size of one copy of each.
+    pub evicted: u64,
+    pub evicted_bytes: u64,
+    /// Neither eviction nor an audit is about to make room.
+    pub is_exhausted: bool,
+}
+
+impl Progress {
+    pub(crate) fn cache(&mut self, name: &str) -> &mut CacheProgress {
+        self.caches.entry(name.to_owned()).or_default()
+    }
 }
 
 /// The primary region's request for an [`Audit::barrier`](dynamo::reap::Audit::barrier).
@@ -70,6 +92,8 @@ impl ReapState {
             job_given: Notify::default(),
             progress: Mutex::new(Progress { audited_at: uptime, ..Progress::default() }),
             run_requested: Notify::default(),
+            audited: Notify::default(),
+            cache_filled: Notify::default(),
         }
     }
 
@@ -127,6 +151,22 @@ impl ReapState {
         self.run_requested.notify_one();
     }
 
+    /// Requests an audit with [`Scope::Pressure`], from whichever node leads them.
+    pub fn hurry(&self, has_expired: bool) {
+        *self.progress().pressure.get_or_insert_default() |= has_expired;
+    }
+
+    pub(crate) fn can_audit(&self) -> bool {
+        let progress = self.progress();
+        progress.policy.is_some() && progress.waiting_for.is_empty()
+    }
+
+    /// Wakes the evictor, and returns whether it can make room in this cache.
+    pub fn request_eviction(&self, bucket: &str) -> bool {
+        self.cache_filled.notify_one();
+        self.progress().caches.get(bucket).is_none_or(|cache| !cache.is_exhausted)
+    }
+
     pub fn status(&self, uptime: Duration) -> ReapStatus {
         let progress = self.progress();
         let since_audit_ms = u64::try_from(uptime.saturating_sub(progress.audited_at).as_millis()).unwrap_or(u64::MAX);
@@ -157,7 +197,7 @@ impl ReapState {
         };
         format!(
             "Space is reclaimed automatically: deleted or expired keys are removed {keys}. Values of 32 bytes or more \
-             are freed about {} after they expire, except in strong buckets",
+             are freed about {} after they expire",
             duration(values_ms)
         )
     }

@@ -22,7 +22,7 @@ use super::{
     call::Ask,
     context::{OperationState, Shared, Transition},
     failure::{FailureReason, QuorumFailure, reason},
-    proposal::{Change, Decision, Round, Rules},
+    proposal::{Change, Decision, Mutation, Round, Rules},
     quorum_read::{is_omitted, must_repeat},
     registers::{Accepted, Lead, Notice, Place},
 };
@@ -143,6 +143,11 @@ impl Deciding {
         self.change.is_none() && !state.operation.consistency.is_settling()
     }
 
+    /// Whether its ballot must exceed the promise of every owner that answers, not only those of a majority.
+    fn outbids_all(&self) -> bool {
+        matches!(self.change, Some(Change { mutation: Mutation::Strip(0), .. }))
+    }
+
     pub(super) fn is_at(&self, place: Place) -> bool {
         self.place == Some(place)
     }
@@ -241,6 +246,7 @@ impl Deciding {
     fn propose_or_prepare(&mut self, state: &mut OperationState, shared: &mut Shared) {
         let address = &state.operation.address;
         if let Some(lead) = shared.registers.take_lead(&address.store_key, &state.route.view)
+            && !self.outbids_all()
             && let Ok((object, _)) = record::read(address, &lead.record)
         {
             (self.ballot, self.current, self.is_divided) = (lead.next, object, false);
@@ -391,6 +397,13 @@ impl Deciding {
         let mut verdict = self.quorums.verdict(self.granted, self.failed);
         if self.phase == Phase::Accepting && bug::is_on(Bug::RegisterAcceptedByOne) && !self.granted.is_empty() {
             verdict = Verdict::Reached;
+        }
+        if verdict == Verdict::Reached && self.phase == Phase::Preparing && self.outbids_all() {
+            if self.is_outbid {
+                verdict = Verdict::Lost;
+            } else if !self.pending.is_empty() {
+                verdict = Verdict::Pending;
+            }
         }
         match (verdict, self.phase) {
             (Verdict::Reached, Phase::Reading) if !self.is_divided || bug::is_on(Bug::RegisterReadWithoutAgreement) => {

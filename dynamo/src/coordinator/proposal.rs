@@ -36,6 +36,8 @@ pub(super) enum Mutation {
     Add(Increment),
     /// Moves the value's expiry to the change's, if that is later.
     Touch,
+    /// Drops the value's bytes if it has expired at this clock ([`crate::token::expired_at`]).
+    Strip(u64),
 }
 
 /// What a register must have for a write to be applied.
@@ -108,8 +110,10 @@ impl Round {
     /// Decides a write, or returns `None` if it has to wait for another round. `is_behind_waiter`: another client has
     /// waited longer for the key.
     pub(super) fn decide(&mut self, change: &Change, is_behind_waiter: bool) -> Option<Decision> {
-        if let Mutation::Touch = change.mutation {
-            return self.touch(change.expires);
+        match change.mutation {
+            Mutation::Touch => return self.touch(change.expires),
+            Mutation::Strip(clock) => return self.strip(clock),
+            Mutation::Set(..) | Mutation::Add(_) => {}
         }
         if change.op_id.is_stamped() && self.rules.may_open_lanes && !bug::is_on(Bug::StampsIgnored) {
             self.applied.open_lanes(self.clock());
@@ -134,6 +138,7 @@ impl Round {
                 Some(Decision::Conflict { is_certain })
             }
             Mutation::Touch => self.touch(change.expires),
+            Mutation::Strip(clock) => self.strip(*clock),
             Mutation::Set(..) if self.has_written || !self.rules.is_chosen => None,
             Mutation::Set(content, _) => {
                 self.increments_left = 0;
@@ -162,6 +167,21 @@ impl Round {
         self.value.touch(hlc::clock_of(self.rules.wall_ms), expires);
         (self.has_written, self.increments_left) = (true, 0);
         Some(Decision::Read)
+    }
+
+    /// Like a touch, it keeps the version, so watches see no delete. The reaper's copy may be stale, so the expiry is
+    /// checked again here.
+    fn strip(&mut self, clock: u64) -> Option<Decision> {
+        if self.has_written || !self.rules.is_chosen {
+            return None;
+        }
+        let agreed = clock.min(hlc::clock_of(self.rules.wall_ms));
+        self.value.strip(if bug::is_on(Bug::StripTrustsStaleCopy) { u64::MAX } else { agreed });
+        Some(if self.live().is_some() {
+            Decision::Conflict { is_certain: true }
+        } else {
+            Decision::Applied { sum: None }
+        })
     }
 
     /// What acceptors are to accept. Also an unchanged value needs a majority before anything relies on it, because only some

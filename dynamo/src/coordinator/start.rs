@@ -329,9 +329,10 @@ fn decide(state: &mut OperationState, shared: &mut Shared) -> Result<Stage, Fail
         Action::Touch { op_id, seen_clock, ttl_ms } => (Mutation::Touch, op_id, seen_clock, ttl_ms),
         Action::Update { .. } => return Err(merges_nothing()),
         Action::Delete { basis: Basis::Beside, .. } => return Err(deletes_nothing()),
-        Action::Delete { ref basis, op_id, seen_clock } => {
-            (Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?), op_id, seen_clock, 0)
-        }
+        Action::Delete { ref basis, op_id, seen_clock } => match token::expiry_of(token::of(basis)) {
+            Some(clock) if shared.config.has_fences => (Mutation::Strip(clock), op_id, seen_clock, 0),
+            _ => (Mutation::Set(Content::Tombstone, expected(basis, store_key, shared)?), op_id, seen_clock, 0),
+        },
     };
     let change = Change { mutation, op_id, seen_clock, expires: expiry(state.now_wall_ms, ttl_ms) };
     Deciding::begin(Some(change), state, shared).map(Stage::Deciding)

@@ -83,6 +83,25 @@ impl Object {
         siblings
     }
 
+    /// Whether it has values that have not expired, but a read finds none: they lost to a dead write, or are states that
+    /// empty each other.
+    pub fn is_hidden(&self, rule: ConflictRule, now: u64) -> bool {
+        self.live().any(|version| !version.is_expired(now)) && self.siblings(rule, now).is_empty()
+    }
+
+    /// Makes every version of a hidden object dead, so that none can show once another is gone. Each state becomes the
+    /// empty join, because a merge with the original object may restore any of the others.
+    pub fn collapse(&mut self, now: u64) {
+        let joined = Joined::of(self, now);
+        let emptied = (!joined.is_live()).then(|| Updated::new(&joined.state, EXPIRES_EMPTIED).content);
+        self.versions.retain_mut(|version| {
+            if let Some(emptied) = emptied.as_ref().filter(|_| version.is_state() && !version.is_expired(now)) {
+                (version.content, version.expires) = (emptied.clone(), EXPIRES_EMPTIED);
+            }
+            version.content.bytes().is_none() || version.is_expired(now)
+        });
+    }
+
     /// Whether it holds a counter, set or map of which some version expires before `expires`.
     pub(crate) fn has_state_to_extend(&self, now: u64, expires: u64) -> bool {
         let is_due =

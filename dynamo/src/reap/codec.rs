@@ -40,6 +40,7 @@ impl Request {
                 writer.tagged(2, &[ticket.process, ticket.number]);
                 writer.step(step);
             }
+            Self::Hurry { has_expired } => writer.bytes(&[7, (*has_expired).into()]),
             Self::Poll { ticket } => writer.tagged(3, &[ticket.process, ticket.number]),
             Self::Confirm { view, records } => {
                 writer.u8(4);
@@ -67,6 +68,7 @@ impl Request {
             3 => Self::Poll { ticket: reader.ticket()? },
             4 => Self::Confirm { view: reader.view()?, records: reader.records()? },
             5 => Self::Remove { clock: reader.word()?, view: reader.view()?, records: reader.records()? },
+            7 => Self::Hurry { has_expired: reader.flag()? },
             value => return Err(DecodeError::Choice { field: "request", value }),
         };
         reader.whole(request)
@@ -160,6 +162,11 @@ impl Writer {
                         self.u8(1);
                         self.text(name);
                     }
+                    Scope::Pressure { caches, has_expired } => {
+                        self.bytes(&[3, (*has_expired).into()]);
+                        self.count(caches.len());
+                        caches.iter().for_each(|name| self.text(name));
+                    }
                     Scope::Key(store_key) => {
                         self.u8(2);
                         self.bytes(&store_key.0);
@@ -229,6 +236,10 @@ impl Reader<'_> {
                     0 => Scope::All,
                     1 => Scope::Bucket(self.text()?),
                     2 => Scope::Key(StoreKey(self.array()?)),
+                    3 => Scope::Pressure {
+                        has_expired: self.flag()?,
+                        caches: (0..self.count(4)?).map(|_| self.text()).collect::<Result<_, _>>()?,
+                    },
                     value => return Err(DecodeError::Choice { field: "scope", value }),
                 };
                 Step::Sweep { scope, horizon, salt }

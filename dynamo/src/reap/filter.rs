@@ -1,6 +1,6 @@
-//! Which records are dead or have old pins, and since when.
+//! Which records are dead, hidden or have old pins, and since when.
 
-use alloc::{string::String, vec::Vec};
+use alloc::{string::String, sync::Arc, vec::Vec};
 
 use bytes::Bytes;
 
@@ -8,13 +8,14 @@ use crate::{
     bug::{self, Bug},
     hlc,
     ident::StoreKey,
-    layout::bucket_of,
+    layout::{Layout, bucket_of},
     record,
     replica::ReplicaReply,
+    version::{EXPIRES_EMPTIED, Object},
 };
 
 /// Shorter values are not stripped: rewriting their records would cost more than it frees.
-const STRIP_BYTES_MIN: u64 = 32;
+pub const STRIP_BYTES_MIN: u64 = 32;
 
 /// A record whose fence is further ahead stays. That fence comes from a wrong clock, and as the partition's floor it
 /// would cost every write there a resend.
@@ -27,6 +28,12 @@ pub enum Scope {
     All,
     Bucket(String),
     Key(StoreKey),
+    /// What may go early for lack of space: every dead record of these cache buckets, in ascending order, and with
+    /// `has_expired`, the records of any bucket that have expired without a delete.
+    Pressure {
+        caches: Vec<String>,
+        has_expired: bool,
+    },
 }
 
 /// The clocks up to which records count as dead.
@@ -42,6 +49,10 @@ pub struct Horizon {
 pub enum Purpose {
     Remove,
     Strip,
+    /// Expired values of strong keys, which only a round of consensus can strip.
+    StripStrong,
+    /// Dead strong keys with an abandoned promise, which no audit removes until a round has outbid it.
+    Settle,
 }
 
 /// Selects records in a scan.
@@ -50,6 +61,8 @@ pub struct Filter {
     pub scope: Scope,
     pub horizon: Horizon,
     pub purpose: Purpose,
+    /// The conflict rules. With them, hidden records are selected too ([`Object::is_hidden`]).
+    pub rules: Option<Arc<Layout>>,
 }
 
 /// A record that a [`Filter`] has selected.
@@ -59,7 +72,7 @@ pub struct Candidate {
     pub digest: u128,
     /// What removing or stripping it frees.
     pub bytes: u64,
-    /// Whether the record stays, and `digest` is its [`pins_digest`](crate::version::Object::pins_digest).
+    /// Whether the record stays. Then `digest` is its [`Object::pins_digest`], or its inverted digest if it is hidden.
     pub is_live: bool,
 }
 
@@ -83,13 +96,20 @@ impl Horizon {
 }
 
 impl Filter {
+    pub fn new(scope: Scope, horizon: Horizon, purpose: Purpose) -> Self {
+        Self { scope, horizon, purpose, rules: None }
+    }
+
     /// Judges a stored record. A damaged one is never selected.
     pub fn select(&self, store_key: &StoreKey, bytes: &[u8]) -> Option<Candidate> {
-        let is_in_scope = match &self.scope {
+        let bucket = bucket_of(record::bucket(bytes)?);
+        let is_covered = match &self.scope {
             Scope::All => true,
-            Scope::Bucket(name) => record::bucket(bytes).map(bucket_of) == Some(name.as_bytes()),
+            Scope::Bucket(name) => bucket == name.as_bytes(),
             Scope::Key(only) => only == store_key,
+            Scope::Pressure { caches, .. } => caches.binary_search_by(|name| name.as_bytes().cmp(bucket)).is_ok(),
         };
+        let is_in_scope = is_covered || matches!(self.scope, Scope::Pressure { has_expired: true, .. });
         if !is_in_scope || record::due_since(bytes)? > self.horizon.latest() {
             return None;
         }
@@ -97,28 +117,48 @@ impl Filter {
         let is_dead = record::dead_since(bytes).is_some_and(|since| since <= self.horizon.latest())
             && object.live().all(|version| version.is_expired(self.horizon.expired));
         if !is_dead {
-            let digest = object.pins_digest(self.horizon.expired).filter(|_| self.purpose == Purpose::Remove)?;
+            if self.purpose != Purpose::Remove || !is_covered {
+                return None;
+            }
+            let digest =
+                if self.is_hidden(bucket, &object) { !digest } else { object.pins_digest(self.horizon.expired)? };
             return Some(Candidate { store_key: *store_key, digest, bytes: 0, is_live: true });
         }
         let (is_selected, bytes) = match self.purpose {
             Purpose::Remove => {
                 let is_fence_near = object.fence() <= self.horizon.expired.saturating_add(FENCE_AHEAD_MAX);
-                (object.is_settled() && is_fence_near, bytes.len() as u64)
+                let is_due = is_covered || !has_delete(&object) || bug::is_on(Bug::PressureReapsDeletes);
+                (object.is_settled() && is_fence_near && is_due, bytes.len() as u64)
             }
-            // The copies of a register are compared by ballot, so a stripped one would never converge with a full one.
-            Purpose::Strip => {
+            // The copies of a register are compared by ballot, so one that was stripped locally would never converge.
+            Purpose::Strip | Purpose::StripStrong => {
                 let values = object.live().filter(|version| version.may_be_stripped());
                 let bytes = values.map(|version| version.content.len()).sum();
-                (object.register.is_none() && bytes >= STRIP_BYTES_MIN, bytes)
+                (object.register.is_none() == (self.purpose == Purpose::Strip) && bytes >= STRIP_BYTES_MIN, bytes)
             }
+            Purpose::Settle => (!object.is_settled(), bytes.len() as u64),
         };
         is_selected.then_some(Candidate { store_key: *store_key, digest, bytes, is_live: false })
     }
+
+    fn is_hidden(&self, bucket: &[u8], object: &Object) -> bool {
+        let Some((layout, name)) = self.rules.as_ref().zip(str::from_utf8(bucket).ok()) else { return false };
+        object.versions.iter().all(|version| version.clock <= self.horizon.written)
+            && object.is_hidden(layout.bucket(name).conflict_rule, self.horizon.expired)
+    }
+}
+
+/// Of a dead object. A register without a version holds only a promise, or stands for a removed record.
+fn has_delete(object: &Object) -> bool {
+    let is_register = object.register.is_some();
+    let written = if is_register && object.seen_value().context.is_empty() { &[][..] } else { &object.versions };
+    written.iter().any(|version| version.expires <= EXPIRES_EMPTIED) || written.is_empty() && !is_register
 }
 
 /// Whether an owner confirms a record, given its reply to a read of the key under the sweep's view.
 pub fn confirms(store_key: &StoreKey, digest: u128, read: &ReplicaReply) -> bool {
     let ReplicaReply::Record(bytes) = read else { return false };
-    record::decode(store_key, bytes)
-        .is_ok_and(|record| record.digest == digest && record.object.is_settled() || record.object.has_pins(digest))
+    record::decode(store_key, bytes).is_ok_and(|record| {
+        [digest, !digest].contains(&record.digest) && record.object.is_settled() || record.object.has_pins(digest)
+    })
 }

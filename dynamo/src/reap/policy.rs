@@ -29,6 +29,10 @@ const MISSED_AUDITS: u64 = 3;
 /// its retries, so this only has to cover ordinary clock skew.
 const FULL_GRACE_MS: u64 = 5_000;
 
+/// The grace period of a cache's tombstones when they crowd out its entries. Fences and floors stop late attempts
+/// regardless; this lets a prompt retry be recognized.
+const CACHE_GRACE_MS: u64 = 2_000;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// The grace period; never 0.
@@ -59,6 +63,11 @@ impl Policy {
     /// Whether reaping has stalled, if the last audit that this node completed is `since_audit_ms` ago.
     pub fn is_stalled(&self, since_audit_ms: u64) -> bool {
         since_audit_ms >= MISSED_AUDITS * self.interval_ms()
+    }
+
+    /// The grace period of an audit with [`super::Scope::Pressure`].
+    pub fn pressure_grace_ms(&self, has_expired: bool) -> u64 {
+        self.after_ms.min(if has_expired { FULL_GRACE_MS } else { CACHE_GRACE_MS })
     }
 
     /// The grace period with which a node strips expired values; `None` if it has no reason to.

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     bug::{self, Bug},
     ident::StoreKey,
-    layout::{NodeIndex, View},
+    layout::{Layout, NodeIndex, View},
     operation::Failure,
     region_role::RegionRole,
 };
@@ -89,7 +89,7 @@ impl Sweep {
         }
         // A list that fills up with records that must be kept would otherwise hide the same partitions every time.
         partitions.rotate_left((salt % partitions.len().max(1) as u64) as usize);
-        let filter = Filter { scope, horizon, purpose: Purpose::Remove };
+        let filter = Filter::new(scope, horizon, Purpose::Remove);
         let unconfirmed = Vec::new();
         Self {
             me: node.me,
@@ -115,6 +115,16 @@ impl Sweep {
     #[must_use]
     pub fn with_limit(self, listed_max: usize) -> Self {
         Self { listed_max: listed_max.min(LISTED_MAX), ..self }
+    }
+
+    /// The same with hidden records, which owners can collapse from cluster version 4 on.
+    #[must_use]
+    pub fn with_rules(self, rules: Option<Arc<Layout>>) -> Self {
+        Self { filter: Filter { rules, ..self.filter }, ..self }
+    }
+
+    pub fn filter(&self) -> &Filter {
+        &self.filter
     }
 
     /// Lists the records that every one of these answers confirms.

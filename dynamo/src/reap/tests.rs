@@ -309,7 +309,7 @@ fn a_node_strips_its_own_expired_values_if_another_confirms_the_time() {
 
 #[test]
 fn a_damaged_record_is_never_selected() {
-    let filter = Filter { scope: Scope::All, horizon: Horizon::agreed(vec![NOW_MS], 0), purpose: Purpose::Remove };
+    let filter = Filter::new(Scope::All, Horizon::agreed(vec![NOW_MS], 0), Purpose::Remove);
     let record = tombstone(0, LONG_AGO_MS);
     assert!(filter.select(&key(0), &record).is_some());
     for at in 0..record.len() {

@@ -14,7 +14,8 @@ use crate::{
     ident::{OpId, StoreKey},
     operation::Address,
     version::{
-        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, Version, applied,
+        Actor, CausalContext, Content, Dot, Object, OverwrittenOperation, SPENT_RECENT_MAX, STATE_MAGICS, Version,
+        applied,
         guard::{Guard, PINS_MAX, Pin},
         register::{Ballot, Register},
     },
@@ -116,13 +117,33 @@ pub fn dead_since(bytes: &[u8]) -> Option<u64> {
     Some(since)
 }
 
-/// The clock from which an audit can remove a record or release some of its pins. Does not verify the record.
+/// The clock from which an audit may be able to remove a record, collapse it, or release some of its pins. Does not
+/// verify the record.
 pub fn due_since(bytes: &[u8]) -> Option<u64> {
     let pinned = raw_guard(bytes).and_then(|guard| {
         let clocks = guard.pins.iter().map(|pin| pair(&chunk(&pin[..16])).1);
         clocks.chain(Some(guard.overflow).filter(|clock| *clock != 0)).min()
     });
-    dead_since(bytes).into_iter().chain(pinned).min()
+    [dead_since(bytes), hidden_since(bytes), pinned].into_iter().flatten().min()
+}
+
+/// The clock from which concurrent versions may show nothing: the last one is dead, or is a state that others can empty.
+fn hidden_since(bytes: &[u8]) -> Option<u64> {
+    let parts = Parts::of(bytes.get(..BODY_AT).and(Some(bytes))?).filter(|parts| parts.version_count > 1)?;
+    let mut rest = parts.versions;
+    let last = (0..parts.version_count).map_while(|_| take_version(&mut rest)).max_by_key(|version| version.clock)?;
+    match last.value.filter(|(value, _)| !STATE_MAGICS.iter().any(|magic| value.starts_with(magic))) {
+        None => Some(last.clock),
+        Some(_) => (last.expires != 0).then_some(last.expires.max(last.clock)),
+    }
+}
+
+/// [`Object::is_settled`] of a register, without verifying it; `None` for any other record.
+pub fn is_settled(bytes: &[u8]) -> Option<bool> {
+    let parts = Parts::of(bytes.get(..BODY_AT).filter(|head| head[1] == FLAGS_REGISTER).and(Some(bytes))?)?;
+    let accepted = parts.entries.iter().map(pair).map(|(proposer, counter)| Ballot { counter, proposer }).max();
+    let (counter, proposer) = pair(parts.acceptor.first_chunk()?);
+    Some(accepted.unwrap_or_default().settles(Ballot { counter, proposer }))
 }
 
 /// Whether a record's pins have overflowed, or those of older clients have reached their bound. Does not verify it.

@@ -1,5 +1,6 @@
-//! Removes a record that has only tombstones and expired versions, strips its expired values, or releases its pins.
-//! [`crate::reap`] decides when that is safe; here it is only ensured that the record is the one that was checked.
+//! Removes a record that has only tombstones and expired versions, strips its expired values, collapses its hidden
+//! ones, or releases its pins. [`crate::reap`] decides when that is safe; this only ensures that the record is the
+//! one that was checked.
 
 use bytes::Bytes;
 
@@ -9,6 +10,7 @@ use super::{
 };
 use crate::{
     bug::{self, Bug},
+    layout::ConflictRule,
     operation::{Address, ErrorCode, Failure},
     record::{self, Record},
     version::Object,
@@ -29,7 +31,12 @@ impl<R: Rows> Work<'_, R> {
             return self.rewrite(stored, |object| object.release_pins(digest));
         }
         let before = Before::of(&stored);
-        if before.digest != digest && !bug::is_on(Bug::ReapChanged) {
+        // The sweep knows the conflict rule. Whatever is hidden under any rule is hidden under this one.
+        let is_hidden = before.digest == !digest && stored.record.object.is_hidden(ConflictRule::LastWriterWins, clock);
+        if is_hidden && !bug::is_on(Bug::ReapHiddenAtOnce) {
+            return self.rewrite(stored, |object| object.collapse(clock));
+        }
+        if before.digest != digest && !is_hidden && !bug::is_on(Bug::ReapChanged) {
             return Ok(refuse("the record has changed since it was checked; nothing was done, check it again"));
         }
         if !stored.record.object.is_settled() {
@@ -42,7 +49,7 @@ impl<R: Rows> Work<'_, R> {
         if is_moving && (stored.record.object.register.is_some() || stored.record.object.fence() > 0) {
             return Ok(refuse("the key's partition is moving; nothing was done, reap again when the ring is stable"));
         }
-        if stored.record.object.live().any(|version| !version.is_expired(clock)) {
+        if !is_hidden && stored.record.object.live().any(|version| !version.is_expired(clock)) {
             return Ok(refuse("the record has a live version; nothing was done, delete it first"));
         }
         // The actor is kept: its next dot on this key covers only versions that are dead. A new actor for each removal

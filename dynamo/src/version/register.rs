@@ -84,6 +84,11 @@ impl Ballot {
         Self { counter: self.counter.max(Self::FIRST) + 1, proposer }
     }
 
+    /// Whether an acceptor that has accepted this ballot has since promised nothing to another proposer.
+    pub(crate) fn settles(self, promised: Self) -> bool {
+        promised <= self || promised == self.next(self.proposer)
+    }
+
     /// The dot of the value that a proposer writes under this ballot.
     pub fn dot(self) -> Dot {
         Dot { actor: Actor(self.proposer), seq: self.counter }
@@ -168,8 +173,7 @@ impl Object {
     /// Whether the record may be removed. A proposer with a higher promise may have got it from this replica before the value
     /// came, and would not learn of the value from those that have removed it. `true` if it is no register.
     pub fn is_settled(&self) -> bool {
-        let is_settled = |promised: Ballot| promised <= self.ballot() || promised == self.settled();
-        self.register.as_ref().is_none_or(|register| is_settled(register.promised))
+        self.register.as_ref().is_none_or(|register| self.ballot().settles(register.promised))
             || bug::is_on(Bug::RemovedRegisterForgetsPromise)
     }
 

@@ -5,12 +5,12 @@ mod peers;
 use std::{cell::RefCell, collections::BTreeMap, ops::Deref, rc::Rc, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use control::{Host, Replica, state::reaping::ReapState};
+use control::{Cache, Host, Replica, state::reaping::ReapState};
 use dynamo::{
     hint::{HintKey, HintOperation},
     ident::{NodeId, StoreKey},
     layout::{Layout, View},
-    operation::{ErrorCode, Failure},
+    operation::{ErrorCode, Failure, Operation, Outcome},
     reap::{self, Answer, Filter, Notes, RegionAsk},
     replica::{ReplicaReply, ReplicaRequest, SOFT_PERCENT, WriteOperation},
     staging::Change,
@@ -20,9 +20,9 @@ use server::{
     membership::{Membership, PeerHealth, unblocked},
     peer::connecting::{FindConnection, PeerConnection},
     process::clock::jitter,
-    worker::{Driver, NodeParts, region_handle::Message},
+    worker::{Driver, NodeParts, OwnOperations, region_handle::Message},
 };
-use store::{CompletionQueue, HintSubmission, Pressure, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SweepPage};
+use store::{CompletionQueue, HintSubmission, SCAN_BYTES_MAX, SCAN_RECORDS_MAX, SpaceLevel, SweepPage};
 use tokio::sync::oneshot;
 
 pub(crate) struct NodeHost {
@@ -127,11 +127,52 @@ impl Replica for NodeHost {
         self.node.store.write_all(operations).await
     }
 
+    fn scan_bucket(
+        &self,
+        bucket: &str,
+        view: &View,
+        after: Option<StoreKey>,
+        mut visit: impl FnMut(&StoreKey, &Bytes),
+    ) -> Option<StoreKey> {
+        // The store reports a damaged page itself.
+        let chunk = self.node.store.snapshot().scan_bucket(Some(bucket), (view.prefix, view.bits), after).ok()?;
+        chunk.records.iter().for_each(|(store_key, record)| visit(store_key, record));
+        chunk.next
+    }
+
+    async fn execute(&self, operations: Vec<Operation>) -> Vec<Outcome> {
+        let ((answer, answered), count) = (oneshot::channel(), operations.len());
+        let start = move |driver: &Rc<Driver>| {
+            let own = OwnOperations::new(driver);
+            tokio::task::spawn_local(async move { drop(answer.send(own.execute_each(operations, true).await)) });
+        };
+        self.node.worker_tasks.give(jitter() as usize % self.node.counters.len(), start).await;
+        match answered.await {
+            Ok(results) => results.into_iter().map(|(_, outcome)| outcome).collect(),
+            Err(_) => vec![Outcome::Failed(stopping()); count],
+        }
+    }
+
+    fn is_store_crowded(&self) -> bool {
+        self.node.store.status().shards.iter().any(|shard| shard.space_level >= SpaceLevel::Low)
+    }
+
     fn is_short_of_space(&self) -> bool {
-        let node = &self.node;
-        let mut limits = node.access.stored_by_buckets().into_iter().chain(node.access.stored_by_users());
-        node.store.status().shards.iter().any(|shard| shard.pressure != Pressure::Free)
-            || limits.any(|stored| stored.bytes.is_some_and(|bytes| bytes >= stored.bytes_max / 100 * SOFT_PERCENT))
+        let access = &self.node.access;
+        let mut limits = access.stored_by_buckets().into_iter().chain(access.stored_by_users());
+        self.node.store.is_short_of_space()
+            || limits.any(|stored| !stored.evicts && stored.bytes >= Some(stored.bytes_max / 100 * SOFT_PERCENT))
+    }
+
+    fn caches(&self) -> Vec<Cache> {
+        let snapshot = self.node.access.snapshot();
+        let cache = |name: &str| Cache {
+            name: name.to_owned(),
+            bytes: self.node.store.bucket_bytes(name).unwrap_or(0),
+            bytes_max: snapshot.table.bucket_limits(name).stored_bytes,
+        };
+        let evicting = snapshot.table.bucket_storages().filter(|(_, storage)| storage.evicts);
+        evicting.map(|(name, _)| cache(name)).filter(|cache| cache.bytes_max > 0).collect()
     }
 
     fn sync_partitions(&self, partitions: &[u32]) {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use control::state::reaping::CacheProgress;
 use control::{ClusterState, regions::LinkReport};
 use dynamo::{
     layout::MemberState,
@@ -17,7 +18,7 @@ use server::{
     process::counters::Counters,
     worker::{NodeParts, OperationMetrics},
 };
-use store::{Health, HintStatus, Pressure, ShardStatus, StoreStatus};
+use store::{Health, HintStatus, ShardStatus, SpaceLevel, StoreStatus};
 
 use crate::rpc::{peer_report::PeerReport, status};
 
@@ -266,7 +267,7 @@ fn about_peers(node: &NodeParts, known: &RingSnapshot, hints: &HintStatus) -> Ve
 
 fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
     let sum = |of: fn(&ShardStatus) -> u64| store.shards.iter().map(of).sum::<u64>() as f64;
-    let refuses = |shard: &ShardStatus| shard.pressure != Pressure::Free || shard.health != Health::Sound;
+    let refuses = |shard: &ShardStatus| shard.space_level == SpaceLevel::ReadOnly || shard.health != Health::Sound;
     let commit_time: Duration = store.shards.iter().map(|shard| shard.commit_time).sum();
     vec![
         Metric::gauge("quorate_store_records", "Records on this node, including tombstones", store.records() as f64),
@@ -285,6 +286,12 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
             "quorate_store_capacity_bytes",
             "Bytes that the store may use before it refuses writes",
             sum(|shard| shard.capacity_bytes),
+        ),
+        Metric::gauge("quorate_disk_free_bytes", "Free space on the store's disk", store.disk_free_bytes as f64),
+        Metric::gauge(
+            "quorate_store_low_on_space",
+            "Whether any part of the store, or its disk, is nearly full or full",
+            flag(store.space_level() >= SpaceLevel::Low),
         ),
         Metric::gauge(
             "quorate_store_refuses_writes",
@@ -312,7 +319,12 @@ fn about_store(node: &NodeParts, store: &StoreStatus) -> Vec<Metric> {
 }
 
 /// Only buckets and users with a storage limit have series, which bounds cardinality.
-fn about_stored_limits(node: &NodeParts) -> [Metric; 4] {
+fn about_stored_limits(node: &NodeParts) -> [Metric; 6] {
+    let caches = node.reaping.progress().caches.clone();
+    let counter = |name, help, value: fn(&CacheProgress) -> u64| {
+        let values = caches.iter().map(|(bucket, cache)| (vec![("bucket", bucket.clone())], value(cache) as f64));
+        Metric { name, help, values: Values::Counter(values.collect()) }
+    };
     let (buckets, users) = (node.access.stored_by_buckets(), node.access.stored_by_users());
     let gauge = |name, help, (label, all): (&'static str, &[Stored]), value: fn(&Stored) -> Option<u64>| {
         let values = all.iter().filter_map(|one| Some((vec![(label, one.name.clone())], value(one)? as f64)));
@@ -320,6 +332,12 @@ fn about_stored_limits(node: &NodeParts) -> [Metric; 4] {
     };
     let (buckets, users) = (("bucket", &buckets[..]), ("user", &users[..]));
     [
+        counter("quorate_bucket_evicted_keys", "Live keys that this node has evicted from a cache bucket", |it| {
+            it.evicted
+        }),
+        counter("quorate_bucket_evicted_bytes", "Size of one copy of each evicted key, in bytes", |it| {
+            it.evicted_bytes
+        }),
         gauge(
             "quorate_bucket_stored_bytes",
             "Bytes stored on this node by a bucket that has a storage limit",

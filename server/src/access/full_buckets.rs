@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use control::state::reaping::ReapState;
 use dynamo::{
     access::{AccessTable, ENTRIES_MAX, User},
     command::Command,
@@ -14,6 +15,7 @@ use dynamo::{
     ident::StoreKey,
     layout::View,
     operation::{Action, ErrorCode, Failure, Operation},
+    reap::needs_eviction,
     replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
 };
 
@@ -25,6 +27,9 @@ const KNOWN_FOR: Duration = Duration::from_millis(50);
 
 /// It counts for at least so many times as long as it took: a user may own very many buckets.
 const KNOWN_TIMES: u32 = 20;
+
+/// A write that has waited in vain for eviction may take a cache up to this multiple of its quota.
+const OVERSHOOT_FACTOR: u64 = 2;
 
 #[derive(Default)]
 pub(super) struct FullBuckets {
@@ -44,13 +49,33 @@ pub struct Stored {
     /// `None` while that is unknown.
     pub bytes: Option<u64>,
     pub bytes_max: u64,
+    pub evicts: bool,
 }
 
 impl Access {
+    /// Whether any of these writes would grow a full cache in which eviction is making room.
+    pub(crate) fn awaits_eviction(&self, operations: &[Result<Command, Failure>], reaping: &ReapState) -> bool {
+        let (snapshot, mut previous) = (self.snapshot(), None);
+        let growing = operations.iter().flatten().filter(|it| it.action.is_write() && !adds_nothing(&it.action));
+        let names = growing.map(|it| it.address.bucket_name()).filter(|name| previous.replace(*name) != Some(name));
+        let is_full = |name: &str| {
+            let most = snapshot.table.bucket_limits(name).stored_bytes;
+            let bytes = self.store.bucket_bytes(name).unwrap_or(0);
+            needs_eviction(bytes, most) && reaping.request_eviction(name) && bytes >= most
+        };
+        snapshot.limits_storage
+            && names.flat_map(str::from_utf8).any(|name| snapshot.table.bucket_storage(name).evicts && is_full(name))
+    }
+
     /// Refuses writes that would grow a bucket that stores as much here as it may, if this node is an owner of their keys. Deletes
     /// of keys that have a record here go on, because they free space. Any other delete would add a tombstone. An update that
     /// only removes counts as a delete. So does a touch, which in a strong bucket stores a record even for an absent key.
-    pub(crate) fn refuse_for_full_buckets(&self, operations: &mut [Result<Command, Failure>], known: &RingSnapshot) {
+    pub(crate) fn refuse_for_full_buckets(
+        &self,
+        operations: &mut [Result<Command, Failure>],
+        known: &RingSnapshot,
+        reaping: &ReapState,
+    ) {
         let snapshot = self.snapshot();
         if !snapshot.limits_storage {
             return;
@@ -63,7 +88,8 @@ impl Access {
                 let name = String::from_utf8_lossy(address.bucket_name());
                 let partition = layout.partition(&address.store_key.id());
                 if layout.owners(partition).any(|owner| Some(owner) == known.me)
-                    && let Some(full) = self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name))
+                    && let Some(full) =
+                        self.full_buckets.refusals.get(&name, || self.refusal(&snapshot.table, &name, reaping))
                     && (!adds_nothing(action) || self.is_absent(address.store_key, layout.view(partition)))
                 {
                     *operation = Err(full);
@@ -79,13 +105,20 @@ impl Access {
         matches!(self.store.snapshot().read(&request), ReplicaReply::Absent)
     }
 
-    fn refusal(&self, table: &AccessTable, bucket: &str) -> Option<Failure> {
+    fn refusal(&self, table: &AccessTable, bucket: &str, reaping: &ReapState) -> Option<Failure> {
         let most = table.bucket_limits(bucket).stored_bytes;
-        if most > 0 && self.store.bucket_bytes(bucket).is_some_and(|bytes| bytes >= most) {
-            return Some(full(
-                &format!("bucket {bucket} has reached {most} bytes on this node, which is its"),
-                "bucket",
-            ));
+        if let Some(bytes) =
+            (most > 0).then(|| self.store.bucket_bytes(bucket)).flatten().filter(|bytes| *bytes >= most)
+        {
+            let reached = format!("has reached {most} bytes on this node, which is its");
+            if !table.bucket_storage(bucket).evicts {
+                return Some(full(&format!("bucket {bucket} {reached}"), "bucket"));
+            } else if !reaping.request_eviction(bucket) {
+                return Some(full(&format!("bucket {bucket} can evict nothing more and {reached}"), "bucket"));
+            } else if bytes / OVERSHOOT_FACTOR >= most {
+                let message = format!("bucket {bucket} is evicting entries to make room; nothing was done. Try again");
+                return Some(Failure::with_message(ErrorCode::Unavailable, message));
+            }
         }
         let mut owners = table.users().filter(|(_, user)| user.limits.stored_bytes > 0 && user.owns(bucket));
         let (name, owner) =
@@ -112,8 +145,12 @@ impl Access {
     pub fn stored_by_buckets(&self) -> Vec<Stored> {
         let snapshot = self.snapshot();
         let limited = snapshot.table.limited_buckets().filter(|(_, limits)| limits.stored_bytes > 0);
-        let stored =
-            |name: &str, bytes_max| Stored { name: name.to_owned(), bytes: self.store.bucket_bytes(name), bytes_max };
+        let stored = |name: &str, bytes_max| Stored {
+            name: name.to_owned(),
+            bytes: self.store.bucket_bytes(name),
+            bytes_max,
+            evicts: snapshot.table.bucket_storage(name).evicts,
+        };
         limited.map(|(name, limits)| stored(name, limits.stored_bytes)).collect()
     }
 
@@ -125,6 +162,7 @@ impl Access {
             name: name.to_owned(),
             bytes: self.owned_bytes(name, user),
             bytes_max: user.limits.stored_bytes,
+            evicts: false,
         };
         limited.map(stored).collect()
     }

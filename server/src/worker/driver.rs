@@ -5,6 +5,7 @@
 //! one submission, all its operations for a peer are sent in one call. Nothing is done per operation that can be done per batch, and no
 //! borrow of the state is held across an await.
 
+mod caches;
 mod counting;
 mod disks;
 mod draining;
@@ -298,7 +299,7 @@ impl Driver {
         if terms.hops == 0 && self.node.hot_keys.is_counting() {
             self.node.hot_keys.note(self.number, self.now(), &operations);
         }
-        self.node.access.refuse_for_full_buckets(&mut operations, &self.ring_snapshot());
+        self.node.access.refuse_for_full_buckets(&mut operations, &self.ring_snapshot(), &self.node.reaping);
         let asked = |operation: &Result<Command, Failure>| {
             let address = operation.as_ref().ok().map(|operation| &operation.address);
             let (key, bucket) = address.map(|address| (address.store_key, address.bucket.clone())).unzip();

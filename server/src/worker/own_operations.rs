@@ -35,8 +35,17 @@ impl OwnOperations {
         Self(Intake { driver: Rc::clone(driver), quota, caller: None })
     }
 
-    /// Executes a batch as background work. Returns each operation with its outcome, in any order, or the first lasting failure.
+    /// Executes a batch as background work. Returns each operation with its outcome, or the first lasting failure.
     pub async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<(Operation, Outcome)>, Failure> {
+        let check = |(operation, outcome)| match outcome {
+            Outcome::Failed(failure) => Err(failure),
+            outcome => Ok((operation, outcome)),
+        };
+        self.execute_each(operations, false).await.into_iter().map(check).collect()
+    }
+
+    /// Returns each operation with its outcome, in order. For `is_awaited`, see [`Self::attempt`].
+    pub async fn execute_each(&self, operations: Vec<Operation>, is_awaited: bool) -> Vec<(Operation, Outcome)> {
         let (began, node) = (Instant::now(), &self.0.driver.node);
         let (layout, now) = (node.membership.layout(), hlc::clock_of(wall_ms()));
         let track = |(position, operation): (u64, Operation)| {
@@ -51,7 +60,7 @@ impl OwnOperations {
             let (now_ms, distance_ms) = (wall_ms(), self.0.driver.distance_ms());
             let operations: Vec<_> =
                 pending.iter_mut().map(|tracked| tracked.command(&layout, now_ms, distance_ms, RETRY_FOR)).collect();
-            let replies = self.attempt(operations, self.0.driver.deadline(ATTEMPT_TIMEOUT_MS), false).await;
+            let replies = self.attempt(operations, self.0.driver.deadline(ATTEMPT_TIMEOUT_MS), is_awaited).await;
             let mut retried = Vec::new();
             for (mut tracked, reply) in pending.into_iter().zip(replies) {
                 if let Outcome::Failed(failure) = &reply.outcome
@@ -61,23 +70,22 @@ impl OwnOperations {
                     retried.push(tracked);
                     continue;
                 }
-                match node.write_ids.finish(&tracked, reply).outcome {
-                    Outcome::Failed(failure) => return Err(failure),
-                    outcome => finished.push((tracked.operation, outcome)),
-                }
+                finished.push((node.write_ids.finish(&tracked, reply).outcome, tracked));
             }
             pending = retried;
             if let Some(wait_ms) = pending.iter().map(|tracked| tracked.wait_ms(&layout, wall_ms())).max() {
                 sleep(RETRY_PAUSE.max(Duration::from_millis(wait_ms))).await;
             }
         }
-        Ok(finished)
+        finished.sort_by_key(|(_, tracked)| tracked.position);
+        finished.into_iter().map(|(outcome, tracked)| (tracked.operation, outcome)).collect()
     }
 
-    /// Executes a batch once, with the ids that it has. `is_relayed`: a client in another region waits for it.
-    pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_relayed: bool) -> Vec<Reply> {
+    /// Executes a batch once, with the ids that it has. `is_awaited`: clients wait for it, so it is not paced, and goes to
+    /// the owners that they would choose.
+    pub async fn attempt(&self, operations: Vec<impl Into<Command>>, deadline: Tick, is_awaited: bool) -> Vec<Reply> {
         let (terms, count) = (
-            Terms { hops: 0, deadline, trace: None, is_unrouted: is_relayed, is_background: !is_relayed },
+            Terms { hops: 0, deadline, trace: None, is_unrouted: is_awaited, is_background: !is_awaited },
             operations.len(),
         );
         let operations = operations.into_iter().map(|operation| Ok(operation.into())).collect();

@@ -320,8 +320,7 @@ fn the_fence_of_a_reaped_record_stays_in_the_floor() {
         let late = owners.retry("old");
         owners.put(&[0, 1, 2], "");
         let is_reaped = |wall_ms| {
-            let filter =
-                Filter { scope: Scope::All, horizon: Horizon::agreed(vec![wall_ms], 0), purpose: Purpose::Remove };
+            let filter = Filter::new(Scope::All, Horizon::agreed(vec![wall_ms], 0), Purpose::Remove);
             filter.select(&address().store_key, &record_of(&owners.nodes[0].2)).is_some()
         };
         assert!(is_reaped(WALL_MS) && !is_reaped(WALL_MS - 60_000), "a fence far ahead stays with its key");
@@ -339,7 +338,7 @@ fn pins_of_a_hot_key_are_released_once_no_owner_has_a_twin_and_do_not_return() {
     owners.strand(0, twin);
     owners.bury(&[1, 2], "new");
     let horizon = Horizon::agreed(vec![WALL_MS + 60_000], 1);
-    let filter = Filter { scope: Scope::All, horizon, purpose: Purpose::Remove };
+    let filter = Filter::new(Scope::All, horizon, Purpose::Remove);
     let digest = filter.select(&key, &record_of(&owners.nodes[1].2)).unwrap().digest;
     assert!(!confirms(&key, digest, &owners.serve(0, ReplicaAction::Read)));
     owners.put(&[0, 1, 2], "newer");

@@ -157,6 +157,7 @@ impl Ring {
             return Err(unavailable("the node is down"));
         }
         match request {
+            Request::Hurry { .. } => unreachable!("only the reaper sends it"),
             Request::Clock => Ok(Reply::Clock(node.host.wall_ms)),
             Request::Open { epoch, region_term, .. } => node.participant.open(epoch, region_term, &node.host.state()),
             Request::Start { ticket, step } => {

@@ -223,6 +223,10 @@ impl Host for RegionHost {
         join_all((0..self.node.counters.len()).map(drain)).await;
     }
 
+    fn hurry(&self, has_expired: bool) {
+        self.node.reaping.hurry(has_expired);
+    }
+
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {
         let (answer, answered) = oneshot::channel();
         self.node.reaping.request_barrier(salt, bits, |notes| drop(answer.send(notes)));

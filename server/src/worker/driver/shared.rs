@@ -21,6 +21,9 @@ impl Driver {
         let began = Instant::now();
         let tick = self.node.clock.tick_of(began);
         self.node.last_calls.note(self.number, tick);
+        if self.node.access.awaits_eviction(&operations, &self.node.reaping) {
+            return self.execute_after_eviction(operations, terms, admitted);
+        }
         let is_read = |operation: &Command| matches!(operation.action, Action::Get { .. });
         if operations.len() < SHARED_READS_MIN || !operations.iter().flatten().all(is_read) {
             return self.execute_here(operations, terms, began, Some(admitted));

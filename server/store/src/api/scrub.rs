@@ -36,8 +36,9 @@ impl Store {
     }
 
     /// Has the writers compare all indexes with the records, and correct them. They do so only in the time that
-    /// [`Self::continue_index_scrub`] gives them.
+    /// [`Self::continue_index_scrub`] gives them. The next sweeps rebuild the index of dead records.
     pub fn scrub_indexes(&self) {
+        self.shards().for_each(|shard| shard.dead.reset());
         self.shards().for_each(|shard| shard.request(crate::index::jobs::Job::scrub()));
     }
 

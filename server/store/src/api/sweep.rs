@@ -60,12 +60,12 @@ impl Store {
             Scope::Key(only) if after < only => {
                 (self.shard(self.shard_of(&only)), Plan { keys: Some(vec![only]), last: only, clock: 0 }, only)
             }
-            Scope::All | Scope::Bucket(_) if after < end => {
+            Scope::All | Scope::Bucket(_) | Scope::Pressure { .. } if after < end => {
                 let shard = self.shard(self.shard_of(&after.successor()));
                 let last = end.min(last_key_of(shard.number, self.identity().shards));
                 (shard, shard.dead.plan(filter, after, last), end)
             }
-            Scope::Key(_) | Scope::All | Scope::Bucket(_) => return Ok(SweepPage::default()),
+            Scope::Key(_) | Scope::All | Scope::Bucket(_) | Scope::Pressure { .. } => return Ok(SweepPage::default()),
         };
         let (began, read, candidates) = (Instant::now(), Vec::new(), Vec::new());
         let mut scan = Scan { shard, filter, plan: &plan, began, reached: after, read, candidates };
@@ -130,7 +130,7 @@ impl Scan<'_> {
             after.take_if(|_| bug::is_on(Bug::ForgetSelected));
         } else if purpose != Purpose::Remove {
             // A value that this purpose never frees, such as a counter, is not read again until it changes.
-            let ever = Filter { scope: Scope::All, horizon: Horizon { expired: u64::MAX, written: u64::MAX }, purpose };
+            let ever = Filter::new(Scope::All, Horizon { expired: u64::MAX, written: u64::MAX }, purpose);
             after.take_if(|due| due.is_reached(self.plan.clock) && ever.select(&key, bytes).is_none());
         }
         self.read.push(DueChange { key, before: None, after });

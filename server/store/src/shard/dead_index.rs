@@ -62,6 +62,8 @@ pub(crate) struct Due {
     /// The same, unless the record waits for a value to expire: then the time of its last write.
     written: u64,
     has_value: bool,
+    /// `None` unless it is a strong key.
+    is_settled: Option<bool>,
 }
 
 /// A record that was written, removed or swept.
@@ -87,12 +89,16 @@ impl Due {
         let clock = record::due_since(bytes)?.min(NEVER - 1);
         let has_value = !record::outline(bytes)?.1;
         let written = record::newest_clock(bytes).filter(|_| has_value).map_or(clock, |newest| newest.min(clock));
-        Some(Self { clock, written, has_value })
+        Some(Self { clock, written, has_value, is_settled: record::is_settled(bytes) })
     }
 
-    /// Only audits select tombstones. All other sweeps free values.
     pub(crate) fn concerns(&self, purpose: Purpose) -> bool {
-        self.has_value || purpose == Purpose::Remove
+        match purpose {
+            Purpose::Remove => true,
+            Purpose::Strip => self.has_value && self.is_settled.is_none(),
+            Purpose::StripStrong => self.has_value && self.is_settled.is_some(),
+            Purpose::Settle => self.is_settled == Some(false),
+        }
     }
 
     pub(crate) fn is_reached(&self, clock: u64) -> bool {

@@ -16,7 +16,10 @@ use dynamo::{
     replica::{PartitionRow, WriteOperation},
 };
 
-use super::{dead_index::DeadIndex, view_feed::ViewFeeds};
+use super::{
+    dead_index::{DeadIndex, DueChange},
+    view_feed::ViewFeeds,
+};
 use crate::{
     disk::health::SharedHealth,
     error::{OpenError, PageError, StorageErrorKind},
@@ -93,7 +96,7 @@ pub(crate) struct CommitEffects {
     /// The trees of new partitions.
     pub(crate) created: Vec<(PartitionId, MerkleTree)>,
     /// Entries for the [`DeadIndex`].
-    pub(crate) dying: Vec<(u16, u64)>,
+    pub(crate) dying: Vec<DueChange>,
     /// The changes that rankings need.
     pub(crate) records: Vec<RecordChange>,
 }
@@ -165,7 +168,7 @@ impl Shard {
             queue: Queue::default(),
             health,
             gauges: Gauges::default(),
-            dead: DeadIndex::default(),
+            dead: DeadIndex::new(cache_bytes),
             indexes: Indexes::default(),
             rankings,
             views: RwLock::new(rows),
@@ -223,7 +226,7 @@ impl Shard {
 
     /// Shows readers what a commit has changed. To be called before the commit is acknowledged.
     pub(crate) fn publish(&self, committed: &CommitEffects) {
-        committed.dying.iter().for_each(|(range, clock)| self.dead.note(*range, *clock));
+        self.dead.update(&committed.dying);
         self.rankings.update(&committed.records);
         let is_news = !committed.dropped.is_empty() || {
             let known = self.views();

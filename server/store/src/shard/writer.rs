@@ -152,6 +152,10 @@ impl Writer {
             }
         }
         let staged = batch.stage(&mut rows).map_err(aborted_by_rows)?;
+        #[cfg(test)]
+        if admitted.iter().any(|(_, operation)| matches!(operation, WriteOperation::Merge { .. })) {
+            rows.inject_merge_bugs();
+        }
         rows.update_indexes().map_err(aborted_by_rows)?;
         rows.append_changes(&shard.forest(), nodes_max(pressure)).map_err(|error| aborted_by_rows(error.into()))?;
         let sizes = rows.take_sizes();

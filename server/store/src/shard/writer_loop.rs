@@ -85,6 +85,8 @@ pub(crate) fn start(
         updates_trees,
     };
     let run = move || writer.run_guarded();
+    #[cfg(test)]
+    let run = crate::bug::inherit(run);
     thread::Builder::new().name(name).spawn(run).map_err(OpenError::io(path, "could not start the writer"))
 }
 

@@ -23,7 +23,7 @@ const NOW_MS: u64 = 10_000;
 
 fn dead_at(wall_ms: u64) -> Filter {
     let horizon = Horizon { expired: clock_of(wall_ms), written: clock_of(wall_ms) };
-    Filter { scope: Scope::All, horizon, purpose: Purpose::Remove }
+    Filter::new(Scope::All, horizon, Purpose::Remove)
 }
 
 fn key(number: usize) -> StoreKey {

@@ -24,7 +24,7 @@ impl Fixture {
 
     /// Sweeps without a grace period. Returns the keys that it found, and how many records it read.
     fn sweep(&self, purpose: Purpose) -> (Vec<StoreKey>, usize) {
-        let filter = Filter { scope: Scope::All, horizon: Horizon::agreed(vec![self.now_ms], 0), purpose };
+        let filter = Filter::new(Scope::All, Horizon::agreed(vec![self.now_ms], 0), purpose);
         let (mut found, mut after) = (Vec::new(), None);
         loop {
             let page = self.store.sweep(&View { bits: 0, ..view(0) }, after, &filter).unwrap();

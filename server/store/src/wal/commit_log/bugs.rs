@@ -18,9 +18,13 @@ use journal::{Journal, Settings};
 
 use super::{CommitLog, open_with, store};
 use crate::{
-    bug::{self, ALL},
+    bug::{self, COMMIT_LOG},
     format::changeset::Changeset,
-    lmdb::{schema::RECORDS, tables::Tables},
+    lmdb::{
+        compression::tests::{record_with, select},
+        schema::RECORDS,
+        tables::Tables,
+    },
     wal::{edit::Edit, overlay::Overlays, read_view::View, shared_tables::SharedTables},
 };
 
@@ -57,6 +61,8 @@ struct Schedule<'d> {
     /// Makes every value another one.
     count: u64,
     cache_bytes: u64,
+    /// Whether the values are records of a compressed bucket.
+    is_compressed: bool,
 }
 
 impl Engine {
@@ -66,6 +72,7 @@ impl Engine {
         let tables = Tables::open(directory, MAP_BYTES).map_err(|error| error.to_string())?;
         let open = |from, visit: &mut dyn FnMut(_, &[u8])| Journal::open_on(disk.clone(), &SETTINGS, from, visit);
         let journal = open_with(&tables, open).map_err(|error| error.to_string())?.journal;
+        select(&tables);
         let tables = Arc::new(SharedTables::with(tables, Overlays::with_cache(cache_bytes)));
         let log = CommitLog::new("test".to_owned(), Arc::clone(&tables), journal).map_err(|error| error.to_string())?;
         Ok(Self { tables, log: Rc::new(RefCell::new(log)) })
@@ -175,7 +182,8 @@ impl Schedule<'_> {
                 after.remove(&key);
             } else {
                 self.count += 1;
-                let record = Bytes::from(format!("{:0>1$}", self.count, 10 + self.random.below(900) as usize));
+                let value = format!("{:0>1$}", self.count, 10 + self.random.below(900) as usize).into_bytes();
+                let record = if self.is_compressed { record_with(self.count, &[value]) } else { value.into() };
                 edit.put(RECORDS, &key.0, record.clone());
                 after.insert(key, record);
             }
@@ -235,8 +243,8 @@ fn run(seed: u64) -> Result<(), String> {
     let disk = SimulatedDisk::new(random.next_u64(), SETTINGS.segments_max);
     // What is cached hides the overlays from readers.
     let cache_bytes = (seed % 2) << 20;
-    let (model, unsure) = (Model::new(), None);
-    Schedule { directory: directory.path(), disk, random, model, unsure, count: 0, cache_bytes }.run()
+    let (model, unsure, is_compressed) = (Model::new(), None, seed % 5 == 4);
+    Schedule { directory: directory.path(), disk, random, model, unsure, count: 0, cache_bytes, is_compressed }.run()
 }
 
 #[test]
@@ -245,7 +253,7 @@ fn readers_find_what_was_acknowledged_and_every_bug_is_noticed() {
     for seed in 0..SCHEDULES {
         run(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
-    for made in ALL {
+    for made in COMMIT_LOG {
         bug::switch_on(Some(*made));
         let noticed = (0..10 * SCHEDULES).find_map(|seed| run(seed).err().map(|error| (seed, error)));
         bug::switch_on(None);

@@ -317,6 +317,10 @@ impl Host for SimHost {
         self.until(|world, node| world.running(node).coordinator.oldest_begun().is_none_or(|it| it > since)).await;
     }
 
+    fn hurry(&self, has_expired: bool) {
+        self.world().control(self.place.node).reaping.hurry(has_expired);
+    }
+
     async fn barrier(&self, salt: u64, bits: u8) -> Result<Notes, Failure> {
         let (answer, answered) = mpsc::channel();
         self.world()

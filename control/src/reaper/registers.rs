@@ -1,0 +1,100 @@
+//! Frees strong keys through consensus, which needs only a majority: strips their expired values, and outbids the
+//! abandoned promises that keep audits from removing them.
+
+use std::{mem, time::Duration};
+
+use bytes::Bytes;
+use dynamo::{
+    ident::OpId,
+    layout::View,
+    operation::{Action, Address, Consistency, Operation, Outcome},
+    reap::{Answer, Candidate, Filter, Horizon, Purpose, Scope},
+    record,
+    replica::{ReplicaAction, ReplicaReply, ReplicaRequest},
+    token,
+};
+
+use super::tasks::{BATCH_BYTES_MAX, BATCH_OPERATIONS_MAX, PAUSE_MIN, is_first, is_upgraded};
+use crate::{ClusterState, Host};
+
+/// Time for the other nodes to finish their removals, so that few dead records are left to read.
+const SETTLE_DELAY: Duration = Duration::from_secs(1);
+
+/// Never returns.
+pub(super) async fn settle_after_audits(host: &impl Host) {
+    loop {
+        host.reaping().audited.notified().await;
+        host.sleep(SETTLE_DELAY).await;
+        let Some(filter) = host.reaping().progress().swept.take() else { continue };
+        free(host, Filter { purpose: Purpose::Settle, ..filter }, 0).await;
+    }
+}
+
+pub(super) async fn strip(host: &impl Host, horizon: Horizon) {
+    free(host, Filter::new(Scope::All, horizon, Purpose::StripStrong), horizon.expired).await;
+}
+
+async fn free(host: &impl Host, filter: Filter, clock: u64) {
+    let layout = host.layout();
+    if !is_upgraded(host) || !layout.buckets.keys().any(|name| layout.is_strong(name)) {
+        return;
+    }
+    let mut views: Vec<View> =
+        host.partition_statuses().iter().filter(|row| !row.is_moved).map(|row| row.view).collect();
+    views.sort_by_cached_key(|view| (!is_first(host, view.prefix), host.random()));
+    let (mut batch, mut bytes, mut owed) = (Vec::new(), 0, Duration::ZERO);
+    for view in views {
+        let mut after = None;
+        loop {
+            let began = host.uptime();
+            let Ok(Answer::Page { candidates, next }) = host.scan(&view, after, &filter) else { break };
+            owed += host.elapsed(began);
+            for candidate in candidates {
+                bytes += candidate.bytes;
+                batch.extend(delete(host, view, candidate, clock).map(|delete| (delete, candidate.bytes)));
+                if batch.len() >= BATCH_OPERATIONS_MAX || bytes >= BATCH_BYTES_MAX {
+                    // Without a majority, every batch would wait for its timeout. The next pass tries again.
+                    if !execute(host, mem::take(&mut batch), filter.purpose).await {
+                        return;
+                    }
+                    bytes = 0;
+                }
+            }
+            if owed >= PAUSE_MIN {
+                host.sleep(mem::take(&mut owed)).await;
+            }
+            let Some(next) = next else { break };
+            after = Some(next);
+        }
+    }
+    execute(host, batch, filter.purpose).await;
+}
+
+/// `None` if another owner was faster.
+fn delete(
+    host: &impl Host,
+    view: View,
+    Candidate { store_key, digest, .. }: Candidate,
+    clock: u64,
+) -> Option<Operation> {
+    let read = host.reader()(&ReplicaRequest { view, store_key, action: ReplicaAction::Read });
+    let ReplicaReply::Record(stored) = read else { return None };
+    let record = record::decode(&store_key, &stored).ok().filter(|record| record.digest == digest)?;
+    let (bucket, key) = (Bytes::copy_from_slice(&record.bucket), Bytes::copy_from_slice(&record.key));
+    let action = Action::Delete { basis: token::expired_at(clock), op_id: OpId::NONE, seen_clock: 0 };
+    Some(Operation { address: Address { store_key, bucket, key }, consistency: Consistency::default(), action })
+}
+
+/// Returns `false` if none was decided.
+async fn execute(host: &impl Host, batch: Vec<(Operation, u64)>, purpose: Purpose) -> bool {
+    let (operations, sizes): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+    let outcomes = host.execute(operations).await;
+    let totals = &mut host.reaping().progress().totals;
+    for (outcome, bytes) in outcomes.iter().zip(sizes) {
+        if matches!(outcome, Outcome::Stored { .. }) && purpose == Purpose::StripStrong {
+            totals.stripped += 1;
+            totals.stripped_bytes += bytes;
+        }
+    }
+    outcomes.is_empty() || !outcomes.iter().all(|outcome| matches!(outcome, Outcome::Failed(it) if it.retryable))
+}
